@@ -108,7 +108,7 @@ internal import Transfer
                 directory("f"),
             ])
         #expect(merged.lookup("d/a") == nil)
-        #expect(try merged.children(of: "d").map { String(decoding: $0.name, as: UTF8.self) } == ["b"])
+        #expect(merged.lookup("d")?.children.map { String(decoding: $0.name, as: UTF8.self) } == ["b"])
         #expect(merged.lookup("f")?.isDirectory == true)
         #expect(merged.lookup("d")?.entry.mode == 0o700)
     }

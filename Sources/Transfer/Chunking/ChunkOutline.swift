@@ -113,11 +113,7 @@ package struct ChunkMerge: Sendable {
         guard next == pieces.endIndex else { throw .malformedMessage("an outline longer than its chunks") }
         for (index, piece) in pieces.enumerated() where !known.contains(piece) {
             bytes += piece.length
-            if let last = wanted.last, last.upperBound == index {
-                wanted[wanted.count - 1] = last.lowerBound..<index + 1
-            } else {
-                wanted.append(index..<index + 1)
-            }
+            wanted.append(ordinal: index)
         }
         self.pieces = pieces
         self.chunkLengths = chunkLengths

@@ -1,17 +1,12 @@
 internal import OCI
 
 extension LayerManifest {
-    struct Checked {
-        var contentBytes: Int64 = 0
-        var deletions: [Int] = []
-    }
-
     /// Checks sorted entries against every rule of the format.
-    static func check(_ entries: [LayerEntry]) throws(ManifestError) -> Checked {
+    static func check(_ entries: [LayerEntry]) throws(ManifestError) -> (contentBytes: Int64, deletions: [Int]) {
         guard entries.count <= entriesMax else {
             throw .limit("entries", value: UInt64(entries.count), maximum: UInt64(entriesMax))
         }
-        var result = Checked()
+        var result = (contentBytes: Int64(0), deletions: [Int]())
         // The layer's directories, and whether each is opaque or below an opaque one.
         var directories: [ArraySlice<UInt8>: Bool] = [[]: false]
         for (index, entry) in entries.enumerated() {

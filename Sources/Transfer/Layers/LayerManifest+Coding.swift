@@ -84,9 +84,7 @@ extension LayerManifest {
         entries.reserveCapacity(min(count, reader.remaining / 2))
         for _ in 0..<count { entries.append(try Self.decodeEntry(&reader, after: entries)) }
         guard reader.remaining == 0 else { throw .trailingBytes(reader.remaining) }
-        let checked = try Self.check(entries)
-        self.init(
-            checked: entries, id: Digest.of(encoded), contentBytes: checked.contentBytes, deletions: checked.deletions)
+        try self.init(sorted: entries, id: Digest.of(encoded))
     }
 
     private static func decodeEntry(

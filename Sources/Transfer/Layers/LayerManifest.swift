@@ -41,20 +41,14 @@ package struct LayerManifest: Sendable {
     ///
     /// - Throws: `ManifestError` if an entry is invalid.
     package init(entries: [LayerEntry]) throws(ManifestError) {
-        let sorted = entries.sorted { $0.path.lexicographicallyPrecedes($1.path) }
-        let checked = try Self.check(sorted)
-        self.entries = sorted
-        contentBytes = checked.contentBytes
-        deletions = checked.deletions
-        id = Digest.of(Self.encode(sorted))
+        try self.init(sorted: entries.sorted { $0.path.lexicographicallyPrecedes($1.path) }, id: nil)
     }
 
-    /// Wraps validated entries and the digest of their encoding.
-    init(checked entries: [LayerEntry], id: Digest, contentBytes: Int64, deletions: [Int]) {
+    /// Validates sorted entries; `id` is the digest of their encoding, if it is known.
+    init(sorted entries: [LayerEntry], id: Digest?) throws(ManifestError) {
+        (contentBytes, deletions) = try Self.check(entries)
         self.entries = entries
-        self.id = id
-        self.contentBytes = contentBytes
-        self.deletions = deletions
+        self.id = id ?? Digest.of(Self.encode(entries))
     }
 
     /// Finds the entry at `path` by binary search.

@@ -51,12 +51,7 @@ package struct PartialLayer: Sendable {
     package func ownRanges(_ ranges: [Range<Int>]) -> [Range<Int>] {
         var own: [Range<Int>] = []
         for ordinal in ranges.joined() {
-            guard let next = ownOrdinals[ordinal] else { continue }
-            if let last = own.last, last.upperBound == next {
-                own[own.count - 1] = last.lowerBound..<next + 1
-            } else {
-                own.append(next..<next + 1)
-            }
+            if let next = ownOrdinals[ordinal] { own.append(ordinal: next) }
         }
         return own
     }

@@ -118,11 +118,7 @@ package struct PullPlan: Sendable {
                 requests.append(Request(number: requests.count, ranges: ranges, bytes: bytes))
                 (ranges, bytes) = ([], 0)
             }
-            if let last = ranges.last, last.upperBound == ordinal {
-                ranges[ranges.count - 1] = last.lowerBound..<ordinal + 1
-            } else {
-                ranges.append(ordinal..<ordinal + 1)
-            }
+            ranges.append(ordinal: ordinal)
             bytes += next
         }
         if bytes > 0 { requests.append(Request(number: requests.count, ranges: ranges, bytes: bytes)) }
@@ -279,4 +275,15 @@ package struct PullPlan: Sendable {
     }
 
     private func index(of holder: Holder) -> Int? { active.firstIndex { $0.holder == holder } }
+}
+
+extension [Range<Int>] {
+    /// Appends one number, and extends the last range if the number follows it.
+    package mutating func append(ordinal: Int) {
+        if let last, last.upperBound == ordinal {
+            self[count - 1] = last.lowerBound..<ordinal + 1
+        } else {
+            append(ordinal..<ordinal + 1)
+        }
+    }
 }

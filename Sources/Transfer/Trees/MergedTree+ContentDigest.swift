@@ -17,7 +17,7 @@ extension MergedTree {
             if selector.allowsWildcard, GoPattern.hasWildcards(selector.path) {
                 hasher.update([1])
                 for match in try matches(of: selector.path) {
-                    let node = try resolved(match, follows: selector.followsSymlinks)
+                    let node = try resolve(Self.joined(match), followsLast: selector.followsSymlinks).node
                     Self.update(&hasher, counted: match.last ?? [])
                     hasher.update(try digest(of: node, selector).bytes)
                 }
@@ -67,10 +67,6 @@ extension MergedTree {
             found = next
         }
         return found
-    }
-
-    private func resolved(_ components: [[UInt8]], follows: Bool) throws(TreeError) -> Node {
-        try resolve(Self.joined(components), followsLast: follows).node
     }
 
     static func joined(_ components: [[UInt8]]) -> [UInt8] {

@@ -78,13 +78,6 @@ extension MergedTree {
         try? resolve(path.utf8, followsLast: false).node
     }
 
-    /// Returns the children of the directory at `path`, sorted bytewise by name.
-    package func children(of path: String) throws(TreeError) -> [Child] {
-        let found = try resolve(path.utf8, followsLast: true)
-        guard found.node.isDirectory else { throw .notDirectory("/" + path) }
-        return found.node.children
-    }
-
     /// Splits a path into components, without empty ones and `.`.
     static func components(_ path: some Collection<UInt8>) -> [[UInt8]] {
         path.split(separator: UInt8(ascii: "/")).map { [UInt8]($0) }.filter { $0 != [UInt8(ascii: ".")] }

@@ -59,27 +59,34 @@ package struct MergedTree: Sendable {
 
     /// Returns the tree with one more layer on top.
     package func applying(_ layer: LayerManifest) -> MergedTree {
-        let index = LayerIndex(layer)
+        var children: ChildIndex = [:]
+        for (position, entry) in layer.entries.enumerated() where !entry.path.isEmpty {
+            let parent = entry.path[..<(entry.path.lastIndex(of: UInt8(ascii: "/")) ?? 0)]
+            children[parent, default: []].append(position)
+        }
+        let listed = layer.entries.first.flatMap { $0.path.isEmpty ? $0 : nil }
         return MergedTree(
-            root: Self.merge(
-                index.rootEntry ?? root.entry, isFromLayer: index.rootEntry != nil,
-                children: index.rootChildren, over: root, index))
+            root: Self.merge(listed ?? root.entry, isFromLayer: listed != nil, over: root, layer, children))
     }
+
+    /// The indices of a layer's entries by the path of their directory, in name order.
+    private typealias ChildIndex = [ArraySlice<UInt8>: [Int]]
 
     /// Merges a layer's directory over the lower node, which may be absent or not a directory.
     private static func merge(
-        _ entry: LayerEntry, isFromLayer: Bool, children: [Int], over below: Node?, _ index: LayerIndex
+        _ entry: LayerEntry, isFromLayer: Bool, over below: Node?, _ layer: LayerManifest, _ index: ChildIndex
     ) -> Node {
-        let isOpaque = entry.kind == .directory(isOpaque: true)
-        let kept = isFromLayer && isOpaque ? [] : (below?.isDirectory == true ? below?.children ?? [] : [])
+        let kept = entry.kind == .directory(isOpaque: true) ? [] : below?.children ?? []
+        let children = index[entry.path[...]] ?? []
+        let nameStart = entry.path.isEmpty ? 0 : entry.path.count + 1
         var plain = entry
         plain.kind = .directory(isOpaque: false)
         var merged: [Child] = []
         merged.reserveCapacity(kept.count + children.count)
         var old = 0
         for child in children {
-            let upper = index.layer.entries[child]
-            let name = [UInt8](upper.path[index.nameStart(of: upper.path)...])
+            let upper = layer.entries[child]
+            let name = [UInt8](upper.path[nameStart...])
             while old < kept.count, kept[old].name.lexicographicallyPrecedes(name) {
                 merged.append(kept[old])
                 old += 1
@@ -92,45 +99,19 @@ package struct MergedTree: Sendable {
             if upper.isWhiteout { continue }
             let node =
                 upper.isDirectory
-                ? merge(upper, isFromLayer: true, children: index.children[child] ?? [], over: lower, index)
-                : Node(entry: upper, kind: index.kind(of: upper), layer: index.layer.id)
+                ? merge(upper, isFromLayer: true, over: lower, layer, index)
+                : Node(entry: upper, kind: layer.contentKind(of: upper), layer: layer.id)
             merged.append(Child(name: name, node: node))
         }
         merged += kept[old...]
-        return Node(
-            entry: plain, kind: plain.kind, layer: isFromLayer ? index.layer.id : below?.layer, children: merged)
+        return Node(entry: plain, kind: plain.kind, layer: isFromLayer ? layer.id : below?.layer, children: merged)
     }
 }
 
-/// An index of a layer's entries by parent directory.
-private struct LayerIndex {
-    let layer: LayerManifest
-    let rootEntry: LayerEntry?
-    private(set) var rootChildren: [Int] = []
-    /// Children by the index of their directory's entry, in name order.
-    private(set) var children: [Int: [Int]] = [:]
-
-    init(_ layer: LayerManifest) {
-        self.layer = layer
-        rootEntry = layer.entries.first.flatMap { $0.path.isEmpty ? $0 : nil }
-        var directories: [ArraySlice<UInt8>: Int] = [:]
-        for (position, entry) in layer.entries.enumerated() where !entry.path.isEmpty {
-            if entry.isDirectory { directories[entry.path[...]] = position }
-            let slash = entry.path.lastIndex(of: UInt8(ascii: "/"))
-            guard let slash else {
-                rootChildren.append(position)
-                continue
-            }
-            // A validated manifest contains every parent.
-            guard let parent = directories[entry.path[..<slash]] else { continue }
-            children[parent, default: []].append(position)
-        }
-    }
-
-    func nameStart(of path: [UInt8]) -> Int { path.lastIndex(of: UInt8(ascii: "/")).map { $0 + 1 } ?? 0 }
-
-    func kind(of entry: LayerEntry) -> LayerEntry.Kind {
+extension LayerManifest {
+    /// The kind of an entry's content; for a hard link, that of its target.
+    fileprivate func contentKind(of entry: LayerEntry) -> LayerEntry.Kind {
         guard case .hardlink(let target) = entry.kind else { return entry.kind }
-        return layer.entry(at: target)?.kind ?? entry.kind
+        return self.entry(at: target)?.kind ?? entry.kind
     }
 }

@@ -62,12 +62,12 @@ package struct TreeFootprint: Sendable {
         }
         for path in paths {
             let found = try tree.resolve(path, followsLast: selector.followsSymlinks, visited: &visited)
+            insert(ancestor: found.components)
             if let filter, found.node.isDirectory {
-                insert(ancestor: found.components)
                 insert(found.node, at: MergedTree.joined(found.components), "", filter, layers)
             } else {
                 guard !found.components.isEmpty else { return false }
-                insert(subtree: found.components)
+                subtrees.insert(MergedTree.joined(found.components))
             }
         }
         return true
@@ -109,11 +109,6 @@ package struct TreeFootprint: Sendable {
                 }
             }
         }
-    }
-
-    private mutating func insert(subtree components: [[UInt8]]) {
-        subtrees.insert(MergedTree.joined(components))
-        insert(ancestor: components)
     }
 
     private mutating func insert(ancestor components: [[UInt8]]) {

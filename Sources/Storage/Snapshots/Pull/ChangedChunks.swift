@@ -65,13 +65,7 @@ struct ChangedChunks: Sendable {
     /// Returns the chunks' ordinals at the holder; `part` is set for a partial pull.
     func ranges(_ part: PartialLayer?) -> [Range<Int>] {
         var ranges: [Range<Int>] = []
-        for ordinal in part?.ordinalsOfWhole(ordinals) ?? ordinals {
-            if let last = ranges.last, last.upperBound == ordinal {
-                ranges[ranges.count - 1] = last.lowerBound..<ordinal + 1
-            } else {
-                ranges.append(ordinal..<ordinal + 1)
-            }
-        }
+        for ordinal in part?.ordinalsOfWhole(ordinals) ?? ordinals { ranges.append(ordinal: ordinal) }
         return ranges
     }
 
