@@ -107,23 +107,23 @@ final class ScratchDirectory {
         let key = SealingKey(try .random(count: 32))
         let nonce = RandomBytes.make(24)
         let plain = RandomBytes.make(100)
-        var sealed = plain + [UInt8](repeating: 0, count: 16)
-        key.seal(&sealed, range: 0..<100, nonce: nonce, authenticating: [1, 2])
-        #expect(Array(sealed[..<100]) != plain)
+        var sealed = nonce + plain + [UInt8](repeating: 0, count: 16)
+        key.seal(&sealed, range: 24..<124, nonceAt: 0, authenticating: [1, 2])
+        #expect(Array(sealed[24..<124]) != plain)
         var copy = sealed
-        let opened = key.open(&copy, range: 0..<116, nonce: nonce, authenticating: [1, 2])
+        let opened = key.open(&copy, range: 24..<140, nonceAt: 0, authenticating: [1, 2])
         let range = try #require(opened)
         #expect(Array(copy[range]) == plain)
         for index in sealed.indices {
             var damaged = sealed
             damaged[index] ^= 1 << UInt8(index % 8)
-            let opened = key.open(&damaged, range: 0..<116, nonce: nonce, authenticating: [1, 2])
+            let opened = key.open(&damaged, range: 24..<140, nonceAt: 0, authenticating: [1, 2])
             #expect(opened == nil)
         }
         var other = sealed
-        let otherHeader = key.open(&other, range: 0..<116, nonce: nonce, authenticating: [1, 3])
+        let otherHeader = key.open(&other, range: 24..<140, nonceAt: 0, authenticating: [1, 3])
         other = sealed
-        let cut = key.open(&other, range: 0..<15, nonce: nonce, authenticating: [1, 2])
+        let cut = key.open(&other, range: 24..<39, nonceAt: 0, authenticating: [1, 2])
         #expect(otherHeader == nil && cut == nil)
     }
 

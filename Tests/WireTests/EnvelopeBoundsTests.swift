@@ -117,7 +117,7 @@ import Testing
             bytes[0] |= 2
             let header = bytes + Array("c".utf8) + [UInt8](repeating: 0, count: 16)
             bytes += plain + [UInt8](repeating: 0, count: SealingKey.tagBytes)
-            sealing.seal(&bytes, range: 28..<28 + plain.count, nonce: Array(bytes[4..<28]), authenticating: header)
+            sealing.seal(&bytes, range: 28..<28 + plain.count, nonceAt: 4, authenticating: header)
             return bytes
         }
         do { let found = Self.fields(&receiver, packet([7, 0x80, 0, 0])); #expect(found != nil) }

@@ -48,12 +48,11 @@ private struct Insider {
             from: shared,
             label: KeyedHash.hash(Array("peerbuild link 2 mix".utf8) + KeyedHash.hash(transcript), key: key.secret))
         let sealing = SealingKey(try KeyedHash.derive(from: mixed, label: Array("handshake".utf8) + [1]))
-        let plain = message.count
+        let range = SealingKey.nonceBytes..<SealingKey.nonceBytes + message.count
+        message.insert(contentsOf: repeatElement(0, count: SealingKey.nonceBytes), at: 0)
         message += [UInt8](repeating: 0, count: SealingKey.tagBytes)
-        sealing.seal(
-            &message, range: 0..<plain, nonce: [UInt8](repeating: 0, count: SealingKey.nonceBytes),
-            authenticating: name)
-        return message
+        sealing.seal(&message, range: range, nonceAt: 0, authenticating: name)
+        return Array(message[range.lowerBound...])
     }
 }
 

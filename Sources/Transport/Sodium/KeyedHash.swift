@@ -5,19 +5,15 @@ package enum KeyedHash {
     /// The allowed sizes of a hash.
     package static let byteCounts = 16...64
 
-    /// Hash of `message` under `key`, `count` bytes long.
-    package static func hash(_ message: [UInt8], key: SecretBytes, count: Int = 32) -> [UInt8] {
+    /// Hash of `message` under `key`, if any, `count` bytes long.
+    package static func hash(_ message: [UInt8], key: SecretBytes? = nil, count: Int = 32) -> [UInt8] {
         precondition(byteCounts.contains(count), "BLAKE2b gives \(byteCounts) bytes, not \(count)")
         var hash = [UInt8](repeating: 0, count: count)
-        key.withBytes { _ = crypto_generichash(&hash, count, message, UInt64(message.count), $0, key.count) }
-        return hash
-    }
-
-    /// Hash of `message` without a key.
-    package static func hash(_ message: [UInt8], count: Int = 32) -> [UInt8] {
-        precondition(byteCounts.contains(count), "BLAKE2b gives \(byteCounts) bytes, not \(count)")
-        var hash = [UInt8](repeating: 0, count: count)
-        crypto_generichash(&hash, count, message, UInt64(message.count), nil, 0)
+        if let key {
+            key.withBytes { _ = crypto_generichash(&hash, count, message, UInt64(message.count), $0, key.count) }
+        } else {
+            crypto_generichash(&hash, count, message, UInt64(message.count), nil, 0)
+        }
         return hash
     }
 

@@ -17,53 +17,20 @@ package struct SealingKey: Sendable {
         self.secret = secret
     }
 
-    /// Encrypts `buffer[range]` in place and writes the tag into the 16 bytes after it, which must exist.
-    package func seal(_ buffer: inout [UInt8], range: Range<Int>, nonce: [UInt8], authenticating header: [UInt8]) {
-        precondition(nonce.count == Self.nonceBytes, "nonce of \(nonce.count) bytes")
+    /// Encrypts `buffer[range]` in place with the nonce at `nonceAt` of the same buffer.
+    ///
+    /// The tag is written into the 16 bytes after the range, which must exist.
+    package func seal(_ buffer: inout [UInt8], range: Range<Int>, nonceAt: Int, authenticating header: [UInt8]) {
         precondition(range.upperBound + Self.tagBytes <= buffer.count, "no room for the tag: \(range), \(buffer.count)")
+        precondition(nonceAt + Self.nonceBytes <= range.lowerBound, "a nonce inside of what is sealed")
         buffer.withUnsafeMutableBufferPointer { bytes in
-            guard let start = bytes.baseAddress?.advanced(by: range.lowerBound) else { return }
+            guard let base = bytes.baseAddress else { return }
+            let start = base + range.lowerBound
             secret.withBytes { key in
                 _ = crypto_aead_xchacha20poly1305_ietf_encrypt_detached(
                     start, start + range.count, nil, start, UInt64(range.count), header, UInt64(header.count), nil,
-                    nonce,
-                    key)
+                    base + nonceAt, key)
             }
-        }
-    }
-
-    /// Decrypts `buffer[range]`, whose last 16 bytes are the tag, in place.
-    ///
-    /// - Returns: the range of the plaintext in `buffer`; nil if authentication fails.
-    package func open(
-        _ buffer: inout [UInt8], range: Range<Int>, nonce: [UInt8], authenticating header: [UInt8]
-    ) -> Range<Int>? {
-        guard nonce.count == Self.nonceBytes, range.count >= Self.tagBytes, range.upperBound <= buffer.count else {
-            return nil
-        }
-        let length = range.count - Self.tagBytes
-        let status = buffer.withUnsafeMutableBufferPointer { bytes -> Int32 in
-            guard let start = bytes.baseAddress?.advanced(by: range.lowerBound) else { return -1 }
-            return secret.withBytes { key in
-                crypto_aead_xchacha20poly1305_ietf_decrypt_detached(
-                    start, nil, start, UInt64(length), start + length, header, UInt64(header.count), nonce, key)
-            }
-        }
-        return status == 0 ? range.lowerBound..<range.lowerBound + length : nil
-    }
-
-    /// Encrypts `buffer[range]` in place with the nonce at `nonceAt` of the same buffer, and appends the tag.
-    package func seal(
-        _ buffer: UnsafeMutableBufferPointer<UInt8>, range: Range<Int>, nonceAt: Int, authenticating header: [UInt8]
-    ) {
-        precondition(range.upperBound + Self.tagBytes <= buffer.count, "no room for the tag: \(range), \(buffer.count)")
-        precondition(nonceAt + Self.nonceBytes <= range.lowerBound, "a nonce inside of what is sealed")
-        guard let base = buffer.baseAddress else { return }
-        let start = base + range.lowerBound
-        secret.withBytes { key in
-            _ = crypto_aead_xchacha20poly1305_ietf_encrypt_detached(
-                start, start + range.count, nil, start, UInt64(range.count), header, UInt64(header.count), nil,
-                base + nonceAt, key)
         }
     }
 

@@ -117,7 +117,7 @@ package struct DatagramCipher: Sendable {
         let padding = max(0, packetBytes - bytes.count - Self.overhead)
         let plain = bytes.count + padding
         counter += 1
-        let packet = [UInt8](unsafeUninitializedCapacity: plain + Self.overhead) { buffer, count in
+        var packet = [UInt8](unsafeUninitializedCapacity: plain + Self.overhead) { buffer, count in
             var flags = Self.version << 4
             if receiver != nil { flags |= Self.boundFlag }
             if padding > 0 { flags |= Self.paddedFlag }
@@ -135,9 +135,9 @@ package struct DatagramCipher: Sendable {
             }
             count = plain + Self.overhead
             associate(UnsafeRawBufferPointer(rebasing: UnsafeRawBufferPointer(buffer)[..<Self.headerBytes]), receiver)
-            key.sealing.seal(
-                buffer, range: Self.headerBytes..<Self.headerBytes + plain, nonceAt: 4, authenticating: associated)
         }
+        key.sealing.seal(
+            &packet, range: Self.headerBytes..<Self.headerBytes + plain, nonceAt: 4, authenticating: associated)
         return packet
     }
 

@@ -180,21 +180,23 @@ package struct Handshake {
     private mutating func proof() throws -> [UInt8] {
         var message = identity.publicKey + bootID.bigEndianBytes
         message += identity.sign(statement(of: role, publicKeyAndBoot: message))
-        let plain = message.count
-        message.append(contentsOf: repeatElement(0, count: SealingKey.tagBytes))
-        try handshakeKey(of: role).seal(&message, range: 0..<plain, nonce: Self.zeroNonce, authenticating: clusterName)
-        transcript += message
-        return message
+        var buffer = Self.zeroNonce + message + [UInt8](repeating: 0, count: SealingKey.tagBytes)
+        let range = SealingKey.nonceBytes..<SealingKey.nonceBytes + message.count
+        try handshakeKey(of: role).seal(&buffer, range: range, nonceAt: 0, authenticating: clusterName)
+        buffer.removeFirst(SealingKey.nonceBytes)
+        transcript += buffer
+        return buffer
     }
 
     private mutating func readProof(_ sealed: ArraySlice<UInt8>, of sender: Role) throws -> (key: [UInt8], boot: UInt64)
     {
-        var message = Array(sealed)
-        guard message.count == Self.proofBytes,
+        var buffer = Self.zeroNonce + Array(sealed)
+        guard sealed.count == Self.proofBytes,
             let range = try handshakeKey(of: sender).open(
-                &message, range: 0..<message.count, nonce: Self.zeroNonce, authenticating: clusterName)
+                &buffer, range: SealingKey.nonceBytes..<buffer.count, nonceAt: 0, authenticating: clusterName)
         else { throw Failure.wrongKey }
-        var reader = ByteReader(Array(message[range]))
+        let message = Array(buffer[range])
+        var reader = ByteReader(message)
         let (publicKey, boot) = (try reader.read(count: NodeIdentity.publicKeyBytes), try reader.read(UInt64.self))
         let signed = statement(of: sender, publicKeyAndBoot: Array(message[..<(NodeIdentity.publicKeyBytes + 8)]))
         guard NodeIdentity.verify(try reader.read(count: NodeIdentity.signatureBytes), of: signed, publicKey: publicKey)
