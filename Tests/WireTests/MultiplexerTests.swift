@@ -105,7 +105,7 @@ import Testing
         }
         #expect(opened == WireLimits.streamsMax * 2)
         #expect(failure is LinkProtocolError)
-        #expect(streams.streamCount == WireLimits.streamsMax * 2)
+        #expect(streams.streams.count == WireLimits.streamsMax * 2)
     }
 
     @Test func `a peer that exceeds the link's buffer is disconnected, however many streams it uses`() throws {
@@ -125,7 +125,7 @@ import Testing
         }
         #expect(streams.held <= WireLimits.linkBufferBytes)
         #expect("\(String(describing: failure))".contains("unread"))
-        #expect(streams.streamCount == WireLimits.linkBufferBytes >> 20)
+        #expect(streams.streams.count == WireLimits.linkBufferBytes >> 20)
     }
 
     @Test func `buffered bytes return to zero however streams end`() throws {

@@ -124,7 +124,7 @@ import Testing
         #expect(try streams.dueFrames().map(\.type) == [.dataEnd, .finish])
         streams.reset(1)
         #expect(try streams.dueFrames().isEmpty, "a stream that both have ended is not reset")
-        #expect(streams.streamCount == 0)
+        #expect(streams.streams.count == 0)
     }
 
     @Test func `a released stream sends its queue, drops input, and is reset if the peer continues`()
@@ -142,7 +142,7 @@ import Testing
             if isPeerFinished { _ = try streams.receive(RecordText.of(.finish, stream: 1)) }
             let types = try streams.dueFrames().map(\.type)
             #expect(types == [.dataEnd, .finish] + (isPeerFinished ? [] : [.reset]))
-            #expect(streams.streamCount == 0)
+            #expect(streams.streams.count == 0)
         }
         var unfinished = try StreamMultiplexer.opened(1)
         unfinished.abandon(1)
@@ -152,7 +152,7 @@ import Testing
         _ = try done.dueFrames()
         done.abandon(1)
         #expect(try done.dueFrames().map(\.type) == [.reset], "its peer is still sending")
-        #expect(done.streamCount == 0)
+        #expect(done.streams.count == 0)
     }
 
     @Test func `after a reset, messages can be read only if the peer had finished the stream`() throws {

@@ -82,9 +82,7 @@ package struct LinkMachine {
         received = batch.cipher.passed
         if let failure = batch.failure { throw failure }
         var events: [Event] = []
-        try batch.forEachText { text throws(LinkProtocolError) in
-            events += try streams.receive(text).map { .stream($0) }
-        }
+        for text in batch.texts { events += try streams.receive(batch.block.bytes(text)).map { .stream($0) } }
         pool.recycle(batch.block)
         return events
     }

@@ -75,7 +75,7 @@ final class RecordBatch: @unchecked Sendable {
     /// The offset in the block after the last record.
     let end: Int
     /// The plaintext ranges in the block; each is preceded by its length and followed by its tag.
-    private let texts: [Range<Int>]
+    let texts: [Range<Int>]
     private(set) var cipher: RecordCipher
     /// The error of encrypting or decrypting, if any.
     private(set) var failure: (any Error)?
@@ -108,12 +108,5 @@ final class RecordBatch: @unchecked Sendable {
         } catch {
             failure = error
         }
-    }
-
-    /// Calls `body` with each plaintext in order.
-    func forEachText<Failure: Error>(
-        _ body: (UnsafeRawBufferPointer) throws(Failure) -> Void
-    ) throws(Failure) {
-        for text in texts { try body(block.bytes(text)) }
     }
 }

@@ -71,21 +71,7 @@ final class LinkStream: PeerStream {
                 links.telemetry.counted.count(service: entry.service) { $0.bytesOut += UInt64(message.count) }
                 return entry.link.pump(in: links)
             }
-            try await waitForCapacity(in: links)
-        }
-    }
-
-    private func waitForCapacity(in links: isolated PeerLinks) async throws {
-        let ticket = links.nextNumber()
-        try await withTaskCancellationHandler {
-            try await withCheckedThrowingContinuation { (continuation: CheckedContinuation<Void, any Error>) in
-                guard !Task.isCancelled, links.streams[handle] != nil else {
-                    return continuation.resume(throwing: CancellationError())
-                }
-                links.streams[handle]?.writers.append((ticket, continuation))
-            }
-        } onCancel: {
-            links.onLoop { [handle] in $0.streams[handle]?.cancelWriter(ticket) }
+            try await wait(for: .capacity, in: links)
         }
     }
 
@@ -102,25 +88,30 @@ final class LinkStream: PeerStream {
                 return bytes
             case .end: return nil
             case .reset: throw entry.ended
-            case .nothingYet: try await waitForMessage(in: links)
+            case .nothingYet: try await wait(for: .message, in: links)
             }
         }
     }
 
-    private func waitForMessage(in links: isolated PeerLinks) async throws {
+    // MARK: Waiting
+
+    private enum Need { case capacity, message }
+
+    private func wait(for need: Need, in links: isolated PeerLinks) async throws {
         let ticket = links.nextNumber()
         try await withTaskCancellationHandler {
             try await withCheckedThrowingContinuation { (continuation: CheckedContinuation<Void, any Error>) in
                 guard !Task.isCancelled, let entry = links.streams[handle] else {
                     return continuation.resume(throwing: CancellationError())
                 }
-                guard entry.reader == nil else {
-                    return continuation.resume(throwing: WireError.concurrentReceive(service: entry.service))
+                switch need {
+                case .capacity: links.streams[handle]?.writers.append((ticket, continuation))
+                case .message where entry.reader == nil: links.streams[handle]?.reader = (ticket, continuation)
+                case .message: continuation.resume(throwing: WireError.concurrentReceive(service: entry.service))
                 }
-                links.streams[handle]?.reader = (ticket, continuation)
             }
         } onCancel: {
-            links.onLoop { [handle] in $0.streams[handle]?.cancelReader(ticket) }
+            links.onLoop { [handle] in $0.streams[handle]?.cancel(ticket) }
         }
     }
 }
@@ -149,17 +140,13 @@ struct StreamEntry {
         for writer in woken { writer.continuation.resume() }
     }
 
-    /// Ends a writer's wait with `CancellationError`; does nothing if it was already woken.
-    mutating func cancelWriter(_ ticket: UInt64) {
-        guard let index = writers.firstIndex(where: { $0.ticket == ticket }) else { return }
-        writers.remove(at: index).continuation.resume(throwing: CancellationError())
-    }
-
-    /// Ends the reader's wait with `CancellationError`; does nothing if it was already woken.
-    mutating func cancelReader(_ ticket: UInt64) {
-        guard let waiting = reader, waiting.ticket == ticket else { return }
-        reader = nil
-        waiting.continuation.resume(throwing: CancellationError())
+    /// Ends a wait with `CancellationError`; does nothing if its task was already woken.
+    mutating func cancel(_ ticket: UInt64) {
+        if let index = writers.firstIndex(where: { $0.ticket == ticket }) {
+            writers.remove(at: index).continuation.resume(throwing: CancellationError())
+        } else if reader?.ticket == ticket {
+            reader.take()?.continuation.resume(throwing: CancellationError())
+        }
     }
 
     /// The error for a stream that can no longer send or receive.

@@ -3,7 +3,6 @@ internal import DequeModule
 
 /// One stream's state on a link.
 struct MuxStream {
-    let service: String
     let priority: StreamPriority
     /// The trace context of a stream that the peer opened.
     var traceparent = ""
@@ -37,11 +36,6 @@ struct MuxStream {
     var isReset = false
     /// Whether the peer reset the stream, regardless of the link's later state.
     var isResetByPeer = false
-
-    init(service: String, priority: StreamPriority) {
-        self.service = service
-        self.priority = priority
-    }
 
     /// The unframed bytes of the first message; nil if there is none or too little credit for a frame.
     var unframed: Int? {
