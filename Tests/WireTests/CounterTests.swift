@@ -81,7 +81,7 @@ extension PeerLinks {
         try await withPair { left, right in
             try await left.links.sendDatagram([1], to: right.address)
             await eventually("it is there") { await right.links.counters().datagramsIn == 1 }
-            let remainingBytes = PeerLinks.datagramBytes(inPacketOf: 1_200)
+            let remainingBytes = 1_200 - DatagramCipher.overhead
             try await right.links.sendDatagram([UInt8](repeating: 1, count: remainingBytes + 1), to: left.address)
             #expect(await right.links.counters().dropped(.unvalidated) == 1)
             #expect(await right.links.counters().datagramsOut == 0)

@@ -161,7 +161,7 @@ actor RawSocket {
             let longest = [UInt8](repeating: 7, count: 8_900)
             try await left.links.sendDatagram(longest, to: right.address)
             #expect(await right.links.datagrams.first { _ in true }?.bytes == longest)
-            #expect(PeerLinks.datagramBytes(inPacketOf: 1_200) == 1_156)
+            #expect(1_200 - DatagramCipher.overhead == 1_156)
         }
     }
 

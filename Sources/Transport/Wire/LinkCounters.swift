@@ -56,8 +56,6 @@ package struct LinkCounters: Sendable, Hashable {
         rekeys += sent.rekeys + received.rekeys
     }
 
-    mutating func drop(_ cause: DatagramDrop) { datagramDrops[cause, default: 0] += 1 }
-
     mutating func count(service name: String, _ change: (inout Service) -> Void) {
         let isKnown = services[name] != nil || services.count < WireLimits.countedServicesMax
         change(&services[isKnown ? name : "other", default: Service()])

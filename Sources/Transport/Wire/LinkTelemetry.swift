@@ -26,7 +26,7 @@ final class LinkTelemetry {
 
     /// Counts a dropped datagram and warns about it.
     func drop(_ cause: DatagramDrop, _ host: @autoclosure () -> String?) {
-        counted.drop(cause)
+        counted.datagramDrops[cause, default: 0] += 1
         warn(.datagrams(cause), "datagrams are dropped: \(cause.explanation)", host() ?? "?")
     }
 

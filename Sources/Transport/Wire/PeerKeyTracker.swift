@@ -34,13 +34,4 @@ final class PeerKeyTracker {
         noticedAt[peer] = now
         notices.yield(KeyMismatch(peer: peer, address: address))
     }
-
-    /// Records the key of a completed handshake; nil stands for this node's primary key.
-    func recordHandshake(
-        with key: KeyFingerprint?, to peer: PeerID, at address: PeerAddress, sealing: KeyFingerprint,
-        now: ContinuousClock.Instant
-    ) {
-        guard let key, key != sealing else { return dialKeys.heard(sealing, at: address, sealing: sealing) }
-        recordMismatch(key, of: peer, at: address, sealing: sealing, now: now)
-    }
 }

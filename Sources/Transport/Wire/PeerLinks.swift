@@ -6,8 +6,8 @@ package import UVLoop
 
 /// A node's peer transport: one UDP socket and one TCP listener on one address, encrypted with the cluster key.
 ///
-/// The actor and all its parts run on a dedicated libuv thread. `DatagramPort` owns the UDP socket, `LinkTable` maps
-/// peers to links, each `Link` moves its own bytes, and `StreamServer` serves the streams that peers open.
+/// The actor and all its parts run on a dedicated libuv thread. `LinkTable` maps peers to links, each `Link` moves its
+/// own bytes, and `StreamServer` serves the streams that peers open.
 package actor PeerLinks {
     /// Serves one stream that a peer opened.
     ///
@@ -20,22 +20,35 @@ package actor PeerLinks {
     private let ownsLoop: Bool
     var configuration: PeerLinkConfiguration
     let logger: Logger
-    let own: PeerID
+    /// This node's ID.
+    package nonisolated let peerID: PeerID
     /// Received datagrams, oldest first.
     ///
     /// When the buffer is full, the oldest are dropped.
     package nonisolated let datagrams: AsyncStream<ReceivedDatagram>
-    private let inbox: AsyncStream<ReceivedDatagram>.Continuation
+    let inbox: AsyncStream<ReceivedDatagram>.Continuation
     /// Peers that encrypt with another key than this node, rate-limited per peer.
     package nonisolated let keyMismatches: AsyncStream<KeyMismatch>
     private let keyMismatchFeed: AsyncStream<KeyMismatch>.Continuation
-    let datagramPort: DatagramPort
     let peerKeys: PeerKeyTracker
     let telemetry: LinkTelemetry
     let server: StreamServer
-    let watch = LinkKeepalive()
+
+    /// Nil before the node starts and after it stops.
+    var socket: UDPSocket?
+    /// Receives datagrams instead of the inbox.
+    var datagramHandler: DatagramHandler?
+    var datagramCipher: DatagramCipher
+    var replays = ReplayGuard()
+    /// The node and the send credit of each address.
+    var validator = AddressValidator()
+    var addresses = AddressCache()
+    var staleAnsweredAt: ContinuousClock.Instant?
 
     var listener: TCPListener?
+    /// Fires `checkLinks`.
+    var keepaliveTimer: LoopTimer?
+    var isKeepaliveScheduled = false
     /// The timer of the membership protocol.
     var wakeTimer: LoopTimer?
     /// The buffers for the bytes of links.
@@ -50,7 +63,7 @@ package actor PeerLinks {
     var streams: [UInt64: StreamEntry] = [:]
     var probes: [UInt64: TCPProbe] = [:]
     private var lastNumber: UInt64 = 0
-    private var isStopped = false
+    private(set) var isStopped = false
 
     package nonisolated var unownedExecutor: UnownedSerialExecutor { loop.asUnownedSerialExecutor() }
 
@@ -60,7 +73,7 @@ package actor PeerLinks {
     package init(configuration: PeerLinkConfiguration, logger: Logger, loop sharedLoop: LoopThread? = nil) throws {
         self.configuration = configuration
         self.logger = logger
-        own = PeerID(rawValue: configuration.identity.id)
+        peerID = PeerID(rawValue: configuration.identity.id)
         limiter = configuration.bulkRateMax.map { TokenBucket(rate: $0, now: .now) }
         server = StreamServer(bulkMax: configuration.servedBulkMax)
         telemetry = LinkTelemetry(clusterName: configuration.clusterName, logger: logger)
@@ -69,14 +82,12 @@ package actor PeerLinks {
         (keyMismatches, keyMismatchFeed) = AsyncStream.makeStream(
             of: KeyMismatch.self, bufferingPolicy: .bufferingNewest(WireLimits.loggedSourcesMax))
         peerKeys = PeerKeyTracker(notices: keyMismatchFeed)
-        datagramPort = try DatagramPort(
-            configuration: configuration, inbox: inbox, keys: peerKeys, telemetry: telemetry)
+        datagramCipher = try DatagramCipher(
+            keys: configuration.keys, clusterName: configuration.clusterName, node: configuration.identity.id,
+            bootID: configuration.bootID)
         ownsLoop = sharedLoop == nil
         loop = try sharedLoop ?? LoopThread()
     }
-
-    /// This node's ID.
-    package nonisolated var peerID: PeerID { own }
 
     /// Binds both sockets.
     ///
@@ -86,7 +97,7 @@ package actor PeerLinks {
         guard !isStopped else { throw WireError.stopped }
         do {
             let bound = try bindBoth()
-            watch.timer = try LoopTimer(loop: loop) { [weak self] in self?.assumeIsolated { $0.watch.tick(in: $0) } }
+            keepaliveTimer = try LoopTimer(loop: loop) { [weak self] in self?.assumeIsolated { $0.checkLinks() } }
             limitTimer = try LoopTimer(loop: loop) { [weak self] in self?.assumeIsolated { $0.resumeAfterRateLimit() } }
             server.keepaliveTimer = try LoopTimer(loop: loop) { [weak self] in
                 self?.assumeIsolated { $0.server.sendKeepalives(in: $0) }
@@ -99,15 +110,14 @@ package actor PeerLinks {
 
     /// With port 0, UDP takes the port that TCP got; if that is in use, both are bound again.
     private func bindBoth() throws(UVError) -> PeerAddress {
-        let attempts = configuration.bind.port == 0 ? 16 : 1
-        var remaining = attempts
+        var remaining = configuration.bind.port == 0 ? 16 : 1
         while true {
             remaining -= 1
             do {
                 return try bindOnce()
             } catch {
                 listener = nil
-                datagramPort.socket = nil
+                socket = nil
                 guard error.isAddressInUse, remaining > 0 else { throw error }
             }
         }
@@ -122,10 +132,10 @@ package actor PeerLinks {
         }
         let bound = try freshListener.localAddress()
         let freshSocket = try UDPSocket(loop: loop, address: bound) { [weak self] datagram in
-            self?.assumeIsolated { $0.datagramPort.receive(datagram) }
+            self?.assumeIsolated { $0.receive(datagram) }
         }
         listener = consume freshListener
-        datagramPort.socket = consume freshSocket
+        socket = consume freshSocket
         return PeerAddress(bound)
     }
 
@@ -136,10 +146,10 @@ package actor PeerLinks {
         for link in table.all { fail(link, .stopped) }
         for number in Array(probes.keys) { finishProbe(number, nil) }
         listener = nil
-        datagramPort.socket = nil
-        watch.timer = nil
+        socket = nil
+        keepaliveTimer = nil
         wakeTimer = nil
-        datagramPort.handler = nil
+        datagramHandler = nil
         limitTimer = nil
         inbox.finish()
         keyMismatchFeed.finish()
@@ -173,7 +183,6 @@ package actor PeerLinks {
         }
     }
 
-    var stopped: Bool { isStopped }
     var now: ContinuousClock.Instant { ContinuousClock.now }
 
     func nextNumber() -> UInt64 {
@@ -198,7 +207,7 @@ extension PeerLinks {
     ///
     /// Established links stay open, because they have their own session keys.
     package func replaceKeys(_ ring: ClusterKeyRing) throws {
-        try datagramPort.replaceKeys(ring)
+        try datagramCipher.replaceKeys(ring)
         configuration.keys = ring
     }
 

@@ -4,15 +4,14 @@ internal import Logging
 internal import UVLoop
 
 /// The interface for the membership protocol: datagrams, a timer, and updates about members.
+///
+/// Incoming datagrams that are foreign, replayed or from an outdated boot are dropped.
 extension PeerLinks {
     /// Receives datagrams directly on the event loop's thread.
     package typealias DatagramHandler = @Sendable (ReceivedDatagram) -> Void
 
-    /// Returns the maximum plaintext size for a packet of `packetBytes`.
-    package static func datagramBytes(inPacketOf packetBytes: Int) -> Int { packetBytes - DatagramCipher.overhead }
-
     /// Delivers further datagrams to `handler` instead of `datagrams`.
-    package func setDatagramHandler(_ handler: DatagramHandler?) { datagramPort.handler = handler }
+    package func setDatagramHandler(_ handler: DatagramHandler?) { datagramHandler = handler }
 
     /// Encrypts and sends `bytes`, best effort.
     ///
@@ -23,7 +22,79 @@ extension PeerLinks {
     /// - Throws: `WireError.datagramTooLong`, `WireError.stopped`.
     @discardableResult
     package func sendDatagram(_ bytes: [UInt8], to address: PeerAddress) throws -> Bool {
-        try datagramPort.send(bytes, to: address)
+        guard bytes.count <= WireLimits.datagramBytesMax else {
+            throw WireError.datagramTooLong(bytes: bytes.count, bytesMax: WireLimits.datagramBytesMax)
+        }
+        guard socket != nil else { throw WireError.stopped }
+        let receiver: DatagramCipher.Receiver?
+        var padded = 0
+        switch validator.permit(bytes.count + DatagramCipher.overhead, to: address, now: now) {
+        case .withheld:
+            telemetry.drop(.unvalidated, address.host)
+            return true
+        case .open(let isKnown):
+            receiver = nil
+            padded = isKnown ? WireLimits.silentPacketBytes : configuration.packetLimit
+        case .bound(let known): receiver = known
+        }
+        let packet = datagramCipher.seal(bytes, for: receiver, paddedTo: padded)
+        do {
+            try socket?.send(packet, to: addresses.kernelForm(of: address))
+            telemetry.counted.datagramsOut += 1
+            telemetry.counted.datagramBytesOut += UInt64(packet.count)
+            return true
+        } catch {
+            telemetry.counted.datagramsUnsent += 1
+            logger.debug("datagram not sent", metadata: ["peer": "\(address)", "error": "\(error)"])
+            return false
+        }
+    }
+
+    /// Handles a packet from the socket, or drops it and counts the cause.
+    func receive(_ incoming: IncomingDatagram) {
+        let packet = incoming.bytes
+        let unixSeconds = Self.unixSeconds
+        if let cause = datagramCipher.rejects(packet, now: unixSeconds) {
+            return telemetry.drop(cause, incoming.source?.host)
+        }
+        var bytes = [UInt8](packet)
+        let opened: DatagramCipher.Opened
+        switch datagramCipher.open(&bytes, now: unixSeconds) {
+        case .dropped(let cause): return telemetry.drop(cause, incoming.source?.host)
+        case .opened(let fields): opened = fields
+        }
+        guard let kernelSource = incoming.kernelSource, let address = addresses.name(of: kernelSource) else { return }
+        let peer = PeerID(rawValue: opened.node)
+        guard peer != peerID else { return telemetry.drop(.cloned, address.host) }
+        let sender = DatagramCipher.Receiver(node: opened.node, bootID: opened.bootID)
+        let datagram = ReceivedDatagram(bytes: bytes, source: address, sender: peer, senderBootID: opened.bootID)
+        switch replays.admit(node: opened.node, bootID: opened.bootID, counter: opened.counter) {
+        case .fresh: break
+        case .replayed: return telemetry.drop(.replayed, address.host)
+        case .staleBoot:
+            telemetry.drop(.staleBoot, address.host)
+            return deliverStale(datagram, from: sender, packetBytes: packet.count)
+        }
+        telemetry.counted.datagramsIn += 1
+        telemetry.counted.datagramBytesIn += UInt64(packet.count)
+        if opened.isRetired { telemetry.counted.datagramsUnderRetiredKey += 1 }
+        validator.recordReceived(sender, at: address, bytes: packet.count, isBound: opened.isBound, now: now)
+        if !opened.isPrimary {
+            peerKeys.recordMismatch(opened.key, of: peer, at: address, sealing: datagramCipher.sealingKey, now: now)
+        }
+        if let datagramHandler { return datagramHandler(datagram) }
+        if case .dropped = inbox.yield(datagram) { telemetry.drop(.overflow, address.host) }
+    }
+
+    /// Passes on at most one packet of an outdated boot per second.
+    ///
+    /// Gossip's reply is the only way in which a node that its clone has displaced learns of that.
+    private func deliverStale(_ datagram: ReceivedDatagram, from sender: DatagramCipher.Receiver, packetBytes: Int) {
+        if let last = staleAnsweredAt, last.duration(to: now) < WireLimits.staleReplyInterval { return }
+        guard let datagramHandler, validator.recordStale(sender, at: datagram.source, bytes: packetBytes, now: now)
+        else { return }
+        staleAnsweredAt = now
+        datagramHandler(datagram)
     }
 
     /// Sets the function that `wake(after:)` calls on the event loop's thread.
@@ -46,16 +117,16 @@ extension PeerLinks {
     ///
     /// All links are closed, because peers consider them links to a process that is gone.
     package func advanceBootID(_ bootID: UInt64) {
-        guard bootID > configuration.bootID, !stopped else { return }
+        guard bootID > configuration.bootID, !isStopped else { return }
         configuration.bootID = bootID
-        datagramPort.advanceBootID(bootID)
+        datagramCipher.advanceBootID(bootID)
         for link in table.all { close(link, "this node switched to a new boot ID") }
     }
 
     /// Binds packets for `address` to this node and boot ID from the member table, and closes links to its earlier
     /// boots.
     package func know(_ peer: PeerID, bootID: UInt64, at address: PeerAddress) {
-        datagramPort.know(peer, bootID: bootID, at: address)
+        validator.know(DatagramCipher.Receiver(node: peer.rawValue, bootID: bootID), at: address, now: now)
         for link in table.learn(bootID: bootID, of: peer) {
             fail(link, .linkBroken(peer: peer, reason: "the peer was restarted"))
         }
@@ -74,4 +145,45 @@ extension PeerLinks {
 
     /// The wall clock, for the grace periods of retired keys.
     package static var unixSeconds: UInt64 { UInt64(max(0, time(nil))) }
+}
+
+/// An authenticated datagram that is not a replay.
+package struct ReceivedDatagram: Sendable, Hashable {
+    /// The plaintext.
+    package let bytes: [UInt8]
+    /// The source address, to which replies go.
+    package let source: PeerAddress
+    /// The node ID in its nonce.
+    ///
+    /// Any holder of the cluster key could forge it; only links prove identities.
+    package let sender: PeerID
+    package let senderBootID: UInt64
+}
+
+/// Caches conversions between text addresses and socket addresses, which every datagram needs.
+struct AddressCache {
+    /// The maximum number of entries per direction; a full cache is cleared.
+    static let entriesMax = 8_192
+
+    private var names: [KernelAddress: PeerAddress] = [:]
+    private var kernelForms: [PeerAddress: KernelAddress] = [:]
+
+    /// Returns the text form; nil if the address has none.
+    mutating func name(of kernel: KernelAddress) -> PeerAddress? {
+        if let known = names[kernel] { return known }
+        guard let text = SocketAddress(kernel) else { return nil }
+        let name = PeerAddress(text)
+        if names.count >= Self.entriesMax { names = [:] }
+        names[kernel] = name
+        return name
+    }
+
+    /// Returns the socket address; throws if the text is not an address.
+    mutating func kernelForm(of name: PeerAddress) throws(UVError) -> KernelAddress {
+        if let known = kernelForms[name] { return known }
+        let kernel = try KernelAddress(SocketAddress(name))
+        if kernelForms.count >= Self.entriesMax { kernelForms = [:] }
+        kernelForms[name] = kernel
+        return kernel
+    }
 }

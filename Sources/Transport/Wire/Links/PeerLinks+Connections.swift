@@ -8,7 +8,7 @@ internal import UVLoop
 extension PeerLinks {
     func accepted(_ box: AcceptedConnection) {
         guard let connection = box.take() else { return }
-        guard !stopped, let remote = try? connection.remoteAddress(), admitHandshake(from: remote.host),
+        guard !isStopped, let remote = try? connection.remoteAddress(), admitHandshake(from: remote.host),
             table.count < WireLimits.linksMax
         else {
             telemetry.counted.handshakesRefused += 1
@@ -73,7 +73,7 @@ extension PeerLinks {
             number: nextNumber(), isDialer: isDialer, address: address, connection: connection, machine: machine,
             now: now)
         table.add(link)
-        watch.start(in: self)
+        scheduleKeepalive(after: configuration.times.tick)
         return link
     }
 
@@ -133,7 +133,7 @@ extension PeerLinks {
     }
 
     private func established(_ link: Link, _ peer: PeerID, _ bootID: UInt64) {
-        guard peer != own else {
+        guard peer != peerID else {
             return fail(link, .handshakeFailed(address: link.address, reason: WireError.selfDialed))
         }
         let (ours, theirs) = (configuration.versions, link.machine.peerVersions)
@@ -145,12 +145,15 @@ extension PeerLinks {
             return fail(link, error)
         }
         link.establish(peer: peer, bootID: bootID, protocolVersion: version, at: now)
-        peerKeys.recordHandshake(
-            with: link.machine.key, to: peer, at: link.address, sealing: configuration.keys.entries[0].fingerprint,
-            now: now)
+        let sealing = configuration.keys.entries[0].fingerprint
+        if let key = link.machine.key, key != sealing {
+            peerKeys.recordMismatch(key, of: peer, at: link.address, sealing: sealing, now: now)
+        } else {
+            peerKeys.dialKeys.heard(sealing, at: link.address, sealing: sealing)
+        }
         telemetry.counted.handshakesCompleted += 1
         if link.isDialer { telemetry.recordDial(of: link.address, failure: nil) }
-        if let outdated = table.choose(link, own: own) {
+        if let outdated = table.choose(link, own: peerID) {
             fail(outdated, .linkBroken(peer: peer, reason: "the peer was restarted"))
         }
         link.wakeDialers()

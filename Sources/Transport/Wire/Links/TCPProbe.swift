@@ -9,7 +9,7 @@ extension PeerLinks {
 
     /// Probes `address` with a new connection and returns the result within `wait`.
     package func probeTCP(at address: PeerAddress, within wait: Duration) async -> TCPProbeResult {
-        guard !stopped, listener != nil, probes.count < Self.probesMax else { return .silent }
+        guard !isStopped, listener != nil, probes.count < Self.probesMax else { return .silent }
         let number = nextNumber()
         do {
             let machine = try LinkMachine(role: .dialer, configuration: handshakeConfiguration(for: address))

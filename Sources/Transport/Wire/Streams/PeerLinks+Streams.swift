@@ -28,7 +28,7 @@ extension PeerLinks {
         guard (1...WireLimits.serviceNameBytesMax).contains(service.utf8.count) else {
             throw WireError.serviceNameTooLong(service)
         }
-        guard !stopped, listener != nil else { throw WireError.stopped }
+        guard !isStopped, listener != nil else { throw WireError.stopped }
         let link = try await establishedLink(to: address, expecting: expecting)
         try Task.checkCancellation()
         guard let peer = link.peer else { throw link.failure ?? .stopped }
@@ -82,7 +82,7 @@ extension PeerLinks {
     }
 
     private func accept(_ id: UInt32, _ service: String, _ priority: StreamPriority, on link: Link) {
-        guard server.handler != nil, let peer = link.peer, !stopped else {
+        guard server.handler != nil, let peer = link.peer, !isStopped else {
             link.machine.streams.reset(id)
             return
         }

@@ -43,7 +43,7 @@ final class StreamServer {
     }
 
     private func serve(_ accepted: consuming PendingStream, in links: isolated PeerLinks) {
-        guard let handler, !links.stopped else { return }
+        guard let handler, !links.isStopped else { return }
         let (service, priority, peer, stream) = (accepted.service, accepted.priority, accepted.peer, accepted.stream)
         let number = links.nextNumber()
         // An unstructured task, because the event loop cannot wait for a handler. Shutdown awaits it.
@@ -88,7 +88,7 @@ final class StreamServer {
     }
 
     private func scheduleKeepalive(in links: isolated PeerLinks) {
-        guard !isKeepaliveScheduled, !unserved.isEmpty, !links.stopped else { return }
+        guard !isKeepaliveScheduled, !unserved.isEmpty, !links.isStopped else { return }
         do {
             try keepaliveTimer?.start(after: links.configuration.times.queuedKeepaliveInterval)
             isKeepaliveScheduled = true
