@@ -1,3 +1,5 @@
+internal import Glibc
+
 /// Converts IP addresses between the bytes of a DNS record and text.
 enum IPAddressText {
     /// Formats 4 or 16 bytes; nil for other sizes and for addresses that cannot be a node's.
@@ -19,31 +21,9 @@ enum IPAddressText {
 
     /// Parses an address into 4 or 16 bytes; nil if it is invalid.
     static func bytes(of text: String) -> [UInt8]? {
-        if text.utf8.contains(UInt8(ascii: ":")) { return bytes(ofIPv6: text) }
-        let parts = text.split(separator: ".", omittingEmptySubsequences: false)
-        let bytes = parts.compactMap { UInt8($0) }
-        return parts.count == 4 && bytes.count == 4 ? bytes : nil
-    }
-
-    /// Groups of hex digits with one "::" at most (RFC 4291, section 2.2); no zone, no dotted tail.
-    private static func bytes(ofIPv6 text: String) -> [UInt8]? {
-        func groups(_ part: Substring) -> [UInt16]? {
-            guard !part.isEmpty else { return [] }
-            let texts = part.split(separator: ":", omittingEmptySubsequences: false)
-            let numbers = texts.compactMap { $0.utf8.count <= 4 ? UInt16($0, radix: 16) : nil }
-            return numbers.count == texts.count ? numbers : nil
-        }
-        var all: [UInt16]
-        if let gap = text.firstRange(of: "::") {
-            guard let head = groups(text[..<gap.lowerBound]), let tail = groups(text[gap.upperBound...]),
-                head.count + tail.count < 8
-            else { return nil }
-            all = head + [UInt16](repeating: 0, count: 8 - head.count - tail.count) + tail
-        } else {
-            guard let whole = groups(text[...]) else { return nil }
-            all = whole
-        }
-        guard all.count == 8 else { return nil }
-        return all.flatMap { [UInt8($0 >> 8), UInt8(truncatingIfNeeded: $0)] }
+        var bytes = [UInt8](repeating: 0, count: 16)
+        if inet_pton(AF_INET, text, &bytes) == 1 { return Array(bytes.prefix(4)) }
+        // An IPv6 address with a dotted tail is not announced.
+        return !text.utf8.contains(UInt8(ascii: ".")) && inet_pton(AF_INET6, text, &bytes) == 1 ? bytes : nil
     }
 }

@@ -46,28 +46,21 @@ package enum SeedName: Hashable, Sendable, CustomStringConvertible {
 extension PeerLinks {
     /// Resolves a seed to its current addresses, best first, without caching.
     package nonisolated func resolve(_ seed: SeedName) async throws -> [PeerAddress] {
-        try await seed.addresses(from: loop)
-    }
-}
-
-extension SeedName {
-    /// Resolves the name with the system's resolver on `loop`.
-    fileprivate func addresses(from loop: LoopThread) async throws -> [PeerAddress] {
-        switch self {
-        case .endpoint(let address): return try await Self.addresses(of: address, from: loop)
-        case .service(let name): return try await Self.service(name, from: loop)
+        switch seed {
+        case .endpoint(let address): try await resolve(endpoint: address)
+        case .service(let name): try await resolve(service: name)
         }
     }
 
-    private static func service(_ name: String, from loop: LoopThread) async throws -> [PeerAddress] {
+    private nonisolated func resolve(service name: String) async throws -> [PeerAddress] {
         let isWhole = name.hasPrefix("_")
         do {
-            let records = try await loop.serviceRecords(of: isWhole ? name : servicePrefix + name)
+            let records = try await loop.serviceRecords(of: isWhole ? name : SeedName.servicePrefix + name)
             var found: [PeerAddress] = []
             var failure: (any Error)?
             for record in records {
                 do {
-                    found += try await addresses(of: PeerAddress(host: record.target, port: record.port), from: loop)
+                    found += try await resolve(endpoint: PeerAddress(host: record.target, port: record.port))
                 } catch {
                     failure = error
                 }
@@ -78,10 +71,10 @@ extension SeedName {
             guard !isWhole else { throw WireError.unresolved(name: name, reason: error.reason) }
         }
         guard !isWhole else { throw WireError.unresolved(name: name, reason: "it has no SRV records") }
-        return try await addresses(of: PeerAddress(host: name, port: defaultPort), from: loop)
+        return try await resolve(endpoint: PeerAddress(host: name, port: SeedName.defaultPort))
     }
 
-    private static func addresses(of endpoint: PeerAddress, from loop: LoopThread) async throws -> [PeerAddress] {
+    private nonisolated func resolve(endpoint: PeerAddress) async throws -> [PeerAddress] {
         do {
             return try await loop.resolve(host: endpoint.host, port: endpoint.port).map { PeerAddress($0) }
         } catch {
