@@ -187,7 +187,7 @@ extension ClusterSimulation {
             } else if nodes[target].pausedUntil != nil || !handshake(requester, target) {
                 outcome = .accepted
             } else {
-                outcome = .answered(peer: Self.id(of: target), bootID: nodes[target].boots)
+                outcome = .answered(peer: Self.id(of: nodes[target].identity), bootID: nodes[target].boots)
             }
         }
         // The shell waits for the process's reply until the timeout.
