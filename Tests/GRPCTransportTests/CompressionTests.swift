@@ -29,7 +29,9 @@ struct CompressionTests {
 
     @Test
     func `a message that decompresses beyond the limit is rejected`() {
-        #expect(throws: GzipMessage.Failure.tooLarge(max: 4_999)) {
+        let tooLarge = RPCError(
+            code: .resourceExhausted, message: "a compressed message is larger than the limit of 4999")
+        #expect(throws: tooLarge) {
             try GzipMessage.inflated(Self.zerosInGzip, bytesMax: 4_999)
         }
     }
@@ -37,11 +39,13 @@ struct CompressionTests {
     @Test
     func `a message truncated at any point is rejected`() {
         for count in 0..<Self.helloInGzip.count {
-            #expect(throws: GzipMessage.Failure.damaged("unexpected end of data")) {
+            let truncated = RPCError(
+                code: .internalError, message: "a compressed message is corrupt: unexpected end of data")
+            #expect(throws: truncated) {
                 try GzipMessage.inflated(Array(Self.helloInGzip.prefix(count)), bytesMax: 100)
             }
         }
-        #expect(throws: GzipMessage.Failure.self) { try GzipMessage.inflated(Self.hello, bytesMax: 100) }
+        #expect(throws: RPCError.self) { try GzipMessage.inflated(Self.hello, bytesMax: 100) }
     }
 
     @Test

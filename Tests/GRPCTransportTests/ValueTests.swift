@@ -23,11 +23,15 @@ struct ValueTests {
     @Test
     func `unexpectedly compressed and oversized messages are errors`() {
         var reader = MessageReader(bytesMax: 200)
-        #expect(throws: MessageReader.Failure.compressed) {
+        let compressed = RPCError(
+            code: .internalError, message: "a message is compressed, though the call's headers name no encoding")
+        #expect(throws: compressed) {
             try [1, 0, 0, 0, 1].withUnsafeBytes { (bytes) in try reader.take(bytes) { _, _ in } }
         }
         reader = MessageReader(bytesMax: 200)
-        #expect(throws: MessageReader.Failure.tooLarge(bytes: 201, max: 200)) {
+        let tooLarge = RPCError(
+            code: .resourceExhausted, message: "a message of 201 bytes is larger than the limit of 200")
+        #expect(throws: tooLarge) {
             try [UInt8]([0, 0, 0, 0, 201]).withUnsafeBytes { try reader.take($0) { _, _ in } }
         }
     }

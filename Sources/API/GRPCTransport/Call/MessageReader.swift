@@ -1,15 +1,8 @@
 internal import CZlib
+internal import GRPCCore
 
 /// Splits a byte stream into gRPC messages, each a flag byte, a four-byte length and the content.
 struct MessageReader {
-    enum Failure: Error, Hashable {
-        /// A message is flagged as compressed, but the call's headers name no encoding.
-        case compressed
-        /// A flag that gRPC does not know.
-        case unknownFlag(UInt8)
-        case tooLarge(bytes: Int, max: Int)
-    }
-
     static let prefixBytes = 5
     /// Limits the memory reserved for a message before its content arrives.
     private static let reservedBytesMax = 256 << 10
@@ -32,7 +25,7 @@ struct MessageReader {
     /// Consumes bytes and delivers each completed message, without decompressing it.
     mutating func take(
         _ bytes: UnsafeRawBufferPointer, _ found: (_ message: [UInt8], _ encoding: MessageEncoding) -> Void
-    ) throws(Failure) {
+    ) throws(RPCError) {
         var rest = bytes[...]
         while true {
             while prefixCount < Self.prefixBytes {
@@ -51,12 +44,21 @@ struct MessageReader {
         }
     }
 
-    private mutating func begin() throws(Failure) {
+    private mutating func begin() throws(RPCError) {
         let flag = UInt8(truncatingIfNeeded: prefix >> 32)
-        guard flag <= 1 else { throw .unknownFlag(flag) }
-        guard flag == 0 || encoding != .identity else { throw .compressed }
+        guard flag <= 1 else {
+            throw RPCError(code: .internalError, message: "a message begins with \(flag) instead of 0 or 1")
+        }
+        guard flag == 0 || encoding != .identity else {
+            throw RPCError(
+                code: .internalError, message: "a message is compressed, though the call's headers name no encoding")
+        }
         length = Int(UInt32(truncatingIfNeeded: prefix))
-        guard length <= bytesMax else { throw .tooLarge(bytes: length, max: bytesMax) }
+        guard length <= bytesMax else {
+            throw RPCError(
+                code: .resourceExhausted,
+                message: "a message of \(length) bytes is larger than the limit of \(bytesMax)")
+        }
         message.reserveCapacity(min(length, Self.reservedBytesMax))
     }
 
@@ -82,17 +84,10 @@ enum MessageEncoding: String, CaseIterable, Sendable {
 
 /// Decompresses gzip-encoded messages.
 enum GzipMessage {
-    enum Failure: Error, Hashable {
-        /// The decompressed message exceeds the size limit.
-        case tooLarge(max: Int)
-        /// Carries zlib's error message.
-        case damaged(String)
-    }
-
     private static let pieceBytes = 64 << 10
 
     /// Decompresses a message, allocating incrementally so that a tiny input cannot reserve gigabytes.
-    static func inflated(_ bytes: [UInt8], bytesMax: Int) throws(Failure) -> [UInt8] {
+    static func inflated(_ bytes: [UInt8], bytesMax: Int) throws(RPCError) -> [UInt8] {
         // zlib requires a stable address.
         let stream = UnsafeMutablePointer<z_stream>.allocate(capacity: 1)
         stream.initialize(to: z_stream())
@@ -108,12 +103,14 @@ enum GzipMessage {
             stream.pointee.avail_in = UInt32(input.count)
             while code == Z_OK, message.count <= bytesMax { code = inflatePiece(stream, onto: &message) }
         }
-        guard message.count <= bytesMax else { throw .tooLarge(max: bytesMax) }
-        switch code {
-        case Z_STREAM_END: return message
-        case Z_BUF_ERROR: throw .damaged("unexpected end of data")
-        default: throw .damaged(stream.pointee.msg.map { String(cString: $0) } ?? "zlib error \(code)")
+        guard message.count <= bytesMax else {
+            throw RPCError(
+                code: .resourceExhausted, message: "a compressed message is larger than the limit of \(bytesMax)")
         }
+        guard code != Z_STREAM_END else { return message }
+        let text = stream.pointee.msg.map { String(cString: $0) } ?? "zlib error \(code)"
+        let reason = code == Z_BUF_ERROR ? "unexpected end of data" : text
+        throw RPCError(code: .internalError, message: "a compressed message is corrupt: \(reason)")
     }
 
     /// - Returns: zlib's code: `Z_OK` when there may be more, `Z_STREAM_END` at the end.

@@ -67,15 +67,20 @@ extension HTTP2Connection {
     func finish(_ state: CallState, _ status: Status, _ metadata: Metadata) {
         locked {
             guard !state.isClosed, !state.isFinished else { return }
-            state.isFinished = true
-            if state.hasHead {
-                state.trailers = ResponseHead.trailers(status, metadata)
-                feed(state)
-            } else {
-                state.hasHead = true
-                mayHaveOutput = true
-                session?.respond(state.id, ResponseHead.onlyTrailers(status, metadata), hasBody: false)
-            }
+            sendStatus(status, metadata, on: state)
+        }
+    }
+
+    /// Queues the trailers of a response, or a trailers-only response; the caller holds the lock.
+    func sendStatus(_ status: Status, _ metadata: Metadata, on state: CallState) {
+        state.isFinished = true
+        if state.hasHead {
+            state.trailers = ResponseHead.trailers(status, metadata)
+            feed(state)
+        } else {
+            state.hasHead = true
+            mayHaveOutput = true
+            session?.respond(state.id, ResponseHead.onlyTrailers(status, metadata), hasBody: false)
         }
     }
 
@@ -141,25 +146,16 @@ extension HTTP2Connection {
     ///
     /// This happens on reading, so that queued messages stay small.
     private func inflated(_ message: [UInt8], on state: CallState) throws(RPCError) -> [UInt8] {
-        let failure: RPCError
-        do throws(GzipMessage.Failure) {
+        do throws(RPCError) {
             return try GzipMessage.inflated(message, bytesMax: state.messageBytesMax)
         } catch {
-            failure =
-                switch error {
-                case .tooLarge(let max):
-                    RPCError(
-                        code: .resourceExhausted, message: "a compressed message is larger than the limit of \(max)")
-                case .damaged(let reason):
-                    RPCError(code: .internalError, message: "a compressed message is corrupt: \(reason)")
-                }
+            locked {
+                guard !state.isClosed, !state.isFinished else { return }
+                mayHaveOutput = true
+                refuse(state, error)
+            }
+            throw error
         }
-        locked {
-            guard !state.isClosed, !state.isFinished else { return }
-            mayHaveOutput = true
-            refuse(state, failure)
-        }
-        throw failure
     }
 
     private func take(from state: CallState) -> CallState.Taken {

@@ -4,7 +4,8 @@ internal import GRPCCore
 /// Inbound events.
 ///
 /// The session delivers them under the lock, within `receive` and `nextOutput`.
-extension HTTP2Connection: SessionEvents {
+extension HTTP2Connection {
+    /// A complete header list arrived: the initial headers or the trailers.
     func received(_ fields: [HeaderField], on stream: Int32) {
         if let state = states[stream] { return receivedMore(fields, on: state) }
         guard role == .server else { return }
@@ -54,18 +55,10 @@ extension HTTP2Connection: SessionEvents {
         state.unacknowledgedBytes += bytes.count
         state.unreadBytes += bytes.count
         unreadBytes += bytes.count
-        do throws(MessageReader.Failure) {
+        do throws(RPCError) {
             try state.reader.take(bytes) { state.received.append(.message($0, $1)) }
         } catch {
-            let (code, message): (RPCError.Code, String) =
-                switch error {
-                case .compressed:
-                    (.internalError, "a message is compressed, though the call's headers name no encoding")
-                case .unknownFlag(let flag): (.internalError, "a message begins with \(flag) instead of 0 or 1")
-                case .tooLarge(let bytes, let max):
-                    (.resourceExhausted, "a message of \(bytes) bytes is larger than the limit of \(max)")
-                }
-            refuse(state, RPCError(code: code, message: message))
+            refuse(state, error)
         }
         guard !state.readers.isEmpty else { return }
         if state.received.isEmpty {
@@ -78,16 +71,7 @@ extension HTTP2Connection: SessionEvents {
     /// Aborts a call because of invalid input, and reports the reason to the peer.
     func refuse(_ state: CallState, _ error: RPCError) {
         if role == .server {
-            let status = Status(code: Status.Code(error.code), message: error.message)
-            if state.hasHead {
-                state.isFinished = true
-                state.trailers = ResponseHead.trailers(status, [:])
-                feed(state)
-            } else {
-                state.hasHead = true
-                state.isFinished = true
-                session?.respond(state.id, ResponseHead.onlyTrailers(status), hasBody: false)
-            }
+            sendStatus(Status(code: Status.Code(error.code), message: error.message), [:], on: state)
         } else {
             states[state.id] = nil
             session?.reset(state.id, code: NGHTTP2_CANCEL)
@@ -97,6 +81,7 @@ extension HTTP2Connection: SessionEvents {
         if role == .client { ended(state, .failure(error)) }
     }
 
+    /// The peer has finished sending on the stream.
     func receivedEnd(of stream: Int32) {
         guard let state = states[stream], state.end == nil else { return }
         state.end =
@@ -110,6 +95,7 @@ extension HTTP2Connection: SessionEvents {
         wake(&state.readers)
     }
 
+    /// The stream is closed; `code` is the HTTP/2 error code, or 0.
     func closed(_ stream: Int32, code: UInt32) {
         guard let state = states.removeValue(forKey: stream) else { return }
         let isComplete = state.hasSentAll && state.end != nil
@@ -133,17 +119,20 @@ extension HTTP2Connection: SessionEvents {
         return RPCError(code: meaning, message: "the peer ended the call: \(name)")
     }
 
+    /// The peer acknowledged the PING from `announceShutdown`.
     func pingAcknowledged() {
         guard phase == .announced else { return }
         phase = .draining
         session?.refuseStreams()
     }
 
+    /// The peer accepts no new streams.
     func receivedGoAway() {
         guard role == .client, closing == nil else { return }
         closing = RPCError(code: .unavailable, message: "the peer is shutting down")
     }
 
+    /// Fills `destination` with the stream's queued bytes.
     func fill(_ destination: UnsafeMutableRawBufferPointer, for stream: Int32) -> OutgoingPart {
         guard let state = states[stream] else { return .none }
         let count = state.unsent.move(into: destination)

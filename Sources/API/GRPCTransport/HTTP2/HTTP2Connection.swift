@@ -7,7 +7,7 @@ internal import Glibc
 // @unchecked: all mutable state is accessed under `lock`, through `locked`.
 final class HTTP2Connection: @unchecked Sendable {
     let limits: HTTP2Limits
-    let role: HTTP2Session.Role
+    let role: HTTP2Role
     /// The incoming calls, on a server.
     let calls: AsyncStream<IncomingCall>
 
@@ -50,12 +50,12 @@ final class HTTP2Connection: @unchecked Sendable {
         case closed
     }
 
-    init(_ role: HTTP2Session.Role, limits: HTTP2Limits) {
+    init(_ role: HTTP2Role, limits: HTTP2Limits) {
         self.role = role
         self.limits = limits
         // Bounded by `callsMax` and by `FloodGuard`.
         (calls, arriving) = AsyncStream.makeStream()
-        session = HTTP2Session(role, limits: limits, events: self)
+        session = HTTP2Session(role, limits: limits, connection: self)
     }
 
     /// Runs `body` under the lock, and then the actions that it deferred.
@@ -101,7 +101,7 @@ final class HTTP2Connection: @unchecked Sendable {
             let (bytes, isOver) = locked { takeOutput() }
             if let bytes { return bytes }
             if isOver || Task.isCancelled { return nil }
-            await wait(in: \.senders) { !self.mayHaveOutput && self.phase != .closed }
+            await wait(on: self, \.senders) { !self.mayHaveOutput && self.phase != .closed }
         }
     }
 
@@ -122,12 +122,6 @@ final class HTTP2Connection: @unchecked Sendable {
     }
 
     /// Suspends while `mustWait` holds, until the list is woken or the task is cancelled.
-    func wait(
-        in list: ReferenceWritableKeyPath<HTTP2Connection, WaitList>, while mustWait: () -> Bool
-    ) async {
-        await wait(on: self, list, while: mustWait)
-    }
-
     func wait<Owner: AnyObject & Sendable>(
         on owner: Owner, _ list: ReferenceWritableKeyPath<Owner, WaitList>, while mustWait: () -> Bool
     ) async {
@@ -157,7 +151,7 @@ final class HTTP2Connection: @unchecked Sendable {
     // MARK: Shutdown
 
     /// Returns when the connection is closed or the task is cancelled.
-    func waitUntilClosed() async { await wait(in: \.observers) { self.phase != .closed } }
+    func waitUntilClosed() async { await wait(on: self, \.observers) { self.phase != .closed } }
 
     /// Closes the connection immediately; active calls fail with `error`.
     func close(_ error: RPCError) {

@@ -1,20 +1,9 @@
 internal import CNGHTTP2
 
-/// The events that a session delivers to its connection, in frame order.
-protocol SessionEvents: AnyObject {
-    /// A complete header list arrived: the initial headers or the trailers.
-    func received(_ fields: [HeaderField], on stream: Int32)
-    func received(_ bytes: UnsafeRawBufferPointer, on stream: Int32)
-    /// The peer has finished sending on the stream.
-    func receivedEnd(of stream: Int32)
-    /// The stream is closed; `code` is the HTTP/2 error code, or 0.
-    func closed(_ stream: Int32, code: UInt32)
-    /// The peer acknowledged the PING from `announceShutdown`.
-    func pingAcknowledged()
-    /// The peer accepts no new streams.
-    func receivedGoAway()
-    /// Fills `room` with the stream's queued bytes.
-    func fill(_ destination: UnsafeMutableRawBufferPointer, for stream: Int32) -> OutgoingPart
+/// The side of an HTTP/2 connection.
+package enum HTTP2Role: Sendable {
+    case client
+    case server
 }
 
 /// The result of asking a stream for bytes to send.
@@ -37,17 +26,12 @@ enum OutgoingPart {
 /// acknowledgements (1,000), entries per SETTINGS frame (32), and CONTINUATION frames per header list. This class adds
 /// limits on the size of header lists and on floods of frames without content.
 ///
-/// Not thread-safe. Events are delivered within `receive` and `output`.
+/// Not thread-safe. Events are delivered to the connection, in frame order, within `receive` and `output`.
 final class HTTP2Session {
-    enum Role {
-        case client
-        case server
-    }
-
     private var session: OpaquePointer?
-    private let role: Role
+    private let role: HTTP2Role
     private let limits: HTTP2Limits
-    private unowned let events: any SessionEvents
+    fileprivate unowned let connection: HTTP2Connection
     private var floodGuard: FloodGuard
     private var now: ContinuousClock.Instant
     private var isFlooded = false
@@ -58,10 +42,10 @@ final class HTTP2Session {
     private var fields: [HeaderField] = []
     private var fieldBytes = 0
 
-    init(_ role: Role, limits: HTTP2Limits, events: any SessionEvents) {
+    init(_ role: HTTP2Role, limits: HTTP2Limits, connection: HTTP2Connection) {
         self.role = role
         self.limits = limits
-        self.events = events
+        self.connection = connection
         now = .now
         floodGuard = FloodGuard(now: now)
         var callbacks: OpaquePointer?
@@ -205,7 +189,7 @@ final class HTTP2Session {
     private func fill(
         _ stream: Int32, _ buffer: UnsafeMutablePointer<UInt8>?, _ length: Int, _ flags: UnsafeMutablePointer<UInt32>?
     ) -> Int {
-        switch events.fill(UnsafeMutableRawBufferPointer(start: buffer, count: length), for: stream) {
+        switch connection.fill(UnsafeMutableRawBufferPointer(start: buffer, count: length), for: stream) {
         case .some(let count): return count
         case .later: return Int(NGHTTP2_ERR_DEFERRED.rawValue)
         case .none: return Int(NGHTTP2_ERR_TEMPORAL_CALLBACK_FAILURE.rawValue)
@@ -269,18 +253,16 @@ extension HTTP2Session {
         let isLast = UInt32(head.flags) & NGHTTP2_FLAG_END_STREAM.rawValue != 0
         switch UInt32(head.type) {
         case NGHTTP2_HEADERS.rawValue:
-            events.received(fields, on: head.stream_id)
+            connection.received(fields, on: head.stream_id)
             headersBegin()
-            if isLast { events.receivedEnd(of: head.stream_id) }
-        case NGHTTP2_DATA.rawValue: if isLast { events.receivedEnd(of: head.stream_id) }
+            if isLast { connection.receivedEnd(of: head.stream_id) }
+        case NGHTTP2_DATA.rawValue: if isLast { connection.receivedEnd(of: head.stream_id) }
         case NGHTTP2_PING.rawValue:
-            if UInt32(head.flags) & NGHTTP2_FLAG_ACK.rawValue != 0 { events.pingAcknowledged() }
-        case NGHTTP2_GOAWAY.rawValue: events.receivedGoAway()
+            if UInt32(head.flags) & NGHTTP2_FLAG_ACK.rawValue != 0 { connection.pingAcknowledged() }
+        case NGHTTP2_GOAWAY.rawValue: connection.receivedGoAway()
         default: break
         }
     }
-
-    func dataReceived(_ bytes: UnsafeRawBufferPointer, on stream: Int32) { events.received(bytes, on: stream) }
 
     func frameSent(_ head: nghttp2_frame_hd) {
         if head.type == NGHTTP2_DATA.rawValue || head.type == NGHTTP2_HEADERS.rawValue { floodGuard.usefulFrame() }
@@ -290,8 +272,6 @@ extension HTTP2Session {
         else { return }
         reset(head.stream_id, code: NGHTTP2_NO_ERROR)
     }
-
-    func streamClosed(_ stream: Int32, code: UInt32) { events.closed(stream, code: code) }
 
     /// Counts the end of a client's call.
     func callEnded(wasAnswered: Bool) {
@@ -334,7 +314,7 @@ enum SessionCallbacks {
             return 0
         }
         nghttp2_session_callbacks_set_on_data_chunk_recv_callback(callbacks) { _, _, stream, bytes, count, context in
-            SessionCallbacks.session(context)?.dataReceived(
+            SessionCallbacks.session(context)?.connection.received(
                 UnsafeRawBufferPointer(start: bytes, count: count), on: stream)
             return 0
         }
@@ -343,7 +323,7 @@ enum SessionCallbacks {
             return 0
         }
         nghttp2_session_callbacks_set_on_stream_close_callback(callbacks) { _, stream, code, context in
-            SessionCallbacks.session(context)?.streamClosed(stream, code: code)
+            SessionCallbacks.session(context)?.connection.closed(stream, code: code)
             return 0
         }
     }

@@ -1,5 +1,4 @@
 internal import GRPCCore
-internal import Synchronization
 
 /// A bidirectional byte stream, which one task reads and another writes.
 ///
@@ -14,60 +13,40 @@ protocol ByteChannel: Sendable {
 }
 
 extension HTTP2Connection {
-    private enum Finished {
-        case reading
-        case writing
-        case watching
-    }
-
     /// Runs the connection over a channel until either side closes it.
     func run(over channel: some ByteChannel) async {
-        let reason = await withTaskGroup(of: Finished.self) { group in
-            let failure = FirstFailure()
+        var message = "the connection ended"
+        // Each task returns whether the connection is over.
+        await withThrowingTaskGroup(of: Bool.self) { group in
             group.addTask {
-                do {
-                    while let bytes = try await channel.read() {
-                        guard bytes.withUnsafeBytes({ self.receive($0) }) else {
-                            // Allow time for the peer to receive the reason.
-                            try await Task.sleep(for: HTTP2Limits.shutdownTimeout)
-                            break
-                        }
+                while let bytes = try await channel.read() {
+                    guard bytes.withUnsafeBytes({ self.receive($0) }) else {
+                        // Allow time for the peer to receive the reason.
+                        try await Task.sleep(for: HTTP2Limits.shutdownTimeout)
+                        break
                     }
-                } catch { failure.record(error) }
-                return .reading
+                }
+                return true
             }
             group.addTask {
-                do {
-                    while let bytes = await self.nextOutput() { try await channel.write(bytes) }
-                } catch { failure.record(error) }
-                return .writing
+                while let bytes = await self.nextOutput() { try await channel.write(bytes) }
+                return true
             }
             if role == .server {
                 group.addTask {
                     try? await Task.sleep(for: HTTP2Limits.handshakeTimeout)
-                    return .watching
+                    return !self.hasReceivedBytes
                 }
             }
-            while let finished = await group.next() {
-                if case .watching = finished, hasReceivedBytes { continue }
-                break
+            do {
+                while try await group.next() == false {}
+            } catch {
+                // The direction that failed first explains why the connection broke.
+                if !(error is CancellationError) { message += ": \(error)" }
             }
             group.cancelAll()
             channel.close()
-            return failure.text
         }
-        close(RPCError(code: .unavailable, message: "the connection ended" + (reason.map { ": \($0)" } ?? "")))
-    }
-}
-
-/// Keeps the error of the direction that failed first, which explains why a connection broke.
-final class FirstFailure: Sendable {
-    private let first = Mutex<String?>(nil)
-
-    var text: String? { first.withLock { $0 } }
-
-    func record(_ error: any Error) {
-        guard !(error is CancellationError) else { return }
-        first.withLock { if $0 == nil { $0 = "\(error)" } }
+        close(RPCError(code: .unavailable, message: message))
     }
 }

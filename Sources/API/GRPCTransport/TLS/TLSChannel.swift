@@ -47,15 +47,11 @@ final class TLSChannel<Lower: ByteChannel>: ByteChannel, @unchecked Sendable {
             let (status, output) = locked { (outcome(of: SSL_do_handshake(ssl)), takeOutput()) }
             // On failure, the output is an alert that tells the peer why.
             if !output.isEmpty { try await lower.write(output) }
-            switch status {
-            case .done: break
-            case .needsBytes:
-                try await feed(orFail: "the peer ended the connection during the TLS handshake")
-                continue
-            case .end: throw TLSError(reason: "the peer ended the connection during the TLS handshake")
-            case .failed(let error): throw error
+            if case .done = status { break }
+            if case .failed(let error) = status { throw error }
+            guard case .needsBytes = status, try await feed() else {
+                throw TLSError(reason: "the peer ended the connection during the TLS handshake")
             }
-            break
         }
         // The remote driver of buildx offers no ALPN protocol. A client that offers only others has failed above.
         guard context.isServer || locked({ speaksHTTP2 }) else {
@@ -155,10 +151,6 @@ final class TLSChannel<Lower: ByteChannel>: ByteChannel, @unchecked Sendable {
         guard let bytes = try await lower.read() else { return false }
         locked { _ = bytes.withUnsafeBytes { BIO_write(incoming, $0.baseAddress, Int32($0.count)) } }
         return true
-    }
-
-    private func feed(orFail reason: String) async throws {
-        guard try await feed() else { throw TLSError(reason: reason) }
     }
 
     private func locked<Value>(_ body: () -> Value) -> Value {

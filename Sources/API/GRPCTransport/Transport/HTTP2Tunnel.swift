@@ -5,15 +5,10 @@ internal import GRPCCore
 /// One task sends the result of `nextOutput`, and another calls `receive`. No further backpressure is needed: HTTP/2's
 /// windows bound the input, and output is produced on demand.
 package struct HTTP2Tunnel: Sendable {
-    package enum Side: Sendable {
-        case client
-        case server
-    }
-
     let connection: HTTP2Connection
 
-    package init(_ side: Side, limits: HTTP2Limits) {
-        connection = HTTP2Connection(side == .client ? .client : .server, limits: limits)
+    package init(_ role: HTTP2Role, limits: HTTP2Limits) {
+        connection = HTTP2Connection(role, limits: limits)
     }
 
     /// Waits for the next bytes to send; nil if the connection has ended or the task is cancelled.
