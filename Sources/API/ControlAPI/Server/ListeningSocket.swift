@@ -1,4 +1,5 @@
 internal import Foundation
+internal import GRPCTransport
 internal import Glibc
 
 /// A listening socket, to which clients can connect before the server accepts.
@@ -30,20 +31,12 @@ package struct ListeningSocket: Sendable {
     }
 
     private static func openUnix(_ path: String, _ address: APIAddress) throws(APIServerError) -> CInt {
-        try createParent(of: path, address)
-        try removeStale(path, address)
-        let descriptor = socket(AF_UNIX, CInt(SOCK_STREAM.rawValue | SOCK_CLOEXEC.rawValue), 0)
-        guard descriptor >= 0 else { throw failure("socket", address) }
-        do throws(APIServerError) {
-            let bound = withUnixAddress(path) { bind(descriptor, $0, $1) }
-            guard bound == 0 else { throw errno == EADDRINUSE ? .inUse(address) : failure("bind", address) }
-            guard chmod(path, unixMode) == 0 else { throw failure("chmod", address) }
-            guard listen(descriptor, backlog) == 0 else { throw failure("listen", address) }
-        } catch {
-            _ = Glibc.close(descriptor)
-            throw error
+        guard let name = StreamAddress(path: path) else {
+            throw .cannotListen(address, call: "bind", reason: "the path is too long")
         }
-        return descriptor
+        try createParent(of: path, address)
+        try removeStale(path, name, address)
+        return try listen(at: name, address)
     }
 
     private static func createParent(of path: String, _ address: APIAddress) throws(APIServerError) {
@@ -53,7 +46,7 @@ package struct ListeningSocket: Sendable {
     }
 
     /// Removes a socket file without a listener, which a killed process has left.
-    private static func removeStale(_ path: String, _ address: APIAddress) throws(APIServerError) {
+    private static func removeStale(_ path: String, _ name: StreamAddress, _ address: APIAddress) throws(APIServerError) {
         guard let attributes = try? FileManager.default.attributesOfItem(atPath: path) else { return }
         guard attributes[.type] as? FileAttributeType == .typeSocket else {
             throw .cannotListen(address, call: "bind", reason: "the path exists and is not a socket; remove it")
@@ -62,73 +55,52 @@ package struct ListeningSocket: Sendable {
         guard probe >= 0 else { throw failure("socket", address) }
         defer { _ = Glibc.close(probe) }
         // EAGAIN means that there is a listener whose backlog is full.
-        if withUnixAddress(path, { connect(probe, $0, $1) }) == 0 || errno == EAGAIN { throw .inUse(address) }
+        if name.withPointer({ connect(probe, $0, $1) }) == 0 || errno == EAGAIN { throw .inUse(address) }
         guard unlink(path) == 0 || errno == ENOENT else { throw failure("unlink", address) }
     }
 
     private static func openTCP(
         host: String, port: UInt16, _ address: APIAddress
     ) throws(APIServerError) -> ListeningSocket {
-        var hints = addrinfo()
-        hints.ai_socktype = CInt(SOCK_STREAM.rawValue)
-        hints.ai_flags = AI_PASSIVE
-        var found: UnsafeMutablePointer<addrinfo>?
-        let status = getaddrinfo(host, String(port), &hints, &found)
-        guard status == 0, let found else {
-            throw .cannotListen(address, call: "resolve \(host)", reason: String(cString: gai_strerror(status)))
+        let names: [StreamAddress]
+        do throws(NameResolutionError) { names = try StreamAddress.resolve(host, port: port) } catch {
+            throw .cannotListen(address, call: "resolve \(host)", reason: error.reason)
         }
-        defer { freeaddrinfo(found) }
         // A name may resolve to address families that this machine does not have.
-        var next: UnsafeMutablePointer<addrinfo>? = found
-        var failure = APIServerError.cannotListen(address, call: "resolve \(host)", reason: "no address")
-        while let info = next?.pointee {
-            do throws(APIServerError) { return try openTCP(info, host: host, address) } catch { failure = error }
-            next = info.ai_next
+        var lastError = APIServerError.cannotListen(address, call: "resolve \(host)", reason: "no address")
+        for name in names {
+            do throws(APIServerError) {
+                let descriptor = try listen(at: name, address)
+                if case .tcp(_, let actual)? = InheritedSockets.address(of: descriptor) {
+                    return ListeningSocket(address: .tcp(host: host, port: actual), descriptor: descriptor)
+                }
+                lastError = failure("getsockname", address)
+                _ = Glibc.close(descriptor)
+            } catch { lastError = error }
         }
-        throw failure
+        throw lastError
     }
 
-    private static func openTCP(
-        _ info: addrinfo, host: String, _ address: APIAddress
-    ) throws(APIServerError) -> ListeningSocket {
-        let descriptor = socket(info.ai_family, CInt(SOCK_STREAM.rawValue | SOCK_CLOEXEC.rawValue), 0)
+    private static func listen(at name: StreamAddress, _ address: APIAddress) throws(APIServerError) -> CInt {
+        let descriptor = socket(name.family, CInt(SOCK_STREAM.rawValue | SOCK_CLOEXEC.rawValue), 0)
         guard descriptor >= 0 else { throw failure("socket", address) }
         do throws(APIServerError) {
+            // Has no effect on a Unix socket.
             var one: CInt = 1
             setsockopt(descriptor, SOL_SOCKET, SO_REUSEADDR, &one, socklen_t(MemoryLayout<CInt>.size))
-            guard bind(descriptor, info.ai_addr, info.ai_addrlen) == 0 else {
-                throw errno == EADDRINUSE ? .inUse(address) : failure("bind", address)
-            }
-            guard listen(descriptor, backlog) == 0 else {
-                throw errno == EADDRINUSE ? .inUse(address) : failure("listen", address)
-            }
-            guard case .tcp(_, let actual)? = InheritedSockets.address(of: descriptor) else {
-                throw failure("getsockname", address)
-            }
-            return ListeningSocket(address: .tcp(host: host, port: actual), descriptor: descriptor)
+            guard name.withPointer({ bind(descriptor, $0, $1) }) == 0 else { throw failure("bind", address) }
+            if case .unix(let path) = address, chmod(path, unixMode) != 0 { throw failure("chmod", address) }
+            guard Glibc.listen(descriptor, backlog) == 0 else { throw failure("listen", address) }
         } catch {
             _ = Glibc.close(descriptor)
             throw error
         }
-    }
-
-    private static func withUnixAddress(
-        _ path: String, _ body: (UnsafePointer<sockaddr>, socklen_t) -> CInt
-    ) -> CInt {
-        var address = sockaddr_un()
-        address.sun_family = sa_family_t(AF_UNIX)
-        withUnsafeMutableBytes(of: &address.sun_path) { target in
-            target.copyBytes(from: path.utf8.prefix(APIAddress.pathBytesMax))
-        }
-        return withUnsafePointer(to: &address) { pointer in
-            pointer.withMemoryRebound(to: sockaddr.self, capacity: 1) {
-                body($0, socklen_t(MemoryLayout<sockaddr_un>.size))
-            }
-        }
+        return descriptor
     }
 
     private static func failure(_ call: String, _ address: APIAddress) -> APIServerError {
-        .cannotListen(address, call: call, reason: String(cString: strerror(errno)))
+        guard errno != EADDRINUSE else { return .inUse(address) }
+        return .cannotListen(address, call: call, reason: String(cString: strerror(errno)))
     }
 }
 
@@ -183,24 +155,8 @@ package struct InheritedSockets: Sendable {
 
     /// The address that a socket is bound to.
     static func address(of descriptor: CInt) -> APIAddress? {
-        var storage = sockaddr_storage()
-        var length = socklen_t(MemoryLayout<sockaddr_storage>.size)
-        return withUnsafeMutablePointer(to: &storage) { pointer in
-            pointer.withMemoryRebound(to: sockaddr.self, capacity: 1) { name -> APIAddress? in
-                guard getsockname(descriptor, name, &length) == 0 else { return nil }
-                // A path, or a port in network order, follows the two bytes of the family.
-                let rest = UnsafeRawBufferPointer(start: name, count: Int(length)).dropFirst(2)
-                if CInt(name.pointee.sa_family) == AF_UNIX {
-                    return try? APIAddress("unix://" + String(decoding: rest.prefix { $0 != 0 }, as: UTF8.self))
-                }
-                var host = [CChar](repeating: 0, count: Int(NI_MAXHOST))
-                guard getnameinfo(name, length, &host, socklen_t(NI_MAXHOST), nil, 0, NI_NUMERICHOST) == 0 else {
-                    return nil
-                }
-                return .tcp(
-                    host: String(decoding: host.prefix { $0 != 0 }.map(UInt8.init(bitPattern:)), as: UTF8.self),
-                    port: rest.prefix(2).reduce(UInt16(0)) { $0 << 8 | UInt16($1) })
-            }
-        }
+        guard let name = StreamAddress(reading: { getsockname(descriptor, $0, $1) }) else { return nil }
+        if let path = name.path { return try? APIAddress("unix://" + path) }
+        return name.endpoint.map { .tcp(host: $0.host, port: $0.port) }
     }
 }
