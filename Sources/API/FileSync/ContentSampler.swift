@@ -73,7 +73,7 @@ struct SampleVerifier {
     var isComplete: Bool { waiting.isEmpty && requested.isEmpty }
 
     /// Returns the id of the next file to request, or nil if none can be requested now.
-    mutating func next() throws(FileSyncError) -> UInt32? {
+    mutating func next() throws(SystemError) -> UInt32? {
         guard requested.count < Self.requestedMax, let file = waiting.popFirst() else { return nil }
         requested[file.id] = try root.openFile(file.path)
         return file.id
@@ -82,7 +82,7 @@ struct SampleVerifier {
     /// Verifies a chunk of a file; an empty chunk ends the file.
     ///
     /// Returns false if the file is not in the sample.
-    mutating func receive(_ piece: UnsafeRawBufferPointer, for id: UInt32) throws(FileSyncError) -> Bool {
+    mutating func receive(_ piece: UnsafeRawBufferPointer, for id: UInt32) throws(SystemError) -> Bool {
         guard let file = requested[id] else { return false }
         if piece.isEmpty { requested[id] = nil }
         // At the end, reading one more byte detects a longer local file.

@@ -10,74 +10,54 @@ struct DirectoryHandle: Sendable {
     /// The path relative to the root, for error messages.
     let path: String
 
-    private init(_ directory: FileDescriptor, path: String) {
-        self.directory = directory
-        self.path = path
-    }
-
     var descriptor: Int32 { directory.number }
 
     /// Opens the root of a tree.
     ///
     /// The root's own path may contain symbolic links.
-    static func openRoot(_ path: String) throws(FileSyncError) -> DirectoryHandle {
-        do throws(SystemError) {
-            return DirectoryHandle(try FileDescriptor.open(path, O_RDONLY | O_DIRECTORY), path: "")
-        } catch {
-            throw FileSyncError(error)
-        }
+    static func openRoot(_ path: String) throws(SystemError) -> DirectoryHandle {
+        DirectoryHandle(directory: try FileDescriptor.open(path, O_RDONLY | O_DIRECTORY), path: "")
     }
 
     /// Opens a subdirectory without following symbolic links.
-    func openDirectory(_ relative: String) throws(FileSyncError) -> DirectoryHandle {
-        let full = SyncPath.join(path, relative)
-        let target = relative.isEmpty ? "." : relative
-        return DirectoryHandle(try open(target, O_RDONLY | O_DIRECTORY, shown: full), path: full)
+    func openDirectory(_ relative: String) throws(SystemError) -> DirectoryHandle {
+        let opened = try open(relative, O_RDONLY | O_DIRECTORY)
+        return DirectoryHandle(directory: opened.descriptor, path: opened.path)
     }
 
     /// Opens a file below this directory for reading.
     ///
     /// Opening a device or FIFO does not block.
-    func openFile(_ relative: String) throws(FileSyncError) -> OpenFile {
-        let full = SyncPath.join(path, relative)
-        return OpenFile(try open(relative, O_RDONLY | O_NONBLOCK | O_NOCTTY, shown: full), path: full)
+    func openFile(_ relative: String) throws(SystemError) -> OpenFile {
+        try open(relative, O_RDONLY | O_NONBLOCK | O_NOCTTY)
     }
 
     /// Creates a file that only its owner can access.
-    func createFile(_ name: String) throws(FileSyncError) -> OpenFile {
-        let full = SyncPath.join(path, name)
-        return OpenFile(try open(name, O_WRONLY | O_CREAT | O_EXCL, mode: 0o600, shown: full), path: full)
+    func createFile(_ name: String) throws(SystemError) -> OpenFile {
+        try open(name, O_WRONLY | O_CREAT | O_EXCL, mode: 0o600)
     }
 
-    private func open(
-        _ relative: String, _ flags: Int32, mode: UInt32 = 0, shown: String
-    ) throws(FileSyncError) -> FileDescriptor {
-        do throws(SystemError) {
-            return try directory.open(beneath: relative, flags | O_NOFOLLOW, mode: mode, shown: shown)
-        } catch {
-            throw FileSyncError(error)
-        }
+    private func open(_ relative: String, _ flags: Int32, mode: UInt32 = 0) throws(SystemError) -> OpenFile {
+        let full = SyncPath.join(path, relative)
+        let target = relative.isEmpty ? "." : relative
+        return OpenFile(try directory.open(beneath: target, flags | O_NOFOLLOW, mode: mode, shown: full), path: full)
     }
 
     /// Returns an entry's metadata without following links, or nil if it does not exist.
-    func stat(_ name: String) throws(FileSyncError) -> Glibc.stat? {
+    func stat(_ name: String) throws(SystemError) -> Glibc.stat? {
         var result = Glibc.stat()
         if fstatat(descriptor, name, &result, AT_SYMLINK_NOFOLLOW) == 0 { return result }
-        guard errno == ENOENT else { throw .last("lstat", SyncPath.join(path, name)) }
+        guard errno == ENOENT else { throw SystemError("lstat", SyncPath.join(path, name), code: errno) }
         return nil
     }
 
     /// The names in the directory as bytes, sorted, without `.` and `..`.
-    func names() throws(FileSyncError) -> [[UInt8]] {
-        do throws(SystemError) { return try DirectoryListing.names(in: directory, shown: path) } catch {
-            throw FileSyncError(error)
-        }
+    func names() throws(SystemError) -> [[UInt8]] {
+        try DirectoryListing.names(in: directory, shown: path)
     }
 
-    func readLink(_ name: String) throws(FileSyncError) -> [UInt8] {
-        do throws(SystemError) { return try directory.readLink(name, shown: SyncPath.join(path, name)) } catch {
-            throw FileSyncError(error)
-        }
+    func readLink(_ name: String) throws(SystemError) -> [UInt8] {
+        try directory.readLink(name, shown: SyncPath.join(path, name))
     }
 
     /// Returns a path to an entry through this descriptor, for system calls without an `at` variant.
@@ -86,49 +66,49 @@ struct DirectoryHandle: Sendable {
 
 extension OpenFile {
     /// Reads up to `count` bytes; the result is empty at end of file.
-    func read(upTo count: Int) throws(FileSyncError) -> [UInt8] {
+    func read(upTo count: Int) throws(SystemError) -> [UInt8] {
         var result = Result<Int, SystemError>.success(0)
         let bytes = [UInt8](unsafeUninitializedCapacity: count) { buffer, filled in
             let space = UnsafeMutableRawBufferPointer(start: buffer.baseAddress, count: count)
             result = Result { () throws(SystemError) in try read(into: space) }
             filled = (try? result.get()) ?? 0
         }
-        if case .failure(let error) = result { throw FileSyncError(error) }
+        if case .failure(let error) = result { throw error }
         return bytes
     }
 
-    func write(_ bytes: UnsafeRawBufferPointer) throws(FileSyncError) {
-        do throws(SystemError) { try descriptor.writeAll(bytes, name: path) } catch { throw FileSyncError(error) }
+    func write(_ bytes: UnsafeRawBufferPointer) throws(SystemError) {
+        try descriptor.writeAll(bytes, name: path)
     }
 }
 
 extension DirectoryHandle {
-    private func check(_ result: Int32, _ call: String, _ name: String) throws(FileSyncError) {
-        guard result == 0 else { throw .last(call, SyncPath.join(path, name)) }
+    private func check(_ result: Int32, _ call: String, _ name: String) throws(SystemError) {
+        guard result == 0 else { throw SystemError(call, SyncPath.join(path, name), code: errno) }
     }
 
-    func makeDirectory(_ name: String) throws(FileSyncError) {
+    func makeDirectory(_ name: String) throws(SystemError) {
         try check(mkdirat(descriptor, name, 0o700), "mkdir", name)
     }
 
-    func makeSymlink(_ name: String, to target: String) throws(FileSyncError) {
+    func makeSymlink(_ name: String, to target: String) throws(SystemError) {
         try check(symlinkat(target, descriptor, name), "symlink", name)
     }
 
     /// Creates a FIFO or device with the type bits of `mode`.
-    func makeNode(_ name: String, mode: UInt32, device: dev_t) throws(FileSyncError) {
+    func makeNode(_ name: String, mode: UInt32, device: dev_t) throws(SystemError) {
         try check(mknodat(descriptor, name, (mode & S_IFMT) | 0o600, device), "mknod", name)
     }
 
-    func makeLink(_ name: String, to target: String, in directory: DirectoryHandle) throws(FileSyncError) {
+    func makeLink(_ name: String, to target: String, in directory: DirectoryHandle) throws(SystemError) {
         try check(linkat(directory.descriptor, target, descriptor, name, 0), "link", name)
     }
 
-    func rename(_ name: String, to other: String) throws(FileSyncError) {
+    func rename(_ name: String, to other: String) throws(SystemError) {
         try check(renameat(descriptor, name, descriptor, other), "rename", other)
     }
 
-    func unlink(_ name: String) throws(FileSyncError) {
+    func unlink(_ name: String) throws(SystemError) {
         try check(unlinkat(descriptor, name, 0), "unlink", name)
     }
 
@@ -138,7 +118,7 @@ extension DirectoryHandle {
     /// passed as `open` is not looked up again.
     func setMetadata(
         _ name: String, of entry: Fsutil_Types_Stat, owner: (uid: uid_t, gid: gid_t), open: OpenFile? = nil
-    ) throws(FileSyncError) {
+    ) throws(SystemError) {
         let mode = GoFileMode.toStat(entry.mode)
         var times = [timespec.omit, timespec(nanoseconds: entry.modTime)]
         if let open, entry.xattrs.isEmpty {
@@ -156,7 +136,7 @@ extension DirectoryHandle {
     /// Sets the permission bits of an entry that the caller created or checked.
     ///
     /// It must not be a symbolic link.
-    func setMode(_ name: String, _ mode: UInt32) throws(FileSyncError) {
+    func setMode(_ name: String, _ mode: UInt32) throws(SystemError) {
         try check(fchmodat(descriptor, name, mode & 0o7777, 0), "chmod", name)
     }
 
@@ -182,13 +162,9 @@ extension DirectoryHandle {
     }
 
     /// Removes an entry recursively.
-    func removeTree(_ name: [UInt8]) throws(FileSyncError) {
+    func removeTree(_ name: [UInt8]) throws(SystemError) {
         let shown = SyncPath.join(path, String(decoding: name, as: UTF8.self))
-        do throws(SystemError) {
-            try FileTree.remove(name.map { CChar(bitPattern: $0) } + [0], in: directory, shown: shown)
-        } catch {
-            throw FileSyncError(error)
-        }
+        try FileTree.remove(name.map { CChar(bitPattern: $0) } + [0], in: directory, shown: shown)
     }
 }
 

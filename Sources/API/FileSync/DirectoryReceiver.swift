@@ -46,10 +46,10 @@ package struct DirectoryReceiver: Sendable {
     private static let progressBytes: Int64 = 256 << 10
 
     private let root: String
-    private let comparison: Comparison
-    private let isMerging: Bool
-    private let isPrivate: Bool
-    private let ownership: Ownership
+    let comparison: Comparison
+    let isMerging: Bool
+    let isPrivate: Bool
+    let ownership: Ownership
     private let wanted: [String]?
 
     /// Creates a receiver for `root`, an existing directory.
@@ -75,22 +75,13 @@ package struct DirectoryReceiver: Sendable {
     package func run<Packets: AsyncSequence>(
         packets: Packets, send: (Packet) async throws -> Void, progress: (Int64) -> Void = { _ in }
     ) async throws -> Outcome where Packets.Element == Packet {
-        do {
-            return try await receive(packets, send, progress)
-        } catch let error as FileSyncError {
-            if !error.isRemote { try? await send(.failure(error.description)) }
-            throw error
-        }
+        try await FileSyncError.reporting(to: send) { try await receive(packets, send, progress) }
     }
 
     private func receive<Packets: AsyncSequence>(
         _ packets: Packets, _ send: (Packet) async throws -> Void, _ progress: (Int64) -> Void
     ) async throws -> Outcome where Packets.Element == Packet {
-        let isChecking = comparison == .checkedMetadata || comparison == .untrustedMetadata
-        let tree = ReceivedTree(
-            root: try DirectoryHandle.openRoot(root), comparesMetadata: comparison != .none && !isMerging,
-            check: isChecking ? ContentSampler(isKeyless: comparison == .untrustedMetadata) : nil, isMerging: isMerging,
-            isPrivate: isPrivate, ownership: ownership)
+        let tree = ReceivedTree(root: try DirectoryHandle.openRoot(root), options: self)
         defer { tree.removeUnfinished() }
         var list = try wanted.map { try MetadataOnlyFilter(wanting: $0) }
         var iterator = packets.makeAsyncIterator()

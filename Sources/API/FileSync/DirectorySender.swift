@@ -53,12 +53,7 @@ package struct DirectorySender: Sendable {
         try await withThrowingTaskGroup(of: Void.self) { group in
             group.addTask { await Self.read(packets, into: requests) }
             defer { group.cancelAll() }
-            do {
-                try await sendAll(requests, send: send, progress: progress)
-            } catch let error as FileSyncError {
-                if !error.isRemote { try? await send(.failure(error.description)) }
-                throw error
-            }
+            try await FileSyncError.reporting(to: send) { try await sendAll(requests, send: send, progress: progress) }
         }
     }
 

@@ -27,12 +27,24 @@ package enum FileSyncError: Error, Hashable, CustomStringConvertible {
         }
     }
 
-    /// Wraps the error of a system call on a path in the tree.
-    init(_ error: SystemError) { self = .system(call: error.call, path: error.path, code: error.code) }
-
-    /// Returns the error in `errno` for the system call that just failed.
-    static func last(_ call: String, _ path: String) -> FileSyncError {
-        .system(call: call, path: path, code: errno)
+    /// Runs one side of a transfer, and reports local errors to the peer before they are thrown.
+    static func reporting<Value>(
+        to send: (Fsutil_Types_Packet) async throws -> Void, _ body: () async throws -> Value
+    ) async throws -> Value {
+        let failure: FileSyncError
+        do {
+            return try await body()
+        } catch let error as SystemError {
+            failure = .system(call: error.call, path: error.path, code: error.code)
+        } catch let error as FileSyncError {
+            failure = error
+        }
+        switch failure {
+        // The peer already knows of the error or has disconnected.
+        case .remote, .endedEarly: break
+        case .system, .protocolViolation, .nameNotUTF8: try? await send(.failure(failure.description))
+        }
+        throw failure
     }
 }
 
@@ -59,14 +71,4 @@ extension Fsutil_Types_Packet {
     static var finish: Self { Self(.packetFin) }
 
     var failureText: String { String(decoding: data.prefix(Self.failureBytesMax), as: UTF8.self) }
-}
-
-extension FileSyncError {
-    /// Whether the peer already knows of the error or has disconnected.
-    var isRemote: Bool {
-        switch self {
-        case .remote, .endedEarly: true
-        case .system, .protocolViolation, .nameNotUTF8: false
-        }
-    }
 }

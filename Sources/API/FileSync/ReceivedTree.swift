@@ -37,10 +37,7 @@ final class ReceivedTree {
 
     private(set) var outcome = DirectoryReceiver.Outcome()
     private let root: DirectoryHandle
-    private let comparesMetadata: Bool
-    private let isMerging: Bool
-    private let isPrivate: Bool
-    private let ownership: DirectoryReceiver.Ownership
+    private let options: DirectoryReceiver
     private var frames: [Frame] = []
     private var parent: DirectoryHandle
     private var lastPath = ""
@@ -61,17 +58,13 @@ final class ReceivedTree {
     /// The directory of the most recently started file.
     private var receiving: DirectoryHandle
 
-    init(
-        root: DirectoryHandle, comparesMetadata: Bool, check: ContentSampler?, isMerging: Bool, isPrivate: Bool,
-        ownership: DirectoryReceiver.Ownership
-    ) {
-        self.check = check
-        receiving = root
+    init(root: DirectoryHandle, options: DirectoryReceiver) {
         self.root = root
-        self.comparesMetadata = comparesMetadata
-        self.isMerging = isMerging
-        self.isPrivate = isPrivate
-        self.ownership = ownership
+        self.options = options
+        if options.comparison == .checkedMetadata || options.comparison == .untrustedMetadata {
+            check = ContentSampler(isKeyless: options.comparison == .untrustedMetadata)
+        }
+        receiving = root
         parent = root
     }
 
@@ -124,7 +117,7 @@ final class ReceivedTree {
     }
 
     private func unlisted(in directory: DirectoryHandle) throws -> Set<[UInt8]> {
-        isMerging ? [] : Set(try directory.names())
+        options.isMerging ? [] : Set(try directory.names())
     }
 
     private func leave(_ frame: Frame) throws {
@@ -141,7 +134,7 @@ final class ReceivedTree {
 
     private func addDirectory(_ entry: Fsutil_Types_Stat, _ name: String, in directory: DirectoryHandle) throws {
         let found = try directory.stat(name)
-        let isNew = found?.st_mode.isDirectory != true
+        let isNew = found?.isDirectory != true
         if isNew {
             if found != nil { try directory.removeTree(Array(name.utf8)) }
             try directory.makeDirectory(name)
@@ -160,16 +153,16 @@ final class ReceivedTree {
         _ entry: Fsutil_Types_Stat, _ id: UInt32, _ name: String, in directory: DirectoryHandle
     ) throws {
         guard entry.size >= 0 else { throw FileSyncError.protocolViolation("\(entry.path) has \(entry.size) bytes") }
-        if isMerging { linkTargets.insert(entry.path) }
-        let found = frames.last?.isNew == true && !isMerging ? nil : try directory.stat(name)
+        if options.isMerging { linkTargets.insert(entry.path) }
+        let found = frames.last?.isNew == true && !options.isMerging ? nil : try directory.stat(name)
         // Two hard links that the sender lists as separate files must become separate files.
         if let found, isFirstName(of: found), isUnchanged(entry, found) {
             check?.recordUnchanged(.init(id: id, path: entry.path, size: entry.size, modified: entry.modTime))
             return
         }
         check?.recordChanged()
-        if let found, found.st_mode.isDirectory { try directory.removeTree(Array(name.utf8)) }
-        awaited[id] = Awaited(entry: entry, isWrittenInPlace: found == nil && isPrivate)
+        if let found, found.isDirectory { try directory.removeTree(Array(name.utf8)) }
+        awaited[id] = Awaited(entry: entry, isWrittenInPlace: found == nil && options.isPrivate)
         window.enqueue(id)
         outcome.entries += 1
     }
@@ -198,7 +191,7 @@ final class ReceivedTree {
         }
         do {
             try directory.setMetadata(temporaryName, of: entry, owner: owner(of: entry))
-            if let found, found.st_mode.isDirectory { try directory.removeTree(Array(name.utf8)) }
+            if let found, found.isDirectory { try directory.removeTree(Array(name.utf8)) }
             try directory.rename(temporaryName, to: name)
         } catch {
             try? directory.unlink(temporaryName)
@@ -293,7 +286,7 @@ final class ReceivedTree {
         let (targetParent, targetName) = SyncPath.split(entry.linkname)
         let isListedBefore =
             SyncPath.precedes(entry.linkname, entry.path)
-            && (!isMerging || linkTargets.contains(entry.linkname))
+            && (!options.isMerging || linkTargets.contains(entry.linkname))
         guard isListedBefore, let targetDirectory = try? root.openDirectory(targetParent),
             let target = try targetDirectory.stat(targetName), target.st_mode & S_IFMT == S_IFREG
         else {
@@ -304,7 +297,7 @@ final class ReceivedTree {
         let directory = try root.openDirectory(parentPath)
         let found = try directory.stat(name)
         if let found, found.st_ino == target.st_ino, found.st_dev == target.st_dev { return }
-        if let found, found.st_mode.isDirectory { try directory.removeTree(Array(name.utf8)) }
+        if let found, found.isDirectory { try directory.removeTree(Array(name.utf8)) }
         let temporaryName = Self.temporaryName()
         try directory.makeLink(temporaryName, to: targetName, in: targetDirectory)
         try directory.rename(temporaryName, to: name)
@@ -320,7 +313,7 @@ final class ReceivedTree {
     // MARK: Metadata
 
     private func owner(of entry: Fsutil_Types_Stat) -> (uid: uid_t, gid: gid_t) {
-        switch ownership {
+        switch options.ownership {
         case .asSent: (entry.uid, entry.gid)
         case .fixed(let uid, let gid): (uid, gid)
         }
@@ -330,8 +323,8 @@ final class ReceivedTree {
         let mode = GoFileMode.toStat(entry.mode)
         let type = mode & S_IFMT
         let (uid, gid) = owner(of: entry)
-        guard comparesMetadata, type == found.st_mode & S_IFMT, uid == found.st_uid, gid == found.st_gid,
-            entry.modTime == found.st_mtim.nanoseconds
+        guard options.comparison != .none, !options.isMerging, type == found.fileType, uid == found.st_uid,
+            gid == found.st_gid, entry.modTime == found.st_mtim.nanoseconds
         else { return false }
         if check?.isKeyless == true, !entry.xattrs.isEmpty { return false }
         // Linux gives every symbolic link mode 0777, but other systems send other modes.
@@ -346,8 +339,4 @@ final class ReceivedTree {
     private static func temporaryName() -> String {
         ".peerbuild-\(String(UInt64.random(in: .min ... .max), radix: 36))"
     }
-}
-
-extension mode_t {
-    var isDirectory: Bool { self & S_IFMT == S_IFDIR }
 }

@@ -57,8 +57,7 @@ struct TreeWalk {
         let path = SyncPath.join(parent, name)
         let isAllowed = filter.allows(path)
         guard let found = try directory.stat(name) else { return }
-        let isDirectory = found.st_mode & S_IFMT == S_IFDIR
-        let descends = isDirectory && filter.mayAllowBelow(path)
+        let descends = found.isDirectory && filter.mayAllowBelow(path)
         guard isAllowed || descends else { return }
         guard let entry = try describe(name, path, found, isAllowed: isAllowed) else { return }
         if isAllowed {
@@ -80,9 +79,7 @@ struct TreeWalk {
         do {
             return try directory.openDirectory(name)
         } catch {
-            guard case .system(_, _, let code) = error, code == ENOENT || (code == EACCES && !isAllowed) else {
-                throw error
-            }
+            guard error.code == ENOENT || (error.code == EACCES && !isAllowed) else { throw error }
             return nil
         }
     }
