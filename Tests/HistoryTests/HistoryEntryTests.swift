@@ -79,7 +79,7 @@ struct HistoryEntryTests {
         let index = document(MediaType.ociIndex, #"{"manifests":[\#(json(manifest.0)),\#(json(manifest.0))]}"#)
         let known = Dictionary(uniqueKeysWithValues: [config, manifest, index].map { ($0.0.digest, $0.1) })
         var found: [Digest] = []
-        for try await (document, _) in ImageDocuments(of: index.0, { try #require(known[$0.digest]) }) {
+        try await ImageDocuments.walk(from: index.0, read: { try #require(known[$0.digest]) }) { document, _ in
             found.append(document.digest)
         }
         #expect(found == [index.0.digest, manifest.0.digest, config.0.digest])

@@ -64,7 +64,7 @@ package final class ClusterHistory: BuildHistory {
 
     package func keepImage(_ root: Descriptor) async throws -> [HistoryBlob] {
         var kept: [HistoryBlob] = []
-        for try await (document, bytes) in ImageDocuments(of: root, readDocument) {
+        try await ImageDocuments.walk(from: root, read: readDocument) { document, bytes in
             try store.blobs.put(bytes, expected: document.digest)
             kept.append(HistoryBlob(digest: document.digest, size: Int64(bytes.count)))
         }

@@ -1,44 +1,24 @@
 internal import Foundation
 package import OCI
 
-/// Iterates over the documents of an image: indexes, manifests, configurations and attestations, but not layers.
-package struct ImageDocuments: AsyncSequence {
+/// Reads the documents of an image: indexes, manifests, configurations and attestations, but not layers.
+package enum ImageDocuments {
     /// The maximum number of documents per image that a record references.
     static let countMax = 512
     /// The maximum size of a document in bytes.
     static let bytesMax: Int64 = 16 << 20
 
-    private let root: Descriptor
-    private let read: ClusterHistory.DocumentReader
-
-    package init(of root: Descriptor, _ read: @escaping ClusterHistory.DocumentReader) {
-        self.root = root
-        self.read = read
-    }
-
-    package func makeAsyncIterator() -> Iterator { Iterator(pending: [root], read: read) }
-
-    package struct Iterator: AsyncIteratorProtocol {
-        fileprivate var pending: [Descriptor]
-        fileprivate let read: ClusterHistory.DocumentReader
-        private var seen: Set<Digest> = []
-
-        fileprivate init(pending: [Descriptor], read: @escaping ClusterHistory.DocumentReader) {
-            self.pending = pending
-            self.read = read
-        }
-
-        /// The next document with its bytes; nil after the last.
-        package mutating func next() async throws -> (Descriptor, [UInt8])? {
-            while let document = pending.popLast() {
-                guard seen.count < countMax, document.size <= bytesMax, seen.insert(document.digest).inserted else {
-                    continue
-                }
-                let bytes = try await read(document)
-                pending += ImageDocuments.children(of: document, bytes)
-                return (document, bytes)
-            }
-            return nil
+    /// Passes each document with its bytes to `body`, starting with `root`.
+    package static func walk(
+        from root: Descriptor, read: ClusterHistory.DocumentReader, _ body: (Descriptor, [UInt8]) throws -> Void
+    ) async throws {
+        var pending = [root]
+        var seen: Set<Digest> = []
+        while seen.count < countMax, let document = pending.popLast() {
+            guard document.size <= bytesMax, seen.insert(document.digest).inserted else { continue }
+            let bytes = try await read(document)
+            pending += children(of: document, bytes)
+            try body(document, bytes)
         }
     }
 
