@@ -73,7 +73,7 @@ final class RecordingBuild: BuildHandle {
 
     var timelineText: [UInt8]? { nil }
     func recordProvenance(of result: BuildResult) async throws -> [String: RecordedStatement] { [:] }
-    func recordInputs(_ masks: RecordedInputs.Masks) -> RecordedInputs? { nil }
+    func recordInputs() -> RecordedInputs? { nil }
 
     var calls: [String] { state.withLock { $0.calls } }
     var warnings: [BuildWarning] { state.withLock { $0.warnings } }

@@ -141,7 +141,7 @@ package struct CacheMissQuery: Sendable {
         for (option, value) in message.frontendAttrs where option.hasPrefix("build-arg:") {
             let name = String(option.dropFirst("build-arg:".count))
             let isHidden =
-                value.contains(RecordedInputs.mask) || hiddenWords.contains { name.lowercased().contains($0) }
+                value.contains(SecretRedaction.mask) || hiddenWords.contains { name.lowercased().contains($0) }
             arguments[name] = .some(isHidden ? nil : value)
         }
         return Record(entry: entry, blob: blob, fingerprint: fingerprint, arguments: arguments)

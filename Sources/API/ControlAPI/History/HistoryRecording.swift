@@ -204,10 +204,7 @@ final class HistoryRecording: Sendable {
     }
 
     private func addInputs(to draft: inout Draft) throws {
-        let masks = RecordedInputs.Masks(
-            isSecret: { SecretRedaction.isSecret($0) },
-            redactingCredentials: { SecretRedaction.redactingCredentials($0) })
-        guard let inputs = build.recordInputs(masks) else { return }
+        guard let inputs = build.recordInputs() else { return }
         let blob = try write(inputs.bytes)
         draft.add(blob)
         draft.record.exporterResponse[RecordedInputs.key] =

@@ -80,7 +80,7 @@ package protocol BuildHandle: AnyObject, Sendable {
     /// Returns the inputs of the steps' cache keys, once, after the build has ended.
     ///
     /// Nil if there are none or too many.
-    func recordInputs(_ masks: RecordedInputs.Masks) -> RecordedInputs?
+    func recordInputs() -> RecordedInputs?
 }
 
 /// An in-toto predicate that a history record refers to.

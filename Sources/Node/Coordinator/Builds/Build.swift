@@ -461,8 +461,8 @@ final class Build: BuildHandle {
         await onEnd(self)
     }
 
-    func recordInputs(_ masks: RecordedInputs.Masks) -> RecordedInputs? {
-        inputs.withLock { $0.take() }?.recorded(masks)
+    func recordInputs() -> RecordedInputs? {
+        inputs.withLock { $0.take() }?.recorded()
     }
 
     func events() -> AsyncStream<BuildEvent> { progress.log.events() }

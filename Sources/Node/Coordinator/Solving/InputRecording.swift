@@ -32,7 +32,7 @@ struct InputRecording: Sendable {
     }
 
     /// Nil for a build without steps or beyond the limits of `BuildInputs`.
-    func recorded(_ masks: RecordedInputs.Masks) -> RecordedInputs? {
+    func recorded() -> RecordedInputs? {
         guard !outcomes.isEmpty, outcomes.count <= BuildInputs.stepsMax else { return nil }
         var indexes: [Digest: Int] = [:]
         var vertices: [Vertex] = []
@@ -41,7 +41,7 @@ struct InputRecording: Sendable {
             indexes[vertex.digest] = vertices.count
             vertices.append(vertex)
         }
-        let secrets = secrets(in: vertices, masks)
+        let secrets = secrets(in: vertices)
         var (inputs, lister) = (BuildInputs(), Lister(snapshots: snapshots))
         for vertex in vertices {
             var taken: [StepRecord.Input] = []
@@ -57,8 +57,8 @@ struct InputRecording: Sendable {
             }
             let operation = CacheKeyDerivation.definitionKey(of: vertex, inputs: []).digest
             var step = StepRecord(vertex, operation: operation, inputs: taken) { text in
-                secrets.reduce(masks.redactingCredentials(text)) {
-                    $0.replacingOccurrences(of: $1, with: RecordedInputs.mask)
+                secrets.reduce(SecretRedaction.redactingCredentials(text)) {
+                    $0.replacingOccurrences(of: $1, with: SecretRedaction.mask)
                 }
             }
             step.key = outcomes[vertex.digest]?.key.map { StepRecord.fingerprint($0.digest) } ?? ""
@@ -76,11 +76,11 @@ struct InputRecording: Sendable {
     }
 
     /// The secret values that a frontend may have written into step names, longest first.
-    private func secrets(in vertices: [Vertex], _ masks: RecordedInputs.Masks) -> [String] {
-        var values = Set(request.attributes.filter { masks.isSecret($0.key) }.values)
+    private func secrets(in vertices: [Vertex]) -> [String] {
+        var values = Set(request.attributes.filter { SecretRedaction.isSecret($0.key) }.values)
         for variable in Set(vertices.flatMap(\.operation.exec.meta.env)) {
             let name = variable.prefix { $0 != "=" }
-            if masks.isSecret(String(name)) { values.insert(String(variable.dropFirst(name.count + 1))) }
+            if SecretRedaction.isSecret(String(name)) { values.insert(String(variable.dropFirst(name.count + 1))) }
         }
         return values.filter { $0.utf8.count >= Self.secretBytesMin }.sorted { ($0.count, $0) > ($1.count, $1) }
     }

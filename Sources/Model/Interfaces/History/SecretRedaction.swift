@@ -1,16 +1,15 @@
 internal import Foundation
-internal import Interfaces
 internal import OCI
 
 /// Removes passwords and tokens from a build's options.
 ///
 /// History records outlive their builds, and every client can read them.
-enum SecretRedaction {
+package enum SecretRedaction {
     /// Replaces a secret.
-    static let mask = RecordedInputs.mask
+    package static let mask = "xxxxx"
     private static let secretWords = ["secret", "token", "passw", "credential", "access_key", "accesskey"]
 
-    static func redactingSecrets(_ attributes: [String: String]) -> [String: String] {
+    package static func redactingSecrets(_ attributes: [String: String]) -> [String: String] {
         var kept = attributes
         for (name, value) in attributes {
             if isSecret(name), !value.isEmpty {
@@ -24,7 +23,7 @@ enum SecretRedaction {
         return kept
     }
 
-    static func isSecret(_ name: String) -> Bool {
+    package static func isSecret(_ name: String) -> Bool {
         let name = name.lowercased()
         return secretWords.contains { name.contains($0) }
     }
@@ -32,12 +31,12 @@ enum SecretRedaction {
     /// Masks the user information of URLs, because tokens appear as user names and as passwords.
     ///
     /// `ssh://git@host` is kept: without a password, the name is no secret.
-    static func redactingCredentials(_ text: String) -> String {
+    package static func redactingCredentials(_ text: String) -> String {
         guard text.contains("://"), text.contains("@") else { return text }
         var result = ""
         var rest = text[...]
         while let start = rest.range(of: "://") {
-            let scheme = rest[..<start.lowerBound].suffix(while: { $0.isLetter || $0.isNumber || $0 == "+" })
+            let isSSH = rest[..<start.lowerBound].suffix(3).lowercased() == "ssh"
             result += rest[..<start.upperBound]
             rest = rest[start.upperBound...]
             let authority = rest.prefix { !"/?# \t\n\"',".contains($0) }
@@ -46,7 +45,7 @@ enum SecretRedaction {
                 Digest(String(authority[authority.index(after: at)...])) == nil
             else { continue }
             let user = authority[..<at]
-            let isPlainName = scheme.lowercased().hasSuffix("ssh") && !user.contains(":")
+            let isPlainName = isSSH && !user.contains(":")
             result += isPlainName ? String(user) : mask
             rest = rest[at...]
         }
@@ -72,14 +71,5 @@ enum SecretRedaction {
         let encoder = JSONEncoder()
         encoder.outputFormatting = [.sortedKeys, .withoutEscapingSlashes]
         return (try? encoder.encode(sources)).map { String(decoding: $0, as: UTF8.self) } ?? mask
-    }
-}
-
-extension Substring {
-    /// The longest suffix whose characters all satisfy a condition.
-    fileprivate func suffix(while condition: (Character) -> Bool) -> Substring {
-        var start = endIndex
-        while start > startIndex, condition(self[index(before: start)]) { start = index(before: start) }
-        return self[start...]
     }
 }
