@@ -3,6 +3,7 @@ import Interfaces
 import LLB
 import OCI
 import SourcePolicies
+import SwiftProtobuf
 import Synchronization
 
 /// A scriptable backend that records every call and builds nothing.
@@ -218,7 +219,7 @@ final class RecordingBuild: BuildHandle {
 /// A cluster of one node.
 struct LoneNode: ClusterView {
     func members() async -> [MemberView] {
-        [MemberView(name: "n1", id: "1", address: "127.0.0.1:7946", state: "alive")]
+        [.with { ($0.name, $0.id, $0.address, $0.state) = ("n1", "1", "127.0.0.1:7946", "alive") }]
     }
     func builds() async -> [BuildView] { [] }
     func counters() async -> NodeCounters { NodeCounters() }

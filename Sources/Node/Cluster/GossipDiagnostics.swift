@@ -2,6 +2,7 @@ package import CacheMap
 package import ClusterModel
 package import Gossip
 package import Interfaces
+internal import SwiftProtobuf
 package import Wire
 
 /// The gossip counters by name, as `status --format json` shows them under `gossip`.
@@ -150,10 +151,16 @@ extension LinksView {
         ]
         self.counters.merge(plain) { $1 }
         links = reports.map { report in
-            Link(
-                peer: name(report.peer), address: "\(report.address)", isDialer: report.isDialer, cipher: report.cipher,
-                ageSeconds: report.age.inSeconds, openStreams: report.openStreams, bytesOut: report.sent.bytes,
-                bytesIn: report.received.bytes)
+            .with {
+                $0.peer = name(report.peer)
+                $0.address = "\(report.address)"
+                $0.dialed = report.isDialer
+                $0.cipher = report.cipher
+                $0.ageSeconds = report.age.inSeconds
+                $0.openStreams = UInt32(clamping: report.openStreams)
+                $0.bytesOut = report.sent.bytes
+                $0.bytesIn = report.received.bytes
+            }
         }
     }
 }

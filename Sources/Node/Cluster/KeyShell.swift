@@ -1,9 +1,11 @@
 internal import ClusterKeys
 package import ClusterModel
+internal import GoFormats
 internal import Gossip
 package import Interfaces
 package import Logging
 package import Sodium
+internal import SwiftProtobuf
 internal import Tasks
 package import Wire
 
@@ -70,9 +72,12 @@ package actor KeyShell {
 
     package var view: [KeyView] {
         rotation.ring.entries.enumerated().map { index, entry in
-            KeyView(
-                fingerprint: "\(entry.fingerprint)", state: entry.isRetired ? .retired : index == 0 ? .seals : .opens,
-                generation: entry.generation, retiredUntil: entry.retiredUntil)
+            .with {
+                $0.fingerprint = "\(entry.fingerprint)"
+                $0.state = entry.isRetired ? "retired" : index == 0 ? "seals" : "opens"
+                $0.generation = entry.generation
+                if let until = entry.retiredUntil { $0.retiredUntil = Timestamp(seconds: Int64(clamping: until)).rfc3339 }
+            }
         }
     }
 

@@ -154,7 +154,7 @@ final class ClusterItems: DashboardStream {
         var line = ItemLine("m/\(member.id)")
         line.add("name", member.name)
         line.add("state", member.state)
-        line.add("slots", count: member.slots)
+        line.add("slots", count: Int(member.slots))
         line.add("self", count: member.isSelf ? 1 : 0)
         line.add("version", member.version)
         line.add("conditions", texts: member.conditions)

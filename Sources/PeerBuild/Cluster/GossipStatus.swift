@@ -1,4 +1,4 @@
-internal import Protos
+internal import Interfaces
 
 /// The `gossip` object of `status --format json`: nested counters, and the seeds, keys and warnings.
 struct GossipStatus: Encodable, Hashable {

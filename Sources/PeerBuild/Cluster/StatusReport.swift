@@ -1,6 +1,7 @@
 internal import Client
 internal import Foundation
 internal import GoFormats
+internal import Interfaces
 internal import Protos
 
 /// The output of `status --format json`.

@@ -43,7 +43,7 @@ struct ClusterStateTests {
                 #expect(lines.first?.hasSuffix("retrying until it resolves") == true)
             }
             let seeds = await node.gossip().seeds
-            #expect(seeds.map(\.name) == names && seeds.allSatisfy { $0.error != nil && $0.addresses.isEmpty })
+            #expect(seeds.map(\.name) == names && seeds.allSatisfy { !$0.error.isEmpty && $0.addresses.isEmpty })
         }
     }
 

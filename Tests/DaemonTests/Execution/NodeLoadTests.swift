@@ -53,8 +53,7 @@ struct NodeLoadTests {
             let code = statvfs(other.settings.root, &disk)
             #expect(code == 0)
             #expect(view.diskFree <= UInt64(disk.f_blocks) * UInt64(disk.f_frsize))
-            let age = try #require(view.loadAgeSeconds)
-            #expect(age >= 0)
+            #expect(view.loadAgeSeconds >= 0)
             let member = try #require(one.cluster.livePeers.first)
             #expect(Int(member.load.platform) == other.settings.worker.platforms.firstIndex(of: .host))
         }

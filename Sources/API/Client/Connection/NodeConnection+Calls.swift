@@ -1,4 +1,5 @@
 internal import GRPCCore
+package import Interfaces
 internal import LLB
 package import Protos
 internal import SwiftProtobuf

@@ -1,7 +1,5 @@
-internal import Foundation
 internal import GRPCCore
 internal import GarbageCollection
-internal import GoFormats
 internal import Interfaces
 internal import Protos
 internal import SwiftProtobuf
@@ -13,30 +11,15 @@ struct ClusterService: Peerbuild_V1_Cluster.SimpleServiceProtocol {
     func status(
         request: Peerbuild_V1_StatusRequest, context: ServerContext
     ) async throws -> Peerbuild_V1_StatusResponse {
-        let members = await cluster.members()
-        let builds = await cluster.builds()
-        let counters = await cluster.counters()
-        let gossip = await cluster.gossip()
+        var response = Peerbuild_V1_StatusResponse()
+        response.members = await cluster.members()
+        response.builds = await cluster.builds()
+        response.counters = await cluster.counters()
+        response.gossip = await cluster.gossip()
         let links = await cluster.links()
-        return .with { response in
-            response.gossip = Self.message(gossip)
-            response.members = members.map(Self.message)
-            response.builds = builds.map(Self.message)
-            response.counters = .with {
-                $0.verticesExecuted = counters.verticesExecuted
-                $0.layerBytesPulled = counters.layerBytesPulled
-                $0.layerBytesServed = counters.layerBytesServed
-                $0.layerBytesDeduplicated = counters.layerBytesDeduplicated
-                $0.layerBytesResumed = counters.layerBytesResumed
-                $0.registryBytesPulled = counters.registryBytesPulled
-                $0.layerBytesLeftOut = counters.layerBytesLeftOut
-                $0.layerBytesPrefetched = counters.layerBytesPrefetched
-                $0.links = links.counters
-                $0.bloomHits = counters.bloomHits
-                $0.bloomHitsDenied = counters.bloomHitsDenied
-            }
-            response.links = links.links.map(Self.message)
-        }
+        response.counters.links = links.counters
+        response.links = links.links
+        return response
     }
 
     func explain(
@@ -51,7 +34,7 @@ struct ClusterService: Peerbuild_V1_Cluster.SimpleServiceProtocol {
         }
         let members = await cluster.members()
         return .with { response in
-            response.coordinatorSlots = UInt32(clamping: members.first(where: \.isSelf)?.slots ?? 0)
+            response.coordinatorSlots = members.first(where: \.isSelf)?.slots ?? 0
             response.nodes = UInt32(clamping: members.count { $0.state == "alive" || $0.state == "suspect" })
             response.ref = report.reference
             response.coordinator = report.coordinator
@@ -126,7 +109,7 @@ struct ClusterService: Peerbuild_V1_Cluster.SimpleServiceProtocol {
                 throw RPCError(code: .invalidArgument, message: "key action \(number) is not known to this node")
             }
         let keys = try await Self.failing(with: .failedPrecondition) { try await cluster.changeKeys(change) }
-        return .with { $0.keys = keys.map(Self.message) }
+        return .with { $0.keys = keys }
     }
 
     /// Runs `body` and reports its errors with `code`; cancellations and `RPCError`s pass unchanged.
@@ -134,81 +117,6 @@ struct ClusterService: Peerbuild_V1_Cluster.SimpleServiceProtocol {
     {
         do { return try await body() } catch let error where !(error is RPCError || error is CancellationError) {
             throw RPCError(code: code, message: "\(error)")
-        }
-    }
-
-    private static func message(_ gossip: GossipView) -> Peerbuild_V1_Gossip {
-        .with {
-            $0.counters = gossip.counters
-            $0.seeds = gossip.seeds.map { seed in
-                .with {
-                    $0.name = seed.name
-                    $0.addresses = seed.addresses
-                    $0.error = seed.error ?? ""
-                }
-            }
-            $0.keys = gossip.keys.map(message)
-            $0.warnings = gossip.warnings
-        }
-    }
-
-    private static func message(_ link: LinksView.Link) -> Peerbuild_V1_PeerLink {
-        .with {
-            $0.peer = link.peer
-            $0.address = link.address
-            $0.dialed = link.isDialer
-            $0.cipher = link.cipher
-            $0.ageSeconds = link.ageSeconds
-            $0.openStreams = UInt32(clamping: link.openStreams)
-            $0.bytesOut = link.bytesOut
-            $0.bytesIn = link.bytesIn
-        }
-    }
-
-    private static func message(_ key: KeyView) -> Peerbuild_V1_Key {
-        .with {
-            $0.fingerprint = key.fingerprint
-            $0.state = key.state.rawValue
-            $0.generation = key.generation
-            $0.retiredUntil =
-                key.retiredUntil.map { Timestamp(seconds: Int64(clamping: $0)).rfc3339 } ?? ""
-        }
-    }
-
-    private static func message(_ member: MemberView) -> Peerbuild_V1_Member {
-        .with {
-            $0.name = member.name
-            $0.id = member.id
-            $0.address = member.address
-            $0.state = member.state
-            $0.incarnation = member.incarnation
-            $0.slots = UInt32(clamping: member.slots)
-            $0.running = UInt32(clamping: member.running)
-            $0.queued = UInt32(clamping: member.queued)
-            $0.labels = member.labels
-            $0.platforms = member.platforms
-            $0.cacheKeys = UInt64(clamping: member.cacheKeys)
-            $0.cacheBytes = UInt64(clamping: member.cacheBytes)
-            $0.version = member.version
-            $0.self_p = member.isSelf
-            $0.loadAgeSeconds = member.loadAgeSeconds ?? -1
-            $0.alternatives = member.alternatives
-            $0.conditions = member.conditions
-            $0.cpuBusy = member.cpuBusy
-            $0.memoryFree = member.memoryFree
-            $0.diskFree = member.diskFree
-        }
-    }
-
-    private static func message(_ build: BuildView) -> Peerbuild_V1_RunningBuild {
-        .with {
-            $0.ref = build.reference
-            $0.coordinator = build.coordinator
-            $0.vertices = UInt32(clamping: build.vertices)
-            $0.completed = UInt32(clamping: build.completed)
-            $0.cached = UInt32(clamping: build.cached)
-            $0.running = UInt32(clamping: build.running)
-            $0.started = Timestamp(seconds: build.started / 1_000_000_000).rfc3339
         }
     }
 

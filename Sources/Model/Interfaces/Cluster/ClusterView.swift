@@ -42,120 +42,25 @@ package protocol ClusterView: Sendable {
     ) async throws
 }
 
-/// One member as this node sees it.
-package struct MemberView: Sendable, Hashable {
-    package var name: String
-    package var id: String
-    package var address: String
-    /// `alive`, `suspect`, `left` or `dead`.
-    package var state: String
-    package var incarnation: UInt64 = 0
-    package var slots = 0
-    package var running = 0
-    package var queued = 0
-    package var labels: [String: String] = [:]
-    package var platforms: [String] = []
-    package var cacheKeys = 0
-    package var cacheBytes: Int64 = 0
-    package var version = ""
-    package var isSelf = false
-    /// The age of the reported load in seconds; nil before the first report.
-    package var loadAgeSeconds: Double?
-    package var alternatives: [String] = []
-    /// Such as `stalled` or `udp-blocked`.
-    package var conditions: [String] = []
-    /// CPU utilisation, from 0 to 1.
-    package var cpuBusy = 0.0
-    /// Available memory in bytes; 0 if unknown.
-    package var memoryFree: UInt64 = 0
-    /// Free bytes on the file system of its root directory; 0 if unknown.
-    package var diskFree: UInt64 = 0
+// The messages of `peerbuild status`; Protos/peerbuild/status.proto describes their fields.
+package typealias MemberView = Peerbuild_V1_Member
+package typealias GossipView = Peerbuild_V1_Gossip
+package typealias SeedView = Peerbuild_V1_Seed
+package typealias KeyView = Peerbuild_V1_Key
+package typealias BuildView = Peerbuild_V1_RunningBuild
+package typealias NodeCounters = Peerbuild_V1_Counters
 
-    package init(name: String, id: String, address: String, state: String) {
-        self.name = name
-        self.id = id
-        self.address = address
-        self.state = state
-    }
-}
-
-/// The gossip counters, seeds, keys and warnings of a node.
-package struct GossipView: Sendable, Hashable {
-    /// Dots in the names separate levels of the JSON output.
-    package var counters: [String: UInt64] = [:]
-    package var seeds: [SeedView] = []
-    package var keys: [KeyView] = []
-    /// Warnings for the operator.
-    package var warnings: [String] = []
-
-    package init() {}
+extension MemberView {
+    package var isSelf: Bool { self_p }
 }
 
 /// The counters and the open links of the peer transport.
 package struct LinksView: Sendable, Hashable {
     /// Dots in the names separate levels of the JSON output.
     package var counters: [String: UInt64] = [:]
-    package var links: [Link] = []
+    package var links: [Peerbuild_V1_PeerLink] = []
 
     package init() {}
-
-    /// One link, with counts since it was established.
-    package struct Link: Sendable, Hashable {
-        package var peer: String
-        package var address: String
-        package var isDialer: Bool
-        package var cipher: String
-        package var ageSeconds: Double
-        package var openStreams: Int
-        /// Bytes of encrypted records.
-        package var bytesOut: UInt64
-        package var bytesIn: UInt64
-
-        package init(
-            peer: String, address: String, isDialer: Bool, cipher: String, ageSeconds: Double, openStreams: Int,
-            bytesOut: UInt64, bytesIn: UInt64
-        ) {
-            self.peer = peer
-            self.address = address
-            self.isDialer = isDialer
-            self.cipher = cipher
-            self.ageSeconds = ageSeconds
-            self.openStreams = openStreams
-            self.bytesOut = bytesOut
-            self.bytesIn = bytesIn
-        }
-    }
-}
-
-/// A configured seed, with the result of its last resolution.
-package struct SeedView: Sendable, Hashable {
-    package var name: String
-    package var addresses: [String]
-    package var error: String?
-
-    package init(name: String, addresses: [String] = [], error: String? = nil) {
-        self.name = name
-        self.addresses = addresses
-        self.error = error
-    }
-}
-
-/// A cluster key without its secret.
-package struct KeyView: Sendable, Hashable {
-    package enum State: String, Sendable { case seals, opens, retired }
-
-    package var fingerprint: String
-    package var state: State
-    package var generation: UInt64
-    /// Unix seconds.
-    package var retiredUntil: UInt64?
-
-    package init(fingerprint: String, state: State, generation: UInt64, retiredUntil: UInt64?) {
-        self.fingerprint = fingerprint
-        self.state = state
-        self.generation = generation
-        self.retiredUntil = retiredUntil
-    }
 }
 
 /// An operation on the cluster keys.
@@ -168,47 +73,6 @@ package enum KeyChange: Sendable {
     case remove(String)
     /// Encrypts with a new key and retires all others.
     case rotate
-}
-
-/// A running build.
-package struct BuildView: Sendable, Hashable {
-    package var reference: String
-    package var coordinator: String
-    package var vertices = 0
-    package var completed = 0
-    package var cached = 0
-    package var running = 0
-    /// Nanoseconds since 1970.
-    package var started: Int64
-
-    package init(reference: String, coordinator: String, started: Int64) {
-        self.reference = reference
-        self.coordinator = coordinator
-        self.started = started
-    }
-}
-
-/// Counts since the node started.
-package struct NodeCounters: Sendable, Hashable {
-    package var verticesExecuted: UInt64 = 0
-    /// Bytes of content pulled from other nodes.
-    package var layerBytesPulled: UInt64 = 0
-    /// Bytes of content served to other nodes.
-    package var layerBytesServed: UInt64 = 0
-    /// Bytes of images pulled from registries.
-    package var registryBytesPulled: UInt64 = 0
-    /// Bytes of pulled layers that other local layers already had.
-    package var layerBytesDeduplicated: UInt64 = 0
-    /// Bytes of pulled layers that an interrupted pull had already fetched.
-    package var layerBytesResumed: UInt64 = 0
-    /// Bytes of pulled layers that were skipped because no local step reads them.
-    package var layerBytesLeftOut: UInt64 = 0
-    /// The part of `layerBytesPulled` that arrived before a step waited for it.
-    package var layerBytesPrefetched: UInt64 = 0
-    package var bloomHits: UInt64 = 0
-    package var bloomHitsDenied: UInt64 = 0
-
-    package init() {}
 }
 
 /// The placement of each vertex of a build, with its reasons.

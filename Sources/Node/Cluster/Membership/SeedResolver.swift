@@ -1,6 +1,7 @@
 package import ClusterModel
 package import Interfaces
 package import Logging
+internal import SwiftProtobuf
 package import Wire
 
 /// Resolves the configured seeds, and remembers their last addresses and errors.
@@ -63,10 +64,13 @@ package actor SeedResolver {
     package var addresses: [PeerAddress] { entries.flatMap(\.addresses) }
 
     package var views: [SeedView] {
-        var views = entries.map {
-            SeedView(name: $0.name, addresses: $0.addresses.map(\.description), error: $0.error)
+        let discovered = onLink.map { [Entry(name: "mdns", addresses: $0)] } ?? []
+        return (entries + discovered).map { entry in
+            .with {
+                $0.name = entry.name
+                $0.addresses = entry.addresses.map(\.description)
+                $0.error = entry.error ?? ""
+            }
         }
-        if let onLink { views.append(SeedView(name: "mdns", addresses: onLink.map(\.description), error: nil)) }
-        return views
     }
 }

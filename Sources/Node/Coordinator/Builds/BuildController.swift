@@ -164,9 +164,9 @@ package final class BuildController: BuildBackend {
     /// The running builds, oldest first, without clients' probes.
     package var views: [BuildView] {
         let running = state.withLock { Array($0.running.values) }
-        return running.filter { !$0.request.isInternal }.map {
+        return running.filter { !$0.request.isInternal }.sorted { $0.progress.started < $1.progress.started }.map {
             $0.progress.view(reference: $0.request.reference, coordinator: name)
-        }.sorted { $0.started < $1.started }
+        }
     }
 
     /// Returns the placement report of a build, by default of the one that finished last.

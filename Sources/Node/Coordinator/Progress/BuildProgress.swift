@@ -2,6 +2,7 @@ internal import CacheMiss
 internal import ClusterModel
 internal import DashboardModel
 internal import Foundation
+internal import GoFormats
 internal import Interfaces
 internal import LLB
 internal import OCI
@@ -203,7 +204,10 @@ package final class BuildProgress: Sendable {
     }
 
     func view(reference: String, coordinator: String) -> BuildView {
-        var view = BuildView(reference: reference, coordinator: coordinator, started: started)
+        var view = BuildView()
+        view.ref = reference
+        view.coordinator = coordinator
+        view.started = Timestamp(seconds: started / 1_000_000_000).rfc3339
         state.withLock { state in
             for vertex in state.vertices.values {
                 view.vertices += 1

@@ -19,21 +19,24 @@ extension Node: ClusterView {
         let (all, now) = await peers.cluster.membersNow
         let stalls = peers.cluster.stalls
         return all.map { member in
-            var view = MemberView(
-                name: member.name, id: "\(member.id)", address: "\(member.address)", state: Self.name(of: member.state))
+            var view = MemberView()
+            view.name = member.name
+            view.id = "\(member.id)"
+            view.address = "\(member.address)"
+            view.state = Self.name(of: member.state)
             view.incarnation = UInt64(member.incarnation)
-            view.slots = member.slots
-            view.running = Int(member.load.running)
-            view.queued = Int(member.load.queued)
+            view.slots = UInt32(clamping: member.slots)
+            view.running = UInt32(clamping: member.load.running)
+            view.queued = UInt32(clamping: member.load.queued)
             view.labels = member.labels
             view.labels[ListenerLabel.key] = nil
             let emulated = member.metadata.capabilities.emulators.map { "\(Platform(os: "linux", architecture: $0))" }
             view.platforms = member.platforms + emulated.filter { !member.platforms.contains($0) }
-            view.cacheKeys = Int(member.cacheSummary.cacheKeys)
-            view.cacheBytes = Int64(clamping: member.cacheSummary.cacheBytes)
+            view.cacheKeys = UInt64(clamping: member.cacheSummary.cacheKeys)
+            view.cacheBytes = UInt64(clamping: member.cacheSummary.cacheBytes)
             view.version = member.version
-            view.isSelf = member.id == selfID
-            view.loadAgeSeconds = view.isSelf ? 0 : member.loadAge(at: now)?.inSeconds
+            view.self_p = member.id == selfID
+            view.loadAgeSeconds = view.isSelf ? 0 : member.loadAge(at: now)?.inSeconds ?? -1
             view.alternatives = member.metadata.alternatives.map(\.description)
             view.cpuBusy = Double(member.load.cpuBusy) / Self.cpuBusyMax
             view.memoryFree = member.load.memoryFree
@@ -41,9 +44,9 @@ extension Node: ClusterView {
             view.conditions = Self.conditions(of: member, keySet: view.isSelf ? member.load.keySet : keySet)
             if member.isUp, stalls.blames(member) { view.conditions.append("transfers-stall") }
             if view.isSelf {
-                view.running = current.running
-                view.queued = current.queued
-                view.cacheKeys = keys
+                view.running = UInt32(clamping: current.running)
+                view.queued = UInt32(clamping: current.queued)
+                view.cacheKeys = UInt64(clamping: keys)
             }
             return view
         }.sorted { ($0.name, $0.id) < ($1.name, $1.id) }
@@ -123,9 +126,7 @@ extension Node: ClusterView {
                 "node \(settings.name) has quarantined corrupt data (\(count) in total); check its disk and memory. "
                     + "Most recent: \(damage)")
         }
-        for seed in view.seeds {
-            if let error = seed.error { view.warnings.append("seed \(seed.name): \(error)") }
-        }
+        for seed in view.seeds where !seed.error.isEmpty { view.warnings.append("seed \(seed.name): \(seed.error)") }
         let joined = Set(cluster.livePeers.map(\.address))
         for address in await peers.seeds.addresses where !joined.contains(address) {
             if let refusal = await cluster.refusal(by: address) { view.warnings.append(refusal) }

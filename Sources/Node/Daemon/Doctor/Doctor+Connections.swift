@@ -45,8 +45,8 @@ extension Doctor {
 
     private func diagnoseSeeds(except joined: Set<PeerAddress>) async -> [Finding] {
         let addresses = await peers.seeds.lookUp().filter { !joined.contains($0) }
-        let unresolved = await peers.seeds.views.compactMap { seed in
-            seed.error.map { Finding(.error, .dns, describing: "seed \(seed.name): \($0)") }
+        let unresolved = await peers.seeds.views.filter { !$0.error.isEmpty }.map { seed in
+            Finding(.error, .dns, describing: "seed \(seed.name): \(seed.error)")
         }
         return await withTaskGroup(of: Finding?.self) { group in
             for address in Set(addresses).prefix(Self.neighboursMax) {
