@@ -54,20 +54,17 @@ package struct HistoryServer: Sendable {
 
     private func send(logOf reference: String, created: Int64, on stream: any PeerStream) async throws {
         guard let builds = try own.builds.outcome?.get() else { throw PeerCallError.ended }
-        try await withThrowingTaskGroup(of: Void.self) { group in
-            defer { group.cancelAll() }
-            group.addTask {
-                try await builds.follow(reference, created: created) { log in
-                    for start in stride(from: 0, to: log.count, by: HistoryClient.chunkBytesMax) {
-                        try await stream.send(Array(log[start...].prefix(HistoryClient.chunkBytesMax)))
-                    }
+        try await firstToEnd {
+            try await builds.follow(reference, created: created) { log in
+                for start in stride(from: 0, to: log.count, by: HistoryClient.chunkBytesMax) {
+                    try await stream.send(Array(log[start...].prefix(HistoryClient.chunkBytesMax)))
                 }
-                try await stream.send([])
-                await stream.finish()
             }
+            try await stream.send([])
+            await stream.finish()
+        } or: {
             // The peer sends nothing more; an end or a reset means that its client has disconnected.
-            group.addTask { _ = try await stream.receive() }
-            try await group.next()
+            _ = try await stream.receive()
         }
         await stream.finish()
     }

@@ -2,6 +2,7 @@ internal import GRPCCore
 internal import Interfaces
 internal import LLB
 internal import Synchronization
+internal import Tasks
 internal import Telemetry
 
 /// The state that the calls of one build share, from its `Solve` request to the end of its status stream.
@@ -88,16 +89,10 @@ final class ActiveBuild: Sendable {
     /// A build that has succeeded by then is not affected.
     func unlessCancelled<Value: Sendable>(_ work: @escaping @Sendable () async throws -> Value) async throws -> Value {
         do {
-            return try await withThrowingTaskGroup(of: Value.self) { group in
-                defer { group.cancelAll() }
-                group.addTask(operation: work)
-                group.addTask {
-                    try await self.cancellation.value
-                    await self.handleIfBegun?.abandon(reason: BuildError.cancelledMessage)
-                    throw CancellationError()
-                }
-                guard let value = try await group.next() else { throw CancellationError() }
-                return value
+            return try await firstToEnd(work) {
+                try await self.cancellation.value
+                await self.handleIfBegun?.abandon(reason: BuildError.cancelledMessage)
+                throw CancellationError()
             }
         } catch  where isCancelled {
             var error = BuildError("the build was cancelled with `peerbuild cancel`")

@@ -6,6 +6,7 @@ internal import OCI
 internal import Protos
 internal import SwiftProtobuf
 internal import Synchronization
+internal import Tasks
 
 /// `peerbuild.v1.Builds`: serves `peerbuild attach`, `cancel`, `why` and `top` for the builds of all nodes.
 struct BuildsService: Peerbuild_V1_Builds.SimpleServiceProtocol {
@@ -52,15 +53,14 @@ struct BuildsService: Peerbuild_V1_Builds.SimpleServiceProtocol {
     ) async throws {
         guard let live else { throw RPCError(code: .unimplemented, message: "this server has no dashboard stream") }
         try await cancelledByClient(context, shutdown) {
-            try await withThrowingTaskGroup(of: Void.self) { group in
-                defer { group.cancelAll() }
-                // A stopping node does not wait for watchers.
-                group.addTask { _ = try await shutdown.grace }
-                group.addTask {
+            do {
+                try await firstToEnd {
                     try await live.watch { lines in try await response.write(.with { $0.lines = Data(lines) }) }
+                } or: {
+                    // A stopping node does not wait for watchers.
+                    _ = try await shutdown.grace
                 }
-                do { try await group.next() } catch { throw RPCError(code: .unavailable, message: "\(error)") }
-            }
+            } catch { throw RPCError(code: .unavailable, message: "\(error)") }
         }
     }
 

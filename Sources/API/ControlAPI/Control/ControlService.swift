@@ -108,13 +108,9 @@ extension ControlService {
         guard let id = headers[stringValues: "x-docker-expose-session-uuid"].first(where: { !$0.isEmpty }) else {
             throw RPCError(code: .invalidArgument, message: "Session needs the header x-docker-expose-session-uuid")
         }
-        let session = TunneledSession(
-            id: id,
-            sharedKey: headers[stringValues: "x-docker-expose-session-sharedkey"].first { _ in true } ?? "",
-            methods: headers[stringValues: "x-docker-expose-session-grpc-method"],
-            tunnel: SessionTransport(), health: SessionHealth(metadata: headers))
+        let session = TunneledSession(id: id, headers: headers)
         do { try sessions.register(session) } catch {
-            session.discard()
+            session.close()
             throw error
         }
         return StreamingServerResponse { writer in

@@ -1,5 +1,6 @@
 internal import GRPCCore
 internal import Interfaces
+internal import Tasks
 
 /// The shutdown of a server, which starts once and has a grace period.
 final class ServerShutdown: Sendable {
@@ -26,17 +27,11 @@ func cancelledByClient<Value: Sendable>(
     _ context: ServerContext, _ shutdown: ServerShutdown, onCancel: @escaping @Sendable () async -> Void = {},
     _ operation: @escaping @Sendable () async throws -> Value
 ) async throws -> Value {
-    try await withThrowingTaskGroup(of: Value.self) { group in
-        group.addTask { try await operation() }
-        group.addTask {
-            try await context.cancellation.cancelled
-            // Never settled: the wait ends with the operation or with the server.
-            if shutdown.hasBegun { try await Promise<Void>().value }
-            await onCancel()
-            throw CancellationError()
-        }
-        defer { group.cancelAll() }
-        guard let value = try await group.next() else { throw CancellationError() }
-        return value
+    try await firstToEnd(operation) {
+        try await context.cancellation.cancelled
+        // Never settled: the wait ends with the operation or with the server.
+        if shutdown.hasBegun { try await Promise<Void>().value }
+        await onCancel()
+        throw CancellationError()
     }
 }

@@ -35,22 +35,19 @@ final class AgentConnection: ByteDuplex {
 
     /// Forwards the connection until the agent ends it or `close` is called.
     func run(agent id: String, on session: TunneledSession) async {
-        await withTaskGroup(of: Void.self) { group in
-            group.addTask {
-                do {
-                    try await self.forward(agent: id, on: session)
-                    self.incoming.finish()
-                    self.closed.fulfil(())
-                } catch {
-                    let error = session.translated(error)
-                    self.incoming.finish(throwing: error)
-                    self.closed.fail(error)
-                }
-                self.outgoing.finish()
+        try? await firstToEnd {
+            do {
+                try await self.forward(agent: id, on: session)
+                self.incoming.finish()
+                self.closed.fulfil(())
+            } catch {
+                let error = session.translated(error)
+                self.incoming.finish(throwing: error)
+                self.closed.fail(error)
             }
-            group.addTask { try? await self.closed.value }
-            await group.next()
-            group.cancelAll()
+            self.outgoing.finish()
+        } or: {
+            try await self.closed.value
         }
     }
 

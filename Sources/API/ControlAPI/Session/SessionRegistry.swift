@@ -37,7 +37,7 @@ final class MissingSession: ClientSession {
 
     init(id: String) { self.id = id }
 
-    private var error: SessionError { .missing(id: id) }
+    private var error: SessionError { SessionError("no active session for \(id): context deadline exceeded") }
 
     func serves(_ method: String) -> Bool { false }
     func secret(_ id: String) async throws -> [UInt8]? { throw error }

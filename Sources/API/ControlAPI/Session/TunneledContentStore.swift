@@ -1,5 +1,6 @@
 internal import FoundationEssentials
 internal import GRPCCore
+internal import GRPCTransport
 internal import Interfaces
 internal import OCI
 internal import Protos
@@ -24,7 +25,7 @@ struct TunneledContentStore: SessionContentStore {
     private var metadata: Metadata { ["buildkit-attachable-store-id": .string(store)] }
 
     func size(of digest: Digest) async throws -> Int64? {
-        do {
+        try await session.translatingErrors(returning: nil, for: [.notFound]) {
             let answer: Containerd_Services_Content_V1_InfoResponse = try await session.call(
                 Content.Method.Info.descriptor,
                 Containerd_Services_Content_V1_InfoRequest.with { $0.digest = digest.description }, metadata: metadata)
@@ -32,51 +33,42 @@ struct TunneledContentStore: SessionContentStore {
                 throw SessionError.invalidResponse(method: "Content/Info", reason: "size \(answer.info.size)")
             }
             return answer.info.size
-        } catch let error as RPCError where error.code == .notFound {
-            return nil
-        } catch {
-            throw session.translated(error)
         }
     }
 
     func read(
         _ digest: Digest, from offset: Int64, _ piece: @escaping @Sendable ([UInt8]) async throws -> Void
     ) async throws {
-        do {
-            let request = Containerd_Services_Content_V1_ReadContentRequest.with {
-                $0.digest = digest.description
-                $0.offset = offset
-            }
-            let timeout = TunneledSession.filesTimeout
-            let isRead: Void? = try await withIdleTimeout(timeout) { recordActivity in
-                try await session.callStreaming(Content.Method.Read.descriptor, request, metadata: metadata) {
-                    (answer: Containerd_Services_Content_V1_ReadContentResponse) in
-                    recordActivity()
-                    try await piece(Array(answer.data))
-                    recordActivity()
+        let request = Containerd_Services_Content_V1_ReadContentRequest.with {
+            $0.digest = digest.description
+            $0.offset = offset
+        }
+        let timeout = TunneledSession.filesTimeout
+        let timedOut = SessionError.timedOut("the blob \(digest)", after: timeout)
+        try await session.translatingErrors {
+            try await withIdleTimeout(timeout, orThrow: timedOut) { recordActivity in
+                let client = Content.Client(wrapping: session.client)
+                try await client.read(request, metadata: metadata, options: session.callOptions) { response in
+                    for try await message in response.messages {
+                        recordActivity()
+                        try await piece(Array(message.data))
+                        recordActivity()
+                    }
                 }
             }
-            guard isRead != nil else {
-                throw SessionError.timedOut("the blob \(digest)", seconds: timeout.components.seconds)
-            }
-        } catch {
-            throw session.translated(error)
         }
     }
 
     func write(
         _ digest: Digest, size: Int64, name: String, _ body: @escaping @Sendable (any ByteSink) async throws -> Void
     ) async throws {
-        do {
+        // The client may already have the blob.
+        try await session.translatingErrors(returning: (), for: [.alreadyExists]) {
             try await WriteCall.run(
                 Content.Method.Write.descriptor, on: session, metadata: metadata, needsStatus: false
             ) { call in
                 try await send(digest, size: size, name: name, body, over: call)
             }
-        } catch let error as RPCError where error.code == .alreadyExists {
-            // The client already has the blob.
-        } catch {
-            throw session.translated(error)
         }
     }
 
@@ -93,26 +85,26 @@ struct TunneledContentStore: SessionContentStore {
         }
         try await call.send(announcement)
         try await Self.expectResponse(call)
-        let progress = WriteProgress()
+        let progress = Mutex((bytes: Int64(0), pieces: 0))
         try await body(
             ChunkingSink(pieceBytesMax: Self.pieceBytesMax) { piece in
-                if progress.unacknowledged == Self.unacknowledgedMax {
-                    try await Self.expectResponse(call)
-                    progress.acknowledged()
-                }
+                let sent = progress.withLock { $0 }
+                // Once the window is full, each piece waits for one acknowledgement.
+                if sent.pieces >= Self.unacknowledgedMax { try await Self.expectResponse(call) }
                 try await call.send(
                     .with {
                         $0.action = .write
                         $0.ref = name
                         $0.total = size
-                        $0.offset = progress.offset
+                        $0.offset = sent.bytes
                         $0.data = Data(piece)
                     })
-                progress.sent(piece.count)
+                progress.withLock { $0 = (sent.bytes + Int64(piece.count), sent.pieces + 1) }
             })
-        guard progress.offset == size else {
+        let written = progress.withLock { $0.bytes }
+        guard written == size else {
             throw SessionError.invalidResponse(
-                method: "Content/Write", reason: "\(digest) has \(progress.offset) bytes instead of \(size)")
+                method: "Content/Write", reason: "\(digest) has \(written) bytes instead of \(size)")
         }
         var commit = announcement
         commit.action = .commit
@@ -131,23 +123,6 @@ struct TunneledContentStore: SessionContentStore {
         }
         return answer
     }
-}
-
-/// The progress of a blob write.
-private final class WriteProgress: Sendable {
-    private let state = Mutex((offset: Int64(0), unacknowledged: 0))
-
-    var offset: Int64 { state.withLock { $0.offset } }
-    var unacknowledged: Int { state.withLock { $0.unacknowledged } }
-
-    func sent(_ bytes: Int) {
-        state.withLock {
-            $0.offset += Int64(bytes)
-            $0.unacknowledged += 1
-        }
-    }
-
-    func acknowledged() { state.withLock { $0.unacknowledged -= 1 } }
 }
 
 extension TunneledSession {

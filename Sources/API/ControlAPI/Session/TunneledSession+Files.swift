@@ -1,8 +1,8 @@
 internal import FileSync
-internal import Foundation
 internal import FoundationEssentials
 internal import GRPCCore
 internal import GRPCTransport
+internal import GoFormats
 package import Interfaces
 internal import Protos
 internal import SwiftProtobuf
@@ -16,13 +16,14 @@ extension TunneledSession {
     func receiveDirectory(
         _ request: DirectoryRequest, into directory: String, progress: @escaping @Sendable (Int64) -> Void
     ) async throws -> DirectoryChanges {
-        guard serves(Self.diffCopy) else { throw SessionError.notServed(method: Self.diffCopy) }
+        guard serves("/moby.filesync.v1.FileSync/DiffCopy") else { throw SessionError("no local sources enabled") }
         let comparison: DirectoryReceiver.Comparison = sharedKey.isEmpty ? .untrustedMetadata : .checkedMetadata
         let receiver = DirectoryReceiver(
             root: directory, comparison: request.comparison == .none ? .none : comparison,
             wanted: request.contentPatterns, isPrivate: true)
-        do {
-            let received = try await withIdleTimeout(Self.filesTimeout) { [transport] recordActivity in
+        let timedOut = SessionError.timedOut("the directory \(request.name)", after: Self.filesTimeout)
+        let outcome = try await translatingErrors {
+            try await withIdleTimeout(Self.filesTimeout, orThrow: timedOut) { [transport] recordActivity in
                 try await transport.withBulkCall(
                     Moby_Filesync_V1_FileSync.Method.DiffCopy.descriptor, metadata: SyncMetadata.of(request)
                 ) { call in
@@ -38,19 +39,13 @@ extension TunneledSession {
                     }
                 }
             }
-            guard let outcome = received else {
-                throw SessionError.timedOut(
-                    "the directory \(request.name)", seconds: Self.filesTimeout.components.seconds)
-            }
-            guard !outcome.isDifferentDirectory else {
-                var whole = request
-                whole.comparison = .none
-                return try await receiveDirectory(whole, into: directory, progress: progress)
-            }
-            return DirectoryChanges(entries: outcome.entries, bytes: outcome.bytes)
-        } catch {
-            throw translated(error)
         }
+        guard outcome.isDifferentDirectory else {
+            return DirectoryChanges(entries: outcome.entries, bytes: outcome.bytes)
+        }
+        var whole = request
+        whole.comparison = .none
+        return try await receiveDirectory(whole, into: directory, progress: progress)
     }
 
     func sendFile(
@@ -58,7 +53,8 @@ extension TunneledSession {
         _ write: @escaping @Sendable (any ByteSink) async throws -> Void
     ) async throws {
         typealias Call = DuplexCall<Moby_Filesync_V1_BytesMessage, Moby_Filesync_V1_BytesMessage>
-        do {
+        // The client may already have the file.
+        try await translatingErrors(returning: (), for: [.alreadyExists]) {
             try await Call.run(
                 Moby_Filesync_V1_FileSend.Method.DiffCopy.descriptor, on: self,
                 metadata: SyncMetadata.of(exporter: index, metadata)
@@ -68,10 +64,6 @@ extension TunneledSession {
                         try await call.send(.with { $0.data = Data(piece) })
                     })
             }
-        } catch let error as RPCError where error.code == .alreadyExists {
-            // The client already has the file.
-        } catch {
-            throw translated(error)
         }
     }
 
@@ -79,17 +71,49 @@ extension TunneledSession {
         exporter index: Int, _ directory: SentDirectory, progress: @escaping @Sendable (Int64) -> Void
     ) async throws {
         let sender = DirectorySender(root: directory.path, times: directory.times)
-        do {
+        try await exportDirectory(exporter: index, metadata: [:]) { call in
+            try await sender.run(packets: call.responses, send: { try await call.send($0) }, progress: progress)
+        }
+    }
+
+    func relayDirectory(exporter index: Int, metadata: [String: String], from sender: any ByteDuplex) async throws {
+        try await exportDirectory(exporter: index, metadata: metadata) { call in
+            try await withThrowingTaskGroup(of: Bool.self) { group in
+                group.addTask {
+                    while let packet = try await call.receive() {
+                        try await sender.write(packet.serializedBytes())
+                        // No packet follows these, and the client closes its side only after ours.
+                        if packet.type == .packetFin || packet.type == .packetErr { break }
+                    }
+                    return false
+                }
+                group.addTask {
+                    while let bytes = try await sender.read() {
+                        try await call.send(Fsutil_Types_Packet(serializedBytes: bytes))
+                    }
+                    return true
+                }
+                // The relay ends when the sender does.
+                while try await group.next() == false {}
+                group.cancelAll()
+            }
+        }
+    }
+
+    /// Runs the call in which the client receives a directory.
+    private func exportDirectory(
+        exporter index: Int, metadata: [String: String],
+        _ body: @escaping @Sendable (DuplexCall<Fsutil_Types_Packet, Fsutil_Types_Packet>) async throws -> Void
+    ) async throws {
+        var headers = SyncMetadata.of(exporter: index, metadata)
+        // All platforms are sent in one call. A client that deletes all other files requires this header.
+        headers.addString("1", forKey: "buildkit-exporter-multi-platform")
+        try await translatingErrors {
             // The method is that of `sendFile`, with other messages; the client knows which from its exporter. It may
             // respond to the end of the call with a cancellation, after everything has arrived.
-            try await DuplexCall<Fsutil_Types_Packet, Fsutil_Types_Packet>.run(
-                Moby_Filesync_V1_FileSend.Method.DiffCopy.descriptor, on: self,
-                metadata: SyncMetadata.ofDirectory(exporter: index, [:]), needsStatus: false
-            ) { call in
-                try await sender.run(packets: call.responses, send: { try await call.send($0) }, progress: progress)
-            }
-        } catch {
-            throw translated(error)
+            try await DuplexCall.run(
+                Moby_Filesync_V1_FileSend.Method.DiffCopy.descriptor, on: self, metadata: headers, needsStatus: false,
+                body)
         }
     }
 }
@@ -106,40 +130,6 @@ package struct FSUtilTreeSender: TreeSender {
         }
         try await DirectorySender(root: directory.path, times: directory.times).run(
             packets: packets, send: { try await client.write($0.serializedBytes()) }, progress: progress)
-    }
-}
-
-extension TunneledSession {
-    func relayDirectory(exporter index: Int, metadata: [String: String], from sender: any ByteDuplex) async throws {
-        do {
-            // As in `sendDirectory`, the client may respond to the end of the call with a cancellation.
-            try await DuplexCall<Fsutil_Types_Packet, Fsutil_Types_Packet>.run(
-                Moby_Filesync_V1_FileSend.Method.DiffCopy.descriptor, on: self,
-                metadata: SyncMetadata.ofDirectory(exporter: index, metadata), needsStatus: false
-            ) { call in
-                try await withThrowingTaskGroup(of: Bool.self) { group in
-                    group.addTask {
-                        while let packet = try await call.receive() {
-                            try await sender.write(packet.serializedBytes())
-                            // No packet follows these, and the client closes its side only after ours.
-                            if packet.type == .packetFin || packet.type == .packetErr { break }
-                        }
-                        return false
-                    }
-                    group.addTask {
-                        while let bytes = try await sender.read() {
-                            try await call.send(Fsutil_Types_Packet(serializedBytes: bytes))
-                        }
-                        return true
-                    }
-                    // The relay ends when the sender does.
-                    while try await group.next() == false {}
-                    group.cancelAll()
-                }
-            }
-        } catch {
-            throw translated(error)
-        }
     }
 }
 
@@ -207,15 +197,6 @@ enum SyncMetadata {
         return metadata
     }
 
-    /// The headers for a directory export.
-    ///
-    /// All platforms are sent in one call. A client that deletes all other files requires this header.
-    static func ofDirectory(exporter index: Int, _ entries: [String: String]) -> Metadata {
-        var metadata = of(exporter: index, entries)
-        metadata.addString("1", forKey: "buildkit-exporter-multi-platform")
-        return metadata
-    }
-
     /// Adds one header per value.
     ///
     /// If any value is not printable ASCII, all are escaped, which a second header indicates.
@@ -232,8 +213,6 @@ enum SyncMetadata {
 
     /// Escapes like Go's `url.QueryEscape`.
     static func escaped(_ text: String) -> String {
-        let unreserved = CharacterSet(charactersIn: "a"..."z").union(CharacterSet(charactersIn: "A"..."Z"))
-            .union(CharacterSet(charactersIn: "0123456789-_.~ "))
-        return (text.addingPercentEncoding(withAllowedCharacters: unreserved) ?? text).replacing(" ", with: "+")
+        PercentEncoding.encode(text, keeping: " ").replacing(" ", with: "+")
     }
 }

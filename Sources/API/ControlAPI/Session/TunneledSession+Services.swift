@@ -10,52 +10,46 @@ internal import Tasks
 
 /// Secrets, credentials, SSH agents, exporters and uploads.
 extension TunneledSession {
-    /// Makes a unary call with `responseTimeout`.
+    /// The codes of a client that does not implement a call, which is not a failure of the build.
+    private static let withoutService: [RPCError.Code] = [.unimplemented, .unavailable]
+
+    /// Makes a unary call with a timeout.
     private func answer<Request: SwiftProtobuf.Message, Response: SwiftProtobuf.Message>(
-        _ method: MethodDescriptor, _ request: Request, for what: String
+        _ method: MethodDescriptor, _ request: Request, for what: String, within timeout: Duration = responseTimeout
     ) async throws -> Response {
-        guard
-            let answer: Response = try await withTimeout(
-                Self.responseTimeout, { try await self.call(method, request) })
-        else { throw SessionError.timedOut(what, seconds: Self.responseTimeout.components.seconds) }
-        return answer
+        try await withTimeout(timeout, orThrow: SessionError.timedOut(what, after: timeout)) {
+            try await self.call(method, request)
+        }
     }
 
     func secret(_ id: String) async throws -> [UInt8]? {
-        do {
+        try await translatingErrors(returning: nil, for: [.notFound, .unimplemented]) {
             let answer: Moby_Buildkit_Secrets_V1_GetSecretResponse = try await answer(
                 Moby_Buildkit_Secrets_V1_Secrets.Method.GetSecret.descriptor,
                 Moby_Buildkit_Secrets_V1_GetSecretRequest.with { $0.id = id }, for: "the secret \(id)")
             guard answer.data.count <= Self.secretBytesMax else {
-                throw SessionError.secretTooLarge(id: id, bytes: answer.data.count)
+                throw SessionError(
+                    "secret \(id) has \(answer.data.count) bytes; at most \(Self.secretBytesMax) are allowed")
             }
             return Array(answer.data)
-        } catch let error as RPCError where error.code == .notFound || error.code == .unimplemented {
-            return nil
-        } catch {
-            throw translated(error)
         }
     }
 
     func credentials(forHost host: String) async throws -> RegistryCredentials? {
         guard serves("/moby.filesync.v1.Auth/Credentials") else { return nil }
-        do {
+        return try await translatingErrors(returning: nil, for: [.unimplemented]) {
             let answer: Moby_Filesync_V1_CredentialsResponse = try await answer(
                 Moby_Filesync_V1_Auth.Method.Credentials.descriptor,
                 Moby_Filesync_V1_CredentialsRequest.with { $0.host = host }, for: "the credentials for \(host)")
             guard !answer.username.isEmpty || !answer.secret.isEmpty else { return nil }
             return RegistryCredentials(username: answer.username, secret: answer.secret)
-        } catch let error as RPCError where error.code == .unimplemented {
-            return nil
-        } catch {
-            throw translated(error)
         }
     }
 
     func registryToken(for request: RegistryTokenRequest) async throws -> RegistryToken? {
         guard serves("/moby.filesync.v1.Auth/FetchToken") else { return nil }
         let what = "a token for \(request.host)"
-        do {
+        return try await translatingErrors(returning: nil, for: Self.withoutService) {
             // With BUILDKIT_NO_CLIENT_TOKEN a client refuses this call, not FetchToken. The key itself is not needed.
             if serves("/moby.filesync.v1.Auth/GetTokenAuthority") {
                 let _: Moby_Filesync_V1_GetTokenAuthorityResponse = try await answer(
@@ -72,10 +66,6 @@ extension TunneledSession {
             let answer: Moby_Filesync_V1_FetchTokenResponse = try await answer(
                 Moby_Filesync_V1_Auth.Method.FetchToken.descriptor, message, for: what)
             return RegistryToken(text: answer.token, lifetimeSeconds: answer.expiresIn)
-        } catch let error as RPCError where error.code == .unimplemented || error.code == .unavailable {
-            return nil
-        } catch {
-            throw translated(error)
         }
     }
 
@@ -100,7 +90,7 @@ extension TunneledSession {
     }
 
     func findExporters(metadata: [String: [UInt8]], references: [String]) async throws -> [ExporterRequest] {
-        do {
+        try await translatingErrors(returning: [], for: Self.withoutService) {
             // No timeout, because the client may read the whole result first. A lost client ends the session.
             let answer: Moby_Exporter_V1_FindExportersResponse = try await call(
                 Moby_Exporter_V1_Exporter.Method.FindExporters.descriptor,
@@ -109,40 +99,26 @@ extension TunneledSession {
                     $0.refs = references
                 })
             return answer.exporters.map { ExporterRequest(type: ExporterType($0.type), attributes: $0.attrs) }
-        } catch let error as RPCError where Self.isWithoutService(error) {
-            return []
-        } catch {
-            throw translated(error)
         }
     }
 
     func finishExport(_ response: [String: String]) async throws {
-        do {
+        // Most clients only choose exporters.
+        try await translatingErrors(returning: (), for: Self.withoutService) {
             let _: Moby_Exporter_V1_FinalizeExportResponse = try await call(
                 Moby_Exporter_V1_Exporter.Method.FinalizeExport.descriptor,
                 Moby_Exporter_V1_FinalizeExportRequest.with { $0.exporterResponse = response })
-        } catch let error as RPCError where Self.isWithoutService(error) {
-            // Most clients only choose exporters.
-        } catch {
-            throw translated(error)
         }
     }
 
-    /// Whether the client does not implement the call, which is not a failure of the build.
-    private static func isWithoutService(_ error: RPCError) -> Bool {
-        error.code == .unimplemented || error.code == .unavailable
-    }
-
     func openUpload(path: String, _ body: @escaping @Sendable ([UInt8]) async throws -> Void) async throws {
-        do {
+        try await translatingErrors {
             try await DuplexCall<Moby_Upload_V1_BytesMessage, Moby_Upload_V1_BytesMessage>.run(
                 Moby_Upload_V1_Upload.Method.Pull.descriptor, on: self,
                 metadata: ["urlpath": .string(path), "urlhost": "buildkit-session"]
             ) { call in
                 while let message = try await call.receive() { try await body(Array(message.data)) }
             }
-        } catch {
-            throw translated(error)
         }
     }
 }
@@ -163,22 +139,11 @@ extension TunneledSession {
             if let platform { $0.platform = WorkerMessage.platform(platform) }
             $0.source = known.map(SourceMetaMessage.response) ?? .with { $0.source = source }
         }
-        let answer: Answer?
-        do {
-            answer = try await withTimeout(Self.policyTimeout) {
-                try await self.call(Service.Method.CheckPolicy.descriptor, request)
-            }
-        } catch {
-            throw translated(error)
+        let answer: Answer = try await translatingErrors {
+            try await self.answer(
+                Service.Method.CheckPolicy.descriptor, request, for: "the policy decision about \(source.identifier)",
+                within: Self.policyTimeout)
         }
-        guard let answer else {
-            throw SessionError.timedOut(
-                "the policy decision about \(source.identifier)", seconds: Self.policyTimeout.components.seconds)
-        }
-        return try Self.translated(answer)
-    }
-
-    private static func translated(_ answer: Answer) throws -> PolicyDecision {
         switch answer.result {
         case .request(let request):
             return .needsMetadata(try SourceMetaMessage.query(request))
@@ -186,13 +151,13 @@ extension TunneledSession {
             switch decision.action {
             case .allow: return .allow
             case .convert:
-                guard decision.hasUpdate else { throw SessionError.refused("convert action requires updated source") }
+                guard decision.hasUpdate else { throw SessionError("convert action requires updated source") }
                 return .convert(decision.update)
             case .deny: return .deny(action: "DENY", messages: decision.denyMessages.map(\.message))
             case .UNRECOGNIZED(let number):
                 return .deny(action: "\(number)", messages: decision.denyMessages.map(\.message))
             }
-        case nil: throw SessionError.refused("no decision in policy response")
+        case nil: throw SessionError("no decision in policy response")
         }
     }
 }

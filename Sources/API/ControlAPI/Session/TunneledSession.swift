@@ -8,8 +8,13 @@ internal import SwiftProtobuf
 internal import Tasks
 
 /// A client's session, whose services are called through the tunnel that it opened with `Control.Session`.
+///
+/// Inside the tunnel, the client of `Control.Session` is the HTTP/2 server.
 final class TunneledSession: ClientSession {
-    static let diffCopy = "/moby.filesync.v1.FileSync/DiffCopy"
+    typealias Message = Moby_Buildkit_V1_BytesMessage
+
+    /// The flow-control window inside the tunnel; Go also uses 1 MiB.
+    private static let windowBytes = 1 << 20
     /// BuildKit's size limit for a secret.
     static let secretBytesMax = 500 << 10
     /// The timeout for a secret, credentials or an SSH agent; the client may consult a helper program or the user.
@@ -21,7 +26,8 @@ final class TunneledSession: ClientSession {
     let sharedKey: String
 
     private let methods: Set<String>
-    private let tunnel: SessionTransport
+    private let tunnel: HTTP2Tunnel
+    let transport: HTTP2ClientTransport
     let client: GRPCClient<HTTP2ClientTransport>
     private let closed = Promise<SessionError>()
     private let health: SessionHealth
@@ -29,31 +35,28 @@ final class TunneledSession: ClientSession {
     private let background: AsyncStream<@Sendable () async -> Void>
     private let backgroundStart: AsyncStream<@Sendable () async -> Void>.Continuation
 
-    /// A session whose client serves `methods`, each as `/package.Service/Method`.
-    init(
-        id: String, sharedKey: String, methods: some Sequence<String>, tunnel: SessionTransport,
-        health: SessionHealth = SessionHealth()
-    ) {
+    /// Creates the session that the headers of `Control.Session` describe.
+    ///
+    /// Calls can be made immediately; they wait for `run`.
+    init(id: String, headers: Metadata) {
         self.id = id
-        self.sharedKey = sharedKey
-        self.methods = Set(methods.map { $0.lowercased() })
-        self.tunnel = tunnel
-        self.health = health
-        client = GRPCClient(transport: tunnel.transport)
+        sharedKey = headers[stringValues: "x-docker-expose-session-sharedkey"].first { _ in true } ?? ""
+        methods = Set(headers[stringValues: "x-docker-expose-session-grpc-method"].map { $0.lowercased() })
+        health = SessionHealth(metadata: headers)
+        var limits = APIServer.limits
+        limits.windowBytes = Self.windowBytes
+        tunnel = HTTP2Tunnel(.client, limits: limits)
+        transport = HTTP2ClientTransport(tunnel)
+        client = GRPCClient(transport: transport)
         (background, backgroundStart) = AsyncStream.makeStream()
     }
-
-    var transport: HTTP2ClientTransport { tunnel.transport }
 
     func serves(_ method: String) -> Bool { methods.contains(method.lowercased()) }
 
     func waitUntilClosed() async { _ = try? await closed.value }
 
     /// Runs the session until the client ends it; all calls in progress fail then.
-    func run(
-        from incoming: RPCAsyncSequence<SessionTransport.Message, any Error>,
-        to outgoing: RPCWriter<SessionTransport.Message>
-    ) async {
+    func run(from incoming: RPCAsyncSequence<Message, any Error>, to outgoing: RPCWriter<Message>) async {
         await withDiscardingTaskGroup { group in
             group.addTask {
                 await withDiscardingTaskGroup { works in
@@ -62,36 +65,37 @@ final class TunneledSession: ClientSession {
                 }
             }
             // A lost client looks like a finished one; whatever still needs it fails on its own.
-            await carry(from: incoming, to: outgoing)
-            // Set first, so that the calls that fail now can report the reason.
-            closed.fulfil(.ended(id: id))
-            tunnel.close()
-            backgroundStart.finish()
-            group.cancelAll()
-        }
-    }
-
-    /// Pumps the tunnel until the client ends the session or fails its health checks.
-    private func carry(
-        from incoming: RPCAsyncSequence<SessionTransport.Message, any Error>,
-        to outgoing: RPCWriter<SessionTransport.Message>
-    ) async {
-        await withTaskGroup(of: Void.self) { group in
-            group.addTask { try? await self.tunnel.pump(from: incoming, to: outgoing) }
-            group.addTask {
-                guard let idleTime = try? await self.health.watch(self) else { return }
-                self.closed.fulfil(.unresponsive(id: self.id, seconds: idleTime.components.seconds))
+            try? await firstToEnd {
+                try await self.pump(from: incoming, to: outgoing)
+            } or: {
+                let seconds = try await self.health.watch(self).components.seconds
+                self.closed.fulfil(
+                    SessionError(
+                        "the client of session \(self.id) is unresponsive: "
+                            + "it has not answered health checks for \(seconds) s"))
             }
-            await group.next()
+            close()
             group.cancelAll()
         }
     }
 
-    /// Releases a session that was rejected before it ran.
-    func discard() {
-        closed.fulfil(.ended(id: id))
+    /// Moves the tunnel's bytes until either side ends.
+    private func pump(from incoming: RPCAsyncSequence<Message, any Error>, to outgoing: RPCWriter<Message>) async throws {
+        try await firstToEnd { [tunnel] in
+            for try await message in incoming {
+                guard message.data.withUnsafeBytes({ tunnel.receive($0) }) else { return }
+            }
+        } or: { [tunnel] in
+            while let bytes = await tunnel.nextOutput() { try await outgoing.write(.with { $0.data = Data(bytes) }) }
+        }
+    }
+
+    /// Ends all calls and the background work.
+    func close() {
+        // Set first, so that the calls that fail now can report the reason.
+        closed.fulfil(SessionError("the client's session \(id) ended before the build did"))
+        tunnel.close(reason: "the session has ended")
         backgroundStart.finish()
-        tunnel.close()
     }
 
     /// Starts work that ends with the session at the latest.
@@ -102,7 +106,22 @@ final class TunneledSession: ClientSession {
         if let reason = try? closed.outcome?.get() { return reason }
         guard let error = error as? RPCError else { return error }
         if error.code == .cancelled, Task.isCancelled { return CancellationError() }
-        return SessionError.refused(error.message)
+        return SessionError(error.message)
+    }
+
+    /// Runs calls to the client, and throws their errors `translated`.
+    func translatingErrors<Value>(_ body: () async throws -> Value) async throws -> Value {
+        do { return try await body() } catch { throw translated(error) }
+    }
+
+    /// Also returns `fallback` if the client responds with one of `codes`.
+    func translatingErrors<Value>(
+        returning fallback: Value, for codes: [RPCError.Code], _ body: () async throws -> Value
+    ) async throws -> Value {
+        do { return try await body() } catch {
+            guard let code = (error as? RPCError)?.code, codes.contains(code) else { throw translated(error) }
+            return fallback
+        }
     }
 
     var callOptions: CallOptions {
@@ -123,67 +142,6 @@ final class TunneledSession: ClientSession {
             options: callOptions
         ) { try $0.message }
     }
-
-    /// Makes a server-streaming call.
-    ///
-    /// Throws the client's `RPCError`.
-    func callStreaming<Request: SwiftProtobuf.Message, Response: SwiftProtobuf.Message>(
-        _ method: MethodDescriptor, _ request: Request, metadata: Metadata,
-        onResponse: @escaping @Sendable (Response) async throws -> Void
-    ) async throws {
-        try await client.serverStreaming(
-            request: ClientRequest(message: request, metadata: metadata), descriptor: method,
-            serializer: ProtobufSerializer<Request>(), deserializer: ProtobufDeserializer<Response>(),
-            options: callOptions
-        ) { response in
-            for try await message in response.messages { try await onResponse(message) }
-        }
-    }
-}
-
-/// An HTTP/2 client connection whose bytes travel as the messages of another call.
-///
-/// Inside the tunnel, the client of `Control.Session` is the HTTP/2 server.
-struct SessionTransport: Sendable {
-    typealias Message = Moby_Buildkit_V1_BytesMessage
-
-    /// The flow-control window inside the tunnel; Go also uses 1 MiB.
-    static let windowBytes = 1 << 20
-
-    let transport: HTTP2ClientTransport
-    private let tunnel: HTTP2Tunnel
-
-    /// Calls can be made immediately; they wait for `pump`.
-    init() {
-        var limits = HTTP2Limits()
-        limits.windowBytes = Self.windowBytes
-        limits.messageBytesMax = APIServer.messageBytesMax
-        tunnel = HTTP2Tunnel(.client, limits: limits)
-        transport = HTTP2ClientTransport(tunnel)
-    }
-
-    /// Ends all calls.
-    func close() { tunnel.close(reason: "the session has ended") }
-
-    /// Moves bytes until either side ends; `close` must follow.
-    func pump(
-        from incoming: RPCAsyncSequence<Message, any Error>, to outgoing: RPCWriter<Message>
-    ) async throws {
-        try await withThrowingTaskGroup(of: Void.self) { group in
-            group.addTask {
-                for try await message in incoming {
-                    guard message.data.withUnsafeBytes({ tunnel.receive($0) }) else { return }
-                }
-            }
-            group.addTask {
-                while let bytes = await tunnel.nextOutput() {
-                    try await outgoing.write(.with { $0.data = Data(bytes) })
-                }
-            }
-            defer { group.cancelAll() }
-            try await group.next()
-        }
-    }
 }
 
 /// Detects an unresponsive client by health checks through its session, with BuildKit's method and timing.
@@ -200,7 +158,7 @@ struct SessionHealth: Sendable {
     /// The number of consecutive failed checks that ends the session.
     var failuresMax = 2
 
-    init(metadata: Metadata = [:]) {
+    init(metadata: Metadata) {
         guard let text = metadata[stringValues: Self.header].first(where: { _ in true }),
             let milliseconds = Int64(text), milliseconds > 0
         else { return }
