@@ -1,6 +1,7 @@
 internal import Foundation
 internal import FoundationEssentials
 internal import GRPCCore
+internal import GoFormats
 internal import Interfaces
 internal import LLB
 internal import OCI
@@ -17,6 +18,7 @@ enum ErrorStatus {
     static let messageBytesMax = 32 << 10
     /// The number of lines that clients print around the failed ones.
     static let contextLines = 4
+    private static let definitionBytesMax = 2 << 10
 
     static let vertexType = "github.com/moby/buildkit/errdefs.Vertex+json"
     static let sourceType = "github.com/moby/buildkit/errdefs.Source+json"
@@ -74,18 +76,19 @@ enum ErrorStatus {
         var status = status(code: error.isCancelled ? .cancelled : .unknown, error.message)
         if error.isCancelledByCommand { status.details.append(.with { $0.typeURL = cancelType }) }
         if let exitCode = error.exitCode {
-            status.details.append(detail(exitType, ExitDetail(Code: UInt32(bitPattern: exitCode))))
+            status.details.append(detail(exitType, ["Code": UInt32(bitPattern: exitCode)]))
         }
         if let vertex = error.vertex {
-            status.details.append(detail(vertexType, VertexDetail(digest: vertex.description)))
+            status.details.append(detail(vertexType, ["digest": vertex.description]))
         }
         switch error.missing {
-        case .subrequest(let name): status.details.append(detail(subrequestType, NameDetail(name: name)))
-        case .frontendCapability(let name): status.details.append(detail(capabilityType, NameDetail(name: name)))
+        case .subrequest(let name): status.details.append(detail(subrequestType, ["name": name]))
+        case .frontendCapability(let name): status.details.append(detail(capabilityType, ["name": name]))
         case .frontendImage, nil: break
         }
         if !error.denyMessages.isEmpty {
-            status.details.append(detail(decisionType, DecisionDetail(error.denyMessages)))
+            let messages = error.denyMessages.map { JSONValue(["message": $0]) }
+            status.details.append(detail(decisionType, ["action": "DENY", "denyMessages": messages]))
         }
         // Clients nest them: the first one here is the innermost, which they show first.
         for source in error.sources.reversed() { status.details.append(sourceDetail(source)) }
@@ -106,14 +109,14 @@ enum ErrorStatus {
         }
     }
 
-    /// By BuildKit's convention, the type URL has no host and the value is JSON.
-    private static func detail(_ type: String, _ value: some Encodable) -> Google_Protobuf_Any {
+    /// By BuildKit's convention, the type URL has no host and the value is JSON with the field names of Go's type.
+    private static func detail(_ type: String, _ fields: JSONValue.Fields) -> Google_Protobuf_Any {
         let encoder = JSONEncoder()
         encoder.outputFormatting = [.sortedKeys, .withoutEscapingSlashes]
         return .with {
             $0.typeURL = type
             // Cannot fail for the detail types in this file.
-            $0.value = (try? encoder.encode(value)) ?? Data("{}".utf8)
+            $0.value = (try? encoder.encode(JSONValue(fields))) ?? Data("{}".utf8)
         }
     }
 
@@ -121,16 +124,22 @@ enum ErrorStatus {
         let lines = source.ranges.flatMap { [$0.start.line, $0.end.line] }
         let excerpt = SourceExcerpt.of(
             source.info.data, first: Int(lines.min() ?? 0), last: Int(lines.max() ?? 0), context: contextLines)
-        return detail(
-            sourceType,
-            SourceDetail(
-                info: .init(
-                    filename: source.info.filename, data: excerpt,
-                    definition: source.info.hasDefinition ? DefinitionDetail(source.info.definition) : nil,
-                    language: source.info.language),
-                ranges: source.ranges.map { range in
-                    .init(start: .init(range.start), end: .init(range.end))
-                }))
+        let info = JSONValue([
+            "filename": source.info.filename, "data": excerpt.base64EncodedString(), "language": source.info.language,
+            "definition": source.info.hasDefinition ? json(source.info.definition) : nil,
+        ])
+        let ranges = source.ranges.map { JSONValue(["start": json($0.start), "end": json($0.end)]) }
+        return detail(sourceType, ["info": info, "ranges": ranges])
+    }
+
+    /// The definition with which a client can fetch the file again, without vertex metadata; nil if it is large.
+    private static func json(_ definition: Pb_Definition) -> JSONValue? {
+        guard definition.def.reduce(0, { $0 + $1.count }) <= definitionBytesMax else { return nil }
+        return JSONValue(["def": definition.def.map { $0.base64EncodedString() }])
+    }
+
+    private static func json(_ position: Pb_Position) -> JSONValue {
+        JSONValue(["line": position.line, "character": position.character == 0 ? nil : position.character])
     }
 
     private static func bytes(of message: some SwiftProtobuf.Message) -> Int {
@@ -159,72 +168,6 @@ enum ErrorStatus {
 /// Its `Solve` fails with it unchanged.
 struct ReturnedError: Error {
     var status: Google_Rpc_Status
-}
-
-/// `errdefs.Subrequest` and `errdefs.FrontendCap`.
-private struct NameDetail: Encodable { var name: String }
-
-/// `gatewayapi.ExitMessage`, with the names of its Go fields.
-private struct ExitDetail: Encodable {
-    // swift-format-ignore: AlwaysUseLowerCamelCase
-    var Code: UInt32
-}
-
-/// `policysession.DecisionResponse` of a denial.
-private struct DecisionDetail: Encodable {
-    var action = "DENY"
-    var denyMessages: [Message]
-
-    struct Message: Encodable { var message: String }
-
-    init(_ messages: [String]) { denyMessages = messages.map { Message(message: $0) } }
-}
-
-/// `errdefs.Vertex`.
-private struct VertexDetail: Encodable {
-    var digest: String
-}
-
-/// `pb.Definition`, with which a client can fetch the file again.
-///
-/// A large definition is omitted, and so is vertex metadata.
-private struct DefinitionDetail: Encodable {
-    private static let bytesMax = 2 << 10
-
-    var def: [Data]
-
-    init?(_ definition: Pb_Definition) {
-        guard definition.def.reduce(0, { $0 + $1.count }) <= Self.bytesMax else { return nil }
-        def = definition.def
-    }
-}
-
-/// `errdefs.Source`.
-private struct SourceDetail: Encodable {
-    var info: Info
-    var ranges: [Range]
-
-    struct Info: Encodable {
-        var filename: String
-        var data: Data
-        var definition: DefinitionDetail?
-        var language: String
-    }
-
-    struct Range: Encodable {
-        var start: Position
-        var end: Position
-    }
-
-    struct Position: Encodable {
-        var line: Int32
-        var character: Int32?
-
-        init(_ position: Pb_Position) {
-            line = position.line
-            character = position.character == 0 ? nil : position.character
-        }
-    }
 }
 
 /// `errdefs.Solve`: the failed operation, with the ids of its input and output snapshots, which debuggers mount in

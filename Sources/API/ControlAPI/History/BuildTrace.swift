@@ -32,7 +32,7 @@ struct BuildTrace {
         let trace = String(identity.prefix(32))
         let root = String(identity.suffix(16))
         var spans = [
-            TraceRecordSpan(
+            Self.span(
                 "moby.buildkit.v1.Control/Solve", trace, root, parent: Self.noParent, created, completed,
                 ["build.ref": reference], error: error, children: order.count)
         ]
@@ -40,7 +40,7 @@ struct BuildTrace {
             guard let vertex = vertices[interval], let completed = vertex.completed else { continue }
             let id = Digest.of("\(identity) \(interval.digest) \(interval.started)".utf8).hex.prefix(16)
             spans.append(
-                TraceRecordSpan(
+                Self.span(
                     vertex.name, trace, String(id), parent: root, interval.started, completed,
                     ["vertex": "\(vertex.digest)", "vertex.cached": "\(vertex.isCached)"],
                     error: vertex.error.isEmpty ? nil : vertex.error, children: 0))
@@ -49,70 +49,36 @@ struct BuildTrace {
         encoder.outputFormatting = [.sortedKeys, .withoutEscapingSlashes]
         return try spans.flatMap { try encoder.encode($0) + [UInt8(ascii: "\n")] }
     }
-}
 
-// swift-format-ignore: AlwaysUseLowerCamelCase
-/// OpenTelemetry's span with the names of its Go fields.
-private struct TraceRecordSpan: Encodable {
-    var Name: String
-    var SpanContext: Context
-    var Parent: Context
-    /// `SpanKindInternal`.
-    var SpanKind = 1
-    var StartTime: String
-    var EndTime: String
-    var Attributes: [Attribute]
-    var Status: Outcome
-    var ChildSpanCount: Int
-    var Resource = [Attribute(Key: "service.name", Value: .init(text: "peerbuild"))]
-    var InstrumentationLibrary = Library()
-
-    struct Context: Encodable {
-        var TraceID: String
-        var SpanID: String
-        var TraceFlags = "01"
-        var TraceState = ""
-        var Remote = false
-    }
-
-    struct Attribute: Encodable {
-        var Key: String
-        var Value: Text
-
-        struct Text: Encodable {
-            private enum CodingKeys: String, CodingKey {
-                case kind = "Type"
-                case text = "Value"
-            }
-
-            var kind = "STRING"
-            var text: String
-        }
-    }
-
-    struct Outcome: Encodable {
-        /// 1 is an error, 2 success.
-        var Code: Int
-        var Description: String
-    }
-
-    struct Library: Encodable {
-        var Name = "peerbuild"
-        var Version = ""
-        var SchemaURL = ""
-    }
-
-    init(
+    /// Returns OpenTelemetry's span with the names of its Go fields.
+    private static func span(
         _ name: String, _ trace: String, _ id: String, parent: String, _ started: Int64, _ completed: Int64,
         _ attributes: [String: String], error: String?, children: Int
-    ) {
-        Name = name
-        SpanContext = Context(TraceID: trace, SpanID: id)
-        Parent = Context(TraceID: trace, SpanID: parent)
-        StartTime = Timestamp(unixNanoseconds: max(0, started)).rfc3339FixedWidth
-        EndTime = Timestamp(unixNanoseconds: max(0, completed)).rfc3339FixedWidth
-        Attributes = attributes.sorted { $0.key < $1.key }.map { Attribute(Key: $0.key, Value: .init(text: $0.value)) }
-        Status = Outcome(Code: error == nil ? 2 : 1, Description: error ?? "")
-        ChildSpanCount = children
+    ) -> JSONValue {
+        func context(_ id: String) -> JSONValue {
+            JSONValue(["TraceID": trace, "SpanID": id, "TraceFlags": "01", "TraceState": "", "Remote": false])
+        }
+        func list(_ attributes: [String: String]) -> [JSONValue] {
+            attributes.sorted { $0.key < $1.key }.map { key, text in
+                JSONValue(["Key": key, "Value": JSONValue(["Type": "STRING", "Value": text])])
+            }
+        }
+        // The code 1 is an error, 2 success.
+        let (code, description) = error.map { (1, $0) } ?? (2, "")
+        let status = JSONValue(["Code": code, "Description": description])
+        let library = JSONValue(["Name": "peerbuild", "Version": "", "SchemaURL": ""])
+        return JSONValue([
+            "Name": name,
+            "SpanContext": context(id),
+            "Parent": context(parent),
+            "SpanKind": 1,  // `SpanKindInternal`.
+            "StartTime": Timestamp(unixNanoseconds: max(0, started)).rfc3339FixedWidth,
+            "EndTime": Timestamp(unixNanoseconds: max(0, completed)).rfc3339FixedWidth,
+            "Attributes": list(attributes),
+            "Status": status,
+            "ChildSpanCount": children,
+            "Resource": list(["service.name": "peerbuild"]),
+            "InstrumentationLibrary": library,
+        ])
     }
 }
