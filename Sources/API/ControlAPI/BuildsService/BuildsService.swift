@@ -1,11 +1,9 @@
-internal import CacheMiss
 internal import FoundationEssentials
 internal import GRPCCore
 internal import Interfaces
 internal import OCI
 internal import Protos
 internal import SwiftProtobuf
-internal import Synchronization
 internal import Tasks
 
 /// `peerbuild.v1.Builds`: serves `peerbuild attach`, `cancel`, `why` and `top` for the builds of all nodes.
@@ -128,6 +126,16 @@ struct BuildsService: Peerbuild_V1_Builds.SimpleServiceProtocol {
         }
     }
 
+    func why(request: Peerbuild_V1_WhyRequest, context: ServerContext) async throws -> Peerbuild_V1_WhyResponse {
+        do {
+            return try await CacheMissQuery(history: history).answer(
+                step: request.step, build: request.ref.isEmpty ? nil : request.ref,
+                against: request.against.isEmpty ? nil : request.against)
+        } catch let error as BuildError {
+            throw RPCError(code: .notFound, message: error.message)
+        }
+    }
+
     /// Looks a build up on the live nodes; the record is empty if it is unknown.
     private func observe(
         at reference: String
@@ -137,10 +145,10 @@ struct BuildsService: Peerbuild_V1_Builds.SimpleServiceProtocol {
                 code: .invalidArgument,
                 message: "a build reference must have 1 to \(HistoryEntry.referenceBytesMax) printable characters")
         }
-        let entry = await history.entries(of: [reference]).first
+        let found = await history.record(of: reference)
         // A stopping node has lost its peers, so its view is incomplete.
         guard !shutdown.hasBegun else { throw RPCError(code: .unavailable, message: "the node is stopping") }
-        guard let entry, !entry.isDeleted, let record = HistoryRecord.message(entry) else { return (.nothing, .init()) }
+        guard let (entry, record) = found else { return (.nothing, .init()) }
         guard let completed = entry.completed else { return (.running(created: entry.created), record) }
         guard record.exporterResponse[HistoryRecording.interruptedKey] != nil else {
             return (.ended(created: entry.created), record)
@@ -152,11 +160,8 @@ struct BuildsService: Peerbuild_V1_Builds.SimpleServiceProtocol {
     private func follow(
         _ reference: String, created: Int64, _ response: RPCWriter<Peerbuild_V1_AttachEvent>
     ) async -> Bool {
-        let reader = Mutex(StatusLog.Reader())
-        let end: Void? = try? await running.follow(reference, created: created) { piece in
-            for message in try reader.withLock({ try $0.messages(in: piece) }) {
-                try await response.write(.with { $0.status = message })
-            }
+        let end: Void? = try? await StatusLog.follow(reference, created: created, in: running) { message in
+            try await response.write(.with { $0.status = message })
         }
         return end != nil
     }
@@ -209,34 +214,5 @@ struct BuildsService: Peerbuild_V1_Builds.SimpleServiceProtocol {
             message: "build \(reference): the coordinator is unreachable and the client did not fail over. "
                 + "Rerun the build; completed steps are reused."
         )
-    }
-}
-
-extension BuildsService {
-    func why(request: Peerbuild_V1_WhyRequest, context: ServerContext) async throws -> Peerbuild_V1_WhyResponse {
-        let answer: CacheMissQuery.Answer
-        do {
-            answer = try await CacheMissQuery(history: history).answer(
-                step: request.step, build: request.ref.isEmpty ? nil : request.ref,
-                against: request.against.isEmpty ? nil : request.against)
-        } catch let failure as CacheMissQuery.Failure {
-            throw RPCError(code: .notFound, message: failure.description)
-        }
-        var response = Peerbuild_V1_WhyResponse()
-        (response.ref, response.stepsLeftOut) = (answer.build, UInt32(clamping: answer.leftOut))
-        for step in answer.steps {
-            var message = Peerbuild_V1_WhyResponse.Step()
-            (message.digest, message.name, message.node) = (step.record.digest, step.record.name, step.record.node)
-            (message.outcome, message.against) = (step.record.outcome.rawValue, step.against ?? "")
-            message.reasons = step.reasons.map { reason in
-                .with {
-                    ($0.kind, $0.subject, $0.text, $0.origin) = (
-                        reason.kind.rawValue, reason.subject, reason.text, reason.origin
-                    )
-                }
-            }
-            response.steps.append(message)
-        }
-        return response
     }
 }

@@ -1,6 +1,6 @@
-package import CacheMiss
+internal import CacheMiss
 internal import Foundation
-package import Interfaces
+internal import Interfaces
 internal import OCI
 internal import Protos
 internal import SwiftProtobuf
@@ -8,40 +8,16 @@ internal import SwiftProtobuf
 /// Explains the cache misses of a finished build from the cluster's history (`peerbuild why`).
 ///
 /// It works on any node.
-package struct CacheMissQuery: Sendable {
+struct CacheMissQuery: Sendable {
     /// The number of newest records that are searched for similar builds.
-    package static let recordsMax = 256
+    static let recordsMax = 256
     /// The number of builds that are searched for a step's name, and of similar builds that are compared.
-    package static let searchedMax = 16
-    package static let comparedMax = 4
+    static let searchedMax = 16
+    static let comparedMax = 4
     /// The most steps per answer.
-    package static let stepsMax = 50
+    static let stepsMax = 50
     /// The values of arguments with these words in their names are hidden, even if the record has them.
     private static let hiddenWords = ["key", "auth"]
-
-    /// The matching steps, in build order.
-    package struct Answer: Sendable {
-        /// The reference of the build.
-        package let build: String
-        package let steps: [Step]
-        /// The number of steps beyond `stepsMax`.
-        package let leftOut: Int
-    }
-
-    /// One step with the reasons for its cache miss.
-    package struct Step: Sendable {
-        /// Has its digest, name, outcome and node.
-        package let record: StepRecord
-        /// The reference of the build that it was compared with; nil if there was no comparison.
-        package let against: String?
-        /// Empty for a step that was cached.
-        package let reasons: [CacheMissReason]
-    }
-
-    /// A query that cannot be answered, with advice.
-    package struct Failure: Error, CustomStringConvertible {
-        package let description: String
-    }
 
     private struct Record {
         let entry: HistoryEntry
@@ -50,16 +26,14 @@ package struct CacheMissQuery: Sendable {
         let arguments: [String: String?]
     }
 
-    private let history: any BuildHistory
-
-    package init(history: any BuildHistory) { self.history = history }
+    let history: any BuildHistory
 
     /// Explains the steps that match `step`: a vertex digest, part of a name, or empty for all steps that ran.
     ///
     /// `build` defaults to the newest build with such a step, and `against` to the most similar earlier builds.
     ///
-    /// - Throws: `Failure`.
-    package func answer(step: String, build: String? = nil, against: String? = nil) async throws -> Answer {
+    /// - Throws: `BuildError`, with advice, if the query cannot be answered.
+    func answer(step: String, build: String?, against: String? = nil) async throws -> Peerbuild_V1_WhyResponse {
         let outlines = await history.outlines(noOlderThan: .zero).filter { !$0.isDeleted && $0.completed != nil }
         let (record, requested, places) = try await find(step, in: build, outlines)
         var earlier: [BuildComparison.Build] = []
@@ -76,11 +50,24 @@ package struct CacheMissQuery: Sendable {
             }
         }
         let comparison = BuildComparison(requested, earlier: earlier)
-        let steps = places.prefix(Self.stepsMax).map { place in
+        var response = Peerbuild_V1_WhyResponse()
+        response.ref = record.entry.reference
+        response.stepsLeftOut = UInt32(clamping: places.count - Self.stepsMax)
+        for place in places.prefix(Self.stepsMax) {
+            let step = requested.inputs.steps[place]
             let (against, reasons) = comparison.reasons(ofStep: place)
-            return Step(record: requested.inputs.steps[place], against: against, reasons: reasons)
+            var message = Peerbuild_V1_WhyResponse.Step()
+            (message.digest, message.name, message.node) = (step.digest, step.name, step.node)
+            (message.outcome, message.against) = (step.outcome.rawValue, against ?? "")
+            message.reasons = reasons.map { reason in
+                .with {
+                    ($0.kind, $0.subject) = (reason.kind.rawValue, reason.subject)
+                    ($0.text, $0.origin) = (reason.text, reason.origin)
+                }
+            }
+            response.steps.append(message)
         }
-        return Answer(build: record.entry.reference, steps: steps, leftOut: places.count - steps.count)
+        return response
     }
 
     private func find(
@@ -97,12 +84,12 @@ package struct CacheMissQuery: Sendable {
             newest = newest ?? read
         }
         guard let newest else {
-            throw Failure(description: "the history has no finished build; run a build first")
+            throw BuildError("the history has no finished build; run a build first")
         }
         let names = newest.inputs.steps.filter { $0.outcome != .read }.prefix(Self.stepsMax).map { "\n  " + $0.name }
         let place = build == nil ? "no recent build has a" : "the build has no"
-        throw Failure(
-            description: "\(place) step with \"\(step.prefix(100))\" in its name; use part of one of these names "
+        throw BuildError(
+            "\(place) step with \"\(step.prefix(100))\" in its name; use part of one of these names "
                 + "from build \(newest.reference), or choose another build with --build:" + names.joined())
     }
 
@@ -116,16 +103,16 @@ package struct CacheMissQuery: Sendable {
         guard HistoryEntry.isReference(reference), let entry = await history.entries(of: [reference]).first,
             !entry.isDeleted
         else {
-            throw Failure(
-                description: "no live node has a record of build \(reference.prefix(100)); "
+            throw BuildError(
+                "no live node has a record of build \(reference.prefix(100)); "
                     + "`buildx history ls` lists builds, and the default is the last one")
         }
         guard entry.completed != nil else {
-            throw Failure(description: "build \(reference) is still running; try again when it has finished")
+            throw BuildError("build \(reference) is still running; try again when it has finished")
         }
         guard let record = Self.record(entry) else {
-            throw Failure(
-                description: "the record of build \(reference) has no step inputs: it had no steps, or more than "
+            throw BuildError(
+                "the record of build \(reference) has no step inputs: it had no steps, or more than "
                     + "\(BuildInputs.stepsMax); choose another build")
         }
         return record
@@ -152,8 +139,8 @@ package struct CacheMissQuery: Sendable {
             blob.size <= BuildInputs.bytesMax, let bytes = await history.contents(of: blob),
             Digest.of(bytes) == record.blob, let inputs = BuildInputs(decoding: bytes)
         else {
-            throw Failure(
-                description: "cannot read the step inputs of build \(record.entry.reference) from any live node; "
+            throw BuildError(
+                "cannot read the step inputs of build \(record.entry.reference) from any live node; "
                     + "try again when its coordinator is back, or choose another build")
         }
         return BuildComparison.Build(reference: record.entry.reference, inputs: inputs, arguments: record.arguments)

@@ -11,8 +11,7 @@ extension GatewayService {
     func newContainer(
         request: ServerRequest<Moby_Buildkit_V1_Frontend_NewContainerRequest>, context: ServerContext
     ) async throws -> ServerResponse<Moby_Buildkit_V1_Frontend_NewContainerResponse> {
-        let message = request.message
-        return try await serve(request, context) { build, handle in
+        try await serve(request, context) { message, build, handle in
             guard !message.containerID.isEmpty else { throw BuildError("a container needs an id") }
             let container = try await handle.newContainer(
                 ContainerRequest(
@@ -30,8 +29,7 @@ extension GatewayService {
     func releaseContainer(
         request: ServerRequest<Moby_Buildkit_V1_Frontend_ReleaseContainerRequest>, context: ServerContext
     ) async throws -> ServerResponse<Moby_Buildkit_V1_Frontend_ReleaseContainerResponse> {
-        let message = request.message
-        return try await serve(request, context) { build, _ in
+        try await serve(request, context) { message, build, _ in
             try await build.removeContainer(message.containerID).release()
             return .init()
         }
@@ -55,8 +53,7 @@ extension GatewayService {
     func readFileContainer(
         request: ServerRequest<Moby_Buildkit_V1_Frontend_ReadFileRequest>, context: ServerContext
     ) async throws -> ServerResponse<Moby_Buildkit_V1_Frontend_ReadFileResponse> {
-        let message = request.message
-        return try await serve(request, context) { build, _ in
+        try await serve(request, context) { message, build, _ in
             let range = try message.hasRange ? Self.range(message.range) : nil
             let bytes = try await build.container(message.ref).readFile(
                 message.filePath, ofMount: Int(message.mountIndex), range: range)
@@ -67,8 +64,7 @@ extension GatewayService {
     func readDirContainer(
         request: ServerRequest<Moby_Buildkit_V1_Frontend_ReadDirRequest>, context: ServerContext
     ) async throws -> ServerResponse<Moby_Buildkit_V1_Frontend_ReadDirResponse> {
-        let message = request.message
-        return try await serve(request, context) { build, _ in
+        try await serve(request, context) { message, build, _ in
             let entries = try await build.container(message.ref).readDirectory(
                 message.dirPath, ofMount: Int(message.mountIndex),
                 pattern: message.includePattern.isEmpty ? nil : message.includePattern)
@@ -79,8 +75,7 @@ extension GatewayService {
     func statFileContainer(
         request: ServerRequest<Moby_Buildkit_V1_Frontend_StatFileRequest>, context: ServerContext
     ) async throws -> ServerResponse<Moby_Buildkit_V1_Frontend_StatFileResponse> {
-        let message = request.message
-        return try await serve(request, context) { build, _ in
+        try await serve(request, context) { message, build, _ in
             let stat = try await build.container(message.ref).stat(message.path, ofMount: Int(message.mountIndex))
             return .with { $0.stat = StatMessage.stat(stat) }
         }

@@ -42,7 +42,7 @@ struct GatewayService: Moby_Buildkit_V1_Frontend_LLBBridge.ServiceProtocol {
                 message: "source policies for a single frontend are not supported; set them for the whole build")
         }
         let caches = message.cacheImports.map { CacheOption(type: $0.type, attributes: $0.attrs) }
-        return try await serve(request, context) { build, handle in
+        return try await serve(request, context) { _, build, handle in
             if !caches.isEmpty { try await handle.read(caches) }
             let result: BuildResult
             if !message.frontend.isEmpty {
@@ -85,8 +85,7 @@ struct GatewayService: Moby_Buildkit_V1_Frontend_LLBBridge.ServiceProtocol {
     func evaluate(
         request: ServerRequest<Moby_Buildkit_V1_Frontend_EvaluateRequest>, context: ServerContext
     ) async throws -> ServerResponse<Moby_Buildkit_V1_Frontend_EvaluateResponse> {
-        let message = request.message
-        return try await serve(request, context) { build, handle in
+        try await serve(request, context) { message, build, handle in
             let reference = try build.exposedReference(message.ref)
             if !reference.isScratch { try await handle.evaluate(reference) }
             return .init()
@@ -96,8 +95,7 @@ struct GatewayService: Moby_Buildkit_V1_Frontend_LLBBridge.ServiceProtocol {
     func warn(
         request: ServerRequest<Moby_Buildkit_V1_Frontend_WarnRequest>, context: ServerContext
     ) async throws -> ServerResponse<Moby_Buildkit_V1_Frontend_WarnResponse> {
-        let message = request.message
-        return try await serve(request, context) { _, handle in
+        try await serve(request, context) { message, _, handle in
             await handle.warn(try WarningMessage.warning(message))
             return .init()
         }
@@ -108,12 +106,14 @@ struct GatewayService: Moby_Buildkit_V1_Frontend_LLBBridge.ServiceProtocol {
     /// The task ends with the call, and errors are encoded for clients.
     func serve<Request: Sendable, Response: Sendable>(
         _ request: ServerRequest<Request>, _ context: ServerContext,
-        _ body: @escaping @Sendable (ActiveBuild, any BuildHandle) async throws -> Response
+        _ body: @escaping @Sendable (Request, ActiveBuild, any BuildHandle) async throws -> Response
     ) async throws -> ServerResponse<Response> {
         let build = try await build(of: request.metadata, context)
         let message = try await ErrorStatus.translated {
             try await cancelledByClient(context, shutdown) {
-                try await BuildScope.$current.withValue(build.scope) { try await body(build, try await build.handle) }
+                try await BuildScope.$current.withValue(build.scope) {
+                    try await body(request.message, build, try await build.handle)
+                }
             }
         }
         return ServerResponse(message: message)
@@ -143,8 +143,7 @@ extension GatewayService {
     func readFile(
         request: ServerRequest<Moby_Buildkit_V1_Frontend_ReadFileRequest>, context: ServerContext
     ) async throws -> ServerResponse<Moby_Buildkit_V1_Frontend_ReadFileResponse> {
-        let message = request.message
-        return try await serve(request, context) { build, handle in
+        try await serve(request, context) { message, build, handle in
             let range = try message.hasRange ? Self.range(message.range) : nil
             let bytes = try await handle.readFile(
                 try build.exposedReference(message.ref), path: message.filePath, range: range)
@@ -159,8 +158,7 @@ extension GatewayService {
     func readDir(
         request: ServerRequest<Moby_Buildkit_V1_Frontend_ReadDirRequest>, context: ServerContext
     ) async throws -> ServerResponse<Moby_Buildkit_V1_Frontend_ReadDirResponse> {
-        let message = request.message
-        return try await serve(request, context) { build, handle in
+        try await serve(request, context) { message, build, handle in
             let entries = try await handle.readDirectory(
                 try build.exposedReference(message.ref), path: message.dirPath,
                 pattern: message.includePattern.isEmpty ? nil : message.includePattern)
@@ -171,8 +169,7 @@ extension GatewayService {
     func statFile(
         request: ServerRequest<Moby_Buildkit_V1_Frontend_StatFileRequest>, context: ServerContext
     ) async throws -> ServerResponse<Moby_Buildkit_V1_Frontend_StatFileResponse> {
-        let message = request.message
-        return try await serve(request, context) { build, handle in
+        try await serve(request, context) { message, build, handle in
             let stat = try await handle.stat(try build.exposedReference(message.ref), path: message.path)
             return .with { $0.stat = StatMessage.stat(stat) }
         }
@@ -194,7 +191,7 @@ extension GatewayService {
     ) async throws -> ServerResponse<Moby_Buildkit_V1_Frontend_ResolveSourceMetaResponse> {
         let message = request.message
         let policies = try SourcePolicyMessage.policies(message.sourcePolicies)
-        return try await serve(request, context) { _, handle in
+        return try await serve(request, context) { _, _, handle in
             let query = try SourceMetaMessage.query(message)
             return SourceMetaMessage.response(try await handle.resolveSource(query, policies: policies))
         }
@@ -208,7 +205,7 @@ extension GatewayService {
         var query = SourceQuery(
             Self.source(of: message), platform: message.hasPlatform ? Platform(message.platform) : nil)
         query.resolveMode = message.resolveMode
-        return try await serve(request, context) { [query] _, handle in
+        return try await serve(request, context) { [query] _, _, handle in
             let resolved = try await handle.resolveSource(query, policies: policies)
             guard resolved.source.isImage else {
                 throw BuildError(

@@ -121,9 +121,7 @@ extension ControlService {
     func replayStatus(
         of reference: String, to writer: RPCWriter<Moby_Buildkit_V1_StatusResponse>
     ) async throws -> Bool {
-        guard let entry = await history.entries(of: [reference]).first, !entry.isDeleted, entry.completed != nil,
-            let record = HistoryRecord.message(entry)
-        else { return false }
+        guard let (entry, record) = await history.record(of: reference), entry.completed != nil else { return false }
         try await StatusLog.replay(record, from: history) { try await writer.write($0) }
         return true
     }

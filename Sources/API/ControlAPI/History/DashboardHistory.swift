@@ -1,9 +1,7 @@
-internal import CacheMiss
 internal import DashboardModel
 internal import Interfaces
 internal import OCI
 internal import Protos
-internal import Synchronization
 
 /// Reads the history for the dashboard.
 struct DashboardHistory: DashboardHistoryReader {
@@ -23,7 +21,7 @@ struct DashboardHistory: DashboardHistoryReader {
     }
 
     func timeline(of reference: String) async -> [UInt8]? {
-        guard let (entry, record) = await record(of: reference), entry.completed != nil else { return nil }
+        guard let (entry, record) = await history.record(of: reference), entry.completed != nil else { return nil }
         // Without a timeline blob, only the summary is returned.
         let digest = record.exporterResponse[Self.timelineKey].flatMap { Digest($0) }
         guard let blob = entry.blobs.first(where: { $0.digest == digest }), blob.size <= ItemTable.bytesMax else {
@@ -51,7 +49,7 @@ struct DashboardHistory: DashboardHistoryReader {
     func log(
         of reference: String, step: String, _ write: @escaping @Sendable ([UInt8]) async throws -> Void
     ) async throws {
-        guard let (entry, record) = await record(of: reference) else {
+        guard let (entry, record) = await history.record(of: reference) else {
             throw BuildError("no live node runs this build or has a record of it")
         }
         let pass = { @Sendable (message: Moby_Buildkit_V1_StatusResponse) in
@@ -59,17 +57,7 @@ struct DashboardHistory: DashboardHistoryReader {
             if !bytes.isEmpty { try await write(bytes) }
         }
         guard entry.completed == nil else { return try await StatusLog.replay(record, from: history, pass) }
-        let reader = Mutex(StatusLog.Reader())
-        try await running.follow(reference, created: entry.created) { piece in
-            for message in try reader.withLock({ try $0.messages(in: piece) }) { try await pass(message) }
-        }
-    }
-
-    private func record(of reference: String) async -> (HistoryEntry, Moby_Buildkit_V1_BuildHistoryRecord)? {
-        guard HistoryEntry.isReference(reference), !reference.isEmpty,
-            let entry = await history.entries(of: [reference]).first, !entry.isDeleted
-        else { return nil }
-        return HistoryRecord.message(entry).map { (entry, $0) }
+        try await StatusLog.follow(reference, created: entry.created, in: running, pass)
     }
 
     private static func line(_ entry: HistoryEntry) -> [UInt8] {

@@ -110,3 +110,13 @@ enum HistoryRecord {
         return bytes
     }
 }
+
+extension BuildHistory {
+    /// Returns a build's entry with its decoded record; nil if no live node has it or it was deleted.
+    func record(of reference: String) async -> (HistoryEntry, Moby_Buildkit_V1_BuildHistoryRecord)? {
+        guard HistoryEntry.isReference(reference), !reference.isEmpty,
+            let entry = await entries(of: [reference]).first, !entry.isDeleted
+        else { return nil }
+        return HistoryRecord.message(entry).map { (entry, $0) }
+    }
+}

@@ -3,6 +3,7 @@ internal import Interfaces
 internal import OCI
 internal import Protos
 internal import SwiftProtobuf
+internal import Synchronization
 
 /// The stored log of a build: BuildKit's status messages, each prefixed with its length as a little-endian 32-bit
 /// integer.
@@ -34,6 +35,17 @@ enum StatusLog {
             guard !piece.isEmpty else { throw RPCError(code: .dataLoss, message: "the log of this build is truncated") }
             offset += Int64(piece.count)
             for message in try reader.messages(in: piece) { try await write(message) }
+        }
+    }
+
+    /// Passes the messages of a running build's log to `write`, until the build has ended.
+    static func follow(
+        _ reference: String, created: Int64, in running: any RunningBuilds,
+        _ write: @escaping @Sendable (Moby_Buildkit_V1_StatusResponse) async throws -> Void
+    ) async throws {
+        let reader = Mutex(Reader())
+        try await running.follow(reference, created: created) { piece in
+            for message in try reader.withLock({ try $0.messages(in: piece) }) { try await write(message) }
         }
     }
 
