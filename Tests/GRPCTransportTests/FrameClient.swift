@@ -57,7 +57,8 @@ struct Frame {
 }
 
 /// A frame-level HTTP/2 client, for sending what a correct client never would.
-final class FrameClient {
+// @unchecked: one task reads while another may send, and only reads touch `buffer` and `position`.
+final class FrameClient: @unchecked Sendable {
     static let preface = Array("PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n".utf8)
 
     private let socket: Socket

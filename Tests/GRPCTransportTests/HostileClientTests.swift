@@ -7,13 +7,14 @@ import Testing
 struct HostileClientTests {
     struct Attack: Sendable, CustomTestStringConvertible {
         let testDescription: String
-        /// Error code of the server's GOAWAY; nil when it only closes.
-        let code: UInt32?
+        /// The error code of the server's GOAWAY.
+        let code: UInt32
         let run: @Sendable (FrameClient) async throws -> Void
     }
 
     private static let protocolError: UInt32 = 1
     private static let frameSizeError: UInt32 = 6
+    private static let compressionError: UInt32 = 9
     private static let calm: UInt32 = 11
 
     static let attacks = [
@@ -31,7 +32,7 @@ struct HostileClientTests {
                 try await client.send(.call("Hang", stream: stream), Frame(.reset, stream: stream, Frame.bytes(8)))
             }
         },
-        Attack(testDescription: "one list of headers without end", code: nil) { client in
+        Attack(testDescription: "one list of headers without end", code: protocolError) { client in
             var first = Frame.call("Echo", stream: 1)
             first.flags = 0
             try await client.send(first)
@@ -44,7 +45,7 @@ struct HostileClientTests {
         Attack(testDescription: "data on a stream that nobody opened", code: protocolError) { client in
             try await client.send(Frame(.data, stream: 7, [1]))
         },
-        Attack(testDescription: "headers that are no HPACK", code: 9) { client in
+        Attack(testDescription: "headers that are no HPACK", code: compressionError) { client in
             try await client.send(Frame(.headers, flags: Frame.endHeaders, stream: 1, [255, 255, 255, 255, 255, 255]))
         },
     ]
@@ -54,9 +55,11 @@ struct HostileClientTests {
         try await EchoServer.run { server, _ in
             try await server.withClient { neighbour in
                 let attacker = try await FrameClient(server)
+                // Reads during the attack: the server gives up on a GOAWAY that a full socket holds back.
+                async let farewell = attacker.farewell()
                 try? await attack.run(attacker)
-                let code = await attacker.farewell()
-                if let expected = attack.code { #expect(code == nil || code == expected) }
+                let code = await farewell
+                #expect(code == attack.code)
                 let answers = try await neighbour.exchange(.echo, [[1, 2]])
                 #expect(answers == [[1, 2]])
             }
