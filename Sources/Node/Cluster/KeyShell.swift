@@ -76,7 +76,7 @@ package actor KeyShell {
                 $0.fingerprint = "\(entry.fingerprint)"
                 $0.state = entry.isRetired ? "retired" : index == 0 ? "seals" : "opens"
                 $0.generation = entry.generation
-                if let until = entry.retiredUntil { $0.retiredUntil = Timestamp(seconds: Int64(clamping: until)).rfc3339 }
+                $0.retiredUntil = entry.retiredUntil.map { Timestamp(seconds: Int64(clamping: $0)).rfc3339 } ?? ""
             }
         }
     }

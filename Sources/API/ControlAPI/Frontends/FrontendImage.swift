@@ -13,6 +13,8 @@ internal import Synchronization
 struct FrontendImage: Sendable {
     /// The time that a frontend may take to exit after it has returned its result.
     private static let shutdownTimeout = Duration.seconds(10)
+    /// The bytes at the end of a frontend's standard error that error messages show.
+    private static let errorBytesMax = 4 << 10
     private static let kill: Int32 = 9
 
     let name: String
@@ -103,18 +105,18 @@ struct FrontendImage: Sendable {
         let service = GatewayService(
             backend: runner.backend, builds: BuildRegistry(), shutdown: runner.shutdown, fixedBuild: own)
         let server = GRPCServer(transport: HTTP2ServerTransport(tunnel), services: [service, HealthService()])
-        let standardError = StandardErrorTail()
+        let standardError = Mutex<[UInt8]>([])
         let end = await withTaskGroup(of: Void.self) { group in
             group.addTask {
                 while let bytes = await tunnel.nextOutput() { await process.write(bytes) }
                 process.finishInput()
             }
-            group.addTask {
+            group.addTask { @Sendable in
                 while let piece = await process.nextOutput() {
                     if piece.stream == 1 {
                         _ = piece.bytes.withUnsafeBytes { tunnel.receive($0) }
                     } else {
-                        standardError.add(piece.bytes)
+                        standardError.withLock { $0 = Array(($0 + piece.bytes).suffix(Self.errorBytesMax)) }
                     }
                 }
                 tunnel.close(reason: "the frontend has exited")
@@ -133,10 +135,12 @@ struct FrontendImage: Sendable {
         }
         await own.releaseContainers()
         try Task.checkCancellation()
-        return try result(own, end, standardError.text)
+        return try result(own, end, standardError.withLock { String(decoding: $0, as: UTF8.self) })
     }
 
-    private func result(_ own: ActiveBuild, _ end: ProcessEnd, _ errorOutput: String) throws -> BuildResult {
+    private func result(_ own: ActiveBuild, _ end: ProcessEnd, _ standardError: String) throws -> BuildResult {
+        let errorOutput =
+            standardError.allSatisfy(\.isWhitespace) ? "" : "; its standard error ends with: \(standardError)"
         let reason: String
         switch end {
         case .exited(let code): reason = "exit code: \(code)"
@@ -152,20 +156,6 @@ struct FrontendImage: Sendable {
             throw BuildError("the frontend image \(name) failed after it returned its result: \(reason)\(errorOutput)")
         }
         return result
-    }
-}
-
-/// The end of a frontend's standard error, for error messages.
-private final class StandardErrorTail: Sendable {
-    private static let bytesMax = 4 << 10
-
-    private let bytes = Mutex<[UInt8]>([])
-
-    func add(_ piece: [UInt8]) { bytes.withLock { $0 = Array(($0 + piece).suffix(Self.bytesMax)) } }
-
-    var text: String {
-        let text = bytes.withLock { String(decoding: $0, as: UTF8.self) }
-        return text.allSatisfy(\.isWhitespace) ? "" : "; its standard error ends with: \(text)"
     }
 }
 

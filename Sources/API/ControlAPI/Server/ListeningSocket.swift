@@ -46,7 +46,9 @@ package struct ListeningSocket: Sendable {
     }
 
     /// Removes a socket file without a listener, which a killed process has left.
-    private static func removeStale(_ path: String, _ name: StreamAddress, _ address: APIAddress) throws(APIServerError) {
+    private static func removeStale(
+        _ path: String, _ name: StreamAddress, _ address: APIAddress
+    ) throws(APIServerError) {
         guard let attributes = try? FileManager.default.attributesOfItem(atPath: path) else { return }
         guard attributes[.type] as? FileAttributeType == .typeSocket else {
             throw .cannotListen(address, call: "bind", reason: "the path exists and is not a socket; remove it")

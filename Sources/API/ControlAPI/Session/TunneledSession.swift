@@ -80,7 +80,9 @@ final class TunneledSession: ClientSession {
     }
 
     /// Moves the tunnel's bytes until either side ends.
-    private func pump(from incoming: RPCAsyncSequence<Message, any Error>, to outgoing: RPCWriter<Message>) async throws {
+    private func pump(
+        from incoming: RPCAsyncSequence<Message, any Error>, to outgoing: RPCWriter<Message>
+    ) async throws {
         try await firstToEnd { [tunnel] in
             for try await message in incoming {
                 guard message.data.withUnsafeBytes({ tunnel.receive($0) }) else { return }
