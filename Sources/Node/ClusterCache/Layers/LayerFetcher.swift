@@ -75,27 +75,18 @@ package struct LayerFetcher: Sendable {
     /// Fetches a layer without pinning it; use `hold` for layers that are read afterwards.
     func fetch(_ layer: LayerDescriptor, from holders: [PeerID]) async throws {
         if evicts { await disk.reclaimSpace(for: layer.bytes) }
-        try await reporting(layer.id) {
-            try await puller.pull(
-                layer.id, from: sources(of: layer.id, holders), observer: $0)
-        }
+        try await pulling(layer.id, from: holders) { try await puller.pull(layer.id, from: $0, observer: $1) }
     }
 
     /// Fetches the manifest of a layer that is not stored here.
     package func manifest(of layer: LayerDescriptor, from holders: [PeerID]) async throws -> LayerManifest {
-        try await reporting(layer.id) {
-            try await puller.manifest(
-                of: layer.id, from: sources(of: layer.id, holders), observer: $0)
-        }
+        try await pulling(layer.id, from: holders) { try await puller.manifest(of: layer.id, from: $0, observer: $1) }
     }
 
     /// Fetches part of a layer, and stores it under the part's own digest.
     package func pull(_ part: PartialLayer, from holders: [PeerID]) async throws {
         if evicts { await disk.reclaimSpace(for: part.manifest.contentBytes) }
-        try await reporting(part.whole) {
-            try await puller.pull(
-                part, from: sources(of: part.whole, holders), observer: $0)
-        }
+        try await pulling(part.whole, from: holders) { try await puller.pull(part, from: $0, observer: $1) }
     }
 
     /// Runs work that packs layers as blobs.
@@ -113,7 +104,9 @@ package struct LayerFetcher: Sendable {
     }
 
     /// Runs a pull, then reports corrupt data to the holders that sent it, so that they revoke the results built on it.
-    private func reporting<T>(_ layer: Digest, _ pull: (PullObserver) async throws -> T) async throws -> T {
+    private func pulling<T>(
+        _ layer: Digest, from holders: [PeerID], _ pull: ([LayerHolder], PullObserver) async throws -> T
+    ) async throws -> T {
         let corrupt = Mutex<Set<PeerID>>([])
         var observer = observer(of: layer)
         observer.sentCorruptData = { [lied = observer.sentCorruptData] peer in
@@ -121,7 +114,8 @@ package struct LayerFetcher: Sendable {
             corrupt.withLock { _ = $0.insert(PeerID(rawValue: peer)) }
         }
         let outcome: Result<T, any Error>
-        do { outcome = .success(try await pull(observer)) } catch { outcome = .failure(error) }
+        let sources = sources(of: layer, holders)
+        do { outcome = .success(try await pull(sources, observer)) } catch { outcome = .failure(error) }
         await integrity.report(layer, to: corrupt.withLock { $0 })
         do {
             return try outcome.get()
@@ -214,22 +208,17 @@ package struct LayerFetcher: Sendable {
     }
 
     private func pull(_ blob: Descriptor, from peer: PeerID, waitsIfBusy: Bool) async throws {
-        let pulled = ByteCount()
+        let received = Mutex<Int64>(0)
         try await dialer.withStream(.blob, to: peer) { stream in
             try await stream.send(Peerbuild_Peer_V1_PullRequest.with { $0.digest = Data(blob.digest.bytes) })
-            try await self.blobs.pullBlob(blob.digest, from: stream, waitsIfBusy: waitsIfBusy) { pulled.add($0) }
+            try await self.blobs.pullBlob(blob.digest, from: stream, waitsIfBusy: waitsIfBusy) { bytes in
+                received.withLock { $0 += bytes }
+            }
         }
-        counters.add(pulled: pulled.value, from: peer)
-        TransferStats.current?.add(pulled: pulled.value, from: peer)
+        let pulled = received.withLock { $0 }
+        counters.add(pulled: pulled, from: peer)
+        TransferStats.current?.add(pulled: pulled, from: peer)
     }
-}
-
-/// The number of received bytes, counted by the callbacks of a pull.
-private final class ByteCount: Sendable {
-    private let count = Mutex<Int64>(0)
-
-    func add(_ bytes: Int64) { count.withLock { $0 += bytes } }
-    var value: Int64 { count.withLock { $0 } }
 }
 
 /// Fetching layers and pinning them while work uses them.
@@ -250,28 +239,28 @@ extension LayerFetcher {
     package func hold(_ reading: SnapshotSelection, in held: LayerPins) async throws -> LayerChain {
         let chain = reading.tree.chain
         if held.hold(chain.layers.map(\.id)) { return chain }
-        return try await renewingLeases(on: reading.tree) {
-            if let selections = reading.selections,
-                let part = try await fetchPart(of: reading.tree, selections), held.hold(part.layers.map(\.id))
-            {
-                return part
-            }
-            for layer in chain.layers {
-                var attempts = 0
-                while !held.hold([layer.id]) {
-                    guard attempts < Self.holdAttemptsMax else {
-                        throw LayersUnavailable(layer: layer.id, holdersTried: attempts)
-                    }
-                    attempts += 1
-                    try await fetch(layer, from: reading.tree.holders)
-                }
-            }
-            return chain
+        // The child task is cancelled and awaited at the end of this scope.
+        async let _: Void = renewLeases(on: reading.tree)
+        if let selections = reading.selections, let part = try await fetchPart(of: reading.tree, selections),
+            held.hold(part.layers.map(\.id))
+        {
+            return part
         }
+        for layer in chain.layers {
+            var attempts = 0
+            while !held.hold([layer.id]) {
+                guard attempts < Self.holdAttemptsMax else {
+                    throw LayersUnavailable(layer: layer.id, holdersTried: attempts)
+                }
+                attempts += 1
+                try await fetch(layer, from: reading.tree.holders)
+            }
+        }
+        return chain
     }
 
     /// Fetches all layers of a chain and pins them.
-    func hold(_ chain: LayerChain, from holders: [PeerID], in held: LayerPins) async throws {
+    package func hold(_ chain: LayerChain, from holders: [PeerID], in held: LayerPins) async throws {
         _ = try await hold(SnapshotSelection(tree: .init(chain: chain, holders: holders), selections: nil), in: held)
     }
 
@@ -311,30 +300,13 @@ extension LayerFetcher {
         return LayerChain(layers)
     }
 
-    // MARK: Leases
-
-    /// Runs a pull of several layers, and renews the leases on those that have not arrived yet.
-    private func renewingLeases<T: Sendable>(
-        on tree: Assignment.Input, _ body: @escaping @Sendable () async throws -> T
-    ) async throws -> T {
-        try await withThrowingTaskGroup(of: T?.self) { group in
-            group.addTask { try await body() }
-            group.addTask {
-                while true {
-                    try await Task.sleep(for: leases.interval)
-                    await renewLeases(on: tree)
-                }
-            }
-            defer { group.cancelAll() }
-            guard let value = try await group.next() ?? nil else { throw CancellationError() }
-            return value
-        }
-    }
-
+    /// Renews the leases on the layers that have not arrived yet, until the task is cancelled.
     private func renewLeases(on tree: Assignment.Input) async {
-        await leases.renew(
-            tree.chain.layers.map(\.id).filter { !snapshots.contains($0) }, at: tree.holders,
-            owner: BuildScope.current?.build ?? "")
+        while (try? await Task.sleep(for: leases.interval)) != nil {
+            await leases.renew(
+                tree.chain.layers.map(\.id).filter { !snapshots.contains($0) }, at: tree.holders,
+                owner: BuildScope.current?.build ?? "")
+        }
     }
 }
 
