@@ -23,9 +23,12 @@ class HandleBox: @unchecked Sendable {
     }
 
     /// Initializes the handle; `initialize` is the `uv_…_init` call.
+    ///
+    /// The handle is closed again if `configure` fails.
     func open<Handle>(
         as type: Handle.Type, call: String,
-        _ initialize: (UnsafeMutablePointer<uv_loop_t>, UnsafeMutablePointer<Handle>) -> Int32
+        _ initialize: (UnsafeMutablePointer<uv_loop_t>, UnsafeMutablePointer<Handle>) -> Int32,
+        then configure: (UnsafeMutablePointer<Handle>) throws(UVError) -> Void = { _ in }
     ) throws(UVError) {
         precondition(loop.isCurrent, "\(call) outside the loop's thread")
         guard !loop.isStopping else { throw .stopping(call) }
@@ -33,6 +36,10 @@ class HandleBox: @unchecked Sendable {
         try UVError.check(initialize(loop.pointer, memory.assumingMemoryBound(to: type)), call)
         Self.handle(memory).pointee.data = Unmanaged.passRetained(self).toOpaque()
         loop.handleOpened()
+        do { try configure(memory.assumingMemoryBound(to: type)) } catch {
+            close()
+            throw error
+        }
     }
 
     /// Closes the handle if it is open; must be called on the loop's thread.

@@ -6,24 +6,20 @@ package struct LoopTimer: ~Copyable {
 
     /// Creates a stopped timer; must be called on the loop's thread.
     package init(loop: LoopThread, fire: @escaping @Sendable () -> Void) throws(UVError) {
-        box = try TimerBox.make(loop: loop, fire: fire)
+        let box = TimerBox(loop: loop, kind: UV_TIMER)
+        box.fire = fire
+        try box.open(as: uv_timer_t.self, call: "uv_timer_init", uv_timer_init)
+        self.box = box
     }
 
     deinit { box.release() }
 
-    /// Fires after `delay`, and then every `interval` unless that is zero, replacing any earlier schedule.
-    package func start(after delay: Duration, every interval: Duration = .zero) throws(UVError) {
+    /// Fires after `delay`, replacing any earlier schedule.
+    package func start(after delay: Duration) throws(UVError) {
         guard let timer = box.pointer(as: uv_timer_t.self) else { throw .stopping("uv_timer_start") }
         let status = uv_timer_start(
-            timer, { HandleBox.of($0?.pointee.data, as: TimerBox.self)?.fire?() }, Self.milliseconds(delay),
-            Self.milliseconds(interval))
+            timer, { HandleBox.of($0?.pointee.data, as: TimerBox.self)?.fire?() }, Self.milliseconds(delay), 0)
         try UVError.check(status, "uv_timer_start")
-    }
-
-    /// Stops the timer; it can be started again.
-    package func stop() {
-        guard let timer = box.pointer(as: uv_timer_t.self) else { return }
-        uv_timer_stop(timer)
     }
 
     private static func milliseconds(_ duration: Duration) -> UInt64 {
@@ -34,14 +30,7 @@ package struct LoopTimer: ~Copyable {
 }
 
 private final class TimerBox: HandleBox, @unchecked Sendable {
-    private(set) var fire: (@Sendable () -> Void)?
-
-    static func make(loop: LoopThread, fire: @escaping @Sendable () -> Void) throws(UVError) -> TimerBox {
-        let box = TimerBox(loop: loop, kind: UV_TIMER)
-        box.fire = fire
-        try box.open(as: uv_timer_t.self, call: "uv_timer_init") { uv_timer_init($0, $1) }
-        return box
-    }
+    var fire: (@Sendable () -> Void)?
 
     override func closed() { fire = nil }
 }

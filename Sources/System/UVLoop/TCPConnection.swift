@@ -17,11 +17,18 @@ package struct TCPConnection: ~Copyable {
 
     /// Creates an unconnected socket.
     package init(loop: LoopThread) throws(UVError) {
-        box = try ConnectionBox.make(loop: loop)
+        let box = ConnectionBox(loop: loop, kind: UV_TCP)
+        try box.open(as: uv_tcp_t.self, call: "uv_tcp_init", uv_tcp_init)
+        self.box = box
     }
 
     init(loop: LoopThread, acceptedFrom server: UnsafeMutablePointer<uv_stream_t>) throws(UVError) {
-        box = try ConnectionBox.accept(loop: loop, from: server)
+        let box = ConnectionBox(loop: loop, kind: UV_TCP)
+        try box.open(as: uv_tcp_t.self, call: "uv_tcp_init", uv_tcp_init) { socket throws(UVError) in
+            let stream = UnsafeMutableRawPointer(socket).assumingMemoryBound(to: uv_stream_t.self)
+            try UVError.check(uv_accept(server, stream), "uv_accept")
+        }
+        self.box = box
     }
 
     deinit { box.release() }
@@ -29,25 +36,44 @@ package struct TCPConnection: ~Copyable {
     /// The socket's file descriptor; nil before it is opened and after it is closed.
     private var descriptor: Int32? {
         var number: Int32 = -1
-        guard let handle = box.handle, uv_fileno(handle, &number) == 0 else { return nil }
+        guard let handle = box.pointer(as: uv_handle_t.self), uv_fileno(handle, &number) == 0 else { return nil }
         return number
     }
 
     /// Connects; `completed` is called exactly once with nil or the error, even if the connection is closed first.
     package func connect(to address: SocketAddress, completed: @escaping @Sendable (UVError?) -> Void) throws(UVError) {
-        try box.connect(to: address, completed: completed)
+        guard let socket = box.pointer(as: uv_tcp_t.self) else { throw .stopping("uv_tcp_connect") }
+        let subject = address.description
+        let status = try address.withKernelForm { target in
+            LoopRequest.start(uv_connect_t.self) { request in
+                uv_tcp_connect(request, socket, target) { LoopRequest.finish($0?.pointee.data, $1) }
+            } completed: { _, status in
+                completed(status < 0 ? UVError(call: "connect", code: status, subject: subject) : nil)
+            }
+        }
+        try UVError.check(status, "uv_tcp_connect", subject)
     }
 
     /// Passes read events to `receive` until `stopReading`, end of file or an error.
-    package func startReading(_ receive: @escaping @Sendable (ReadEvent) -> Void) throws(UVError) {
-        try box.startReading(into: nil, receive)
-    }
-
-    /// Reads directly into buffers from `provideBuffer`; `receive` gets `.filled` instead of `.bytes`.
+    ///
+    /// With `provideBuffer`, it reads directly into those buffers, and `receive` gets `.filled` instead of `.bytes`.
     package func startReading(
-        into provideBuffer: @escaping @Sendable () -> ReadBuffer, _ receive: @escaping @Sendable (ReadEvent) -> Void
+        into provideBuffer: (@Sendable () -> ReadBuffer)? = nil, _ receive: @escaping @Sendable (ReadEvent) -> Void
     ) throws(UVError) {
-        try box.startReading(into: provideBuffer, receive)
+        guard let stream = box.stream else { throw .stopping("uv_read_start") }
+        box.receive = receive
+        box.provideBuffer = provideBuffer
+        let status = uv_read_start(
+            stream,
+            { handle, _, buffer in
+                guard let box = HandleBox.of(handle?.pointee.data, as: ConnectionBox.self), let buffer else { return }
+                buffer.pointee = box.readTarget()
+            },
+            { stream, count, buffer in
+                guard let box = HandleBox.of(stream?.pointee.data, as: ConnectionBox.self) else { return }
+                box.readCompleted(count, buffer?.pointee.base)
+            })
+        try UVError.check(status, "uv_read_start")
     }
 
     /// Stops reading, which applies backpressure to the peer once the kernel's buffers are full.
@@ -55,7 +81,11 @@ package struct TCPConnection: ~Copyable {
 
     /// Writes all of `bytes` in order; `completed` gets nil once the kernel has accepted them, or the error.
     package func write(_ bytes: [UInt8], completed: @escaping @Sendable (UVError?) -> Void) throws(UVError) {
-        try box.write(bytes, completed: completed)
+        guard let stream = box.stream else { throw .stopping("uv_write") }
+        let rest = bytes[bytes.withUnsafeBytes { Self.tryWrite($0, stream) }...]
+        let block = ByteBlock(capacity: rest.count)
+        _ = UnsafeMutableBufferPointer(start: block.start, count: rest.count).initialize(fromContentsOf: rest)
+        try Self.queueWrite(block, 0..<rest.count, to: stream, completed: completed)
     }
 
     /// Writes the first `count` bytes of `block` without copying; they must not change until the write completes.
@@ -64,7 +94,31 @@ package struct TCPConnection: ~Copyable {
     package func write(
         _ block: ByteBlock, count: Int, completed: @escaping @Sendable (UVError?) -> Void
     ) throws(UVError) -> Bool {
-        try box.write(block, count: count, completed: completed)
+        guard let stream = box.stream else { throw .stopping("uv_write") }
+        let sent = Self.tryWrite(block.bytes(0..<count), stream)
+        guard sent < count else { return true }
+        try Self.queueWrite(block, sent..<count, to: stream, completed: completed)
+        return false
+    }
+
+    /// Queues a write and retains `block` until it has completed.
+    private static func queueWrite(
+        _ block: ByteBlock, _ range: Range<Int>, to stream: UnsafeMutablePointer<uv_stream_t>,
+        completed: @escaping @Sendable (UVError?) -> Void
+    ) throws(UVError) {
+        var part = uv_buf_t(block.bytes(range))
+        let status = LoopRequest.start(uv_write_t.self) { request in
+            uv_write(request, stream, &part, 1) { LoopRequest.finish($0?.pointee.data, $1) }
+        } completed: { _, status in
+            withExtendedLifetime(block) { completed(status < 0 ? UVError(call: "write", code: status) : nil) }
+        }
+        try UVError.check(status, "uv_write")
+    }
+
+    /// Writes what the kernel accepts immediately; returns the byte count, which is 0 if earlier writes are queued.
+    private static func tryWrite(_ bytes: UnsafeRawBufferPointer, _ stream: UnsafeMutablePointer<uv_stream_t>) -> Int {
+        var part = uv_buf_t(bytes)
+        return max(0, Int(uv_try_write(stream, &part, 1)))  // uv_write reports the error again.
     }
 
     /// The number of bytes in libuv's write queue.
@@ -113,4 +167,48 @@ package struct TCPConnection: ~Copyable {
 
     /// Closes the connection if it is open; pending completions get `ECANCELED`.
     package func close() { box.close() }
+}
+
+private final class ConnectionBox: HandleBox, @unchecked Sendable {
+    var receive: (@Sendable (TCPConnection.ReadEvent) -> Void)?
+    /// Provides the memory for each read; nil uses the loop's shared buffer.
+    var provideBuffer: (@Sendable () -> ReadBuffer)?
+
+    var stream: UnsafeMutablePointer<uv_stream_t>? { pointer(as: uv_stream_t.self) }
+
+    func readTarget() -> uv_buf_t {
+        guard let target = provideBuffer?() else { return uv_buf_t(UnsafeRawBufferPointer(loop.readBuffer)) }
+        return uv_buf_t(UnsafeRawBufferPointer(start: target.start, count: target.count))
+    }
+
+    func readCompleted(_ count: Int, _ base: UnsafeMutablePointer<CChar>?) {
+        switch count {
+        case 0: return  // EAGAIN
+        case 1... where provideBuffer != nil: receive?(.filled(count))
+        case 1...: receive?(.bytes([UInt8](UnsafeRawBufferPointer(start: base, count: count))))
+        case Int(UV_EOF.rawValue):
+            stopReading()
+            receive?(.end)
+        default:
+            stopReading()
+            receive?(.failed(UVError(call: "read", code: Int32(count))))
+        }
+    }
+
+    func stopReading() {
+        guard let stream else { return }
+        uv_read_stop(stream)
+    }
+
+    override func closed() {
+        receive = nil
+        provideBuffer = nil
+    }
+}
+
+extension uv_buf_t {
+    init(_ bytes: UnsafeRawBufferPointer) {
+        let start = bytes.baseAddress?.assumingMemoryBound(to: CChar.self)
+        self = uv_buf_init(UnsafeMutablePointer(mutating: start), UInt32(bytes.count))
+    }
 }

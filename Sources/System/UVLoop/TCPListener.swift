@@ -11,7 +11,12 @@ package struct TCPListener: ~Copyable {
     package init(
         loop: LoopThread, address: SocketAddress, accept: @escaping @Sendable (consuming TCPConnection) -> Void
     ) throws(UVError) {
-        box = try ListenerBox.make(loop: loop, address: address, accept: accept)
+        let box = ListenerBox(loop: loop, kind: UV_TCP)
+        box.accept = accept
+        try box.open(as: uv_tcp_t.self, call: "uv_tcp_init", uv_tcp_init) { socket throws(UVError) in
+            try ListenerBox.listen(socket, on: address)
+        }
+        self.box = box
     }
 
     deinit { box.release() }
@@ -24,25 +29,9 @@ package struct TCPListener: ~Copyable {
 }
 
 private final class ListenerBox: HandleBox, @unchecked Sendable {
-    private var accept: (@Sendable (consuming TCPConnection) -> Void)?
+    var accept: (@Sendable (consuming TCPConnection) -> Void)?
 
-    static func make(
-        loop: LoopThread, address: SocketAddress, accept: @escaping @Sendable (consuming TCPConnection) -> Void
-    ) throws(UVError) -> ListenerBox {
-        let box = ListenerBox(loop: loop, kind: UV_TCP)
-        box.accept = accept
-        try box.open(as: uv_tcp_t.self, call: "uv_tcp_init") { uv_tcp_init($0, $1) }
-        do {
-            try box.listen(on: address)
-        } catch {
-            box.close()
-            throw error
-        }
-        return box
-    }
-
-    private func listen(on address: SocketAddress) throws(UVError) {
-        guard let socket = pointer(as: uv_tcp_t.self) else { throw .stopping("uv_tcp_bind") }
+    static func listen(_ socket: UnsafeMutablePointer<uv_tcp_t>, on address: SocketAddress) throws(UVError) {
         try UVError.check(
             try address.withKernelForm { uv_tcp_bind(socket, $0, 0) }, "uv_tcp_bind", address.description)
         let stream = UnsafeMutableRawPointer(socket).assumingMemoryBound(to: uv_stream_t.self)
@@ -50,15 +39,11 @@ private final class ListenerBox: HandleBox, @unchecked Sendable {
             guard status == 0, let server, let box = HandleBox.of(server.pointee.data, as: ListenerBox.self) else {
                 return
             }
-            box.take(from: server)
+            // libuv drops the connection itself when descriptors run out; a failure here only means that it is gone.
+            guard let connection = try? TCPConnection(loop: box.loop, acceptedFrom: server) else { return }
+            box.accept?(connection)
         }
         try UVError.check(status, "uv_listen", address.description)
-    }
-
-    private func take(from server: UnsafeMutablePointer<uv_stream_t>) {
-        // libuv drops the connection itself when descriptors run out; a failure here only means that it is gone.
-        guard let connection = try? TCPConnection(loop: loop, acceptedFrom: server) else { return }
-        accept?(connection)
     }
 
     override func closed() { accept = nil }

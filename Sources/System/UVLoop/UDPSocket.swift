@@ -6,12 +6,7 @@ internal import Glibc
 // keep the value.
 package struct IncomingDatagram: @unchecked Sendable {
     package let bytes: UnsafeRawBufferPointer
-    private let kernelForm: UnsafePointer<sockaddr>
-
-    init(bytes: UnsafeRawBufferPointer, kernelForm: UnsafePointer<sockaddr>) {
-        self.bytes = bytes
-        self.kernelForm = kernelForm
-    }
+    fileprivate let kernelForm: UnsafePointer<sockaddr>
 
     /// The sender's address; nil if it is neither IPv4 nor IPv6.
     package var kernelSource: KernelAddress? { KernelAddress(kernelForm) }
@@ -76,9 +71,7 @@ package struct UDPSocket: ~Copyable {
         guard let socket = box.pointer(as: uv_udp_t.self) else { throw .stopping("uv_udp_try_send") }
         let status = address.withKernelForm(mapped: box.isIPv6) { target in
             bytes.withUnsafeBytes { buffer in
-                var part = uv_buf_init(
-                    UnsafeMutablePointer(mutating: buffer.baseAddress?.assumingMemoryBound(to: CChar.self)),
-                    UInt32(buffer.count))
+                var part = uv_buf_t(buffer)
                 return uv_udp_try_send(socket, &part, 1, target)
             }
         }
@@ -105,7 +98,7 @@ func localName(
 }
 
 private final class UDPBox: HandleBox, @unchecked Sendable {
-    private(set) var receive: UDPSocket.Receive?
+    private var receive: UDPSocket.Receive?
     private(set) var isIPv6 = false
 
     static func make(
@@ -114,18 +107,15 @@ private final class UDPBox: HandleBox, @unchecked Sendable {
         let box = UDPBox(loop: loop, kind: UV_UDP)
         box.receive = receive
         box.isIPv6 = address.isIPv6
-        try box.open(as: uv_udp_t.self, call: "uv_udp_init") { uv_udp_init($0, $1) }
-        do {
-            try box.bind(to: address, isShared: isShared)
-        } catch {
-            box.close()
-            throw error
+        try box.open(as: uv_udp_t.self, call: "uv_udp_init", uv_udp_init) { socket throws(UVError) in
+            try bind(socket, to: address, isShared: isShared)
         }
         return box
     }
 
-    private func bind(to address: SocketAddress, isShared: Bool) throws(UVError) {
-        guard let socket = pointer(as: uv_udp_t.self) else { throw .stopping("uv_udp_bind") }
+    private static func bind(
+        _ socket: UnsafeMutablePointer<uv_udp_t>, to address: SocketAddress, isShared: Bool
+    ) throws(UVError) {
         var flags: UInt32 = 0
         if isShared { flags |= UV_UDP_REUSEADDR.rawValue }
         // An IPv4 socket uses the same port.
@@ -136,9 +126,7 @@ private final class UDPBox: HandleBox, @unchecked Sendable {
             socket,
             { handle, _, buffer in
                 guard let box = HandleBox.of(handle?.pointee.data, as: UDPBox.self), let buffer else { return }
-                let shared = box.loop.readBuffer
-                buffer.pointee = uv_buf_init(
-                    shared.baseAddress?.assumingMemoryBound(to: CChar.self), UInt32(shared.count))
+                buffer.pointee = uv_buf_t(UnsafeRawBufferPointer(box.loop.readBuffer))
             },
             { handle, count, buffer, source, flags in
                 // A nil source means that nothing is left to read. ICMP errors are ignored.
