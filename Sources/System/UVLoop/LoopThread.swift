@@ -105,24 +105,31 @@ package final class LoopThread: SerialExecutor, @unchecked Sendable {
                 uv_async_send(wakeUp)
                 return false
             }
-            defer { state.lateThreadRuns = true }
-            return !state.lateThreadRuns
+            return !exchange(&state.lateThreadRuns, with: true)
         }
         if needsLateThread { runLate() }
     }
 
     private func drain() {
-        let batch = state.withLock { state in
-            defer { state.work = [] }
-            return state.work
+        for work in state.withLock({ exchange(&$0.work, with: []) }) {
+            switch work {
+            case .job(let job): job.runSynchronously(on: asUnownedSerialExecutor())
+            case .body(let body): body()
+            }
         }
-        for work in batch { perform(work) }
     }
 
-    private func perform(_ work: Work) {
-        switch work {
-        case .job(let job): job.runSynchronously(on: asUnownedSerialExecutor())
-        case .body(let body): body()
+    /// Runs jobs until none is left; then, under the same lock, stops being the runner and applies `change`.
+    private func drainUntilIdle(then change: (inout State) -> Void) {
+        while true {
+            drain()
+            let isIdle = state.withLock { state -> Bool in
+                guard state.work.isEmpty else { return false }
+                runner.store(0, ordering: .releasing)
+                change(&state)
+                return true
+            }
+            if isIdle { return }
         }
     }
 
@@ -132,11 +139,19 @@ package final class LoopThread: SerialExecutor, @unchecked Sendable {
     /// immediately on the calling thread.
     package func offload(_ work: @escaping @Sendable () -> Void, then done: @escaping @Sendable () -> Void) {
         precondition(isCurrent, "uv_queue_work outside the loop's thread")
-        let request = OffloadedWork(work: work, done: done)
-        guard !isStopping, request.queue(on: loop) else {
+        guard !isStopping, queue(work, then: done) == 0 else {
             work()
             done()
             return
+        }
+    }
+
+    private func queue(_ work: @escaping () -> Void, then done: @escaping () -> Void) -> Int32 {
+        LoopRequest.start(uv_work_t.self, work: work) { request in
+            uv_queue_work(
+                loop, request, { LoopRequest.work($0?.pointee.data) }, { LoopRequest.finish($0?.pointee.data, $1) })
+        } completed: { _, _ in
+            done()
         }
     }
 
@@ -149,31 +164,13 @@ package final class LoopThread: SerialExecutor, @unchecked Sendable {
         pthread_sigmask(SIG_SETMASK, &all, nil)
         runner.store(UInt(uv_thread_self()), ordering: .releasing)
         uv_run(loop, UV_RUN_DEFAULT)
-        let waiting = end()
-        for continuation in waiting { continuation.resume() }
-    }
-
-    /// Runs the jobs that arrived while the last handles closed, then closes the loop.
-    private func end() -> [CheckedContinuation<Void, Never>] {
-        while true {
-            drain()
-            let finished = state.withLock { state -> Bool in
-                guard state.work.isEmpty else { return false }
-                // From here on `runLate` runs jobs; this thread only closes the loop.
-                runner.store(0, ordering: .releasing)
-                state.phase = .ended
-                return true
-            }
-            if finished { break }
-        }
+        // Run the jobs that arrived while the last handles closed; `runLate` runs any further ones.
+        drainUntilIdle { $0.phase = .ended }
         uv_close(UnsafeMutableRawPointer(wakeUp).assumingMemoryBound(to: uv_handle_t.self), nil)
         uv_run(loop, UV_RUN_DEFAULT)
         let status = uv_loop_close(loop)
         precondition(status == 0, "uv_loop_close: \(status): a handle was opened while the loop stopped")
-        return state.withLock { state in
-            defer { state.ended = [] }
-            return state.ended
-        }
+        for continuation in state.withLock({ exchange(&$0.ended, with: []) }) { continuation.resume() }
     }
 
     /// Closes all handles, stops the loop and joins its thread; further calls wait for the first.
@@ -227,15 +224,6 @@ package final class LoopThread: SerialExecutor, @unchecked Sendable {
 
     private func drainLate() {
         runner.store(UInt(uv_thread_self()), ordering: .releasing)
-        while true {
-            drain()
-            let isIdle = state.withLock { state -> Bool in
-                guard state.work.isEmpty else { return false }
-                runner.store(0, ordering: .releasing)
-                state.lateThreadRuns = false
-                return true
-            }
-            if isIdle { return }
-        }
+        drainUntilIdle { $0.lateThreadRuns = false }
     }
 }
