@@ -9,6 +9,7 @@ final class CurlThread: @unchecked Sendable {
     private static let timeoutCheckIntervalMilliseconds: CInt = 500
     private static let idleMilliseconds: CInt = 60_000
     private static let isReady: Bool = curl_global_init(Int(CURL_GLOBAL_DEFAULT)) == CURLE_OK
+    private static let shutDown = HTTPError(.request, "the client was shut down")
 
     private enum Command: Sendable {
         case start(HTTPTransfer)
@@ -41,13 +42,16 @@ final class CurlThread: @unchecked Sendable {
 
     private var handle: UnsafeMutableRawPointer { UnsafeMutableRawPointer(multi) }
 
-    func start(_ transfer: HTTPTransfer) { submit(.start(transfer)) }
+    func start(_ transfer: HTTPTransfer) {
+        if !submit(.start(transfer)) { transfer.finish(.failure(Self.shutDown)) }
+    }
+
     func resume(_ transfer: HTTPTransfer) { submit(.resume(transfer)) }
 
     /// Cancels a transfer unless it has already finished.
     func end(_ transfer: HTTPTransfer) {
         guard !transfer.isOver else { return }
-        transfer.fail(CancellationError())
+        transfer.finish(.failure(CancellationError()))
         submit(.end(transfer))
     }
 
@@ -60,16 +64,14 @@ final class CurlThread: @unchecked Sendable {
         }
     }
 
-    private func submit(_ command: Command) {
-        let isQueued = inbox.withLock { inbox in
+    /// Returns false if the thread has stopped.
+    @discardableResult
+    private func submit(_ command: Command) -> Bool {
+        inbox.withLock { inbox in
             guard !inbox.isStopping else { return false }
             inbox.commands.append(command)
             curl_multi_wakeup(handle)
             return true
-        }
-        guard isQueued else {
-            if case .start(let transfer) = command { transfer.fail(HTTPError(.request, "the client was shut down")) }
-            return
         }
     }
 
@@ -77,21 +79,18 @@ final class CurlThread: @unchecked Sendable {
 
     private func run() {
         while true {
-            let (commands, isStopping) = inbox.withLock { inbox in
-                defer { inbox.commands = [] }
-                return (inbox.commands, inbox.isStopping)
-            }
+            let (commands, isStopping) = inbox.withLock { (exchange(&$0.commands, with: []), $0.isStopping) }
             for command in commands { execute(command) }
             if isStopping { break }
             var active: CInt = 0
             curl_multi_perform(handle, &active)
-            for transfer in running.values { transfer.flush() }
+            for transfer in running.values { transfer.transfer.flush() }
             closeFinished()
             checkTimeouts()
             let timeout = running.isEmpty ? Self.idleMilliseconds : Self.timeoutCheckIntervalMilliseconds
             curl_multi_poll(handle, nil, 0, timeout, nil)
         }
-        for transfer in running.values { close(transfer, .failure(HTTPError(.request, "the client was shut down"))) }
+        for transfer in running.values { close(transfer, .failure(Self.shutDown)) }
         curl_multi_cleanup(handle)
     }
 
@@ -104,7 +103,7 @@ final class CurlThread: @unchecked Sendable {
                 running[ObjectIdentifier(transfer)] = fresh
                 curl_multi_add_handle(handle, fresh.easy)
             } catch {
-                transfer.fail(error)
+                transfer.finish(.failure(error))
             }
         case .resume(let transfer): running[ObjectIdentifier(transfer)]?.resume()
         case .end(let transfer):
@@ -134,7 +133,7 @@ final class CurlThread: @unchecked Sendable {
     private func close(_ transfer: CurlTransfer, _ outcome: Result<Void, any Error>) {
         curl_multi_remove_handle(handle, transfer.easy)
         running[ObjectIdentifier(transfer.transfer)] = nil
-        transfer.flush()
+        transfer.transfer.flush()
         transfer.transfer.finish(outcome)
     }
 }

@@ -38,8 +38,6 @@ final class CurlTransfer {
         errorBuffer.deallocate()
     }
 
-    func flush() { transfer.flush() }
-
     func resume() {
         transfer.sendingResumed()
         recordActivity()
@@ -179,7 +177,7 @@ final class CurlTransfer {
         }
         if !request.headers.contains(where: { $0.name.lowercased() == "accept" }) { headers.append("Accept: */*") }
         for header in headers { list = curl_slist_append(list, header) }
-        _ = peerbuild_curl_set_list(easy, CURLOPT_HTTPHEADER, list)
+        _ = peerbuild_curl_set_pointer(easy, CURLOPT_HTTPHEADER, list)
     }
 
     private func setConnection() {
@@ -240,28 +238,24 @@ final class CurlTransfer {
 
 /// Collects header lines, and skips interim responses such as `100 Continue`.
 private struct HeaderParser {
-    private var status = 0
-    private var reason = ""
-    private var headers: [(name: String, value: String)] = []
+    private var head = HTTPTransfer.Head(status: 0, reason: "")
 
     /// Returns the status and headers if `line` ends those of the final response.
     mutating func take(_ line: String) -> HTTPTransfer.Head? {
         let line = line.trimmingCharacters(in: .whitespacesAndNewlines)
         if line.hasPrefix("HTTP/") {
             let parts = line.split(separator: " ", maxSplits: 2)
-            status = parts.count > 1 ? Int(parts[1]) ?? 0 : 0
-            reason = parts.count > 2 ? String(parts[2]) : ""
-            headers = []
+            let status = parts.count > 1 ? Int(parts[1]) ?? 0 : 0
+            head = HTTPTransfer.Head(status: status, reason: parts.count > 2 ? String(parts[2]) : "")
             return nil
         }
         guard line.isEmpty else {
             let parts = line.split(separator: ":", maxSplits: 1, omittingEmptySubsequences: false)
             if parts.count == 2 {
-                headers.append((String(parts[0]), parts[1].trimmingCharacters(in: .whitespaces)))
+                head.headers.append((String(parts[0]), parts[1].trimmingCharacters(in: .whitespaces)))
             }
             return nil
         }
-        guard status >= 200 else { return nil }
-        return HTTPTransfer.Head(status: status, reason: reason, headers: headers)
+        return head.status >= 200 ? head : nil
     }
 }

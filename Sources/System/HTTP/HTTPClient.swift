@@ -48,7 +48,7 @@ package final class HTTPClient: Sendable {
     private func sendOnce(_ request: HTTPRequest) async throws -> HTTPResponse {
         try Task.checkCancellation()
         let transfer = HTTPTransfer(request)
-        let owner = TransferOwner(transfer, on: thread)
+        let responseBody = HTTPResponseBody(transfer, on: thread)
         let head = try await withTaskCancellationHandler {
             thread.start(transfer)
             guard let body = request.body else { return try await transfer.head() }
@@ -60,8 +60,7 @@ package final class HTTPClient: Sendable {
             thread.end(transfer)
         }
         return HTTPResponse(
-            url: request.url, status: head.status, reason: head.reason, headers: head.headers,
-            body: HTTPResponseBody(owner: owner))
+            url: request.url, status: head.status, reason: head.reason, headers: head.headers, body: responseBody)
     }
 
     /// Supplies the request body as the connection consumes it, until the response arrives.
@@ -76,7 +75,7 @@ package final class HTTPClient: Sendable {
                 transfer.supply(bytes, for: bodyRead)
                 thread.resume(transfer)
             } catch {
-                transfer.fail(error)
+                transfer.finish(.failure(error))
                 thread.end(transfer)
                 return
             }

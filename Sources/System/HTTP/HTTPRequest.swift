@@ -4,9 +4,9 @@ package struct HTTPRequest: Sendable {
     package var method: String
     package var url: String
     /// The headers; `Authorization` is dropped on a redirect to another origin.
-    package var headers: [(name: String, value: String)]
+    package var headers: [(name: String, value: String)] = []
     package var body: HTTPBody?
-    package var trust: HTTPTrust
+    package var trust = HTTPTrust()
     /// Whether to accept and decode gzip; other content encodings are passed through.
     package var acceptsGzip = false
     /// Whether `HTTPClient.send` follows redirects, or returns them.
@@ -22,9 +22,7 @@ package struct HTTPRequest: Sendable {
     package init(_ method: String = "GET", url: String, body: HTTPBody? = nil) {
         self.method = method
         self.url = url
-        headers = []
         self.body = body
-        trust = HTTPTrust()
     }
 
     /// Sets a header, replacing any with the same name.

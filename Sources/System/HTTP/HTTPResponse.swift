@@ -33,26 +33,16 @@ package struct HTTPResponse: Sendable {
     /// Reads a short body to its end, so that the connection can be reused.
     package func discard() async {
         var remaining = 64 << 10
-        let pieces = body.makeAsyncIterator()
-        while remaining > 0, let piece = try? await pieces.next() { remaining -= piece.count }
+        while remaining > 0, let piece = try? await body.next() { remaining -= piece.count }
     }
 }
 
 /// A response body that can be iterated once; the download pauses while it is not being read.
-package struct HTTPResponseBody: AsyncSequence, Sendable {
+///
+/// Releasing it cancels its transfer.
+package final class HTTPResponseBody: AsyncSequence, AsyncIteratorProtocol, Sendable {
     package typealias Element = [UInt8]
-    let owner: TransferOwner
 
-    package struct Iterator: AsyncIteratorProtocol {
-        let owner: TransferOwner
-        package func next() async throws -> [UInt8]? { try await owner.next() }
-    }
-
-    package func makeAsyncIterator() -> Iterator { Iterator(owner: owner) }
-}
-
-/// Cancels its transfer when the response is released.
-final class TransferOwner: Sendable {
     private let transfer: HTTPTransfer
     private let thread: CurlThread
 
@@ -63,7 +53,9 @@ final class TransferOwner: Sendable {
 
     deinit { thread.end(transfer) }
 
-    func next() async throws -> [UInt8]? {
+    package func makeAsyncIterator() -> HTTPResponseBody { self }
+
+    package func next() async throws -> [UInt8]? {
         try await withTaskCancellationHandler {
             try await transfer.nextPiece { [thread, transfer] in thread.resume(transfer) }
         } onCancel: {

@@ -10,7 +10,7 @@ final class HTTPTransfer: Sendable {
     struct Head: Sendable {
         var status: Int
         var reason: String
-        var headers: [(name: String, value: String)]
+        var headers: [(name: String, value: String)] = []
     }
 
     /// A position in the request body to read from; `round` changes with each rewind.
@@ -117,8 +117,7 @@ final class HTTPTransfer: Sendable {
     func received(_ head: Head) {
         let (reader, feeder) = state.withLock { state in
             state.head = head
-            defer { (state.headWaiter, state.bodyReadWaiter) = (nil, nil) }
-            return (state.headWaiter, state.bodyReadWaiter)
+            return (state.headWaiter.take(), state.bodyReadWaiter.take())
         }
         reader?.resume(returning: head)
         feeder?.resume(returning: nil)
@@ -147,8 +146,7 @@ final class HTTPTransfer: Sendable {
     /// Passes a buffered chunk to the waiting reader.
     func flush() {
         let ready = state.withLock { state -> (CheckedContinuation<[UInt8]?, any Error>, [UInt8])? in
-            guard !state.pieces.isEmpty, let reader = state.pieceWaiter else { return nil }
-            state.pieceWaiter = nil
+            guard !state.pieces.isEmpty, let reader = state.pieceWaiter.take() else { return nil }
             let piece = state.pieces.removeFirst()
             state.buffered -= piece.count
             return (reader, piece)
@@ -169,11 +167,10 @@ final class HTTPTransfer: Sendable {
             }
             guard state.bodyRead.offset < request.body?.size ?? 0 else { return (0, nil) }
             state.isSendingPaused = true
-            guard let feeder = state.bodyReadWaiter else {
+            guard let feeder = state.bodyReadWaiter.take() else {
                 state.needsBodyRead = true
                 return (nil, nil)
             }
-            state.bodyReadWaiter = nil
             return (nil, (feeder, state.bodyRead))
         }
         if let (feeder, bodyRead) = feeder { feeder.resume(returning: bodyRead) }
@@ -199,8 +196,6 @@ final class HTTPTransfer: Sendable {
     }
 
     func sendingResumed() { state.withLock { $0.isSendingPaused = false } }
-
-    func fail(_ error: any Error) { finish(.failure(error)) }
 
     /// Finishes the transfer; only the first call has an effect.
     ///

@@ -15,9 +15,6 @@ static inline CURLcode peerbuild_curl_set_size(CURL *handle, CURLoption option, 
 static inline CURLcode peerbuild_curl_set_text(CURL *handle, CURLoption option, const char *value) {
     return curl_easy_setopt(handle, option, value);
 }
-static inline CURLcode peerbuild_curl_set_list(CURL *handle, CURLoption option, struct curl_slist *value) {
-    return curl_easy_setopt(handle, option, value);
-}
 static inline CURLcode peerbuild_curl_set_pointer(CURL *handle, CURLoption option, void *value) {
     return curl_easy_setopt(handle, option, value);
 }
