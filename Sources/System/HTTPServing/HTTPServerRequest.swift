@@ -8,13 +8,6 @@ package struct HTTPServerRequest: Sendable {
     /// The headers, by lower-case name.
     package var headers: [String: String]
 
-    package init(method: String = "GET", path: String, query: [String: String] = [:], headers: [String: String] = [:]) {
-        self.method = method
-        self.path = path
-        self.query = query
-        self.headers = headers
-    }
-
     /// Whether the `Host` header is `localhost` or a loopback address.
     ///
     /// This check prevents DNS rebinding: a web site can point its own name at 127.0.0.1, but the browser then sends

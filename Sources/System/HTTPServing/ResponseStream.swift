@@ -87,11 +87,7 @@ package final class ResponseStream: Sendable {
     }
 
     private func wakeWriters() {
-        let writers = state.withLock { state in
-            defer { state.writers = [] }
-            return state.writers
-        }
-        for writer in writers { writer.resume() }
+        for writer in state.withLock({ exchange(&$0.writers, with: []) }) { writer.resume() }
     }
 
     // MARK: Called by the connection's thread
