@@ -5,30 +5,17 @@ package final class BoundedChannel<Element: Sendable>: Sendable {
     private struct State {
         var buffer: [Element] = []
         var end: Result<Void, any Error>?
-        var receiver: CheckedContinuation<Void, Never>?
-        var sender: CheckedContinuation<Void, Never>?
-        var watcher: CheckedContinuation<Void, Never>?
+        /// The waiting task of each `Role`.
+        private var waiters: [CheckedContinuation<Void, Never>?] = [nil, nil, nil]
 
         /// Avoids key paths, which the runtime instantiates on every use for a generic type.
         subscript(role: Role) -> CheckedContinuation<Void, Never>? {
-            get {
-                switch role {
-                case .receiver: receiver
-                case .sender: sender
-                case .watcher: watcher
-                }
-            }
-            set {
-                switch role {
-                case .receiver: receiver = newValue
-                case .sender: sender = newValue
-                case .watcher: watcher = newValue
-                }
-            }
+            get { waiters[role.rawValue] }
+            set { waiters[role.rawValue] = newValue }
         }
     }
 
-    private enum Role { case receiver, sender, watcher }
+    private enum Role: Int { case receiver, sender, watcher }
 
     private let capacity: Int
     private let state = Mutex(State())
@@ -50,7 +37,7 @@ package final class BoundedChannel<Element: Sendable>: Sendable {
                 guard state.end == nil else { return (false, nil) }
                 guard state.buffer.count < capacity else { return (nil, nil) }
                 state.buffer.append(element)
-                return (true, state.receiver.take())
+                return (true, state[.receiver].take())
             }
             receiver?.resume()
             if let isSent { return isSent }
@@ -62,7 +49,7 @@ package final class BoundedChannel<Element: Sendable>: Sendable {
     package func finish(throwing error: (any Error)? = nil) {
         let waiters = state.withLock { state -> [CheckedContinuation<Void, Never>?] in
             if state.end == nil { state.end = error.map { .failure($0) } ?? .success(()) }
-            return [state.receiver.take(), state.sender.take(), state.watcher.take()]
+            return [state[.receiver].take(), state[.sender].take(), state[.watcher].take()]
         }
         for waiter in waiters { waiter?.resume() }
     }
@@ -98,7 +85,7 @@ package final class BoundedChannel<Element: Sendable>: Sendable {
             let (taken, end, sender) = state.withLock {
                 state -> (Taken?, Result<Void, any Error>?, CheckedContinuation<Void, Never>?) in
                 guard !state.buffer.isEmpty else { return (nil, state.end, nil) }
-                return (body(&state.buffer), nil, state.sender.take())
+                return (body(&state.buffer), nil, state[.sender].take())
             }
             sender?.resume()
             if let taken { return taken }
@@ -130,13 +117,7 @@ package final class BoundedChannel<Element: Sendable>: Sendable {
     }
 }
 
-extension BoundedChannel: AsyncSequence {
-    package struct AsyncIterator: AsyncIteratorProtocol {
-        fileprivate let channel: BoundedChannel
-
-        package mutating func next() async throws -> Element? { try await channel.next() }
-    }
-
+extension BoundedChannel: AsyncSequence, AsyncIteratorProtocol {
     /// Returns an iterator over `next`; each element goes to only one iterator.
-    package func makeAsyncIterator() -> AsyncIterator { AsyncIterator(channel: self) }
+    package func makeAsyncIterator() -> BoundedChannel { self }
 }
