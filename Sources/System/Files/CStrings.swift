@@ -5,6 +5,13 @@ extension Collection<UInt8> {
     package var cString: [CChar] { map { CChar(bitPattern: $0) } + [0] }
 }
 
+extension String {
+    /// Decodes the UTF-8 bytes before the first NUL.
+    package init(nulTerminated bytes: [CChar]) {
+        self.init(decoding: bytes.prefix { $0 != 0 }.map { UInt8(bitPattern: $0) }, as: UTF8.self)
+    }
+}
+
 /// Owns C copies of strings, which stay valid until this value is destroyed.
 package final class CStrings {
     private var allocations: [UnsafeMutableRawPointer?] = []

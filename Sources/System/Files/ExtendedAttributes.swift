@@ -39,16 +39,14 @@ package enum ExtendedAttributes {
     package static func set(
         _ name: UnsafePointer<CChar>, to value: [UInt8], at path: UnsafePointer<CChar>, shown: @autoclosure () -> String
     ) throws(SystemError) {
-        let code = lsetxattr(path, name, value, value.count, 0) == 0 ? 0 : errno
-        guard code == 0 else { throw SystemError("lsetxattr", shown(), code: code) }
+        try SystemError.check(lsetxattr(path, name, value, value.count, 0), "lsetxattr", shown())
     }
 
     /// Creates or replaces an attribute of an open file.
     package static func set(
         _ name: UnsafePointer<CChar>, to value: [UInt8], on file: FileDescriptor, shown: @autoclosure () -> String
     ) throws(SystemError) {
-        let code = fsetxattr(file.number, name, value, value.count, 0) == 0 ? 0 : errno
-        guard code == 0 else { throw SystemError("fsetxattr", shown(), code: code) }
+        try SystemError.check(fsetxattr(file.number, name, value, value.count, 0), "fsetxattr", shown())
     }
 
     /// Creates or replaces an attribute, unless the file system does not support it.

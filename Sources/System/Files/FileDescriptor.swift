@@ -102,19 +102,12 @@ package final class FileDescriptor: Sendable {
 
     /// Returns the current absolute path of the open file.
     package func currentPath() throws(SystemError) -> String {
-        String(decoding: try currentPathBytes().map { UInt8(bitPattern: $0) }, as: UTF8.self)
+        String(decoding: try readLink(procPath, shown: procPath), as: UTF8.self)
     }
 
     /// Returns the current absolute path of an entry of this directory as a C string, which need not be UTF-8.
     package func currentPath(of name: [CChar]) throws(SystemError) -> [CChar] {
-        try currentPathBytes() + [CChar(bitPattern: UInt8(ascii: "/"))] + name
-    }
-
-    private func currentPathBytes() throws(SystemError) -> [CChar] {
-        var buffer = [CChar](repeating: 0, count: Int(PATH_MAX) + 1)
-        let length = readlink(procPath, &buffer, Int(PATH_MAX))
-        guard length > 0 else { throw SystemError("readlink", procPath, code: errno) }
-        return Array(buffer[..<length])
+        try readLink(procPath, shown: procPath).map { CChar(bitPattern: $0) } + [CChar(UInt8(ascii: "/"))] + name
     }
 
     /// Reads to end of file, or returns nil if there are more than `bytesMax` bytes; `name` is for error messages.

@@ -25,10 +25,7 @@ package enum FileTree {
         var isVisited = false
 
         /// The path for error messages; nil for the root of the tree.
-        var path: String? {
-            let text = name.dropLast().map { UInt8(bitPattern: $0) }
-            return parentPath.map { $0 + "/" + String(decoding: text, as: UTF8.self) }
-        }
+        var path: String? { parentPath.map { $0 + "/" + String(nulTerminated: name) } }
 
         /// Removes a file or an empty directory; returns 0 on success and `errno` otherwise.
         func remove() -> Int32 {

@@ -127,9 +127,7 @@ package final class RootedTree: Sendable {
         for count in (location.existing + 1)...location.components.count {
             let part = Location(components: Array(location.components[..<count]), existing: count)
             let (parent, name) = try openParent(of: part)
-            guard mkdirat(parent.number, name, mode_t(mode)) == 0 else {
-                throw SystemError("mkdir", part.text, code: errno)
-            }
+            try SystemError.check(mkdirat(parent.number, name, mode_t(mode)), "mkdir", part.text)
             try Self.setMetadata(parent, name, owner: owner, mode: mode, time: nil, shown: part.text)
             made.append(part)
         }

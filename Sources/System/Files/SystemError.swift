@@ -17,6 +17,15 @@ package struct SystemError: Error, Hashable, Sendable, CustomStringConvertible {
         self.code = code
     }
 
+    /// Throws `errno` if the result of a system call is negative.
+    package static func check(
+        _ result: Int32, _ call: String, _ path: @autoclosure () -> String = ""
+    ) throws(SystemError) {
+        guard result < 0 else { return }
+        let code = errno
+        throw SystemError(call, path(), code: code)
+    }
+
     /// Whether the file system is full or the quota is exceeded.
     package var isDiskFull: Bool { code == ENOSPC || code == EDQUOT }
 
@@ -30,8 +39,6 @@ package struct SystemError: Error, Hashable, Sendable, CustomStringConvertible {
     private static func text(of code: Int32) -> String {
         var buffer = [CChar](repeating: 0, count: textBytesMax)
         guard strerror_r(code, &buffer, textBytesMax) == 0 else { return "error \(code)" }
-        return buffer.withUnsafeBufferPointer { text in
-            text.baseAddress.map { String(cString: $0).lowercased() } ?? "error \(code)"
-        }
+        return String(nulTerminated: buffer).lowercased()
     }
 }

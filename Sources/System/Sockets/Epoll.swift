@@ -28,9 +28,7 @@ package final class Epoll: Sendable {
         var event = epoll_event()
         event.events = events
         event.data.u64 = id
-        guard epoll_ctl(epoll.number, EPOLL_CTL_ADD, descriptor, &event) == 0 else {
-            throw SystemError("epoll_ctl", code: errno)
-        }
+        try SystemError.check(epoll_ctl(epoll.number, EPOLL_CTL_ADD, descriptor, &event), "epoll_ctl")
     }
 
     package func remove(_ descriptor: Int32) { epoll_ctl(epoll.number, EPOLL_CTL_DEL, descriptor, nil) }

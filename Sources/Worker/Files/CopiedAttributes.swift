@@ -12,7 +12,7 @@ enum CopiedAttributes {
     static func of(_ path: [CChar], shown: String) -> [(name: String, value: [UInt8])] {
         let names = (try? ExtendedAttributes.names(at: path, shown: shown)) ?? []
         return names.compactMap { raw in
-            let name = String(decoding: raw.dropLast().map { UInt8(bitPattern: $0) }, as: UTF8.self)
+            let name = String(nulTerminated: raw)
             guard isCopied(name), let value = try? ExtendedAttributes.value(of: raw, at: path, shown: shown) else {
                 return nil
             }

@@ -46,9 +46,7 @@ struct FileActions {
     func makeLink(_ action: Pb_FileActionSymlink, owner: Owner?) throws {
         let location = try tree.resolve(action.newpath, followsLast: false)
         let (parent, name) = try tree.openParent(of: location)
-        guard symlinkat(action.oldpath, parent.number, name) == 0 else {
-            throw SystemError("symlink", action.newpath, code: errno)
-        }
+        try SystemError.check(symlinkat(action.oldpath, parent.number, name), "symlink", action.newpath)
         try RootedTree.setMetadata(
             parent, name, owner: owner ?? Self.root, mode: nil, time: Self.time(action.timestamp), shown: action.newpath
         )

@@ -37,9 +37,7 @@ struct TarExtractor {
             // A hard link shares the owner, mode and time of its target.
             return try makeHardLink(entry, parent, name, shown)
         case .symlink:
-            guard symlinkat(entry.linkName.cString, parent.number, name) == 0 else {
-                throw Self.failed("symlink", shown)
-            }
+            try SystemError.check(symlinkat(entry.linkName.cString, parent.number, name), "symlink", shown)
         case .characterDevice: try makeNode(parent, name, S_IFCHR, entry, shown)
         case .blockDevice: try makeNode(parent, name, S_IFBLK, entry, shown)
         case .directory: try makeDirectory(location, parent, name, entry, shown)
@@ -88,16 +86,14 @@ struct TarExtractor {
     private func makeHardLink(_ entry: TarEntry, _ parent: FileDescriptor, _ name: [CChar], _ shown: String) throws {
         let target = try locate(entry.linkName, shown)
         let (targetParent, targetName) = try tree.openParent(of: target)
-        guard linkat(targetParent.number, targetName, parent.number, name, 0) == 0 else {
-            throw Self.failed("link", shown)
-        }
+        try SystemError.check(linkat(targetParent.number, targetName, parent.number, name, 0), "link", shown)
     }
 
     private func makeNode(
         _ parent: FileDescriptor, _ name: [CChar], _ type: mode_t, _ entry: TarEntry, _ shown: String
     ) throws {
         let device = DeviceNumber(major: entry.major, minor: entry.minor).encoded
-        guard mknodat(parent.number, name, type | 0o600, device) == 0 else { throw Self.failed("mknod", shown) }
+        try SystemError.check(mknodat(parent.number, name, type | 0o600, device), "mknod", shown)
     }
 
     private static func time(_ entry: TarEntry) -> timespec {

@@ -121,9 +121,8 @@ struct TreeCopier {
         case S_IFLNK: try copyLink(source, target)
         case S_IFSOCK: return
         default:
-            guard mknodat(target.directory.number, target.name, status.st_mode, status.st_rdev) == 0 else {
-                throw SystemError("mknod", target.shown, code: errno)
-            }
+            try SystemError.check(
+                mknodat(target.directory.number, target.name, status.st_mode, status.st_rdev), "mknod", target.shown)
         }
         if status.fileType != S_IFREG { try copyMetadata(entry) }
         if status.st_nlink > 1 {
@@ -152,9 +151,7 @@ struct TreeCopier {
         let flags = O_RDONLY | O_DIRECTORY | O_NOFOLLOW
         let inside = try source.directory.open(entry: source.name, flags, shown: source.shown)
         let isNew = try isFree || clear(target, isDirectory: true)
-        if isNew, mkdirat(target.directory.number, target.name, 0o700) != 0 {
-            throw SystemError("mkdir", target.shown, code: errno)
-        }
+        if isNew { try SystemError.check(mkdirat(target.directory.number, target.name, 0o700), "mkdir", target.shown) }
         let result = try target.directory.open(entry: target.name, flags, shown: target.shown)
         for name in try DirectoryListing.names(in: inside, shown: source.shown) {
             let text = String(decoding: name, as: UTF8.self)
@@ -206,17 +203,15 @@ struct TreeCopier {
             return false
         }
         try finishWaiting()
-        guard linkat(AT_FDCWD, first.directory + first.name, target.directory.number, target.name, 0) == 0 else {
-            throw SystemError("link", target.shown, code: errno)
-        }
+        try SystemError.check(
+            linkat(AT_FDCWD, first.directory + first.name, target.directory.number, target.name, 0), "link", target.shown)
         return true
     }
 
     private func copyLink(_ source: DirectoryEntry, _ target: DirectoryEntry) throws(SystemError) {
         let destination = try source.directory.readLink(source.name, shown: source.shown)
-        guard symlinkat(destination.cString, target.directory.number, target.name) == 0 else {
-            throw SystemError("symlink", target.shown, code: errno)
-        }
+        try SystemError.check(
+            symlinkat(destination.cString, target.directory.number, target.name), "symlink", target.shown)
     }
 
     /// Copies the queued files, in parallel if there are enough, and finishes their directories.
@@ -264,12 +259,9 @@ struct TreeCopier {
         let owner = options.owner ?? (file.status.st_uid, file.status.st_gid)
         let mode = options.mode.apply(to: file.status.st_mode, isDirectory: false)
         let time = options.time ?? file.status.st_mtim
-        func check(_ result: Int32, _ call: String) throws(SystemError) {
-            guard result == 0 else { throw SystemError(call, file.target.shown, code: errno) }
-        }
-        try check(fchown(target.number, owner.uid, owner.gid), "chown")
-        try check(fchmod(target.number, mode_t(mode & 0o7777)), "chmod")
-        try check(futimens(target.number, [time, time]), "utimensat")
+        try SystemError.check(fchown(target.number, owner.uid, owner.gid), "chown", file.target.shown)
+        try SystemError.check(fchmod(target.number, mode_t(mode & 0o7777)), "chmod", file.target.shown)
+        try SystemError.check(futimens(target.number, [time, time]), "utimensat", file.target.shown)
         withExtendedLifetime((source, target)) {}
     }
 

@@ -23,7 +23,7 @@ final class DNSForwarder: Sendable {
         let listeners = try network.run {
             try [SOCK_DGRAM, SOCK_STREAM].map { try NetworkSocket.open(address, Self.port, $0, .bind) }
         }
-        guard listen(listeners[1].number, 16) == 0 else { throw SystemError("listen", code: errno) }
+        try SystemError.check(listen(listeners[1].number, 16), "listen")
         thread = BlockingThread.begin {
             var exchange = Exchange(server: server, datagrams: listeners[0], connections: listeners[1])
             exchange.run(until: signal)

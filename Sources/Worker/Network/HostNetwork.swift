@@ -123,7 +123,7 @@ package struct HostNetwork {
             var name = [CChar](repeating: 0, count: Int(NI_MAXHOST))
             guard getnameinfo(address, socklen_t(length), &name, socklen_t(name.count), nil, 0, NI_NUMERICHOST) == 0
             else { continue }
-            let text = String(decoding: name.prefix { $0 != 0 }.map(UInt8.init(bitPattern:)), as: UTF8.self)
+            let text = String(nulTerminated: name)
             // Filter by address: the loopback interface may also have routable addresses, such as anycast ones.
             if text == "::1" || text.hasPrefix("127.") { continue }
             // Link-local addresses end with a zone.

@@ -30,7 +30,7 @@ struct NetworkTool: Sendable {
         var template = Array("\(directory)/network-XXXXXX".utf8CString)
         let number = mkstemp(&template)
         guard number >= 0 else { throw SystemError("mkstemp in", directory, code: errno) }
-        let file = String(decoding: template.dropLast().map(UInt8.init(bitPattern:)), as: UTF8.self)
+        let file = String(nulTerminated: template)
         let script = FileDescriptor(number)
         unlink(file)
         try script.writeAll(Array(lines.map { $0 + "\n" }.joined().utf8), name: file)

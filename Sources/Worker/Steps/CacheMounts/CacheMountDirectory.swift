@@ -44,7 +44,7 @@ package struct CacheMountDirectory: Sendable, Hashable {
         }
         guard !exists else { return try change(path, staging) }
         let value = try change(new, staging)
-        guard rename(new, path) == 0 else { throw SystemError("rename", new, code: errno) }
+        try SystemError.check(rename(new, path), "rename", new)
         return value
     }
 

@@ -161,14 +161,10 @@ final class CacheMounts: Sendable {
             if stat.of(lease.path) != nil { return }
             let unfinished = "\(root)/\(Self.unfinishedPrefix)\(lease.key)-\(lease.index)"
             FileTree.remove(unfinished)
-            guard mkdir(unfinished, 0o755) == 0 else {
-                throw SystemError("mkdir", unfinished, code: errno)
-            }
+            try SystemError.check(mkdir(unfinished, 0o755), "mkdir", unfinished)
             chmod(unfinished, 0o755)
             try fill(unfinished)
-            guard rename(unfinished, lease.path) == 0 else {
-                throw SystemError("rename", unfinished, code: errno)
-            }
+            try SystemError.check(rename(unfinished, lease.path), "rename", unfinished)
         }
         // Later callers find the directory and need no lock.
         state.withLock { $0.fillings[lease.path] = nil }

@@ -35,9 +35,7 @@ struct MountStubs {
         let (directory, text) = try tree.openParent(of: location)
         let before = Self.modified(directory)
         if isDirectory {
-            guard mkdirat(directory.number, text, 0o755) == 0 else {
-                throw SystemError("mkdir", location.text, code: errno)
-            }
+            try SystemError.check(mkdirat(directory.number, text, 0o755), "mkdir", location.text)
             // The node's umask must not affect the result; an inherited setgid bit is kept.
             if let status = directory.status(of: text), status.st_mode & 0o755 != 0o755 {
                 fchmodat(directory.number, text, status.st_mode & 0o7777 | 0o755, 0)
