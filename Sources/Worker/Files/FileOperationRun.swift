@@ -109,13 +109,12 @@ final class FileOperationRun {
         let tree = FileActions(tree: try RootedTree(work.path), quota: quota)
         var contents = copied.removeValue(forKey: ObjectIdentifier(work)) ?? CopiedContents()
         switch action.action {
-        case .mkfile(let file): try tree.makeFile(file, owner: try owner(file.hasOwner ? file.owner : nil, work))
-        case .mkdir(let directory):
-            try tree.makeDirectory(directory, owner: try owner(directory.hasOwner ? directory.owner : nil, work))
-        case .symlink(let link): try tree.makeLink(link, owner: try owner(link.hasOwner ? link.owner : nil, work))
+        case .mkfile(let file): try tree.makeFile(file, owner: try owner(file.owner))
+        case .mkdir(let directory): try tree.makeDirectory(directory, owner: try owner(directory.owner))
+        case .symlink(let link): try tree.makeLink(link, owner: try owner(link.owner))
         case .rm(let removal): try tree.remove(removal)
         case .copy(let copy):
-            let owner = try owner(copy.hasOwner ? copy.owner : nil, work)
+            let owner = try owner(copy.owner)
             let view = try snapshots.view(of: try chain(action.secondaryInput))
             defer { view.release() }
             guard let copies = try tree.copy(copy, from: RootedTree(view.path), owner: owner, work.writes) else {
@@ -163,32 +162,27 @@ final class FileOperationRun {
         }
     }
 
-    private func withTree<Value>(_ index: Int64, _ body: (RootedTree) throws -> Value) throws -> Value {
+    private func accounts(in index: Int64) throws -> UserDatabase {
         let view = try snapshots.view(of: try chain(index))
         defer { view.release() }
-        return try body(try RootedTree(view.path))
+        return try UserDatabase(of: try RootedTree(view.path))
     }
 
     /// Resolves the owner of new files; names are looked up in the input that the op specifies.
     ///
     /// An unknown name falls back to root, as in BuildKit; existing images rely on that.
-    private func owner(_ option: Pb_ChownOpt?, _ work: ActiveSnapshot) throws -> FileActions.Owner? {
-        guard let option, option.hasUser || option.hasGroup else { return nil }
+    private func owner(_ option: Pb_ChownOpt) throws -> FileActions.Owner? {
+        guard option.hasUser || option.hasGroup else { return nil }
         var owner: FileActions.Owner = (0, 0)
         switch option.user.user {
         case .byID(let id)?: owner = (id, id)
         case .byName(let named)?:
-            if let user = try withTree(named.input, { try UserDatabase(of: $0).user(named: named.name) }) {
-                owner = (user.uid, user.gid)
-            }
+            if let user = try accounts(in: named.input).user(named: named.name) { owner = (user.uid, user.gid) }
         case nil: break
         }
         switch option.group.user {
         case .byID(let id)?: owner.gid = id
-        case .byName(let named)?:
-            if let group = try withTree(named.input, { try UserDatabase(of: $0).group(named: named.name) }) {
-                owner.gid = group
-            }
+        case .byName(let named)?: owner.gid = try accounts(in: named.input).group(named: named.name) ?? owner.gid
         case nil: break
         }
         return owner

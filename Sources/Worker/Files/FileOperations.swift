@@ -5,7 +5,7 @@ package import LLB
 package import Snapshots
 internal import Tasks
 
-/// Runs LLB file ops: copy, mkfile, mkdir, rm and symlink.
+/// Runs the LLB ops that need no container: file ops (copy, mkfile, mkdir, rm and symlink), merges and diffs.
 package final class FileOperations: Sendable {
     private let snapshots: SnapshotStore
 
@@ -36,5 +36,30 @@ package final class FileOperations: Sendable {
         }
         try Task.checkCancellation()
         return results
+    }
+
+    /// Stacks snapshots, with the first input at the bottom.
+    package func merge(_ op: Pb_MergeOp, inputs: [LayerChain]) async throws -> LayerChain {
+        let chains = try op.inputs.map { try inputs.input($0.input, of: "merge") }
+        return try await BlockingThread.run { [snapshots] in try DerivedSnapshots(in: snapshots).merge(chains) }
+    }
+
+    /// Computes the changes from one snapshot to another, with deletions as whiteouts; input -1 is scratch.
+    package func diff(_ op: Pb_DiffOp, inputs: [LayerChain]) async throws -> LayerChain {
+        let lower = try op.lower.input < 0 ? .scratch : inputs.input(op.lower.input, of: "diff")
+        let upper = try op.upper.input < 0 ? .scratch : inputs.input(op.upper.input, of: "diff")
+        return try await BlockingThread.run { [snapshots] in
+            try DerivedSnapshots(in: snapshots).diff(lower: lower, upper: upper)
+        }
+    }
+}
+
+extension [LayerChain] {
+    /// Returns one of an op's inputs; `subject` names what refers to it.
+    func input(_ index: Int64, of subject: String) throws(OperationError) -> LayerChain {
+        guard indices.contains(Int(index)) else {
+            throw .invalid("\(subject): input \(index) is out of range; the op has \(count)")
+        }
+        return self[Int(index)]
     }
 }

@@ -34,19 +34,21 @@ struct TarExtractor {
         switch entry.kind {
         case .file: try makeFile(parent, name, entry, &reader, shown)
         case .hardlink:
+            let (targetParent, targetName) = try tree.openParent(of: try locate(entry.linkName, shown))
             // A hard link shares the owner, mode and time of its target.
-            return try makeHardLink(entry, parent, name, shown)
+            return try SystemError.check(linkat(targetParent.number, targetName, parent.number, name, 0), "link", shown)
         case .symlink:
             try SystemError.check(symlinkat(entry.linkName.cString, parent.number, name), "symlink", shown)
-        case .characterDevice: try makeNode(parent, name, S_IFCHR, entry, shown)
-        case .blockDevice: try makeNode(parent, name, S_IFBLK, entry, shown)
-        case .directory: try makeDirectory(location, parent, name, entry, shown)
-        case .fifo: try makeNode(parent, name, S_IFIFO, entry, shown)
+        case .characterDevice, .blockDevice, .fifo:
+            let type = entry.kind == .fifo ? S_IFIFO : entry.kind == .blockDevice ? S_IFBLK : S_IFCHR
+            let device = DeviceNumber(major: entry.major, minor: entry.minor).encoded
+            try SystemError.check(mknodat(parent.number, name, type | 0o600, device), "mknod", shown)
+        case .directory:
+            guard mkdirat(parent.number, name, 0o700) == 0 || errno == EEXIST else {
+                throw SystemError("mkdir", shown, code: errno)
+            }
+            directoryTimes.append((location, Self.time(entry)))
         }
-        try finish(entry, parent, name, shown)
-    }
-
-    private func finish(_ entry: TarEntry, _ parent: FileDescriptor, _ name: [CChar], _ shown: String) throws {
         // Linux supports user attributes only on files and directories (xattr(7)); BuildKit skips the others.
         let hasUserAttributes = entry.kind == .file || entry.kind == .directory
         let attributes = entry.attributes.map { (name: String(decoding: $0.name, as: UTF8.self), value: $0.value) }
@@ -58,42 +60,21 @@ struct TarExtractor {
             }, time: Self.time(entry), shown: shown)
     }
 
-    private mutating func makeDirectory(
-        _ location: RootedTree.Location, _ parent: FileDescriptor, _ name: [CChar], _ entry: TarEntry,
-        _ shown: String
-    ) throws {
-        guard mkdirat(parent.number, name, 0o700) == 0 || errno == EEXIST else { throw Self.failed("mkdir", shown) }
-        directoryTimes.append((location, Self.time(entry)))
-    }
-
     private func makeFile(
         _ parent: FileDescriptor, _ name: [CChar], _ entry: TarEntry, _ reader: inout TarReader, _ shown: String
     ) throws {
         let file = try parent.open(entry: name, O_WRONLY | O_CREAT | O_EXCL | O_NOFOLLOW, mode: 0o600, shown: shown)
         var end: Int64 = 0
         try reader.content(of: entry) { piece, offset in
-            if offset > end, lseek(file.number, off_t(offset), SEEK_SET) < 0 { throw Self.failed("seek", shown) }
+            if offset > end, lseek(file.number, off_t(offset), SEEK_SET) < 0 {
+                throw SystemError("seek", shown, code: errno)
+            }
             try quota.charge(Int64(piece.count), for: shown)
             try file.writeAll(piece, name: shown)
             end = offset + Int64(piece.count)
         }
         // A sparse file may end in a hole.
-        guard end == entry.size || ftruncate(file.number, off_t(entry.size)) == 0 else {
-            throw Self.failed("truncate", shown)
-        }
-    }
-
-    private func makeHardLink(_ entry: TarEntry, _ parent: FileDescriptor, _ name: [CChar], _ shown: String) throws {
-        let target = try locate(entry.linkName, shown)
-        let (targetParent, targetName) = try tree.openParent(of: target)
-        try SystemError.check(linkat(targetParent.number, targetName, parent.number, name, 0), "link", shown)
-    }
-
-    private func makeNode(
-        _ parent: FileDescriptor, _ name: [CChar], _ type: mode_t, _ entry: TarEntry, _ shown: String
-    ) throws {
-        let device = DeviceNumber(major: entry.major, minor: entry.minor).encoded
-        try SystemError.check(mknodat(parent.number, name, type | 0o600, device), "mknod", shown)
+        if end != entry.size { try SystemError.check(ftruncate(file.number, off_t(entry.size)), "truncate", shown) }
     }
 
     private static func time(_ entry: TarEntry) -> timespec {
@@ -109,9 +90,5 @@ struct TarExtractor {
         }
         return try tree.resolve(
             Array(components.joined(separator: [UInt8(ascii: "/")])), followsLast: false, shown: shown)
-    }
-
-    private static func failed(_ call: String, _ shown: String) -> SystemError {
-        SystemError(call, shown, code: errno)
     }
 }

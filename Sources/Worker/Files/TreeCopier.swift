@@ -9,8 +9,6 @@ internal import Synchronization
 ///
 /// Blocks its thread.
 struct TreeCopier {
-    private typealias DirectoryEntry = FileCopy.DirectoryEntry
-
     struct Options {
         /// The owner of the copies; nil keeps each entry's owner.
         var owner: (uid: UInt32, gid: UInt32)?
@@ -21,6 +19,32 @@ struct TreeCopier {
         var filter: CopyFilter?
         /// Replaces an entry of another type instead of failing.
         var replacesExisting = false
+    }
+
+    /// An entry of an open directory.
+    private struct DirectoryEntry {
+        let directory: FileDescriptor
+        let name: [CChar]
+        /// The path from the tree's root, without a leading slash.
+        let path: [UInt8]
+
+        /// The entry at a resolved location.
+        init(_ location: RootedTree.Location, in tree: RootedTree) throws(SystemError) {
+            (directory, name) = try tree.openParent(of: location)
+            path = Array(location.components.joined(separator: [UInt8(ascii: "/")]))
+        }
+
+        /// The entry `name` of `parent`, which is open as `directory`.
+        init(_ name: [UInt8], in directory: FileDescriptor, of parent: DirectoryEntry) {
+            self.directory = directory
+            self.name = name.cString
+            path = parent.path.isEmpty ? name : parent.path + [UInt8(ascii: "/")] + name
+        }
+
+        /// The path for error messages.
+        var shown: String { "/" + String(decoding: path, as: UTF8.self) }
+
+        var status: stat? { directory.status(of: name) }
     }
 
     private struct Inode: Hashable {
@@ -51,6 +75,8 @@ struct TreeCopier {
     private static let runBytes: off_t = 4 << 20
     /// Creating a file takes about as long as writing this many bytes.
     private static let fileBytes: off_t = 32 << 10
+    /// Files up to this size are copied with one read and write, which costs no more than seeking holes or cloning.
+    private static let smallBytes = 32 << 10
 
     /// The regular files that were created, in order.
     private(set) var copies: [CopiedContents.Copy] = []
@@ -118,7 +144,9 @@ struct TreeCopier {
         if try linked(status, target) { return }
         switch status.fileType {
         case S_IFREG: waiting.append(entry)
-        case S_IFLNK: try copyLink(source, target)
+        case S_IFLNK:
+            let destination = try source.directory.readLink(source.name, shown: source.shown).cString
+            try SystemError.check(symlinkat(destination, target.directory.number, target.name), "symlink", target.shown)
         case S_IFSOCK: return
         default:
             try SystemError.check(
@@ -203,15 +231,9 @@ struct TreeCopier {
             return false
         }
         try finishWaiting()
-        try SystemError.check(
-            linkat(AT_FDCWD, first.directory + first.name, target.directory.number, target.name, 0), "link", target.shown)
+        let path = first.directory + first.name
+        try SystemError.check(linkat(AT_FDCWD, path, target.directory.number, target.name, 0), "link", target.shown)
         return true
-    }
-
-    private func copyLink(_ source: DirectoryEntry, _ target: DirectoryEntry) throws(SystemError) {
-        let destination = try source.directory.readLink(source.name, shown: source.shown)
-        try SystemError.check(
-            symlinkat(destination.cString, target.directory.number, target.name), "symlink", target.shown)
     }
 
     /// Copies the queued files, in parallel if there are enough, and finishes their directories.
@@ -250,9 +272,20 @@ struct TreeCopier {
         return runs
     }
 
+    /// Copies a regular file, as a reflink if possible and otherwise without its holes.
+    ///
+    /// Hard links are never used: steps can see the link count, and programs such as gzip reject a file with two links.
     private func copyFile(_ file: Entry) throws(SystemError) {
         try quota?.charge(Int64(file.status.st_blocks) * 512, for: file.target.shown)
-        let (source, target) = try FileCopy.make(of: file.source, file.status, at: file.target)
+        let target = try file.target.directory.open(
+            entry: file.target.name, O_WRONLY | O_CREAT | O_EXCL, mode: 0o600, shown: file.target.shown)
+        let source = try file.source.directory.open(
+            entry: file.source.name, O_RDONLY | O_NOFOLLOW, shown: file.source.shown)
+        if file.status.st_size > Self.smallBytes {
+            try source.copy(to: target, size: Int64(file.status.st_size), name: file.target.shown)
+        } else if file.status.st_size > 0 {
+            try source.copyBuffered(0..<Int64(file.status.st_size), to: target, name: file.target.shown)
+        }
         writes?.add(Int64(file.status.st_blocks) * 512)
         guard ExtendedAttributes.exist(on: source) != true else { return try copyMetadata(file) }
         // Like `RootedTree.setMetadata`, but avoids three more name lookups.

@@ -49,7 +49,9 @@ struct ContainerFiles {
     func list(_ path: String, pattern: String?) throws -> [FileStat] {
         let matcher = try pattern.flatMap { $0.isEmpty ? nil : try GoPattern($0) }
         let directory = try opened(path, O_RDONLY | O_DIRECTORY, verb: "readdir")
-        guard let location = try? tree.resolve(path) else { throw Self.missing(path, verb: "readdir") }
+        guard let location = try? tree.resolve(path) else {
+            throw BuildError("readdir \(path): no such file or directory")
+        }
         let names = try DirectoryListing.names(in: directory, shown: path)
         guard names.count <= Self.entriesMax else {
             throw BuildError("readdir \(path): \(names.count) entries, at most \(Self.entriesMax) are listed")
@@ -65,14 +67,8 @@ struct ContainerFiles {
 
     private func opened(_ path: String, _ flags: Int32, verb: String) throws -> FileDescriptor {
         do { return try tree.open(path.isEmpty ? "/" : path, flags) } catch {
-            throw error.code == ENOENT
-                ? Self.missing(path, verb: verb)
-                : BuildError("\(verb) \(path): \(String(cString: strerror(error.code)).lowercased())")
+            throw BuildError("\(verb) \(path): \(String(cString: strerror(error.code)).lowercased())")
         }
-    }
-
-    private static func missing(_ path: String, verb: String) -> BuildError {
-        BuildError("\(verb) \(path): no such file or directory")
     }
 
     private static func name(of path: String) -> String { path.split(separator: "/").last.map(String.init) ?? "/" }

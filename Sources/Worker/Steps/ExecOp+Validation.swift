@@ -1,4 +1,5 @@
 internal import ClusterModel
+internal import GoFormats
 internal import LLB
 
 /// Validation and normalization of an exec op before it runs.
@@ -27,18 +28,8 @@ extension Pb_ExecOp {
     var withAbsoluteMounts: Pb_ExecOp {
         var op = self
         for index in mounts.indices where !mounts[index].dest.isEmpty {
-            let path = mounts[index].dest
-            op.mounts[index].dest = Self.cleaned(path.hasPrefix("/") ? path : "\(meta.cwd)/\(path)")
+            op.mounts[index].dest = GoPath.resolve(mounts[index].dest, in: "/" + meta.cwd)
         }
         return op
-    }
-
-    /// Returns an absolute path without `.` and `..`, where `..` stops at the root.
-    private static func cleaned(_ path: String) -> String {
-        var parts: [Substring] = []
-        for part in path.split(separator: "/") where part != "." {
-            if part == ".." { _ = parts.popLast() } else { parts.append(part) }
-        }
-        return "/" + parts.joined(separator: "/")
     }
 }

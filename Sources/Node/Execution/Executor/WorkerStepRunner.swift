@@ -155,10 +155,8 @@ package struct WorkerStepRunner: StepRunner {
                 exec, platform: operation.hasPlatform ? operation.platform : nil, resources: execution.resources,
                 inputs: inputs, context: context, share: share)
         case .file(let file): return try await files.execute(file, inputs: inputs, context: context)
-        case .merge(let merge):
-            return [try await MergeOperation.execute(merge, inputs: inputs, snapshots: fetcher.snapshots)]
-        case .diff(let diff):
-            return [try await DiffOperation.execute(diff, inputs: inputs, snapshots: fetcher.snapshots)]
+        case .merge(let merge): return [try await files.merge(merge, inputs: inputs)]
+        case .diff(let diff): return [try await files.diff(diff, inputs: inputs)]
         case .source(let source) where source.identifier.hasPrefix("git://"):
             return [try await repository(source, context)]
         case .source(let source): return [try await image(source, operation, context)]

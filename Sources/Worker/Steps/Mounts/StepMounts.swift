@@ -133,12 +133,7 @@ final class StepMounts {
         var results: [LayerChain?] = []
         for (index, output) in outputs {
             while results.count <= index { results.append(nil) }
-            switch output {
-            case .unchanged(let chain): results[index] = chain
-            case .work(let work):
-                works.removeAll { $0 === work }
-                results[index] = work.chain.appending(try snapshots.commit(work) ?? snapshots.emptyLayer())
-            }
+            results[index] = try commit(output)
         }
         outputs = []
         return results
@@ -149,17 +144,18 @@ final class StepMounts {
         removeStubs()
         return mounts.map { mount in
             let place = Self.components(mount.dest)
-            switch shown[place] {
-            case nil: return nil
-            case .unchanged(let chain): return chain
-            case .work(let work):
-                works.removeAll { $0 === work }
-                shown[place] = nil
-                guard let layer = try? snapshots.commit(work) ?? snapshots.emptyLayer() else { return nil }
-                let chain = work.chain.appending(layer)
-                shown[place] = .unchanged(chain)
-                return chain
-            }
+            let chain = shown[place].flatMap { try? commit($0) }
+            shown[place] = chain.map(Output.unchanged)
+            return chain
+        }
+    }
+
+    private func commit(_ output: Output) throws -> LayerChain {
+        switch output {
+        case .unchanged(let chain): return chain
+        case .work(let work):
+            works.removeAll { $0 === work }
+            return work.chain.appending(try snapshots.commit(work) ?? snapshots.emptyLayer())
         }
     }
 
@@ -239,11 +235,7 @@ final class StepMounts {
     }
 
     private func input(_ mount: Pb_Mount) throws(OperationError) -> LayerChain {
-        guard mount.input >= 0 else { return .scratch }
-        guard mount.input < inputs.count else {
-            throw .invalid("mount \(mount.dest): input \(mount.input) is out of range; the op has \(inputs.count)")
-        }
-        return inputs[Int(mount.input)]
+        mount.input < 0 ? .scratch : try inputs.input(mount.input, of: "mount \(mount.dest)")
     }
 
     /// The maximum number of outputs of an op, which bounds the memory that a request can allocate.
