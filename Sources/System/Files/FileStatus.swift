@@ -7,6 +7,11 @@ extension stat {
     package var isDirectory: Bool { fileType == S_IFDIR }
     package var isRegularFile: Bool { fileType == S_IFREG }
 
+    /// A value that changes when the file is modified or replaced.
+    package var version: [Int] {
+        [Int(truncatingIfNeeded: st_dev), Int(truncatingIfNeeded: st_ino), st_size, st_ctim.tv_sec, st_ctim.tv_nsec]
+    }
+
     /// Returns the status of the file at `path`, or nil if it cannot be read.
     package static func of(_ path: String, followingLinks: Bool = false) -> stat? {
         var status = stat()

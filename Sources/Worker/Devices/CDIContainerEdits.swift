@@ -18,13 +18,6 @@ struct CDIContainerEdits: Hashable, Sendable {
         var access = "rwm"
     }
 
-    struct Mount: Hashable, Sendable {
-        var source: String
-        var destination: String
-        var type: String
-        var options: [String]
-    }
-
     /// An OCI hook: a program that the runtime runs at a point in the container's lifecycle.
     struct Hook: Hashable, Sendable {
         /// The hook name in the runtime spec, such as `createContainer`.
@@ -37,7 +30,7 @@ struct CDIContainerEdits: Hashable, Sendable {
 
     var environment: [String] = []
     var nodes: [Node] = []
-    var mounts: [Mount] = []
+    var mounts: [OCIRuntimeSpec.Mount] = []
     var hooks: [Hook] = []
     var groups: [UInt32] = []
 
@@ -53,37 +46,38 @@ struct CDIContainerEdits: Hashable, Sendable {
         groups += other.groups
     }
 
-    /// Returns the step's variables with these added, replacing those of the same name.
-    func environment(over own: [String]) -> [String] {
-        environment.reduce(into: own) { variables, variable in
-            let name = variable.prefix { $0 != "=" }
-            variables.removeAll { $0.prefix { $0 != "=" } == name }
-            variables.append(variable)
-        }
-    }
-
-    /// Returns the device nodes, completed from the host's.
+    /// Adds the devices to a spec; their mounts are added with the step's other mounts.
+    ///
+    /// Their variables replace the step's variables of the same name.
     ///
     /// - Throws: `deviceMissing` if a node does not exist on the host.
-    func hostDevices(uid: UInt32, gid: UInt32) throws(OperationError) -> [(device: HostDevice, access: String)] {
-        var result: [(device: HostDevice, access: String)] = []
+    func apply(to specification: inout OCIRuntimeSpec) throws(OperationError) {
+        for variable in environment {
+            let name = variable.prefix { $0 != "=" }
+            specification.process.environment.removeAll { $0.prefix { $0 != "=" } == name }
+            specification.process.environment.append(variable)
+        }
+        for group in groups where !specification.process.user.supplementaryGroups.contains(group) {
+            specification.process.user.supplementaryGroups.append(group)
+        }
         for node in nodes {
             var device: HostDevice
             if let type = node.type, let major = node.major, let minor = node.minor {
-                device = HostDevice(path: node.path, type: type, major: major, minor: minor, mode: 0o666)
-            } else if let found = HostDevice(at: node.source) {
+                device = HostDevice(path: node.path, type: type, major: major, minor: minor)
+            } else if let status = stat.of(node.source, followingLinks: true),
+                let found = HostDevice.node(at: node.path, status)
+            {
                 device = found
             } else {
-                throw .deviceMissing(
-                    "\(node.source) is in a CDI spec, but is not a device node on this machine")
+                throw .deviceMissing("\(node.source) is in a CDI spec, but is not a device node on this machine")
             }
-            device.path = node.path
             if let mode = node.mode { device.mode = mode }
-            device.uid = node.uid ?? Int64(uid)
-            device.gid = node.gid ?? Int64(gid)
-            result.removeAll { $0.device.path == device.path }
-            result.append((device, node.access))
+            device.uid = node.uid ?? Int64(specification.process.user.uid)
+            device.gid = node.gid ?? Int64(specification.process.user.gid)
+            device.access = node.access
+            specification.devices.removeAll { $0.path == device.path }
+            specification.devices.append(device)
         }
-        return result
+        specification.hooks = hooks
     }
 }

@@ -52,10 +52,11 @@ struct CDISpec: Hashable, Sendable {
         }
         for node in try list(value, "deviceNodes") { edits.nodes.append(try self.node(node)) }
         for mount in try list(value, "mounts") {
+            let source = try path(mount, "hostPath")
             edits.mounts.append(
-                CDIContainerEdits.Mount(
-                    source: try path(mount, "hostPath"), destination: try path(mount, "containerPath"),
-                    type: try optionalText(mount, "type") ?? "", options: try texts(mount, "options")))
+                OCIRuntimeSpec.Mount(
+                    destination: try path(mount, "containerPath"), type: try optionalText(mount, "type") ?? "",
+                    source: source, options: try texts(mount, "options")))
         }
         for hook in try list(value, "hooks") {
             let time = try text(hook, "hookName")

@@ -8,9 +8,11 @@ struct HostDevice {
     var type: String
     var major: Int64
     var minor: Int64
-    var mode: Int64
-    var uid: Int64
-    var gid: Int64
+    var mode: Int64 = 0o666
+    var uid: Int64 = 0
+    var gid: Int64 = 0
+    /// The access that a step has to a CDI device.
+    var access = "rwm"
 
     /// Entries of `/dev` that the runtime mounts or creates itself.
     private static let excluded: Set = ["console", "fd", "mqueue", "pts", "shm"]
@@ -21,42 +23,18 @@ struct HostDevice {
         (DirectoryListing.names(directory) ?? []).sorted().flatMap { name -> [HostDevice] in
             let path = "\(directory)/\(name)"
             guard depth > 0 || !excluded.contains(name), let status = stat.of(path) else { return [] }
-            switch status.fileType {
-            case S_IFDIR: return depth < depthMax ? all(below: path, depth: depth + 1) : []
-            case S_IFCHR: return [HostDevice(path, "c", status)]
-            case S_IFBLK: return [HostDevice(path, "b", status)]
-            default: return []
-            }
+            guard status.isDirectory else { return node(at: path, status).map { [$0] } ?? [] }
+            return depth < depthMax ? all(below: path, depth: depth + 1) : []
         }
     }
 
-    /// Describes a root-owned device node that need not exist on the host.
-    init(path: String, type: String, major: Int64, minor: Int64, mode: Int64) {
-        self.path = path
-        self.type = type
-        self.major = major
-        self.minor = minor
-        self.mode = mode
-        (uid, gid) = (0, 0)
-    }
-
-    /// Reads the device node at a path; fails if there is none.
-    init?(at path: String) {
-        guard let status = stat.of(path, followingLinks: true) else { return nil }
-        switch status.fileType {
-        case S_IFCHR: self.init(path, "c", status)
-        case S_IFBLK: self.init(path, "b", status)
-        default: return nil
-        }
-    }
-
-    private init(_ path: String, _ type: String, _ status: stat) {
-        self.path = path
-        self.type = type
-        major = Int64(DeviceNumber(status.st_rdev).major)
-        minor = Int64(DeviceNumber(status.st_rdev).minor)
-        mode = Int64(status.st_mode & 0o7777)
-        uid = Int64(status.st_uid)
-        gid = Int64(status.st_gid)
+    /// Describes the file at a path; nil if it is not a device node.
+    static func node(at path: String, _ status: stat) -> HostDevice? {
+        guard status.fileType == S_IFCHR || status.fileType == S_IFBLK else { return nil }
+        let number = DeviceNumber(status.st_rdev)
+        return HostDevice(
+            path: path, type: status.fileType == S_IFCHR ? "c" : "b", major: Int64(number.major),
+            minor: Int64(number.minor), mode: Int64(status.st_mode & 0o7777), uid: Int64(status.st_uid),
+            gid: Int64(status.st_gid))
     }
 }

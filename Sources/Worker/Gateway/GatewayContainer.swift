@@ -1,5 +1,4 @@
 internal import Files
-internal import Glibc
 package import Interfaces
 internal import LLB
 internal import Processes
@@ -14,13 +13,12 @@ internal import Tasks
 package final class GatewayContainer: BuildContainer {
     /// The maximum number of concurrent processes.
     private static let processesMax = 64
+    private static let windowsPath =
+        "PATH=c:\\Windows\\System32;c:\\Windows;C:\\Windows\\System32\\WindowsPowerShell\\v1.0"
 
     /// The container's resources on this node.
-    struct Parts {
-        let request: ContainerExecutor.Request
-        let mounts: StepMounts
-        let root: RootedTree
-        var cleanup: StepCleanup
+    private struct Parts {
+        let container: StepContainer
         /// The run and spec of the first process; nil before it starts.
         var running: (run: ContainerRun, specification: OCIRuntimeSpec)?
         var processes: [InteractiveProcess] = []
@@ -31,7 +29,8 @@ package final class GatewayContainer: BuildContainer {
     private let onRelease: @Sendable (GatewayContainer) -> Void
     private let id: String
     private let platform: Pb_Platform?
-    private let context: OperationContext
+    /// The mounts and network that the container was created with.
+    private let definition: ContainerExecutor.Request
     private let parts: Mutex<Parts>
     private let cancellation: CancellationSignal
     /// The first process, whose exit ends all others; nil before it starts.
@@ -40,33 +39,34 @@ package final class GatewayContainer: BuildContainer {
     private let violation = Mutex<LimitViolation?>(nil)
     private let isReleasing = Mutex(false)
     private let released = Promise<Void>()
-    private let connections: AsyncStream<(agentID: String, socket: FileDescriptor)>
-    private let accepted: AsyncStream<(agentID: String, socket: FileDescriptor)>.Continuation
+    private let agents = SSHForwarder()
 
+    /// Creates the container and its mounts; blocks its thread.
     init(
-        _ parts: sending Parts, id: String, platform: Pb_Platform?, context: OperationContext, steps: ContainerExecutor,
-        cancellation: CancellationSignal, onRelease: @escaping @Sendable (GatewayContainer) -> Void
-    ) {
-        self.cancellation = cancellation
-        self.id = id
+        _ definition: ContainerExecutor.Request, platform: Pb_Platform?, steps: ContainerExecutor,
+        onRelease: @escaping @Sendable (GatewayContainer) -> Void
+    ) throws {
+        cancellation = try CancellationSignal()
+        let container = try StepContainer(definition, executor: steps)
+        do { try container.mountAll() } catch {
+            container.release()
+            throw error
+        }
+        id = container.id
+        self.definition = definition
         self.platform = platform
-        self.context = context
         self.steps = steps
         self.onRelease = onRelease
-        self.parts = Mutex(parts)
-        (connections, accepted) = AsyncStream.makeStream()
+        parts = Mutex(Parts(container: container))
     }
 
     /// Forwards connections to the client's SSH agents until the container is released.
-    package func serveAgents() async {
-        guard let session = context.session else { return }
-        await SSHForwarder.serve(connections, session: session)
-    }
+    package func serveAgents() async { await agents.serve(definition.context.session) }
 
     // MARK: Processes
 
     package func start(_ request: ProcessRequest) async throws -> any ContainerProcess {
-        let secrets = try await steps.variables(of: request.secrets, context)
+        let secrets = try await steps.variables(of: request.secrets, definition.context)
         // Additional processes can join only after the first is running.
         await first.withLock(\.self)?.waitUntilStarted()
         let process = try await BlockingThread.run { [self] in
@@ -86,7 +86,7 @@ package final class GatewayContainer: BuildContainer {
             guard parts.processes.count < Self.processesMax else {
                 throw OperationError.invalid("container \(id) runs \(Self.processesMax) processes; end some of them")
             }
-            let meta = ProcessDefaults.complete(request, of: parts.request.op.meta, platform: platform)
+            let meta = completedMeta(of: request)
             let process = try InteractiveProcess()
             parts.count += 1
             let name = "process-\(parts.count)"
@@ -94,24 +94,27 @@ package final class GatewayContainer: BuildContainer {
                 guard first.withLock({ $0?.hasEnded == false }) else {
                     throw OperationError.invalid("container \(id) has ended with its first process; create another one")
                 }
-                try steps.describe(meta, secrets: secrets, in: parts.root, parts.mounts, &specification)
+                guard !meta.args.isEmpty else { throw OperationError.invalid("a process needs at least one argument") }
+                specification.process = try parts.container.resolveProcess(meta, secrets: secrets)
                 specification.hasTerminal = request.hasTerminal
                 run.hiddenMounts = try HiddenMounts.paths(keeping: [])
                 try RunDirectory.write(specification.encodedProcess, to: "\(run.bundle)/\(name).json")
                 let command = ["exec", "--process", "\(run.bundle)/\(name).json"]
                 try begin(process, request, run: run, command: command, name: name, sockets: [])
             } else {
-                var step = parts.request
+                var step = definition
                 step.op.meta = meta
                 step.op.security = request.security
                 step.environmentSecrets = secrets
-                let (run, specification) = try steps.prepareRun(
-                    step, parts.root, parts.mounts, id: id, hasTerminal: request.hasTerminal, &parts.cleanup)
+                try step.op.check(entitlements: step.context.entitlements)
+                let runtime = try ContainerRuntime(configured: steps.configuration.runtimePath)
+                parts.container.request = step
+                let (run, specification) = try parts.container.prepareRun(runtime, hasTerminal: request.hasTerminal)
                 let command = ["run", "--bundle", run.bundle]
                 // No step timeout: the container holds no slot, and ends with its build.
-                let subject = steps.limit(step, parts.mounts, &parts.cleanup, timeout: .zero)
+                let subject = parts.container.limit(timeout: .zero)
                 try begin(
-                    process, request, run: run, command: command, name: name, sockets: parts.mounts.sockets,
+                    process, request, run: run, command: command, name: name, sockets: parts.container.mounts.sockets,
                     monitoring: subject)
                 parts.running = (run, specification)
                 first.withLock { $0 = process }
@@ -119,6 +122,18 @@ package final class GatewayContainer: BuildContainer {
             parts.processes.append(process)
             return process
         }
+    }
+
+    /// Adds the container's host names, a working directory, and variables for the platform and terminal.
+    private func completedMeta(of request: ProcessRequest) -> Pb_Meta {
+        var meta = request.meta
+        meta.hostname = definition.op.meta.hostname
+        meta.extraHosts = definition.op.meta.extraHosts
+        if meta.cwd.isEmpty { meta.cwd = "/" }
+        // The program may run in a Windows emulator.
+        if platform?.os == "windows", !meta.env.defines("PATH") { meta.env.append(Self.windowsPath) }
+        if request.hasTerminal, !meta.env.defines("TERM") { meta.env.append("TERM=xterm") }
+        return meta
     }
 
     /// Starts the runtime for one process, and a thread that relays its I/O.
@@ -133,24 +148,20 @@ package final class GatewayContainer: BuildContainer {
         if ends.own.console != nil { options += ["--console-socket", ProcessStreams.consoleName(name)] }
         let runtime = try run.launch(
             command + options + [id], log: log, input: ends.input, output: ends.output, errors: ends.errors)
-        let (streams, cancellation, accepted) = (ends.own, cancellation, accepted)
-        let arguments = request.meta.args
-        process.run { [self] channel, started in
+        let (streams, arguments) = (ends.own, request.meta.args)
+        process.run { [self] in
+            let monitor = subject.map(ResourceMonitor.init)
             var pump = ProcessPump(
-                runtime: runtime, pidPath: pidPath, channel: channel, cancellation: cancellation,
-                cgroup: run.cgroup, sockets: sockets, accepted: { accepted.yield((agentID: $0, socket: $1)) },
-                started: started, streams: streams)
+                runtime: runtime, pidPath: pidPath, process: process, cancellation: cancellation, cgroup: run.cgroup,
+                sockets: sockets, agents: agents, monitor: monitor, streams: streams)
             if run.sharesPIDNamespace { pump.background = BackgroundProcesses(pidPath: pidPath) }
-            guard let subject else { return pump.run() }
-            let monitor = ResourceMonitor(subject)
-            pump.monitor = monitor
             let code = pump.run()
-            if !cancellation.isRaised { monitor.finish(code: code, hasFailed: code != 0) }
-            if monitor.violation != nil { subject.cgroup.killAll() }
-            monitor.cleanUpCacheMounts()
-            violation.withLock { $0 = monitor.violation }
-            return code
-        } meaning: { [self] code in
+            if let monitor {
+                if !cancellation.isRaised { monitor.finish(code: code, hasFailed: code != 0) }
+                if monitor.violation != nil { run.cgroup.killAll() }
+                monitor.cleanUpCacheMounts()
+                violation.withLock { $0 = monitor.violation }
+            }
             if let limit = violation.withLock({ $0 }) { return .killed(limit.description) }
             if cancellation.isRaised { return .released }
             guard code != 0, let reason = ContainerRun.runtimeError(in: log) else { return .exited(code) }
@@ -178,11 +189,11 @@ package final class GatewayContainer: BuildContainer {
         try await BlockingThread.run { [self] in
             let tree = try parts.withLock { parts -> RootedTree in
                 guard !isReleasing.withLock({ $0 }) else { throw BuildError("container \(id) was released") }
-                let mounts = parts.request.op.mounts
+                let mounts = definition.op.mounts
                 guard mounts.indices.contains(index) else {
                     throw BuildError("mount index \(index) is out of bounds (\(mounts.count) available)")
                 }
-                guard let tree = parts.mounts.tree(at: mounts[index].dest) else {
+                guard let tree = parts.container.mounts.tree(at: mounts[index].dest) else {
                     throw BuildError("mount \(mounts[index].dest) has no files to read; read it with a process")
                 }
                 return tree
@@ -194,17 +205,13 @@ package final class GatewayContainer: BuildContainer {
     // MARK: Release
 
     package func release() async throws {
-        let isFirst = isReleasing.withLock { isReleasing in
-            defer { isReleasing = true }
-            return !isReleasing
-        }
-        guard isFirst else {
+        guard !isReleasing.withLock({ exchange(&$0, with: true) }) else {
             _ = try? await released.value
             return
         }
         cancellation.raise()
         let end = await tearDown()
-        accepted.finish()
+        agents.finish()
         onRelease(self)
         released.fulfil(())
         switch end {
@@ -224,9 +231,8 @@ package final class GatewayContainer: BuildContainer {
             parts.withLock { parts in
                 for process in parts.processes { process.join() }
                 parts.running?.run.cleanUp()
-                parts.mounts.release()
-                parts.cleanup.end()
-                steps.releaseCaches(of: parts.request)
+                parts.container.release()
+                steps.releaseCaches(of: definition)
                 return first.withLock { $0?.knownEnd }
             }
         }

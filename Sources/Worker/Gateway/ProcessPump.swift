@@ -30,12 +30,11 @@ struct ProcessPump {
     let runtime: ChildProcess
     /// The file to which the runtime writes the process's PID.
     let pidPath: String
-    let channel: ProcessChannel
+    let process: InteractiveProcess
     let cancellation: CancellationSignal
     let cgroup: Cgroup
     let sockets: [SSHSocket]
-    let accepted: @Sendable (String, FileDescriptor) -> Void
-    let started: @Sendable () -> Void
+    let agents: SSHForwarder
     /// Set for a container's first process, whose pump enforces the limits of the whole container.
     var monitor: ResourceMonitor?
     /// Set for a container without a PID namespace of its own.
@@ -45,7 +44,7 @@ struct ProcessPump {
     var hasStarted = false
     /// The process in the container; nil before it starts, or if it exited before it could be opened.
     var target: ChildProcess.Grandchild?
-    var size: ProcessChannel.TerminalSize?
+    var size: InteractiveProcess.TerminalSize?
     var hasTerminal = false
     var isCancelled = false
     var killAttempts = 0
@@ -75,7 +74,7 @@ struct ProcessPump {
     /// Waits for events and handles them; returns true once the runtime has exited.
     private mutating func step() -> Bool {
         detectStart()
-        let commands = channel.commands(takesSignals: hasStarted)
+        let commands = process.commands(takesSignals: hasStarted)
         apply(commands)
         let sources = sources(commands)
         var requests = sources.map { pollfd(fd: $0.1, events: $0.2, revents: 0) }
@@ -94,8 +93,7 @@ struct ProcessPump {
             case .output(let index): if forward(index) == nil { finished.append(index) }
             case .input: passInput()
             case .console: takeTerminal()
-            case .agent(let socket):
-                if let connection = socket.acceptConnection() { accepted(socket.agentID, connection) }
+            case .agent(let socket): agents.accept(from: socket)
             }
         }
         for index in finished.reversed() { streams.outputs.remove(at: index) }
@@ -104,10 +102,10 @@ struct ProcessPump {
         return hasEnded
     }
 
-    private func sources(_ commands: ProcessChannel.Commands) -> [(Source, Int32, Int16)] {
+    private func sources(_ commands: InteractiveProcess.Commands) -> [(Source, Int32, Int16)] {
         let readable = Int16(POLLIN)
         var sources: [(Source, Int32, Int16)] = [
-            (.runtime, runtime.pidfd.number, readable), (.wakeup, channel.descriptor, readable),
+            (.runtime, runtime.pidfd.number, readable), (.wakeup, process.descriptor, readable),
         ]
         if !isCancelled { sources.append((.cancellation, cancellation.descriptor, readable)) }
         if commands.takesOutput {
@@ -118,7 +116,7 @@ struct ProcessPump {
         return sources + sockets.map { (.agent($0), $0.listener.number, readable) }
     }
 
-    private mutating func apply(_ commands: ProcessChannel.Commands) {
+    private mutating func apply(_ commands: InteractiveProcess.Commands) {
         if let target { for signal in commands.signals { target.send(signal: signal) } }
         guard streams.console == nil else { return }
         // A terminal has no end of input; it closes when the process exits.
@@ -143,7 +141,7 @@ struct ProcessPump {
         else { return }
         hasStarted = true
         target = runtime.child(pid)
-        started()
+        process.started.fulfil(())
     }
 
     private mutating func kill() {
@@ -155,7 +153,7 @@ struct ProcessPump {
     private mutating func passInput() {
         guard let input = streams.input else { return }
         var isClosed = false
-        channel.passInput { bytes in
+        process.passInput { bytes in
             let count = write(input.number, bytes, bytes.count)
             if count >= 0 { return count }
             if errno == EAGAIN || errno == EINTR { return 0 }
@@ -178,7 +176,7 @@ struct ProcessPump {
         // A terminal fails with EIO once its other side is closed.
         if count < 0 { return errno == EINTR || errno == EAGAIN ? 0 : nil }
         guard count > 0 else { return nil }
-        channel.add(ProcessOutput(stream: output.stream, bytes: Array(piece[..<count])))
+        process.add(ProcessOutput(stream: output.stream, bytes: Array(piece[..<count])))
         return count
     }
 

@@ -48,7 +48,7 @@ extension ContainerExecutor {
         if case .none(let reason?) = specification.network {
             throw .needsRoot("the step would have no network: \(reason); or build with `--network none`")
         }
-        let user = specification.user
+        let user = specification.process.user
         if let id = ([user.uid, user.gid] + user.supplementaryGroups).first(where: { Int($0) >= namespace.idCount }) {
             throw .needsRoot("the step runs with the ID \(id), and \(namespace.idLimitMessage)")
         }

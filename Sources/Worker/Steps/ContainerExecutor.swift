@@ -1,6 +1,5 @@
 package import ClusterModel
 internal import Files
-internal import Glibc
 package import Interfaces
 internal import Isolation
 package import LLB
@@ -15,7 +14,6 @@ internal import Tasks
 package final class ContainerExecutor: Sendable {
     /// The maximum size of a secret, as in BuildKit.
     static let secretBytesMax = 500 << 10
-    private static let defaultHostname = "buildkitsandbox"
 
     let configuration: ContainerExecutorConfiguration
     let snapshots: SnapshotStore
@@ -23,8 +21,8 @@ package final class ContainerExecutor: Sendable {
     let caches: CacheMounts
     let networks: NetworkPool
     let limiter: CgroupLimiter
+    let sealed = SealedRuntime()
     private let steps = Atomic(0)
-    private let sealed = SealedRuntime()
 
     /// Creates the executor and cleans up steps that a crash left behind.
     package init(configuration: ContainerExecutorConfiguration, snapshots: SnapshotStore) throws {
@@ -76,6 +74,11 @@ package final class ContainerExecutor: Sendable {
         Cgroup(path: configuration.cgroupParent).remove()
     }
 
+    /// The parent cgroup of this node's steps, and whether the host uses cgroup v2.
+    package var cgroup: (path: String, isUnified: Bool) {
+        (configuration.cgroupParent, Cgroup.isUnified)
+    }
+
     /// Whether cgroups for steps can currently be created.
     var canCreateCgroups: Bool {
         // A rootless node can run steps without cgroups.
@@ -97,36 +100,43 @@ package final class ContainerExecutor: Sendable {
         let request = try await resolveRequest(op, resources: resources, inputs: inputs, context: context, share: share)
         defer { releaseCaches(of: request) }
         let cancellation = try CancellationSignal()
-        let (connections, accepted) = AsyncStream<(agentID: String, socket: FileDescriptor)>.makeStream()
+        let agents = SSHForwarder()
         return try await withTaskCancellationHandler {
-            async let serving: Void = serve(connections, context.session)
-            let result: Result<[LayerChain?], any Error>
-            do {
-                result = .success(
-                    try await BlockingThread.run { [self] in
-                        try OperationError.ofOperation {
-                            try run(request, cancellation) { accepted.yield((agentID: $0, socket: $1)) }
-                        }
-                    })
-            } catch {
-                result = .failure(error)
-                if error is OperationError, let failureHint = Emulation.failureHint(for: platform) {
-                    context.log(2, Array(failureHint.utf8))
+            try await withThrowingTaskGroup(of: Void.self, returning: [LayerChain?].self) { group in
+                group.addTask { await agents.serve(context.session) }
+                defer { agents.finish() }
+                do {
+                    return try await BlockingThread.run { [self] in
+                        try OperationError.ofOperation { try run(request, cancellation, agents) }
+                    }
+                } catch let error as OperationError {
+                    if let hint = Emulation.failureHint(for: platform) { context.log(2, Array(hint.utf8)) }
+                    throw error
                 }
             }
-            accepted.finish()
-            await serving
-            return try result.get()
         } onCancel: {
             cancellation.raise()
         }
     }
 
-    private func serve(
-        _ connections: AsyncStream<(agentID: String, socket: FileDescriptor)>, _ session: (any StepSession)?
-    ) async {
-        guard let session else { return }
-        await SSHForwarder.serve(connections, session: session)
+    /// Checks that this node has a step's devices, before the step's inputs are fetched.
+    ///
+    /// `required` lists the devices of its placement constraints.
+    ///
+    /// - Throws: `OperationError.deviceMissing` if another node should be tried.
+    package func checkDevices(
+        of op: Pb_ExecOp, entitlements: Set<Entitlement>, required: [String]
+    ) throws(OperationError) {
+        guard !op.cdiDevices.isEmpty else { return }
+        _ = try configuration.devices.catalog().edits(
+            for: op.cdiDevices, entitlements: entitlements, required: required)
+    }
+
+    /// Returns the container edits for the devices that a step requests.
+    private func devices(of op: Pb_ExecOp, _ context: OperationContext) throws(OperationError) -> CDIContainerEdits {
+        guard !op.cdiDevices.isEmpty else { return CDIContainerEdits() }
+        let catalog = configuration.devices.catalog { context.log(2, Array("warning: \($0)\n".utf8)) }
+        return try catalog.edits(for: op.cdiDevices, entitlements: context.entitlements)
     }
 
     /// A step with its resolved secrets, devices and cache mounts.
@@ -216,45 +226,29 @@ package final class ContainerExecutor: Sendable {
 
     /// Blocks its thread.
     private func run(
-        _ request: Request, _ cancellation: CancellationSignal, accepted: (String, FileDescriptor) -> Void
+        _ request: Request, _ cancellation: CancellationSignal, _ agents: SSHForwarder
     ) throws -> [LayerChain?] {
         // Look the runtime up for each step: it may be installed or replaced while the node runs.
         let runtime = try ContainerRuntime(configured: configuration.runtimePath)
-        let id = nextID()
         let meta = request.op.meta
-        let cgroup = makeCgroupPath(of: id, below: meta.cgroupParent)
-        let bundle = try runDirectory.makeBundle(id, cgroup: cgroup)
-        var cleanup = StepCleanup(runDirectory: runDirectory, bundle: bundle, cgroup: cgroup)
-        defer { cleanup.end() }
-        let mounts = StepMounts(snapshots: snapshots, inputs: request.inputs, bundle: bundle)
-        defer { mounts.release() }
-        // Creating the cgroup is a third of the setup time and independent of the rest, so it runs in parallel.
-        let placement = BlockingThread.begin { [self] in makeCgroup(request, runtime, cgroup) }
-        cleanup.placement = placement
-        cleanup.isNested = nest(request, runtime, cgroup)
-        let network = networks.acquire(request.op.network, isPrivileged: request.op.security == .insecure)
-        cleanup.network = network
-        let root = try mountAll(request, mounts, bundle: bundle)
-        var specification = try makeSpec(request, root, mounts, cgroup: cleanup.isNested ? cgroup.inner : cgroup)
-        let connection = try network.connection()
-        specification.network = connection
-        let container = try write(
-            specification, bundle: bundle, id: id, runtime: runtime, cgroup: cgroup, placement: placement.wait())
+        let container = try StepContainer(request, executor: self)
+        defer { container.release() }
+        let mounts = container.mounts
+        let (run, specification) = try container.prepareRun(runtime)
         var log = StepLog(request.context.log)
-        let monitor = ResourceMonitor(limit(request, mounts, &cleanup, timeout: configuration.limits.timeout))
-        let outcome = try container.run(
-            log: &log, monitor: monitor, cancellation: cancellation, sockets: mounts.sockets, accepted: accepted)
+        let monitor = ResourceMonitor(container.limit(timeout: configuration.limits.timeout))
+        let outcome = try run.run(
+            log: &log, monitor: monitor, cancellation: cancellation, sockets: mounts.sockets, agents: agents)
         log.finish()
-        if case .exited(let code) = outcome { try checkLimits(request, container, monitor, code: code) }
-        // Clean up in parallel with the commit.
-        cleanup.begin()
+        if case .exited(let code) = outcome { try checkLimits(request, run, monitor, code: code) }
+        container.beginCleanup()
         switch outcome {
         case .cancelled: throw CancellationError()
         case .needsRoot(let reason): throw OperationError.needsRoot(reason)
         case .notStarted(let reason): throw OperationError.notStarted(arguments: meta.args, reason: reason)
         case .exited(let code):
             guard meta.accepts(exitCode: code) else {
-                if let failureHint = networks.failureHint(connection) {
+                if let failureHint = networks.failureHint(specification.network) {
                     request.context.log(2, Array(failureHint.utf8))
                 }
                 request.context.onFailure?(mounts.commitPartialResults(by: request.op.mounts), nil)
@@ -264,82 +258,24 @@ package final class ContainerExecutor: Sendable {
         return try mounts.commit()
     }
 
-    /// Writes the OCI bundle and returns a run that is ready to start.
-    func write(
-        _ specification: OCIRuntimeSpec, bundle: String, id: String, runtime: ContainerRuntime,
-        cgroup: Cgroup, placement: StepCgroup?
-    ) throws -> ContainerRun {
-        try prepareRootless(specification, runtime, cgroup)
-        try NetworkFiles.writeResolver(into: bundle, specification.network, dns: configuration.network.dns)
-        try RunDirectory.write(specification.encoded, to: "\(bundle)/config.json")
-        return ContainerRun(
-            runtime: runtime, sealedRuntime: sealed.copy(of: runtime), stateDirectory: runDirectory.runtimeState,
-            bundle: bundle, id: id, cgroup: cgroup, placement: placement,
-            hiddenMounts: try HiddenMounts.paths(
-                keeping: [specification.rootPath] + specification.mounts.map(\.source)),
-            sharesPIDNamespace: specification.sharesPIDNamespace)
-    }
-
-    func makeCgroupPath(of id: String, below parent: String) -> Cgroup {
-        let parts = StepMounts.components(parent).filter { $0 != ".." }
-        return Cgroup(
-            path: (parts.isEmpty ? configuration.cgroupParent : "/" + parts.joined(separator: "/")) + "/\(id)")
-    }
-
-    /// Creates the step's cgroup, or returns nil if the runtime must, as for steps with resource limits or devices.
-    func makeCgroup(_ request: Request, _ runtime: ContainerRuntime, _ cgroup: Cgroup) -> StepCgroup? {
-        guard managesCgroup(request, runtime) else { return nil }
-        guard UserNamespace.current == nil else { return DelegatedCgroup.create(cgroup) }
-        return StepCgroup.make(cgroup, devices: request.op.security == .insecure ? nil : DeviceRule.ofSteps)
+    /// Reports the memory that a step used, after its container has exited.
+    ///
+    /// - Throws: `OperationError.limitExceeded`. What the step wrote is then discarded, even for a debugger.
+    private func checkLimits(
+        _ request: Request, _ container: ContainerRun, _ monitor: ResourceMonitor, code: Int32
+    ) throws(OperationError) {
+        let hasFailed = !request.op.meta.accepts(exitCode: code)
+        monitor.finish(code: code, hasFailed: hasFailed)
+        request.share.reportMemoryUsage(monitor.memory)
+        // The kernel may have killed the runtime instead of the container.
+        if monitor.violation != nil || monitor.memory.kill != nil { container.cleanUp() }
+        guard let violation = monitor.violation else { return }
+        monitor.cleanUpCacheMounts()
+        throw .limitExceeded(
+            violation, arguments: request.op.meta.args, code: hasFailed ? code : ResourceMonitor.killedCode)
     }
 
     func nextID() -> String { "step-\(steps.add(1, ordering: .relaxed).newValue)" }
-
-    /// Prepares all mounts of a container and returns its root file system.
-    func mountAll(_ request: Request, _ mounts: StepMounts, bundle: String) throws -> RootedTree {
-        let root = try mounts.mountRoot(request.root)
-        try NetworkFiles.write(
-            into: bundle, hostname: hostname(request.op.meta), extraHosts: request.op.meta.extraHosts)
-        for file in NetworkFiles.all { mounts.addFile("\(bundle)/\(file.name)", at: file.destination) }
-        try mounts.add(request.mounts, caches: request.caches, secrets: request.secrets)
-        for mount in request.devices.mounts { mounts.addDevice(mount) }
-        return root
-    }
-
-    private func hostname(_ meta: Pb_Meta) -> String { meta.hostname.isEmpty ? Self.defaultHostname : meta.hostname }
-
-    /// Returns the runtime spec after `mountAll`; the caller sets the network.
-    func makeSpec(
-        _ request: Request, _ root: RootedTree, _ mounts: StepMounts, cgroup: Cgroup
-    ) throws -> OCIRuntimeSpec {
-        let meta = request.op.meta
-        let (user, directory) = try resolveUserAndDirectory(meta, in: root, mounts)
-        try mounts.makeStubs(removesParents: meta.removeMountStubsRecursive)
-        let specification = OCIRuntimeSpec(
-            rootPath: root.path, isRootReadOnly: request.root.readonly, arguments: meta.args,
-            environment: StepEnvironment.variables(meta, secrets: request.environmentSecrets, user: user),
-            directory: directory, user: user, hostname: hostname(meta), mounts: mounts.mounts, ulimits: meta.ulimit,
-            resources: request.resources, cgroup: cgroup.path,
-            isInsecure: request.op.security == .insecure, forbidsNewPrivileges: configuration.forbidsNewPrivileges,
-            sharesPIDNamespace: configuration.sharesPIDNamespace)
-        return try request.devices.applied(to: specification)
-    }
-
-    /// Resolves a process's user, and creates its working directory if it is missing.
-    func resolveUserAndDirectory(
-        _ meta: Pb_Meta, in root: RootedTree, _ mounts: StepMounts
-    ) throws -> (user: StepUser, directory: String) {
-        let accounts = try UserDatabase(of: root)
-        let user: StepUser
-        do throws(OperationError) { user = try StepUser.resolve(meta.user, accounts: accounts) } catch {
-            throw OperationError.notStarted(arguments: meta.args, reason: error.description)
-        }
-        let directory = meta.cwd.isEmpty ? "/" : meta.cwd
-        if let owner = mounts.owner(of: directory) {
-            try owner.tree.makeDirectories(owner.path, mode: 0o755, owner: (user.uid, user.gid))
-        }
-        return (user, directory)
-    }
 
     /// A failed step is reported as "disk full" if fewer bytes than this are free.
     ///

@@ -33,3 +33,8 @@ extension Pb_ExecOp {
         return op
     }
 }
+
+extension Pb_Meta {
+    /// Whether a process that exits with this code has succeeded.
+    func accepts(exitCode: Int32) -> Bool { validExitCodes.isEmpty ? exitCode == 0 : validExitCodes.contains(exitCode) }
+}

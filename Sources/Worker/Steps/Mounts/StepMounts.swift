@@ -78,7 +78,7 @@ final class StepMounts {
     }
 
     /// Adds a host mount of a CDI device, which is never part of the result.
-    func addDevice(_ mount: CDIContainerEdits.Mount) {
+    func addDevice(_ mount: OCIRuntimeSpec.Mount) {
         let isBind = mount.type.isEmpty || mount.type == "bind"
         let hasBind = !isBind || mount.options.contains("bind") || mount.options.contains("rbind")
         append(
@@ -105,6 +105,9 @@ final class StepMounts {
         guard let owner, let tree = owner.tree else { return nil }
         return (tree, "/" + components.dropFirst(owner.destination.count).joined(separator: "/"))
     }
+
+    /// The root file system; nil before `mountRoot`.
+    var root: RootedTree? { contents.first?.tree }
 
     /// The directories that receive what the step writes to its root and its bind mounts.
     var upperDirectories: [String] { works.map(\.upperPath) }

@@ -40,7 +40,7 @@ struct ContainerRun {
 
     func run(
         log: inout StepLog, monitor: ResourceMonitor, cancellation: CancellationSignal, sockets: [SSHSocket],
-        accepted: (String, FileDescriptor) -> Void
+        agents: SSHForwarder
     ) throws -> Outcome {
         if cancellation.isRaised { return .cancelled }
         let output = try Pipe()
@@ -48,7 +48,7 @@ struct ContainerRun {
         let (process, watch) = try startWatched(output: output, errors: errors)
         let (code, unavailableReason) = pump(
             process, watch, [output.reading, errors.reading], log: &log, monitor: monitor, cancellation: cancellation,
-            sockets: sockets, accepted: accepted)
+            sockets: sockets, agents: agents)
         if cancellation.isRaised {
             cleanUp()
             return .cancelled
@@ -102,7 +102,7 @@ struct ContainerRun {
     private func pump(
         _ process: ChildProcess, _ watch: PrivilegedCallMonitor?, _ streams: [FileDescriptor], log: inout StepLog,
         monitor: ResourceMonitor,
-        cancellation: CancellationSignal, sockets: [SSHSocket], accepted: (String, FileDescriptor) -> Void
+        cancellation: CancellationSignal, sockets: [SSHSocket], agents: SSHForwarder
     ) -> (code: Int32, unavailableReason: String?) {
         var piece = [UInt8](repeating: 0, count: Self.pieceBytes)
         let readable = Int16(POLLIN)
@@ -127,7 +127,7 @@ struct ContainerRun {
                 if !forward(streams[index], index + 1, &piece, &log) { requests[index].fd = -1 }
             }
             for (index, socket) in sockets.enumerated() where requests[cancelIndex + 1 + index].revents != 0 {
-                if let connection = socket.acceptConnection() { accepted(socket.agentID, connection) }
+                agents.accept(from: socket)
             }
             if requests[processIndex].revents != 0 { break }
             if requests[watchIndex].revents & readable != 0 {

@@ -5,19 +5,23 @@ internal import LLB
 
 /// The contents of a container's `config.json` (OCI runtime spec 1.0.2).
 struct OCIRuntimeSpec {
-    struct Mount {
+    struct Mount: Hashable {
         var destination: String
         var type: String
         var source: String
         var options: [String]
     }
 
+    struct Process {
+        var arguments: [String]
+        var environment: [String]
+        var directory: String
+        var user: StepUser
+    }
+
     var rootPath: String
     var isRootReadOnly: Bool
-    var arguments: [String]
-    var environment: [String]
-    var directory: String
-    var user: StepUser
+    var process: Process
     var hostname: String
     var mounts: [Mount]
     var ulimits: [Pb_Ulimit]
@@ -33,7 +37,7 @@ struct OCIRuntimeSpec {
     /// Whether the process gets a terminal, which the runtime sends to the console socket.
     var hasTerminal = false
     /// Additional device nodes and the access allowed to them.
-    var devices: [(device: HostDevice, access: String)] = []
+    var devices: [HostDevice] = []
     var hooks: [CDIContainerEdits.Hook] = []
 
     /// Docker's default capabilities.
@@ -61,7 +65,7 @@ struct OCIRuntimeSpec {
             return hooks.isEmpty ? nil : JSONValue.Member(time, .array(hooks.map(Self.json)))
         }
         return JSONValue([
-            "ociVersion": "1.0.2", "process": process,
+            "ociVersion": "1.0.2", "process": processJSON,
             "root": JSONValue(["path": rootPath, "readonly": isRootReadOnly]),
             "hostname": hostname, "mounts": (systemMounts + mounts).map(Self.json), "linux": linux,
             "annotations": program.map { JSONValue([SeccompFilter.annotation: $0]) },
@@ -70,14 +74,15 @@ struct OCIRuntimeSpec {
     }
 
     /// The `process` object alone, which the runtime's `exec` command takes.
-    var encodedProcess: [UInt8] { process.compact }
+    var encodedProcess: [UInt8] { processJSON.compact }
 
-    private var process: JSONValue {
+    private var processJSON: JSONValue {
+        let user = process.user
         let capabilities = isInsecure ? Capabilities.ofThisProcess : Self.defaultCapabilities
         let groups = user.supplementaryGroups.isEmpty ? nil : user.supplementaryGroups
         return JSONValue([
             "terminal": hasTerminal, "user": JSONValue(["uid": user.uid, "gid": user.gid, "additionalGids": groups]),
-            "args": arguments, "env": environment, "cwd": directory,
+            "args": process.arguments, "env": process.environment, "cwd": process.directory,
             "capabilities": JSONValue(["bounding": capabilities, "effective": capabilities, "permitted": capabilities]),
             "rlimits": ulimits.map(Self.json), "oomScoreAdj": Self.oomScoreAdjustment,
             "noNewPrivileges": forbidsNewPrivileges && !isInsecure,
@@ -118,8 +123,8 @@ struct OCIRuntimeSpec {
         }
         // A rootless node applies limits itself, and the kernel already denies its steps access to devices.
         let cgroup = JSONValue(UserNamespace.current == nil ? ["cgroupsPath": cgroup, "resources": limits] : [:])
-        let own = Set(devices.map(\.device.path))
-        let nodes = (isInsecure ? HostDevice.all().filter { !own.contains($0.path) } : []) + devices.map(\.device)
+        let own = Set(devices.map(\.path))
+        let nodes = (isInsecure ? HostDevice.all().filter { !own.contains($0.path) } : []) + devices
         let sandbox = JSONValue([
             "seccomp": SeccompProfile.specification, "maskedPaths": Self.maskedPaths,
             "readonlyPaths": Self.readOnlyPaths,
@@ -130,7 +135,7 @@ struct OCIRuntimeSpec {
     }
 
     private var limits: JSONValue {
-        let rules = Self.devices + devices.filter { "bc".contains($0.device.type) }.map(Self.rule)
+        let rules = Self.devices + devices.filter { "bc".contains($0.type) }.map(Self.rule)
         let memory = JSONValue(omittingEmpty: ["limit": resources?.memory, "swap": resources?.memorySwap])
         let cpu = JSONValue(omittingEmpty: [
             "shares": resources?.cpuShares, "period": resources?.cpuPeriod, "quota": resources?.cpuQuota,
@@ -153,10 +158,10 @@ struct OCIRuntimeSpec {
             ])
         }
 
-    private static func rule(_ entry: (device: HostDevice, access: String)) -> JSONValue {
+    private static func rule(_ device: HostDevice) -> JSONValue {
         JSONValue([
-            "allow": true, "type": entry.device.type, "major": entry.device.major,
-            "minor": entry.device.minor, "access": entry.access,
+            "allow": true, "type": device.type, "major": device.major,
+            "minor": device.minor, "access": device.access,
         ])
     }
 

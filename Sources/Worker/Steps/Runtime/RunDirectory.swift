@@ -49,9 +49,6 @@ struct RunDirectory {
         try FileDescriptor(number).writeAll(content, name: path)
     }
 
-    /// Removes a step's directory.
-    func removeBundle(_ bundle: String) { FileTree.remove(bundle) }
-
     /// Unmounts the tmpfs.
     func close() {
         reaper.dismiss()

@@ -20,12 +20,8 @@ final class SealedRuntime: Sendable {
         // On a rootless node, the host's security policy may allow user namespaces by executable path.
         guard runtime.isCrun, UserNamespace.current == nil, let file = stat.of(runtime.path, followingLinks: true)
         else { return nil }
-        let version = [
-            Int(truncatingIfNeeded: file.st_dev), Int(truncatingIfNeeded: file.st_ino), file.st_size,
-            file.st_ctim.tv_sec, file.st_ctim.tv_nsec,
-        ]
         return last.withLock { last in
-            if last.version != version { last = (version, Self.seal(runtime.path)) }
+            if last.version != file.version { last = (file.version, Self.seal(runtime.path)) }
             return last.copy
         }
     }

@@ -19,15 +19,13 @@ package enum ForwardedAgent {
         let socket = try SSHSocket(
             directory: directory, name: "s", options: (uid: getuid(), gid: getgid(), mode: 0o600), agentID: id)
         let isOver = try CancellationSignal()
-        let (connections, arrival) = AsyncStream<(agentID: String, socket: FileDescriptor)>.makeStream()
+        let forwarder = SSHForwarder()
         try await withThrowingTaskGroup(of: Void.self) { group in
-            group.addTask { await SSHForwarder.serve(connections, session: session) }
+            group.addTask { await forwarder.serve(session) }
             group.addTask {
                 try await BlockingThread.run {
-                    while accept(from: socket, until: isOver) {
-                        if let connection = socket.acceptConnection() { arrival.yield((id, connection)) }
-                    }
-                    arrival.finish()
+                    while accept(from: socket, until: isOver) { forwarder.accept(from: socket) }
+                    forwarder.finish()
                 }
             }
             defer { isOver.raise() }

@@ -7,7 +7,7 @@ internal import Tasks
 /// A Unix socket in a step whose connections are forwarded to an SSH agent of the client.
 struct SSHSocket: Sendable {
     let agentID: String
-    private let socket: UnixListener
+    fileprivate let socket: UnixListener
 
     var path: String { socket.path }
     var listener: FileDescriptor { socket.listener }
@@ -24,24 +24,30 @@ struct SSHSocket: Sendable {
             throw SystemError("chown", path, code: errno)
         }
     }
-
-    /// Accepts a pending connection.
-    func acceptConnection() -> FileDescriptor? { socket.acceptConnection() }
 }
 
 /// Copies bytes between connections of a step and the client's SSH agent.
-enum SSHForwarder {
+struct SSHForwarder: Sendable {
     /// The size of one read, as in BuildKit.
     private static let pieceBytes = 32 << 10
 
-    /// Serves connections until the stream of them ends.
-    static func serve(
-        _ connections: AsyncStream<(agentID: String, socket: FileDescriptor)>, session: any StepSession
-    ) async {
+    private let connections = AsyncStream<(agentID: String, socket: FileDescriptor)>.makeStream()
+
+    /// Accepts a pending connection, and queues it for `serve`.
+    func accept(from socket: SSHSocket) {
+        guard let connection = socket.socket.acceptConnection() else { return }
+        connections.continuation.yield((socket.agentID, connection))
+    }
+
+    func finish() { connections.continuation.finish() }
+
+    /// Serves connections until `finish` is called.
+    func serve(_ session: (any StepSession)?) async {
+        guard let session else { return }
         await withDiscardingTaskGroup { group in
-            for await connection in connections {
+            for await connection in connections.stream {
                 group.addTask {
-                    await forward(connection.socket, to: connection.agentID, session: session)
+                    await Self.forward(connection.socket, to: connection.agentID, session: session)
                 }
             }
             // The step has ended, so cancel the remaining connections.

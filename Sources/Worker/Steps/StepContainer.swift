@@ -1,0 +1,152 @@
+internal import Files
+internal import Interfaces
+internal import Isolation
+internal import LLB
+internal import Tasks
+
+/// The bundle, mounts, cgroup and network of the container of a step or of the gateway.
+///
+/// The methods block their thread. `release` must always be called once.
+final class StepContainer {
+    private static let defaultHostname = "buildkitsandbox"
+
+    let id: String
+    let mounts: StepMounts
+    /// A gateway container completes it when its first process starts.
+    var request: ContainerExecutor.Request
+
+    private let executor: ContainerExecutor
+    private let bundle: String
+    private let cgroup: Cgroup
+    /// Yields nil if the runtime creates the cgroup, as for steps with resource limits or devices.
+    private var placement: BlockingThread.Pending<StepCgroup?>?
+    /// Whether `cgroup` was created as the parent of the runtime's cgroup.
+    private var isNested = false
+    private var network: NetworkPool.Lease?
+    private var cleanup: BlockingThread.Pending<Void>?
+
+    init(_ request: ContainerExecutor.Request, executor: ContainerExecutor) throws {
+        self.request = request
+        self.executor = executor
+        id = executor.nextID()
+        let parts = StepMounts.components(request.op.meta.cgroupParent).filter { $0 != ".." }
+        let parent = parts.isEmpty ? executor.configuration.cgroupParent : "/" + parts.joined(separator: "/")
+        cgroup = Cgroup(path: parent + "/" + id)
+        bundle = try executor.runDirectory.makeBundle(id, cgroup: cgroup)
+        mounts = StepMounts(snapshots: executor.snapshots, inputs: request.inputs, bundle: bundle)
+    }
+
+    private var hostname: String { request.op.meta.hostname.isEmpty ? Self.defaultHostname : request.op.meta.hostname }
+    private var isInsecure: Bool { request.op.security == .insecure }
+
+    /// Returns the root file system; the first call prepares all mounts.
+    @discardableResult
+    func mountAll() throws -> RootedTree {
+        if let root = mounts.root { return root }
+        let root = try mounts.mountRoot(request.root)
+        try NetworkFiles.write(into: bundle, hostname: hostname, extraHosts: request.op.meta.extraHosts)
+        for file in NetworkFiles.all { mounts.addFile("\(bundle)/\(file.name)", at: file.destination) }
+        try mounts.add(request.mounts, caches: request.caches, secrets: request.secrets)
+        for mount in request.devices.mounts { mounts.addDevice(mount) }
+        return root
+    }
+
+    /// Prepares the cgroup, network, mounts and OCI bundle, and returns a run that is ready to start.
+    func prepareRun(
+        _ runtime: ContainerRuntime, hasTerminal: Bool = false
+    ) throws -> (run: ContainerRun, specification: OCIRuntimeSpec) {
+        let (configuration, meta) = (executor.configuration, request.op.meta)
+        // Release the network of an earlier start that failed.
+        network?.end()
+        beginCgroup(runtime)
+        let lease = executor.networks.acquire(request.op.network, isPrivileged: isInsecure)
+        network = lease
+        let root = try mountAll()
+        let process = try resolveProcess(meta, secrets: request.environmentSecrets)
+        try mounts.makeStubs(removesParents: meta.removeMountStubsRecursive)
+        var specification = OCIRuntimeSpec(
+            rootPath: root.path, isRootReadOnly: request.root.readonly, process: process, hostname: hostname,
+            mounts: mounts.mounts, ulimits: meta.ulimit, resources: request.resources,
+            cgroup: (isNested ? cgroup.inner : cgroup).path, isInsecure: isInsecure,
+            forbidsNewPrivileges: configuration.forbidsNewPrivileges,
+            sharesPIDNamespace: configuration.sharesPIDNamespace, hasTerminal: hasTerminal)
+        try request.devices.apply(to: &specification)
+        specification.network = try lease.connection()
+        let placement = self.placement?.wait()
+        try executor.prepareRootless(specification, runtime, cgroup)
+        try NetworkFiles.writeResolver(into: bundle, specification.network, dns: configuration.network.dns)
+        try RunDirectory.write(specification.encoded, to: "\(bundle)/config.json")
+        let run = ContainerRun(
+            runtime: runtime, sealedRuntime: executor.sealed.copy(of: runtime),
+            stateDirectory: executor.runDirectory.runtimeState, bundle: bundle, id: id, cgroup: cgroup,
+            placement: placement,
+            hiddenMounts: try HiddenMounts.paths(keeping: [root.path] + specification.mounts.map(\.source)),
+            sharesPIDNamespace: specification.sharesPIDNamespace)
+        return (run, specification)
+    }
+
+    /// Starts to create the cgroup, which is a third of the setup time and independent of the rest.
+    private func beginCgroup(_ runtime: ContainerRuntime) {
+        let isRootless = UserNamespace.current != nil
+        let isManagedByNode =
+            isRootless || (runtime.supportsExternalCgroups && request.resources == nil && request.devices.nodes.isEmpty)
+        let rules = isInsecure ? nil : DeviceRule.ofSteps
+        placement = BlockingThread.begin { [cgroup] () -> StepCgroup? in
+            guard isManagedByNode else { return nil }
+            return isRootless ? DelegatedCgroup.create(cgroup) : StepCgroup.make(cgroup, devices: rules)
+        }
+        // The runtime removes a cgroup that it created; in a parent, the counters outlive the step.
+        isNested = !isManagedByNode && StepCgroup.make(cgroup, devices: nil) != nil
+    }
+
+    /// Resolves a process's user and variables, and creates its working directory if it is missing.
+    func resolveProcess(_ meta: Pb_Meta, secrets: [(name: String, value: String)]) throws -> OCIRuntimeSpec.Process {
+        let accounts = try UserDatabase(of: try mountAll())
+        let user: StepUser
+        do throws(OperationError) { user = try StepUser.resolve(meta.user, accounts: accounts) } catch {
+            throw OperationError.notStarted(arguments: meta.args, reason: error.description)
+        }
+        let directory = meta.cwd.isEmpty ? "/" : meta.cwd
+        if let owner = mounts.owner(of: directory) {
+            try owner.tree.makeDirectories(owner.path, mode: 0o755, owner: (user.uid, user.gid))
+        }
+        let environment = StepEnvironment.variables(meta, secrets: secrets, user: user)
+        return OCIRuntimeSpec.Process(arguments: meta.args, environment: environment, directory: directory, user: user)
+    }
+
+    /// Sets the CPU weight and the limits of the cgroups before the container starts, and returns what to monitor.
+    func limit(timeout: Duration) -> ResourceMonitor.Subject {
+        cgroup.setCPUWeight(
+            request.share.cpuWeight, shares: request.resources?.cpuShares ?? 0, isUnified: Cgroup.isUnified
+        ) { StepCgroup.write([$0], to: $1) }
+        let ownMemoryBytes = request.resources.flatMap { $0.memory > 0 ? $0.memory : nil }
+        executor.limiter.add(cgroup, hasOwnMemoryLimit: ownMemoryBytes != nil)
+        let cacheMounts = Set(request.mounts.filter { $0.mountType == .cache && !$0.readonly }.map(\.dest))
+        let disk = request.context.diskLimit.map { limit in
+            DiskUsageMeter(
+                limit, root: executor.configuration.root, upperDirectories: mounts.upperDirectories,
+                cacheDirectories: mounts.mounts.filter { cacheMounts.contains($0.destination) }.map(\.source),
+                cgroup: cgroup)
+        }
+        return ResourceMonitor.Subject(
+            cgroup: cgroup, limiter: executor.limiter, isNested: isNested, ownMemoryBytes: ownMemoryBytes,
+            endsAtOOMKill: !isInsecure, timeout: timeout, disk: disk)
+    }
+
+    /// Starts to release the cgroup, bundle and network on a separate thread, so that a commit can run in parallel.
+    func beginCleanup() {
+        executor.limiter.remove(cgroup)
+        cleanup = BlockingThread.begin { [bundle, cgroup, placement, isNested, network] in
+            if placement?.wait() != nil || isNested { cgroup.removeOrKill() }
+            FileTree.remove(bundle)
+            network?.end()
+        }
+    }
+
+    /// Releases the mounts and everything else, and waits for the cleanup.
+    func release() {
+        mounts.release()
+        if cleanup == nil { beginCleanup() }
+        cleanup?.wait()
+    }
+}
