@@ -1,5 +1,6 @@
 internal import Files
 internal import Glibc
+internal import Interfaces
 internal import LLB
 internal import OCI
 internal import Synchronization
@@ -55,6 +56,8 @@ final class CacheMounts: Sendable {
         var last = -1
         /// The most recent builds that reset the mount.
         var resets: [String] = []
+        /// Fulfilled at the next release or reset.
+        var waiters: [Promise<Void>] = []
     }
 
     private struct State {
@@ -64,10 +67,6 @@ final class CacheMounts: Sendable {
         var retired: [String: Int] = [:]
         /// The directories that are being populated, by path.
         var fillings: [String: Filling] = [:]
-        var waiters: [Int: (key: String, resume: CheckedContinuation<Void, any Error>)] = [:]
-        /// Waiters that were cancelled before they began to wait.
-        var cancelled: Set<Int> = []
-        var nextWaiter = 0
     }
 
     /// A lock that lets one step populate a new directory while the others wait.
@@ -127,24 +126,25 @@ final class CacheMounts: Sendable {
         while true {
             try Task.checkCancellation()
             if let build { reset(key, for: build) }
-            if let lease = take(key, sharing) { return lease }
-            try await waitForRelease(of: key)
+            let released = Promise<Void>()
+            if let lease = take(key, sharing, orNotify: released) { return lease }
+            try await released.value
         }
     }
 
     func release(_ lease: Lease) {
-        let (resumed, isOver) = state.withLock { state in
+        let (waiters, isOver) = state.withLock { state -> ([Promise<Void>], Bool) in
             if let users = state.retired[lease.path] {
                 state.retired[lease.path] = users > 1 ? users - 1 : nil
-                return ([CheckedContinuation<Void, any Error>](), users == 1)
+                return ([], users == 1)
             }
             switch state.volumes[lease.key]?.uses[lease.index] {
             case .shared(let count) where count > 1: state.volumes[lease.key]?.uses[lease.index] = .shared(count - 1)
             default: state.volumes[lease.key]?.uses[lease.index] = nil
             }
-            return (Self.takeWaiters(of: lease.key, &state), false)
+            return (exchange(&state.volumes[lease.key, default: Volume()].waiters, with: []), false)
         }
-        for continuation in resumed { continuation.resume() }
+        for waiter in waiters { waiter.fulfil(()) }
         if isOver { discard(lease.path) }
     }
 
@@ -173,11 +173,9 @@ final class CacheMounts: Sendable {
     // MARK: Resets
 
     private func reset(_ key: String, for build: String) {
-        let (free, resumed) = state.withLock { state in
+        let (free, waiters) = state.withLock { state -> ([String], [Promise<Void>]) in
             var volume = state.volumes[key] ?? Volume()
-            guard !volume.resets.contains(build) else {
-                return ([String](), [CheckedContinuation<Void, any Error>]())
-            }
+            guard !volume.resets.contains(build) else { return ([], []) }
             volume.resets = volume.resets.suffix(Self.resetsMax - 1) + [build]
             var free: [String] = []
             for number in volume.first..<max(volume.first, volume.last + 1) {
@@ -191,11 +189,12 @@ final class CacheMounts: Sendable {
             }
             volume.uses = [:]
             volume.first = volume.last + 1
+            let waiters = exchange(&volume.waiters, with: [])
             state.volumes[key] = volume
-            return (free, Self.takeWaiters(of: key, &state))
+            return (free, waiters)
         }
         for path in free { discard(path) }
-        for continuation in resumed { continuation.resume() }
+        for waiter in waiters { waiter.fulfil(()) }
     }
 
     /// Marks a directory as discarded, so that it is not reused after a crash.
@@ -212,10 +211,13 @@ final class CacheMounts: Sendable {
 
     // MARK: Leases
 
-    private func take(_ key: String, _ sharing: Pb_CacheSharingOpt) -> Lease? {
+    private func take(_ key: String, _ sharing: Pb_CacheSharingOpt, orNotify waiter: Promise<Void>) -> Lease? {
         state.withLock { state in
             var volume = state.volumes[key] ?? Volume()
-            guard let (number, use) = Self.choose(volume, sharing) else { return nil }
+            guard let (number, use) = Self.choose(volume, sharing) else {
+                state.volumes[key]?.waiters.append(waiter)
+                return nil
+            }
             volume.uses[number] = use
             volume.last = max(volume.last, number)
             state.volumes[key] = volume
@@ -235,39 +237,6 @@ final class CacheMounts: Sendable {
     }
 
     private func path(_ key: String, _ number: Int) -> String { "\(root)/\(key)-\(number)" }
-
-    private static func takeWaiters(of key: String, _ state: inout State) -> [CheckedContinuation<Void, any Error>] {
-        let waiting = state.waiters.filter { $0.value.key == key }.keys.sorted()
-        return waiting.compactMap { state.waiters.removeValue(forKey: $0)?.resume }
-    }
-
-    private func waitForRelease(of key: String) async throws {
-        let number = state.withLock { state in
-            state.nextWaiter += 1
-            return state.nextWaiter
-        }
-        try await withTaskCancellationHandler {
-            try await withCheckedThrowingContinuation { continuation in
-                let isOver = state.withLock { state in
-                    // Released in the meantime, or cancelled: there is nothing to wait for.
-                    if state.cancelled.remove(number) != nil || state.volumes[key]?.uses.isEmpty != false {
-                        return true
-                    }
-                    state.waiters[number] = (key, continuation)
-                    return false
-                }
-                if isOver { continuation.resume() }
-            }
-        } onCancel: {
-            let continuation = state.withLock { state in
-                let waiter = state.waiters.removeValue(forKey: number)
-                if waiter == nil { state.cancelled.insert(number) }
-                return waiter?.resume
-            }
-            continuation?.resume(throwing: CancellationError())
-        }
-        state.withLock { _ = $0.cancelled.remove(number) }
-    }
 }
 
 /// Support for `du` and `prune`.

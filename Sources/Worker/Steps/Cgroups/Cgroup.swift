@@ -44,19 +44,15 @@ struct Cgroup: Sendable {
 
     /// The processes in the cgroups and below them.
     var processes: Set<pid_t> {
-        var pids: Set<pid_t> = []
-        for directory in directories { Self.collect(directory, depth: 0, into: &pids) }
-        return pids
+        let lists = directories.flatMap { Self.tree($0) }.compactMap { FileDescriptor.text(at: "\($0)/cgroup.procs") }
+        return Set(lists.flatMap { $0.split(separator: "\n") }.compactMap { pid_t($0) })
     }
 
     /// Kills all processes in the cgroup and below it; returns how many were found.
     @discardableResult
     func killAll() -> Int {
-        var pids: Set<pid_t> = []
-        for directory in directories {
-            _ = StepCgroup.write(["1"], to: "\(directory)/cgroup.kill")
-            Self.collect(directory, depth: 0, into: &pids)
-        }
+        for directory in directories { _ = StepCgroup.write(["1"], to: "\(directory)/cgroup.kill") }
+        let pids = processes
         for pid in pids { Glibc.kill(pid, SIGKILL) }
         return pids.count
     }
@@ -74,7 +70,7 @@ struct Cgroup: Sendable {
             let directory = Self.root + hierarchy + path
             // Most cgroups have no children, and listing them costs more than trying the removal.
             if rmdir(directory) == 0 || errno == ENOENT || errno == ENOTDIR { continue }
-            Self.removeTree(directory, depth: 0)
+            for child in Self.tree(directory).reversed() { rmdir(child) }
             if Self.isDirectory(directory) { isEmpty = false }
         }
         return isEmpty
@@ -97,22 +93,10 @@ struct Cgroup: Sendable {
         if !remove() { destroy(rounds: Self.killAttemptsMax) }
     }
 
-    private static func collect(_ directory: String, depth: Int, into pids: inout Set<pid_t>) {
-        let text = FileDescriptor.text(at: "\(directory)/cgroup.procs") ?? ""
-        pids.formUnion(text.split(separator: "\n").compactMap { pid_t($0) })
-        guard depth < depthMax else { return }
-        for entry in entries(of: directory) where isDirectory("\(directory)/\(entry)") {
-            collect("\(directory)/\(entry)", depth: depth + 1, into: &pids)
-        }
-    }
-
-    private static func removeTree(_ directory: String, depth: Int) {
-        if depth < depthMax {
-            for entry in entries(of: directory) where isDirectory("\(directory)/\(entry)") {
-                removeTree("\(directory)/\(entry)", depth: depth + 1)
-            }
-        }
-        rmdir(directory)
+    /// Returns a directory and all directories below it, parents first.
+    private static func tree(_ directory: String, depth: Int = 0) -> [String] {
+        let children = depth < depthMax ? entries(of: directory).map { "\(directory)/\($0)" }.filter(isDirectory) : []
+        return [directory] + children.flatMap { tree($0, depth: depth + 1) }
     }
 
     private static func isDirectory(_ path: String) -> Bool { stat.of(path)?.isDirectory == true }
