@@ -41,9 +41,9 @@ final class StepFixture: Sendable {
             to: URL(filePath: "\(work.path)/etc/group"))
         guard let layer = try snapshots.commit(work) else { throw OperationError.invalid("an empty base") }
         base = LayerChain([layer])
-        var configuration = ContainerExecutorConfiguration(
-            root: root, forbidsNewPrivileges: forbidsNewPrivileges,
-            devices: CDISettings(directories: [root + "/cdi"]))
+        var configuration = ContainerExecutorConfiguration(root: root)
+        configuration.forbidsNewPrivileges = forbidsNewPrivileges
+        configuration.devices = CDISettings(directories: [root + "/cdi"])
         configuration.limits = limits
         executor = try ContainerExecutor(configuration: configuration, snapshots: snapshots)
     }

@@ -112,12 +112,13 @@ package final class Node: Sendable {
     private static func stepExecutor(
         _ settings: NodeConfiguration, _ stores: NodeStores, _ logger: Logger
     ) throws -> ContainerExecutor {
-        var configuration = ContainerExecutorConfiguration(
-            root: stores.root, runtimePath: settings.worker.runtimePath,
-            forbidsNewPrivileges: settings.worker.forbidsNewPrivileges,
-            network: StepNetworkSettings(mode: settings.worker.networkMode, range: settings.worker.networkRange) {
-                logger.warning("\($0)")
-            }, devices: settings.devices)
+        var configuration = ContainerExecutorConfiguration(root: stores.root)
+        configuration.runtimePath = settings.worker.runtimePath
+        configuration.forbidsNewPrivileges = settings.worker.forbidsNewPrivileges
+        configuration.devices = settings.devices
+        configuration.network.mode = settings.worker.networkMode
+        configuration.network.range = settings.worker.networkRange
+        configuration.network.notice = { logger.warning("\($0)") }
         configuration.network.dns = settings.dns
         configuration.sharesPIDNamespace = settings.worker.sharesPIDNamespace && ContainerExecutor.isRootless
         if settings.worker.sharesPIDNamespace, !ContainerExecutor.isRootless {

@@ -79,11 +79,7 @@ final class NetworkPool: Sendable {
     }
 
     private func report(_ unavailableReason: String) {
-        let isNew = state.withLock { state in
-            defer { state.reported = unavailableReason }
-            return state.reported != unavailableReason
-        }
-        guard isNew else { return }
+        guard state.withLock({ exchange(&$0.reported, with: unavailableReason) }) != unavailableReason else { return }
         settings.notice(
             "steps get no network: \(unavailableReason); or use --network-mode host, which gives steps the node's network access"
         )

@@ -12,23 +12,14 @@ package enum StepNetworkMode: String, Sendable, CaseIterable {
 
 /// The network configuration of steps.
 package struct StepNetworkSettings: Sendable {
-    package var mode: StepNetworkMode
+    package var mode = StepNetworkMode.automatic
     /// The subnet for steps; nil selects one that the host does not route.
     package var range: IPv4Subnet?
     /// Changes to the `/etc/resolv.conf` of steps.
     package var dns = DNSSettings()
     /// Receives messages for the operator, such as why steps have no network or which host settings were changed.
-    package var notice: @Sendable (String) -> Void
+    package var notice: @Sendable (String) -> Void = { _ in }
 
     /// The smallest usable subnet: steps, the uplink and DNS forwarders need addresses, and reuse should be infrequent.
     package static let rangePrefixLengthMax = 24
-
-    package init(
-        mode: StepNetworkMode = .automatic, range: IPv4Subnet? = nil,
-        notice: @escaping @Sendable (String) -> Void = { _ in }
-    ) {
-        self.mode = mode
-        self.range = range
-        self.notice = notice
-    }
 }

@@ -16,6 +16,10 @@ final class StepRouter: Sendable {
     static let ranges = (0..<256).compactMap { IPv4Subnet("10.\(112 + $0 / 16).\($0 % 16 * 16).0/20") }
     /// The number of subnets and names to try, because another process can take one between the check and its use.
     private static let attemptsMax = 16
+    private static let probePort = "9"
+    /// Three seconds in all: on a busy machine a new link comes up late, and a lost ARP request is repeated after one second.
+    private static let probesMax = 30
+    private static let probeTimeoutMilliseconds: Int32 = 100
 
     private let scripts: RouterScripts
     private let ip: NetworkTool
@@ -185,12 +189,33 @@ final class StepRouter: Sendable {
 
     /// Returns the reason and remedy if the firewall blocks steps; nil if packets pass or the probe cannot run.
     func firewallProblem() -> String? {
-        guard uplink == nil else { return nil }
-        let probe = FirewallProbe(scripts: scripts, ip: ip, router: router)
-        guard (try? probe.passes()) == false else { return nil }
+        guard uplink == nil, (try? probePasses()) == false else { return nil }
         return
             "this machine's firewall does not forward the packets of steps: allow forwarding from and to the interface "
             + "\(scripts.interface) (`nft list ruleset` and `iptables-legacy -S FORWARD` show the rules)"
+    }
+
+    /// Tests whether the host's firewall forwards the packets of steps; Docker and ufw drop them by default.
+    ///
+    /// Rules come from many tools and in several forms, so the probe sends a real packet from the router to a temporary
+    /// network namespace.
+    private func probePasses() throws -> Bool {
+        let host = try NetworkNamespace.ofThisProcess()
+        let end = try NetworkNamespace.make()
+        let (ip, scripts) = (ip, scripts)
+        // The kernel removes the link of the previous probe in the background.
+        if if_nametoindex(scripts.probeInterface) != 0 { _ = try? ip.run(["link delete \(scripts.probeInterface)"]) }
+        try end.run { _ = try ip.run(scripts.probeLinks(host: host.path)) }
+        // The veth link disappears with the namespace at its other end.
+        try ip.run(scripts.hostLinksToProbe)
+        let address = scripts.probe
+        let receiver = try end.run { try NetworkSocket.open(address, Self.probePort, SOCK_DGRAM, .bind) }
+        let sender = try router.run { try NetworkSocket.open(address, Self.probePort, SOCK_DGRAM, .connect) }
+        for _ in 0..<Self.probesMax {
+            _ = send(sender.number, [0], 1, 0)
+            if receiver.isReadable(withinMilliseconds: Self.probeTimeoutMilliseconds) { return true }
+        }
+        return false
     }
 
     // MARK: Shutdown

@@ -12,26 +12,18 @@ package struct ContainerExecutorConfiguration: Sendable {
     ///
     /// Off by default, as in BuildKit and Docker: `USER app` followed by `RUN sudo ...` must build (moby/buildkit#745).
     /// A step that starts as root has Docker's whole capability set anyway.
-    package var forbidsNewPrivileges: Bool
+    package var forbidsNewPrivileges = false
     /// Runs steps in the PID namespace of a rootless node, like BuildKit's `--oci-worker-no-process-sandbox`.
     package var sharesPIDNamespace = false
-    package var network: StepNetworkSettings
-    package var devices: CDISettings
+    package var network = StepNetworkSettings()
+    package var devices = CDISettings()
     /// Limits of memory, processes and time.
     package var limits = StepLimits()
     /// Receives a warning for the node's log when a limit cannot be set.
     package var warn: @Sendable (String) -> Void = { _ in }
 
-    package init(
-        root: String, runtimePath: String? = nil, cgroupParent: String? = nil, forbidsNewPrivileges: Bool = false,
-        network: StepNetworkSettings = StepNetworkSettings(), devices: CDISettings = CDISettings()
-    ) {
+    package init(root: String) {
         self.root = root
-        self.runtimePath = runtimePath
-        let name = Digest.of(Array(root.utf8)).hex.prefix(12)
-        self.cgroupParent = cgroupParent ?? DelegatedCgroup.steps ?? "/peerbuild-\(name)"
-        self.forbidsNewPrivileges = forbidsNewPrivileges
-        self.network = network
-        self.devices = devices
+        cgroupParent = DelegatedCgroup.steps ?? "/peerbuild-\(Digest.of(Array(root.utf8)).hex.prefix(12))"
     }
 }

@@ -14,11 +14,6 @@ package struct MissingCapability: Error, Hashable, Sendable, CustomStringConvert
     /// The error message of the system or the runtime.
     package var reason: String
 
-    package init(_ fault: NodeFault, reason: String) {
-        self.fault = fault
-        self.reason = reason
-    }
-
     package var description: String { "\(fault) (\(reason))" }
 }
 
@@ -96,19 +91,20 @@ package final class RuntimeProbe: Sendable {
         do {
             try RunDirectory.write([0], to: probe)
         } catch {
-            return MissingCapability(.disk, reason: "\(error)")
+            return MissingCapability(fault: .disk, reason: "\(error)")
         }
-        if case SnapshotError.diskFull = error { return MissingCapability(.disk, reason: "\(error)") }
-        return MissingCapability(.overlay, reason: "\(error)")
+        if case SnapshotError.diskFull = error { return MissingCapability(fault: .disk, reason: "\(error)") }
+        return MissingCapability(fault: .overlay, reason: "\(error)")
     }
 
     private func runtimeFailure(_ error: any Error) -> MissingCapability {
         switch error {
-        case OperationError.runtimeMissing: MissingCapability(.runtime, reason: "\(error)")
-        case OperationError.diskFull, SnapshotError.diskFull: MissingCapability(.disk, reason: "\(error)")
+        case OperationError.runtimeMissing: MissingCapability(fault: .runtime, reason: "\(error)")
+        case OperationError.diskFull, SnapshotError.diskFull: MissingCapability(fault: .disk, reason: "\(error)")
         default:
             MissingCapability(
-                steps.canCreateCgroups ? .runtime : .cgroups, reason: Self.reason(error) + steps.maskedProcRemedy)
+                fault: steps.canCreateCgroups ? .runtime : .cgroups,
+                reason: Self.reason(error) + steps.maskedProcRemedy)
         }
     }
 

@@ -26,7 +26,7 @@ enum SeccompFilter {
             guard result == 0 || result == -EEXIST else { return nil }
         }
         for rule in SeccompProfile.rules {
-            var arguments = rule.condition.map { [comparison($0)] } ?? []
+            var arguments = rule.condition.map { [argument($0.comparison, $0.value)] } ?? []
             for call in rule.calls {
                 let number = seccomp_syscall_resolve_name(call)
                 // libseccomp is older than this call, which stays forbidden, as with a runtime that does not know it.
@@ -60,14 +60,11 @@ enum SeccompFilter {
         }
     }
 
-    private static func comparison(_ condition: SeccompProfile.Condition) -> scmp_arg_cmp {
-        switch condition {
-        case .equal(let argument, let value):
-            scmp_arg_cmp(arg: argument, op: SCMP_CMP_EQ, datum_a: value, datum_b: 0)
-        case .notEqual(let argument, let value):
-            scmp_arg_cmp(arg: argument, op: SCMP_CMP_NE, datum_a: value, datum_b: 0)
-        case .masked(let argument, let mask, let value):
-            scmp_arg_cmp(arg: argument, op: SCMP_CMP_MASKED_EQ, datum_a: mask, datum_b: value)
+    private static func argument(_ comparison: SeccompProfile.Comparison, _ value: UInt64) -> scmp_arg_cmp {
+        switch comparison {
+        case .equal: scmp_arg_cmp(arg: 0, op: SCMP_CMP_EQ, datum_a: value, datum_b: 0)
+        case .notEqual: scmp_arg_cmp(arg: 0, op: SCMP_CMP_NE, datum_a: value, datum_b: 0)
+        case .disjoint: scmp_arg_cmp(arg: 0, op: SCMP_CMP_MASKED_EQ, datum_a: value, datum_b: 0)
         }
     }
 }

@@ -56,17 +56,18 @@ enum SeccompProfile {
         var errorNumber: UInt16? { if case .errno(let number) = self { number } else { nil } }
     }
 
-    /// A condition on one argument of a call, by its position from 0.
-    enum Condition: Hashable {
-        case equal(argument: UInt32, UInt64)
-        case notEqual(argument: UInt32, UInt64)
-        case masked(argument: UInt32, mask: UInt64, value: UInt64)
+    /// A comparison of the first argument of a call with a value.
+    enum Comparison: String {
+        case equal = "SCMP_CMP_EQ"
+        case notEqual = "SCMP_CMP_NE"
+        /// The argument has none of the value's bits.
+        case disjoint = "SCMP_CMP_MASKED_EQ"
     }
 
     struct Rule {
         var calls: [String]
         var action = Action.allow
-        var condition: Condition?
+        var condition: (comparison: Comparison, value: UInt64)?
     }
 
     /// The CLONE_NEW* flags of clone(2), except CLONE_NEWTIME, which shares a bit with the exit signal.
@@ -91,10 +92,10 @@ enum SeccompProfile {
 
     static let rules: [Rule] =
         [Rule(calls: allowed.split { $0 == " " || $0 == "\n" }.map(String.init))]
-        + personalities.map { Rule(calls: ["personality"], condition: .equal(argument: 0, $0)) }
+        + personalities.map { Rule(calls: ["personality"], condition: (.equal, $0)) }
         + [
-            Rule(calls: ["socket"], condition: .notEqual(argument: 0, vsockFamily)),
-            Rule(calls: ["clone"], condition: .masked(argument: 0, mask: namespaceFlags, value: 0)),
+            Rule(calls: ["socket"], condition: (.notEqual, vsockFamily)),
+            Rule(calls: ["clone"], condition: (.disjoint, namespaceFlags)),
             // The C library falls back to clone, whose flags a filter can see, only on ENOSYS.
             Rule(calls: ["clone3"], action: notImplemented),
         ]
@@ -108,20 +109,11 @@ enum SeccompProfile {
     private static func json(_ rule: Rule) -> JSONValue {
         JSONValue([
             "names": rule.calls, "action": rule.action.name, "errnoRet": rule.action.errorNumber,
-            "args": rule.condition.map { [json($0)] } ?? [],
+            "args": rule.condition.map { [json($0.comparison, $0.value)] } ?? [],
         ])
     }
 
-    private static func json(_ condition: Condition) -> JSONValue {
-        let (index, value, second, operation): (UInt32, UInt64, UInt64, String) =
-            switch condition {
-            case .equal(let argument, let value): (argument, value, 0, "SCMP_CMP_EQ")
-            case .notEqual(let argument, let value): (argument, value, 0, "SCMP_CMP_NE")
-            case .masked(let argument, let mask, let value): (argument, mask, value, "SCMP_CMP_MASKED_EQ")
-            }
-        return JSONValue([
-            "index": index, "value": value, "valueTwo": second,
-            "op": operation,
-        ])
+    private static func json(_ comparison: Comparison, _ value: UInt64) -> JSONValue {
+        JSONValue(["index": 0, "value": value, "valueTwo": 0, "op": comparison.rawValue])
     }
 }
