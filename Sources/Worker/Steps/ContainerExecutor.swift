@@ -235,25 +235,16 @@ package final class ContainerExecutor: Sendable {
         defer { container.release() }
         let mounts = container.mounts
         let (run, specification) = try container.prepareRun(runtime)
-        var log = StepLog(request.context.log)
         let monitor = ResourceMonitor(container.limit(timeout: configuration.limits.timeout))
-        let outcome = try run.run(
-            log: &log, monitor: monitor, cancellation: cancellation, sockets: mounts.sockets, agents: agents)
-        log.finish()
-        if case .exited(let code) = outcome { try checkLimits(request, run, monitor, code: code) }
+        let code = try run.run(
+            meta.args, log: request.context.log, monitor: monitor, cancellation: cancellation, sockets: mounts.sockets,
+            agents: agents)
+        try checkLimits(request, run, monitor, code: code)
         container.beginCleanup()
-        switch outcome {
-        case .cancelled: throw CancellationError()
-        case .needsRoot(let reason): throw OperationError.needsRoot(reason)
-        case .notStarted(let reason): throw OperationError.notStarted(arguments: meta.args, reason: reason)
-        case .exited(let code):
-            guard meta.accepts(exitCode: code) else {
-                if let failureHint = networks.failureHint(specification.network) {
-                    request.context.log(2, Array(failureHint.utf8))
-                }
-                request.context.onFailure?(mounts.commitPartialResults(by: request.op.mounts), nil)
-                throw failure(meta.args, code)
-            }
+        guard meta.accepts(exitCode: code) else {
+            if let hint = networks.failureHint(specification.network) { request.context.log(2, Array(hint.utf8)) }
+            request.context.onFailure?(mounts.commitPartialResults(by: request.op.mounts), nil)
+            throw failure(meta.args, code)
         }
         return try mounts.commit()
     }

@@ -44,11 +44,25 @@ final class StepContainer {
     func mountAll() throws -> RootedTree {
         if let root = mounts.root { return root }
         let root = try mounts.mountRoot(request.root)
-        try NetworkFiles.write(into: bundle, hostname: hostname, extraHosts: request.op.meta.extraHosts)
-        for file in NetworkFiles.all { mounts.addFile("\(bundle)/\(file.name)", at: file.destination) }
+        try RunDirectory.write(Array(try hosts().utf8), to: "\(bundle)/hosts", mode: 0o644)
+        // The contents depend on the step's network, which may not be ready yet.
+        try RunDirectory.write([], to: "\(bundle)/resolv.conf", mode: 0o644)
+        for name in ["hosts", "resolv.conf"] { mounts.addFile("\(bundle)/\(name)", at: "/etc/\(name)") }
         try mounts.add(request.mounts, caches: request.caches, secrets: request.secrets)
         for mount in request.devices.mounts { mounts.addDevice(mount) }
         return root
+    }
+
+    /// Returns the contents of `/etc/hosts`.
+    private func hosts() throws -> String {
+        var hosts = "127.0.0.1\tlocalhost \(hostname)\n::1\tlocalhost ip6-localhost ip6-loopback\n"
+        for host in request.op.meta.extraHosts {
+            guard !host.host.contains(where: \.isNewline), !host.ip.contains(where: \.isNewline) else {
+                throw OperationError.invalid("the extra host \"\(host.host)\" has a line break")
+            }
+            hosts += "\(host.ip)\t\(host.host)\n"
+        }
+        return hosts
     }
 
     /// Prepares the cgroup, network, mounts and OCI bundle, and returns a run that is ready to start.
@@ -74,7 +88,12 @@ final class StepContainer {
         specification.network = try lease.connection()
         let placement = self.placement?.wait()
         try executor.prepareRootless(specification, runtime, cgroup)
-        try NetworkFiles.writeResolver(into: bundle, specification.network, dns: configuration.network.dns)
+        var resolver = ResolvConf.ofHost.overridden(by: configuration.network.dns)
+        // The router's forwarders replace the servers that a step cannot reach.
+        if case .own(_, let router) = specification.network {
+            resolver = ResolvConf(try resolver.replacingLocalServers(router.nameServer))
+        }
+        try RunDirectory.write(Array(resolver.text.utf8), to: "\(bundle)/resolv.conf", mode: 0o644)
         try RunDirectory.write(specification.encoded, to: "\(bundle)/config.json")
         let run = ContainerRun(
             runtime: runtime, sealedRuntime: executor.sealed.copy(of: runtime),

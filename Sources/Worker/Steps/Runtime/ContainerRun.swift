@@ -1,5 +1,7 @@
 internal import Files
+internal import FoundationEssentials
 internal import Glibc
+internal import Interfaces
 internal import Isolation
 internal import Processes
 
@@ -8,14 +10,6 @@ internal import Processes
 /// The runtime is a single process (`crun run`) that creates, waits for and deletes the container. The methods block
 /// their thread. The caller removes the cgroup of `placement`.
 struct ContainerRun {
-    enum Outcome {
-        case exited(Int32)
-        case notStarted(reason: String)
-        case cancelled
-        /// The step was killed, because it made a call that a rootless node does not support.
-        case needsRoot(reason: String)
-    }
-
     var runtime: ContainerRuntime
     /// An in-memory copy that is executed instead of the runtime's file.
     var sealedRuntime: FileDescriptor?
@@ -38,11 +32,17 @@ struct ContainerRun {
     private static let runtimeLogBytesMax = 1 << 20
     private static let environment = [StepEnvironment.defaultPath]
 
+    /// Runs the container and returns the exit code of its process; `arguments` are for error messages.
+    ///
+    /// - Throws: `CancellationError`, `OperationError.notStarted`, or `OperationError.needsRoot` if the step was killed
+    ///   for a call that a rootless node does not support.
     func run(
-        log: inout StepLog, monitor: ResourceMonitor, cancellation: CancellationSignal, sockets: [SSHSocket],
-        agents: SSHForwarder
-    ) throws -> Outcome {
-        if cancellation.isRaised { return .cancelled }
+        _ arguments: [String], log sink: @escaping OperationContext.Log, monitor: ResourceMonitor,
+        cancellation: CancellationSignal, sockets: [SSHSocket], agents: SSHForwarder
+    ) throws -> Int32 {
+        if cancellation.isRaised { throw CancellationError() }
+        var log = StepLog(sink)
+        defer { log.finish() }
         let output = try Pipe()
         let errors = try Pipe()
         let (process, watch) = try startWatched(output: output, errors: errors)
@@ -51,17 +51,17 @@ struct ContainerRun {
             sockets: sockets, agents: agents)
         if cancellation.isRaised {
             cleanUp()
-            return .cancelled
+            throw CancellationError()
         }
         if let unavailableReason {
             cleanUp()
-            return .needsRoot(reason: unavailableReason)
+            throw OperationError.needsRoot(unavailableReason)
         }
         // A kill by the monitor is not a runtime error.
-        if monitor.violation != nil { return .exited(ResourceMonitor.killedCode) }
-        guard code != 0, let reason = Self.runtimeError(in: logPath) else { return .exited(code) }
+        if monitor.violation != nil { return ResourceMonitor.killedCode }
+        guard code != 0, let reason = Self.runtimeError(in: logPath) else { return code }
         cleanUp()
-        return .notStarted(reason: reason)
+        throw OperationError.notStarted(arguments: arguments, reason: reason)
     }
 
     private func startWatched(output: Pipe, errors: Pipe) throws -> (ChildProcess, PrivilegedCallMonitor?) {
@@ -166,7 +166,9 @@ struct ContainerRun {
         guard let file = try? FileDescriptor.open(log, O_RDONLY | O_NOFOLLOW) else { return nil }
         let content = try? file.readAll(bytesMax: runtimeLogBytesMax, name: log)
         let lines = String(decoding: content ?? [], as: UTF8.self).split(separator: "\n")
-        return lines.last { $0.contains("\"level\":\"error\"") }.map(RuntimeLogLine.message)
+        guard let line = lines.last(where: { $0.contains("\"level\":\"error\"") }) else { return nil }
+        struct Entry: Decodable { let msg: String }
+        return (try? JSONDecoder().decode(Entry.self, from: Data(line.utf8)))?.msg ?? String(line)
     }
 
     /// Removes the processes, cgroup and state that a killed or failed runtime may have left.
