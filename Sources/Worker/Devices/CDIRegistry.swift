@@ -11,11 +11,13 @@ package struct CDIRegistry: Sendable {
     package struct Device: Sendable, Hashable {
         /// `VENDOR/CLASS=NAME`.
         package var name: String
+        /// The device's annotations merged over those of its spec.
         package var annotations: [String: String]
         /// Whether builds may use the device without an entitlement.
-        package var isAllowed: Bool
-        fileprivate var edits: CDIContainerEdits
-        fileprivate var file: Int
+        package var isAllowed = false
+        var edits: CDIContainerEdits
+        /// The index of its spec in the registry.
+        var file = 0
 
         fileprivate var kind: Substring { name.prefix { $0 != "=" } }
     }
@@ -34,14 +36,12 @@ package struct CDIRegistry: Sendable {
         for directory in directories {
             var seen: Set<String> = []
             for file in directory {
-                for device in file.devices {
-                    var entry = Device(
-                        name: device.name, annotations: device.annotations, isAllowed: false, edits: device.edits,
-                        file: index)
-                    entry.isAllowed =
-                        allowed.contains(device.name) || allowed.contains(String(entry.kind))
+                for var device in file.devices {
+                    device.file = index
+                    device.isAllowed =
+                        allowed.contains(device.name) || allowed.contains(String(device.kind))
                         || GoBool.parse(device.annotations[Self.allowAnnotation] ?? "") == true
-                    found[device.name] = seen.insert(device.name).inserted ? entry : nil
+                    found[device.name] = seen.insert(device.name).inserted ? device : nil
                 }
                 index += 1
             }

@@ -1,14 +1,6 @@
 /// A Container Device Interface spec file: the devices of one vendor and class, with their container edits.
 struct CDISpec: Hashable, Sendable {
-    struct Device: Hashable, Sendable {
-        /// `VENDOR/CLASS=NAME`.
-        var name: String
-        /// The device's annotations merged over those of the spec.
-        var annotations: [String: String]
-        var edits: CDIContainerEdits
-    }
-
-    var devices: [Device] = []
+    var devices: [CDIRegistry.Device] = []
     /// Edits that are applied once to a container with any of the devices.
     var edits = CDIContainerEdits()
 
@@ -27,7 +19,7 @@ struct CDISpec: Hashable, Sendable {
             let name = try Self.text(device, "name")
             guard Self.isName(name[...]) else { throw CDISpecError("\"\(name)\" is not a valid device name") }
             devices.append(
-                Device(
+                CDIRegistry.Device(
                     name: "\(kind)=\(name)", annotations: common.merging(try Self.annotations(device)) { $1 },
                     edits: try Self.edits(device["containerEdits"])))
         }

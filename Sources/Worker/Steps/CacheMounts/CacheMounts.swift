@@ -10,31 +10,6 @@ internal import Synchronization
 /// An ID has one directory, plus further ones for concurrent `private` users. The initial content is part of the key,
 /// so steps with different initial content never share a directory.
 final class CacheMounts: Sendable {
-    /// A step's request for one cache mount.
-    struct Request: Sendable {
-        /// The ID, for messages.
-        var id: String
-        var sharing: Pb_CacheSharingOpt
-        /// Derived from the ID and the initial content; steps acquire several mounts in key order, which prevents
-        /// deadlocks.
-        let key: String
-
-        /// `initial` identifies the snapshot with the initial content.
-        init(_ option: Pb_CacheOpt, initial: String?, selector: String) {
-            id = option.id
-            sharing = option.sharing
-            let origin = initial.map { "\($0) \(selector)" } ?? ""
-            key = Digest.of(Array("\(id)\0\(origin)".utf8)).hex
-        }
-
-        /// Merges two requests of one step for the same mount, keeping the stricter sharing mode.
-        mutating func merge(_ other: Request) {
-            for sharing in [Pb_CacheSharingOpt.private, .locked] where other.sharing == sharing {
-                if self.sharing != .locked { self.sharing = sharing }
-            }
-        }
-    }
-
     /// A directory that a step may use until it releases it.
     struct Lease: Sendable {
         let path: String
@@ -109,6 +84,12 @@ final class CacheMounts: Sendable {
             state.volumes[key] = volume
         }
         self.state = Mutex(state)
+    }
+
+    /// Returns the key of a mount; `initial` identifies the snapshot with its initial content.
+    static func key(of mount: Pb_Mount, initial: String?) -> String {
+        let origin = initial.map { "\($0) \(mount.selector)" } ?? ""
+        return Digest.of(Array("\(mount.cacheOpt.id)\0\(origin)".utf8)).hex
     }
 
     func setSynchronizer(_ synchronizer: any CacheMountSynchronizer) {
@@ -241,26 +222,24 @@ final class CacheMounts: Sendable {
 
 /// Support for `du` and `prune`.
 extension CacheMounts {
-    func path(of name: String) -> String { "\(root)/\(name)" }
-
-    /// Returns the names of the existing directories, and whether each is in use.
-    func existingDirectories() -> [(name: String, isInUse: Bool)] {
+    /// Returns the existing directories, and whether each is in use.
+    func existingDirectories() -> [(directory: CacheMountDirectory, isInUse: Bool)] {
         let names = (DirectoryListing.names(root) ?? []).filter {
             !$0.hasPrefix(Self.unfinishedPrefix) && !$0.hasPrefix(Self.retiredPrefix)
         }
-        let inUse = state.withLock { Self.pathsInUse($0, path) }
-        return names.sorted().map { ($0, inUse.contains(path(of: $0))) }
+        let inUse = state.withLock { pathsInUse($0) }
+        return names.sorted().map { CacheMountDirectory(root: root, name: $0) }.map { ($0, inUse.contains($0.path)) }
     }
 
     /// Removes a directory unless it is in use; returns whether it is gone.
     func remove(_ name: String) -> Bool {
         let aside = "\(root)/\(Self.unfinishedPrefix)removed-\(name)"
+        let directory = CacheMountDirectory(root: root, name: name)
         let isFree = state.withLock { state in
             // Rename under the lock, so that no step can lease the directory meanwhile.
-            guard !Self.pathsInUse(state, path).contains(path(of: name)),
-                rename(path(of: name), aside) == 0 || errno == ENOENT
+            guard !pathsInUse(state).contains(directory.path), rename(directory.path, aside) == 0 || errno == ENOENT
             else { return false }
-            synchronizer?.forget(directory(at: path(of: name)))
+            synchronizer?.forget(directory)
             return true
         }
         guard isFree else { return false }
@@ -269,7 +248,7 @@ extension CacheMounts {
         return true
     }
 
-    private static func pathsInUse(_ state: State, _ path: (String, Int) -> String) -> Set<String> {
+    private func pathsInUse(_ state: State) -> Set<String> {
         Set(state.volumes.flatMap { key, volume in volume.uses.keys.map { path(key, $0) } }).union(state.retired.keys)
     }
 }

@@ -33,8 +33,7 @@ extension ContainerExecutor {
 
     package func cacheMounts() -> [CacheMount] {
         caches.existingDirectories().map {
-            CacheMount(
-                name: $0.name, directory: PersistentDirectory(path: caches.path(of: $0.name)), isInUse: $0.isInUse)
+            CacheMount(name: $0.name, directory: PersistentDirectory(path: $0.path), isInUse: $1)
         }
     }
 
@@ -45,8 +44,8 @@ extension ContainerExecutor {
     package func synchronizeCacheMounts<Synchronizer: CacheMountSynchronizer>(
         by make: (CacheMountStore) -> Synchronizer
     ) -> Synchronizer {
-        let directories = caches.existingDirectories().map { caches.directory(at: caches.path(of: $0.name)) }
-        let store = CacheMountStore(directories: directories) { [weak caches] key, reset in
+        let store = CacheMountStore(directories: caches.existingDirectories().map(\.directory)) {
+            [weak caches] key, reset in
             guard let caches else { throw CancellationError() }
             let lease = try await caches.acquire(key, .shared, resetFor: reset)
             return (caches.directory(at: lease.path), { caches.release(lease) })
@@ -58,28 +57,27 @@ extension ContainerExecutor {
 
     /// Acquires each of a step's cache mounts once, in key order, which prevents deadlocks.
     func acquireCaches(_ request: inout Request) async throws {
-        var wanted: [String: (request: CacheMounts.Request, positions: [Int])] = [:]
+        var wanted: [String: [Int]] = [:]
         for (position, mount) in request.mounts.enumerated() where mount.mountType == .cache {
             guard mount.input < request.inputs.count else {
                 throw OperationError.invalid("mount \(mount.dest): input \(mount.input) is out of range")
             }
-            let mountRequest = CacheMounts.Request(
-                mount.cacheOpt, initial: mount.input >= 0 ? name(of: request.inputs[Int(mount.input)]) : nil,
-                selector: mount.selector)
-            wanted[mountRequest.key, default: (mountRequest, [])].request.merge(mountRequest)
-            wanted[mountRequest.key]?.positions.append(position)
+            let initial = mount.input >= 0 ? name(of: request.inputs[Int(mount.input)]) : nil
+            wanted[CacheMounts.key(of: mount, initial: initial), default: []].append(position)
         }
         guard !wanted.isEmpty else { return }
         let (context, sources) = (request.context, sources(of: request))
         do {
-            for (_, (mountRequest, positions)) in wanted.sorted(by: { $0.key < $1.key }) {
-                let isReset = context.ignoresCache || context.resetMounts.contains(mountRequest.id)
+            for (key, positions) in wanted.sorted(by: { $0.key < $1.key }) {
+                let mounts = positions.map { request.mounts[$0] }
+                let (id, modes) = (mounts[0].cacheOpt.id, mounts.map(\.cacheOpt.sharing))
+                // Mounts with the same key get the strictest of their sharing modes.
+                let sharing = [Pb_CacheSharingOpt.locked, .private].first(where: modes.contains) ?? modes[0]
+                let isReset = context.ignoresCache || context.resetMounts.contains(id)
                 let use = CacheMountUse(
-                    id: mountRequest.id, key: mountRequest.key,
-                    writes: positions.contains { !request.mounts[$0].readonly },
-                    hasInitialContent: request.mounts[positions[0]].input >= 0,
+                    id: id, key: key, writes: mounts.contains { !$0.readonly }, hasInitialContent: mounts[0].input >= 0,
                     resetBy: isReset ? context.build?.id.rawValue : nil, sources: sources)
-                let held = try await acquire(mountRequest, use, at: positions[0], context)
+                let held = try await acquire(use, sharing, at: positions[0], context)
                 request.heldCaches.append(held)
                 for position in positions { request.caches[position] = held.lease }
             }
@@ -118,20 +116,18 @@ extension ContainerExecutor {
     }
 
     private func acquire(
-        _ mountRequest: CacheMounts.Request, _ use: CacheMountUse, at position: Int, _ context: OperationContext
+        _ use: CacheMountUse, _ sharing: Pb_CacheSharingOpt, at position: Int, _ context: OperationContext
     ) async throws -> HeldCache {
-        let (synchronizer, notice) = (
-            caches.synchronizer, "waiting for the cache mount \(mountRequest.id), which another step has locked"
-        )
+        let synchronizer = caches.synchronizer
+        let notice = "waiting for the cache mount \(use.id), which another step has locked"
         let unlock = try await WaitNotice.during(notice, context.progress) { _ in
-            mountRequest.sharing == .locked ? try await synchronizer?.lock(use) : nil
+            sharing == .locked ? try await synchronizer?.lock(use) : nil
         }
         do {
             // Prepare after locking, when the previous holder has finished writing.
             let plan = try await synchronizer?.prepare(use, context)
             let lease = try await WaitNotice.during(notice, context.progress) { _ in
-                try await caches.acquire(
-                    mountRequest.key, mountRequest.sharing, resetFor: plan == nil ? use.resetBy : plan?.reset)
+                try await caches.acquire(use.key, sharing, resetFor: plan == nil ? use.resetBy : plan?.reset)
             }
             return HeldCache(lease: lease, use: use, unlock: unlock, position: position, plan: plan)
         } catch {
