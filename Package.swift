@@ -101,7 +101,7 @@ let package = Package(
         target("Signatures", in: "Sources/System", ["Files", "Processes", "Tasks"]),
         target("Sockets", in: "Sources/System", ["CLinux", "Files"]),
         target("Tasks", in: "Sources/System", []),
-        target("Telemetry", in: "Sources/System", []),
+        target("Telemetry", in: "Sources/System", ["Tasks"]),
         target("UVLoop", in: "Sources/System", ["CLinux", "CUV"]),
 
         // Values and formats.

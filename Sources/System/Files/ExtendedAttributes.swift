@@ -13,26 +13,16 @@ package enum ExtendedAttributes {
     package static func names(
         at path: UnsafePointer<CChar>, shown: @autoclosure () -> String
     ) throws(SystemError) -> [[CChar]] {
-        do throws(SystemError) {
-            let list = try read("llistxattr", shown) { llistxattr(path, $0.baseAddress, $0.count) }
-            return list.split(separator: 0).map { $0 + [0] }
-        } catch {
-            guard error.code == EOPNOTSUPP else { throw error }
-            return []
-        }
+        let list = try read("llistxattr", shown, absent: EOPNOTSUPP) { llistxattr(path, $0.baseAddress, $0.count) }
+        return (list ?? []).split(separator: 0).map { $0 + [0] }
     }
 
     /// Returns the value of an attribute, or nil if it does not exist.
     package static func value(
         of name: UnsafePointer<CChar>, at path: UnsafePointer<CChar>, shown: @autoclosure () -> String
     ) throws(SystemError) -> [UInt8]? {
-        do throws(SystemError) {
-            return try read("lgetxattr", shown) { lgetxattr(path, name, $0.baseAddress, $0.count) }
-                .map { UInt8(bitPattern: $0) }
-        } catch {
-            guard error.code == ENODATA else { throw error }
-            return nil
-        }
+        try read("lgetxattr", shown, absent: ENODATA) { lgetxattr(path, name, $0.baseAddress, $0.count) }?
+            .map { UInt8(bitPattern: $0) }
     }
 
     /// Creates or replaces an attribute.
@@ -74,9 +64,10 @@ package enum ExtendedAttributes {
         return length < 0 ? nil : length > 0
     }
 
+    /// Returns nil if the call fails with `absent`.
     private static func read(
-        _ call: String, _ shown: () -> String, _ fill: (UnsafeMutableBufferPointer<CChar>) -> Int
-    ) throws(SystemError) -> [CChar] {
+        _ call: String, _ shown: () -> String, absent: Int32, _ fill: (UnsafeMutableBufferPointer<CChar>) -> Int
+    ) throws(SystemError) -> [CChar]? {
         var code: Int32 = 0
         for capacity in capacities {
             let bytes = [CChar](unsafeUninitializedCapacity: capacity) { buffer, count in
@@ -85,6 +76,7 @@ package enum ExtendedAttributes {
                 count = max(0, length)
             }
             if code == 0 { return bytes }
+            if code == absent { return nil }
             if code != ERANGE { break }
         }
         throw SystemError(call, shown(), code: code)

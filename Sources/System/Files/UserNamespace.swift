@@ -17,11 +17,6 @@ package struct UserNamespace: Hashable, Sendable {
     /// The prefix of the attributes that the node stores on directories; overlayfs hides both forms.
     package static let attributePrefix = current == nil ? "trusted.peerbuild." : "user.overlay.peerbuild."
 
-    package init(users: IDMap, groups: IDMap) {
-        self.users = users
-        self.groups = groups
-    }
-
     /// The number of usable user and group IDs, starting at 0.
     package var idCount: Int { min(users.count, groups.count) }
 

@@ -1,4 +1,4 @@
-internal import Glibc
+internal import Tasks
 
 /// An OpenTelemetry span, from its creation until `end`.
 package struct Span: Sendable {
@@ -94,9 +94,5 @@ package struct Span: Sendable {
     private static func cut(_ text: String) -> String { BuildScope.line(text, bytesMax: textBytesMax) }
 
     /// Nanoseconds since 1970.
-    private static var now: UInt64 {
-        var time = timespec()
-        clock_gettime(CLOCK_REALTIME, &time)
-        return UInt64(clamping: time.tv_sec * 1_000_000_000 + time.tv_nsec)
-    }
+    private static var now: UInt64 { UInt64(clamping: SystemClock().unixNanoseconds) }
 }

@@ -44,14 +44,11 @@ package struct SocketAddress: Hashable, Sendable, CustomStringConvertible {
         self = text
     }
 
-    /// Calls `body` with a `sockaddr`; IPv6 sockets need IPv4 addresses `mapped`.
-    func withKernelForm<Result>(
-        mapped: Bool = false, _ body: (UnsafePointer<sockaddr>) -> Result
-    ) throws(UVError) -> Result {
-        if isIPv6 || mapped {
+    /// Calls `body` with a `sockaddr`.
+    func withKernelForm<Result>(_ body: (UnsafePointer<sockaddr>) -> Result) throws(UVError) -> Result {
+        if isIPv6 {
             var v6 = sockaddr_in6()
-            let text = isIPv6 ? host : Self.mappedPrefix + host
-            try UVError.check(uv_ip6_addr(text, Int32(port), &v6), "uv_ip6_addr", description)
+            try UVError.check(uv_ip6_addr(host, Int32(port), &v6), "uv_ip6_addr", description)
             return withUnsafeBytes(of: &v6) { Self.rebound($0, body) }
         }
         var v4 = sockaddr_in()
