@@ -95,15 +95,16 @@ struct GitCLI: Sendable {
     /// Runs another program with the same environment and timeouts; `command` starts with its path.
     @discardableResult
     func runTool(_ command: [String], in directory: String, _ work: Work) async throws -> [UInt8] {
-        let program = SupervisedProgram(
-            // A fixed umask gives files the same modes on every node.
-            command: ["/bin/sh", "-c", "umask 022 && exec \"$0\" \"$@\""] + command,
-            environment: variables(for: work.remote), directory: directory, limits: work.limits)
+        // A fixed umask gives files the same modes on every node.
+        let command = ["/bin/sh", "-c", "umask 022 && exec \"$0\" \"$@\""] + command
+        let (environment, limits) = (variables(for: work.remote), work.limits)
         let cancellation = try CancellationSignal()
         let (end, output, stderr) = try await withTaskCancellationHandler {
             try await BlockingThread.run { [onOutput] in
                 var stderr: [UInt8] = []
-                let (end, output) = try program.run(cancellation: cancellation) { piece in
+                let (end, output) = try SupervisedProgram.run(
+                    command, environment: environment, directory: directory, limits: limits, cancellation: cancellation
+                ) { piece in
                     onOutput(piece)
                     stderr = (stderr + piece).suffix(Self.stderrBytesMax)
                 }

@@ -116,8 +116,6 @@ final class CurlTransfer {
 
     // MARK: Settings
 
-    private var context: UnsafeMutableRawPointer { Unmanaged.passUnretained(self).toOpaque() }
-
     private static func of(_ context: UnsafeMutableRawPointer?) -> CurlTransfer? {
         context.map { Unmanaged<CurlTransfer>.fromOpaque($0).takeUnretainedValue() }
     }
@@ -127,12 +125,13 @@ final class CurlTransfer {
 
     private func setCallbacks() {
         _ = peerbuild_curl_set_pointer(easy, CURLOPT_ERRORBUFFER, errorBuffer)
-        _ = peerbuild_curl_set_pointer(easy, CURLOPT_HEADERDATA, context)
+        for option in [CURLOPT_HEADERDATA, CURLOPT_WRITEDATA, CURLOPT_READDATA, CURLOPT_SEEKDATA, CURLOPT_PREREQDATA] {
+            _ = peerbuild_curl_set_pointer(easy, option, Unmanaged.passUnretained(self).toOpaque())
+        }
         _ = peerbuild_curl_set_transfer(easy, CURLOPT_HEADERFUNCTION) { bytes, size, count, context in
             CurlTransfer.of(context)?.receivedLine(UnsafeRawBufferPointer(start: bytes, count: size * count))
             return size * count
         }
-        _ = peerbuild_curl_set_pointer(easy, CURLOPT_WRITEDATA, context)
         _ = peerbuild_curl_set_transfer(easy, CURLOPT_WRITEFUNCTION) { bytes, size, count, context in
             guard let self = CurlTransfer.of(context) else { return 0 }
             self.recordActivity()
@@ -140,19 +139,16 @@ final class CurlTransfer {
             let piece = UnsafeRawBufferPointer(start: bytes, count: size * count)
             return self.transfer.received(piece) ? size * count : Int(CURL_WRITEFUNC_PAUSE)
         }
-        _ = peerbuild_curl_set_pointer(easy, CURLOPT_READDATA, context)
         _ = peerbuild_curl_set_transfer(easy, CURLOPT_READFUNCTION) { bytes, size, count, context in
             guard let self = CurlTransfer.of(context) else { return 0 }
             self.recordActivity()
             let buffer = UnsafeMutableRawBufferPointer(start: bytes, count: size * count)
             return self.transfer.take(into: buffer) ?? Int(CURL_READFUNC_PAUSE)
         }
-        _ = peerbuild_curl_set_pointer(easy, CURLOPT_SEEKDATA, context)
         _ = peerbuild_curl_set_seek(easy) { context, offset, _ in
             CurlTransfer.of(context)?.transfer.rewind(to: Int64(offset))
             return CURL_SEEKFUNC_OK
         }
-        _ = peerbuild_curl_set_pointer(easy, CURLOPT_PREREQDATA, context)
         _ = peerbuild_curl_set_start(easy) { context, _, _, _, _ in
             guard let self = CurlTransfer.of(context) else { return CURL_PREREQFUNC_ABORT }
             self.isSent = true

@@ -22,8 +22,8 @@ package struct ProxySettings: Sendable {
         proxies = ["http": value("HTTP_PROXY"), "https": value("HTTPS_PROXY")].compactMapValues { $0.map(Self.proxy) }
         let entries = "localhost,127.0.0.0/8,::1," + (value("NO_PROXY") ?? "")
         exclusions = entries.lowercased().split(separator: ",").compactMap { entry in
-            let errorBuffer = entry.split(whereSeparator: \.isWhitespace)
-            return errorBuffer.count == 1 ? Self.exclusion(errorBuffer[0]) : nil
+            let words = entry.split(whereSeparator: \.isWhitespace)
+            return words.count == 1 ? Self.exclusion(words[0]) : nil
         }
     }
 

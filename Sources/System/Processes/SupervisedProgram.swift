@@ -2,7 +2,7 @@ package import Files
 internal import Glibc
 
 /// Runs a program to completion, and kills it on a timeout or if its output is too large.
-package struct SupervisedProgram: Sendable {
+package enum SupervisedProgram {
     /// The outcome of a run.
     package enum End: Sendable, Hashable {
         /// The exit code, or 128 + signal.
@@ -30,23 +30,12 @@ package struct SupervisedProgram: Sendable {
 
     private static let pieceBytes = 64 << 10
 
-    /// Absolute path of the program, then its arguments.
-    package var command: [String]
-    package var environment: [String]
-    package var directory: String
-    package var limits: Limits
-
-    package init(command: [String], environment: [String], directory: String, limits: Limits) {
-        self.command = command
-        self.environment = environment
-        self.directory = directory
-        self.limits = limits
-    }
-
     /// Runs the program, blocks until it has exited, and kills its process group.
     ///
-    /// Standard input is `input` or `/dev/null`. `onErrorOutput` receives standard error in chunks.
-    package func run(
+    /// `command` starts with an absolute path. Standard input is `input` or `/dev/null`. `onErrorOutput` receives
+    /// standard error in chunks.
+    package static func run(
+        _ command: [String], environment: [String], directory: String, limits: Limits,
         input: FileDescriptor? = nil, cancellation: CancellationSignal, onErrorOutput: (ArraySlice<UInt8>) -> Void
     ) throws(SystemError) -> (end: End, output: [UInt8]) {
         if cancellation.isRaised { return (.cancelled, []) }
@@ -57,7 +46,7 @@ package struct SupervisedProgram: Sendable {
         output.closeWriting()
         errors.closeWriting()
         var printed: [UInt8] = []
-        let early = follow(process, [output.reading, errors.reading], cancellation) { stream, piece in
+        let early = follow(process, [output.reading, errors.reading], limits, cancellation) { stream, piece in
             if stream == 0 { printed += piece } else { onErrorOutput(piece) }
             return printed.count <= limits.outputBytesMax
         }
@@ -68,8 +57,8 @@ package struct SupervisedProgram: Sendable {
     }
 
     /// Reads both streams until the program exits; returns a reason if it must be killed first.
-    private func follow(
-        _ process: ChildProcess, _ streams: [FileDescriptor], _ cancellation: CancellationSignal,
+    private static func follow(
+        _ process: ChildProcess, _ streams: [FileDescriptor], _ limits: Limits, _ cancellation: CancellationSignal,
         _ take: (Int, ArraySlice<UInt8>) -> Bool
     ) -> End? {
         let clock = ContinuousClock()

@@ -96,13 +96,14 @@ package struct DetachedSignature: Sendable, Hashable {
         guard FileManager.default.isExecutableFile(atPath: command[0]) else {
             throw Failure(description: "\(command[0]) is missing on this node; install the package \(package)")
         }
-        let program = SupervisedProgram(
-            command: command, environment: ["LC_ALL=C"], directory: directory, limits: Self.limits)
         let readsInput = kind == .ssh
         let (end, output, errorOutput) = try await BlockingThread.run {
             var errorOutput: [UInt8] = []
             let input = readsInput ? try FileDescriptor.open(path, O_RDONLY) : nil
-            let (end, output) = try program.run(input: input, cancellation: try CancellationSignal()) { piece in
+            let (end, output) = try SupervisedProgram.run(
+                command, environment: ["LC_ALL=C"], directory: directory, limits: Self.limits, input: input,
+                cancellation: try CancellationSignal()
+            ) { piece in
                 errorOutput += piece.prefix(Self.errorOutputBytesMax - errorOutput.count)
             }
             return (end, output, errorOutput)

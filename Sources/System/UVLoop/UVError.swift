@@ -7,13 +7,7 @@ package struct UVError: Error, Hashable, Sendable, CustomStringConvertible {
     /// libuv's code: a negative errno or one of its own.
     package let code: Int32
     /// The subject of the call, such as an address; may be empty.
-    package let subject: String
-
-    package init(call: String, code: Int32, subject: String = "") {
-        self.call = call
-        self.code = code
-        self.subject = subject
-    }
+    package var subject = ""
 
     /// libuv's short name of the code, for example `EADDRINUSE`.
     package var name: String { String(cString: uv_err_name(code)) }

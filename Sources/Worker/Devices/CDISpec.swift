@@ -127,12 +127,10 @@ struct CDISpec: Hashable, Sendable {
     }
 
     private static func texts(_ value: YAMLValue, _ key: String) throws(CDISpecError) -> [String] {
-        var texts: [String] = []
-        for item in try list(value, key) {
+        try list(value, key).map { item throws(CDISpecError) in
             guard case .text(let text) = item else { throw CDISpecError("\(key) must be a list of strings") }
-            texts.append(text)
+            return text
         }
-        return texts
     }
 
     private static func annotations(_ value: YAMLValue) throws(CDISpecError) -> [String: String] {

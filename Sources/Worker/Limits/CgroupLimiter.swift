@@ -20,7 +20,7 @@ final class CgroupLimiter: Sendable {
     /// Sets the limits of a step whose cgroup exists and whose process has not started; `remove` must follow.
     func add(_ cgroup: Cgroup, hasOwnMemoryLimit: Bool) {
         if cgroup.path.hasPrefix(parent.path + "/") { limitParent() }
-        Self.limitPids(of: cgroup, to: limits.pids)
+        Self.write(limits.pids, to: cgroup.pidsLimitFile)
         update(cgroup, unreclaimableBytes: 0, hasOwnMemoryLimit: hasOwnMemoryLimit)
     }
 
@@ -30,7 +30,7 @@ final class CgroupLimiter: Sendable {
             usage[cgroup.path] = unreclaimableBytes
             return usage.filter { $0.key != cgroup.path }.map(\.value)
         }
-        if !hasOwnMemoryLimit { Self.limitMemory(of: cgroup, to: limits.memoryBytes(beside: others)) }
+        if !hasOwnMemoryLimit { Self.write(limits.memoryBytes(beside: others), to: cgroup.memoryLimitFile) }
     }
 
     /// Forgets a step that has ended.
@@ -42,8 +42,8 @@ final class CgroupLimiter: Sendable {
             guard !isLimited else { return }
             isLimited = true
             let missing =
-                (Self.limitMemory(of: parent, to: limits.totalMemoryBytes) ? [] : ["memory"])
-                + (Self.limitPids(of: parent, to: limits.totalPids) ? [] : ["pids"])
+                (Self.write(limits.totalMemoryBytes, to: parent.memoryLimitFile) ? [] : ["memory"])
+                + (Self.write(limits.totalPids, to: parent.pidsLimitFile) ? [] : ["pids"])
             // A rootless node reports a missing cgroup when it starts.
             guard !missing.isEmpty, UserNamespace.current == nil || DelegatedCgroup.steps != nil else { return }
             warn(
@@ -52,14 +52,9 @@ final class CgroupLimiter: Sendable {
         }
     }
 
+    /// Sets a limit, if there is one; returns false if the kernel refused it.
     @discardableResult
-    private static func limitMemory(of cgroup: Cgroup, to bytes: Int64?) -> Bool {
-        let file = cgroup.file(Cgroup.isUnified ? "memory.max" : "memory.limit_in_bytes", of: "memory")
-        return bytes.map { StepCgroup.write(["\($0)"], to: file) } ?? true
-    }
-
-    @discardableResult
-    private static func limitPids(of cgroup: Cgroup, to count: Int64?) -> Bool {
-        count.map { StepCgroup.write(["\($0)"], to: cgroup.file("pids.max", of: "pids")) } ?? true
+    private static func write(_ limit: Int64?, to file: String) -> Bool {
+        limit.map { StepCgroup.write(["\($0)"], to: file) } ?? true
     }
 }

@@ -22,7 +22,7 @@ final class ResourceMonitor {
 
     /// The exit code of a process that was killed.
     static let killedCode: Int32 = 137
-    private static let memoryInterval = Duration.milliseconds(MemoryMonitor.intervalMilliseconds)
+    private static let memoryInterval = Duration.milliseconds(250)
 
     /// The limit for which the container must be killed, or has failed.
     private(set) var violation: LimitViolation?

@@ -11,9 +11,7 @@ struct BackgroundProcesses {
 
     /// The file to which the runtime writes the pid of the main process.
     let pidPath: String
-    private var mainProcess: pid_t?
-
-    init(pidPath: String) { self.pidPath = pidPath }
+    var mainProcess: pid_t?
 
     /// Kills the runtime's children once the main process has exited.
     ///

@@ -52,7 +52,10 @@ final class CacheMounts: Sendable {
     private let storedSynchronizer = Mutex<(any CacheMountSynchronizer)?>(nil)
 
     /// Notified of all uses and removals; nil if mounts are not synchronized with other nodes.
-    var synchronizer: (any CacheMountSynchronizer)? { storedSynchronizer.withLock { $0 } }
+    var synchronizer: (any CacheMountSynchronizer)? {
+        get { storedSynchronizer.withLock { $0 } }
+        set { storedSynchronizer.withLock { $0 = newValue } }
+    }
 
     /// The prefix of temporary directories, which are removed at the next start.
     static let unfinishedPrefix = "new-"
@@ -90,10 +93,6 @@ final class CacheMounts: Sendable {
     static func key(of mount: Pb_Mount, initial: String?) -> String {
         let origin = initial.map { "\($0) \(mount.selector)" } ?? ""
         return Digest.of(Array("\(mount.cacheOpt.id)\0\(origin)".utf8)).hex
-    }
-
-    func setSynchronizer(_ synchronizer: any CacheMountSynchronizer) {
-        storedSynchronizer.withLock { $0 = synchronizer }
     }
 
     func directory(at path: String) -> CacheMountDirectory {

@@ -51,7 +51,7 @@ extension ContainerExecutor {
             return (caches.directory(at: lease.path), { caches.release(lease) })
         }
         let synchronizer = make(store)
-        caches.setSynchronizer(synchronizer)
+        caches.synchronizer = synchronizer
         return synchronizer
     }
 

@@ -42,6 +42,9 @@ struct Cgroup: Sendable {
         Self.root + (isUnified ? "" : "/" + controller) + path + "/" + name
     }
 
+    var memoryLimitFile: String { file(Self.isUnified ? "memory.max" : "memory.limit_in_bytes", of: "memory") }
+    var pidsLimitFile: String { file("pids.max", of: "pids") }
+
     /// The processes in the cgroups and below them.
     var processes: Set<pid_t> {
         let lists = directories.flatMap { Self.tree($0) }.compactMap { FileDescriptor.text(at: "\($0)/cgroup.procs") }

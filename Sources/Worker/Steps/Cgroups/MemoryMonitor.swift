@@ -4,8 +4,6 @@
 /// monitor therefore samples the running step and reports the larger of two values: the highest unreclaimable memory it
 /// saw, and the kernel's peak minus the largest page cache it saw.
 final class MemoryMonitor {
-    /// The sampling interval.
-    static let intervalMilliseconds: Int32 = 250
     /// A cgroup's peak stays below its limit by the size of the refused charge, at most a huge page or two.
     private static let limitSlackBytes: Int64 = 4 << 20
 

@@ -43,16 +43,13 @@ struct StepCgroup {
             }
             guard isReady else { return nil }
             if let rules, hierarchy.split(separator: ",").contains("devices") {
-                guard restrict(root + cgroup.path, rules) else { return nil }
+                guard write(["a"], to: "\(root)\(cgroup.path)/devices.deny"),
+                    write(rules.map(\.line), to: "\(root)\(cgroup.path)/devices.allow")
+                else { return nil }
             }
             files.append("\(root)\(cgroup.path)/tasks")
         }
         return files.isEmpty ? nil : StepCgroup(taskFiles: files)
-    }
-
-    private static func restrict(_ directory: String, _ rules: [DeviceRule]) -> Bool {
-        write(["a"], to: "\(directory)/devices.deny")
-            && write(rules.map(\.line), to: "\(directory)/devices.allow")
     }
 
     /// Creates `path` and its missing parents; `each` initializes a new directory and returns false on failure.

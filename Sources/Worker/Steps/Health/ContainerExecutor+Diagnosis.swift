@@ -20,10 +20,8 @@ extension ContainerExecutor {
         let cgroup = Cgroup(path: configuration.cgroupParent + "/doctor-" + nextID())
         let isCreated = StepCgroup.make(cgroup, devices: nil) != nil
         defer { cgroup.remove() }
-        let limits = [
-            ("memory", Cgroup.isUnified ? "memory.max" : "memory.limit_in_bytes"), ("pids", "pids.max"),
-        ]
-        let missing = limits.filter { access(cgroup.file($1, of: $0), W_OK) != 0 }.map(\.0)
+        let missing = [("memory", cgroup.memoryLimitFile), ("pids", cgroup.pidsLimitFile)]
+            .filter { access($1, W_OK) != 0 }.map(\.0)
         if missing.isEmpty {
             return Finding(.ok, .cgroups, "cgroup \(Cgroup.isUnified ? "v2" : "v1") limits memory and processes")
         }
