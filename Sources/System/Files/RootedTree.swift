@@ -118,9 +118,7 @@ package final class RootedTree: Sendable {
     ) throws(SystemError) -> [Location] {
         let location = try resolve(path)
         guard !location.exists else {
-            guard let status = status(location), status.st_mode & S_IFMT == S_IFDIR else {
-                throw SystemError("mkdir", path, code: ENOTDIR)
-            }
+            guard status(location)?.isDirectory == true else { throw SystemError("mkdir", path, code: ENOTDIR) }
             return []
         }
         var made: [Location] = []

@@ -52,11 +52,8 @@ struct ProcessPump {
     private static let pieceBytes = 32 << 10
     /// The maximum number of bytes drained from each stream after the exit, in case a background process keeps writing.
     private static let restBytesMax = 1 << 20
-    /// The intervals between checks for the PID file and between kill attempts.
+    /// The interval between checks for the PID file.
     private static let startIntervalMilliseconds: Int32 = 2
-    private static let killIntervalMilliseconds: Int32 = 10
-    /// The number of attempts after which the runtime itself is killed.
-    private static let killAttemptsMax = 300
 
     /// Returns the runtime's exit code, which is that of the process if it started.
     mutating func run() -> Int32 {
@@ -80,7 +77,7 @@ struct ProcessPump {
         var requests = sources.map { pollfd(fd: $0.1, events: $0.2, revents: 0) }
         let interval = background == nil ? monitor?.waitMilliseconds ?? -1 : BackgroundProcesses.intervalMilliseconds
         let timeout =
-            isCancelled ? Self.killIntervalMilliseconds : hasStarted ? interval : Self.startIntervalMilliseconds
+            isCancelled ? ContainerRun.killIntervalMilliseconds : hasStarted ? interval : Self.startIntervalMilliseconds
         guard poll(&requests, nfds_t(requests.count), timeout) >= 0 else { return false }
         background?.killIfOrphaned(under: runtime)
         var hasEnded = false
@@ -147,7 +144,7 @@ struct ProcessPump {
     private mutating func kill() {
         cgroup.killAll(startedBy: runtime)
         killAttempts += 1
-        if killAttempts == Self.killAttemptsMax { runtime.kill() }
+        if killAttempts == ContainerRun.killAttemptsMax { runtime.kill() }
     }
 
     private mutating func passInput() {

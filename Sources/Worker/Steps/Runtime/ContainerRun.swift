@@ -26,9 +26,9 @@ struct ContainerRun {
 
     private static let pieceBytes = 64 << 10
     /// The interval between attempts to kill the processes of a cancelled step.
-    private static let killIntervalMilliseconds: Int32 = 10
+    static let killIntervalMilliseconds: Int32 = 10
     /// The number of attempts after which the runtime itself is killed.
-    private static let killAttemptsMax = 300
+    static let killAttemptsMax = 300
     private static let runtimeLogBytesMax = 1 << 20
     private static let environment = [StepEnvironment.defaultPath]
 
