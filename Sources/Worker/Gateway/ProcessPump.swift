@@ -79,6 +79,7 @@ struct ProcessPump {
         let timeout =
             isCancelled ? ContainerRun.killIntervalMilliseconds : hasStarted ? interval : Self.startIntervalMilliseconds
         guard poll(&requests, nfds_t(requests.count), timeout) >= 0 else { return false }
+        let runtime = runtime
         background?.killIfOrphaned(under: runtime)
         var hasEnded = false
         var finished: [Int] = []
