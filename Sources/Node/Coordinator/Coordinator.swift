@@ -10,16 +10,13 @@ package import OCI
 package import Provenance
 internal import Registry
 internal import Snapshots
+internal import Synchronization
 internal import Worker
 
 /// The components of a node that coordinate the builds of its own clients.
 package struct Coordinator: Sendable {
     let dialer: any PeerDialer
     package let solver: SolverShell
-    /// Moves steps from this node's queue to free slots elsewhere, whichever node coordinates them.
-    package let rebalancer: Rebalancer
-    /// Shares step durations with other nodes.
-    package let times: DurationSharing
     let snapshots: SnapshotStore
     let blobs: ContentStore
     var fetcher: LayerFetcher
@@ -41,7 +38,6 @@ package struct Coordinator: Sendable {
     let steps: ContainerExecutor
     let capabilities: LocalCapabilities
     package let scheduler: SchedulerShell
-    private let unplacedWaiter: UnplacedStepWaiter
     let disk: GarbageCollector
     let jobs: TaskRegistry
     /// Creates the checkpoint replicator for a build reference; nil if replication is disabled.
@@ -95,23 +91,20 @@ package struct Coordinator: Sendable {
         metadata = SourceMetadata(
             images: executing.images, layouts: layouts, downloads: downloads, repositories: executing.repositories)
         let (executor, clock) = (executing.executor, cluster.clock)
-        rebalancer = Rebalancer(executor: executor, dialer: cluster, clock: clock)
         scheduler = SchedulerShell(executor: executor, dialer: cluster, clock: clock)
         let dispatcher = Dispatcher(
             scheduler: scheduler, executor: executor, dialer: cluster, clock: clock, hasClusterKey: hasClusterKey,
             placementTimeout: placementTimeout, jobs: jobs, logger: logger)
-        (unplacedWaiter, times) = (dispatcher.unplacedWaiter, dispatcher.times)
         solver = SolverShell(
             dispatcher: dispatcher,
             sources: SourceIdentification(
-                images: executing.images, layouts: layouts, downloads: downloads,
-                repositories: executing.repositories, local: local, contents: contents, dialer: cluster,
-                records: executing.records, disk: executing.disk),
-            leases: executing.leases, dialer: cluster, clock: clock, jobs: jobs, logger: logger)
+                metadata: metadata, local: local, contents: contents, dialer: cluster, records: executing.records,
+                disk: executing.disk),
+            leases: executing.leases)
     }
 
     /// The steps of this node's builds that wait for a node, by the architecture that they need.
-    package var unplacedSteps: [String: Int] { unplacedWaiter.waiting }
+    package var unplacedSteps: [String: Int] { solver.dispatcher.unplacedSteps.withLock { $0 } }
 
     /// Serves the sessions of this node's clients to steps on other nodes.
     package var sessions: SessionServer {

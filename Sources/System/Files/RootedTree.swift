@@ -118,18 +118,14 @@ package final class RootedTree: Sendable {
     ) throws(SystemError) -> [Location] {
         let location = try resolve(path)
         guard !location.exists else {
-            guard let status = status(location), status.st_mode & S_IFMT == S_IFDIR else {
-                throw SystemError("mkdir", path, code: ENOTDIR)
-            }
+            guard status(location)?.isDirectory == true else { throw SystemError("mkdir", path, code: ENOTDIR) }
             return []
         }
         var made: [Location] = []
         for count in (location.existing + 1)...location.components.count {
             let part = Location(components: Array(location.components[..<count]), existing: count)
             let (parent, name) = try openParent(of: part)
-            guard mkdirat(parent.number, name, mode_t(mode)) == 0 else {
-                throw SystemError("mkdir", part.text, code: errno)
-            }
+            try SystemError.check(mkdirat(parent.number, name, mode_t(mode)), "mkdir", part.text)
             try Self.setMetadata(parent, name, owner: owner, mode: mode, time: nil, shown: part.text)
             made.append(part)
         }

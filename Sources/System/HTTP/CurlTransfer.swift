@@ -38,8 +38,6 @@ final class CurlTransfer {
         errorBuffer.deallocate()
     }
 
-    func flush() { transfer.flush() }
-
     func resume() {
         transfer.sendingResumed()
         recordActivity()
@@ -118,8 +116,6 @@ final class CurlTransfer {
 
     // MARK: Settings
 
-    private var context: UnsafeMutableRawPointer { Unmanaged.passUnretained(self).toOpaque() }
-
     private static func of(_ context: UnsafeMutableRawPointer?) -> CurlTransfer? {
         context.map { Unmanaged<CurlTransfer>.fromOpaque($0).takeUnretainedValue() }
     }
@@ -129,12 +125,13 @@ final class CurlTransfer {
 
     private func setCallbacks() {
         _ = peerbuild_curl_set_pointer(easy, CURLOPT_ERRORBUFFER, errorBuffer)
-        _ = peerbuild_curl_set_pointer(easy, CURLOPT_HEADERDATA, context)
+        for option in [CURLOPT_HEADERDATA, CURLOPT_WRITEDATA, CURLOPT_READDATA, CURLOPT_SEEKDATA, CURLOPT_PREREQDATA] {
+            _ = peerbuild_curl_set_pointer(easy, option, Unmanaged.passUnretained(self).toOpaque())
+        }
         _ = peerbuild_curl_set_transfer(easy, CURLOPT_HEADERFUNCTION) { bytes, size, count, context in
             CurlTransfer.of(context)?.receivedLine(UnsafeRawBufferPointer(start: bytes, count: size * count))
             return size * count
         }
-        _ = peerbuild_curl_set_pointer(easy, CURLOPT_WRITEDATA, context)
         _ = peerbuild_curl_set_transfer(easy, CURLOPT_WRITEFUNCTION) { bytes, size, count, context in
             guard let self = CurlTransfer.of(context) else { return 0 }
             self.recordActivity()
@@ -142,19 +139,16 @@ final class CurlTransfer {
             let piece = UnsafeRawBufferPointer(start: bytes, count: size * count)
             return self.transfer.received(piece) ? size * count : Int(CURL_WRITEFUNC_PAUSE)
         }
-        _ = peerbuild_curl_set_pointer(easy, CURLOPT_READDATA, context)
         _ = peerbuild_curl_set_transfer(easy, CURLOPT_READFUNCTION) { bytes, size, count, context in
             guard let self = CurlTransfer.of(context) else { return 0 }
             self.recordActivity()
             let buffer = UnsafeMutableRawBufferPointer(start: bytes, count: size * count)
             return self.transfer.take(into: buffer) ?? Int(CURL_READFUNC_PAUSE)
         }
-        _ = peerbuild_curl_set_pointer(easy, CURLOPT_SEEKDATA, context)
         _ = peerbuild_curl_set_seek(easy) { context, offset, _ in
             CurlTransfer.of(context)?.transfer.rewind(to: Int64(offset))
             return CURL_SEEKFUNC_OK
         }
-        _ = peerbuild_curl_set_pointer(easy, CURLOPT_PREREQDATA, context)
         _ = peerbuild_curl_set_start(easy) { context, _, _, _, _ in
             guard let self = CurlTransfer.of(context) else { return CURL_PREREQFUNC_ABORT }
             self.isSent = true
@@ -179,7 +173,7 @@ final class CurlTransfer {
         }
         if !request.headers.contains(where: { $0.name.lowercased() == "accept" }) { headers.append("Accept: */*") }
         for header in headers { list = curl_slist_append(list, header) }
-        _ = peerbuild_curl_set_list(easy, CURLOPT_HTTPHEADER, list)
+        _ = peerbuild_curl_set_pointer(easy, CURLOPT_HTTPHEADER, list)
     }
 
     private func setConnection() {
@@ -240,28 +234,24 @@ final class CurlTransfer {
 
 /// Collects header lines, and skips interim responses such as `100 Continue`.
 private struct HeaderParser {
-    private var status = 0
-    private var reason = ""
-    private var headers: [(name: String, value: String)] = []
+    private var head = HTTPTransfer.Head(status: 0, reason: "")
 
     /// Returns the status and headers if `line` ends those of the final response.
     mutating func take(_ line: String) -> HTTPTransfer.Head? {
         let line = line.trimmingCharacters(in: .whitespacesAndNewlines)
         if line.hasPrefix("HTTP/") {
             let parts = line.split(separator: " ", maxSplits: 2)
-            status = parts.count > 1 ? Int(parts[1]) ?? 0 : 0
-            reason = parts.count > 2 ? String(parts[2]) : ""
-            headers = []
+            let status = parts.count > 1 ? Int(parts[1]) ?? 0 : 0
+            head = HTTPTransfer.Head(status: status, reason: parts.count > 2 ? String(parts[2]) : "")
             return nil
         }
         guard line.isEmpty else {
             let parts = line.split(separator: ":", maxSplits: 1, omittingEmptySubsequences: false)
             if parts.count == 2 {
-                headers.append((String(parts[0]), parts[1].trimmingCharacters(in: .whitespaces)))
+                head.headers.append((String(parts[0]), parts[1].trimmingCharacters(in: .whitespaces)))
             }
             return nil
         }
-        guard status >= 200 else { return nil }
-        return HTTPTransfer.Head(status: status, reason: reason, headers: headers)
+        return head.status >= 200 ? head : nil
     }
 }
