@@ -1,5 +1,5 @@
 internal import CacheRecords
-package import Cluster
+internal import Cluster
 package import ClusterCache
 package import ClusterModel
 internal import Files
@@ -11,7 +11,7 @@ internal import Logging
 package import OCI
 package import Scheduler
 internal import Snapshots
-internal import Solver
+package import Solver
 package import Worker
 
 /// Runs steps with this node's containers, file operations and sources.
@@ -155,10 +155,8 @@ package struct WorkerStepRunner: StepRunner {
                 exec, platform: operation.hasPlatform ? operation.platform : nil, resources: execution.resources,
                 inputs: inputs, context: context, share: share)
         case .file(let file): return try await files.execute(file, inputs: inputs, context: context)
-        case .merge(let merge):
-            return [try await MergeOperation.execute(merge, inputs: inputs, snapshots: fetcher.snapshots)]
-        case .diff(let diff):
-            return [try await DiffOperation.execute(diff, inputs: inputs, snapshots: fetcher.snapshots)]
+        case .merge(let merge): return [try await files.merge(merge, inputs: inputs)]
+        case .diff(let diff): return [try await files.diff(diff, inputs: inputs)]
         case .source(let source) where source.identifier.hasPrefix("git://"):
             return [try await repository(source, context)]
         case .source(let source): return [try await image(source, operation, context)]

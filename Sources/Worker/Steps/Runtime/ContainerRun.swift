@@ -1,5 +1,7 @@
 internal import Files
+internal import FoundationEssentials
 internal import Glibc
+internal import Interfaces
 internal import Isolation
 internal import Processes
 
@@ -8,14 +10,6 @@ internal import Processes
 /// The runtime is a single process (`crun run`) that creates, waits for and deletes the container. The methods block
 /// their thread. The caller removes the cgroup of `placement`.
 struct ContainerRun {
-    enum Outcome {
-        case exited(Int32)
-        case notStarted(reason: String)
-        case cancelled
-        /// The step was killed, because it made a call that a rootless node does not support.
-        case needsRoot(reason: String)
-    }
-
     var runtime: ContainerRuntime
     /// An in-memory copy that is executed instead of the runtime's file.
     var sealedRuntime: FileDescriptor?
@@ -32,36 +26,42 @@ struct ContainerRun {
 
     private static let pieceBytes = 64 << 10
     /// The interval between attempts to kill the processes of a cancelled step.
-    private static let killIntervalMilliseconds: Int32 = 10
+    static let killIntervalMilliseconds: Int32 = 10
     /// The number of attempts after which the runtime itself is killed.
-    private static let killAttemptsMax = 300
+    static let killAttemptsMax = 300
     private static let runtimeLogBytesMax = 1 << 20
     private static let environment = [StepEnvironment.defaultPath]
 
+    /// Runs the container and returns the exit code of its process; `arguments` are for error messages.
+    ///
+    /// - Throws: `CancellationError`, `OperationError.notStarted`, or `OperationError.needsRoot` if the step was killed
+    ///   for a call that a rootless node does not support.
     func run(
-        log: inout StepLog, monitor: ResourceMonitor, cancellation: CancellationSignal, sockets: [SSHSocket],
-        accepted: (String, FileDescriptor) -> Void
-    ) throws -> Outcome {
-        if cancellation.isRaised { return .cancelled }
+        _ arguments: [String], log sink: @escaping OperationContext.Log, monitor: ResourceMonitor,
+        cancellation: CancellationSignal, sockets: [SSHSocket], agents: SSHForwarder
+    ) throws -> Int32 {
+        if cancellation.isRaised { throw CancellationError() }
+        var log = StepLog(sink)
+        defer { log.finish() }
         let output = try Pipe()
         let errors = try Pipe()
         let (process, watch) = try startWatched(output: output, errors: errors)
         let (code, unavailableReason) = pump(
             process, watch, [output.reading, errors.reading], log: &log, monitor: monitor, cancellation: cancellation,
-            sockets: sockets, accepted: accepted)
+            sockets: sockets, agents: agents)
         if cancellation.isRaised {
             cleanUp()
-            return .cancelled
+            throw CancellationError()
         }
         if let unavailableReason {
             cleanUp()
-            return .needsRoot(reason: unavailableReason)
+            throw OperationError.needsRoot(unavailableReason)
         }
         // A kill by the monitor is not a runtime error.
-        if monitor.violation != nil { return .exited(ResourceMonitor.killedCode) }
-        guard code != 0, let reason = Self.runtimeError(in: logPath) else { return .exited(code) }
+        if monitor.violation != nil { return ResourceMonitor.killedCode }
+        guard code != 0, let reason = Self.runtimeError(in: logPath) else { return code }
         cleanUp()
-        return .notStarted(reason: reason)
+        throw OperationError.notStarted(arguments: arguments, reason: reason)
     }
 
     private func startWatched(output: Pipe, errors: Pipe) throws -> (ChildProcess, PrivilegedCallMonitor?) {
@@ -102,7 +102,7 @@ struct ContainerRun {
     private func pump(
         _ process: ChildProcess, _ watch: PrivilegedCallMonitor?, _ streams: [FileDescriptor], log: inout StepLog,
         monitor: ResourceMonitor,
-        cancellation: CancellationSignal, sockets: [SSHSocket], accepted: (String, FileDescriptor) -> Void
+        cancellation: CancellationSignal, sockets: [SSHSocket], agents: SSHForwarder
     ) -> (code: Int32, unavailableReason: String?) {
         var piece = [UInt8](repeating: 0, count: Self.pieceBytes)
         let readable = Int16(POLLIN)
@@ -127,7 +127,7 @@ struct ContainerRun {
                 if !forward(streams[index], index + 1, &piece, &log) { requests[index].fd = -1 }
             }
             for (index, socket) in sockets.enumerated() where requests[cancelIndex + 1 + index].revents != 0 {
-                if let connection = socket.acceptConnection() { accepted(socket.agentID, connection) }
+                agents.accept(from: socket)
             }
             if requests[processIndex].revents != 0 { break }
             if requests[watchIndex].revents & readable != 0 {
@@ -166,7 +166,9 @@ struct ContainerRun {
         guard let file = try? FileDescriptor.open(log, O_RDONLY | O_NOFOLLOW) else { return nil }
         let content = try? file.readAll(bytesMax: runtimeLogBytesMax, name: log)
         let lines = String(decoding: content ?? [], as: UTF8.self).split(separator: "\n")
-        return lines.last { $0.contains("\"level\":\"error\"") }.map(RuntimeLogLine.message)
+        guard let line = lines.last(where: { $0.contains("\"level\":\"error\"") }) else { return nil }
+        struct Entry: Decodable { let msg: String }
+        return (try? JSONDecoder().decode(Entry.self, from: Data(line.utf8)))?.msg ?? String(line)
     }
 
     /// Removes the processes, cgroup and state that a killed or failed runtime may have left.
