@@ -117,7 +117,7 @@ import Testing
             bytes[0] |= 2
             let header = bytes + Array("c".utf8) + [UInt8](repeating: 0, count: 16)
             bytes += plain + [UInt8](repeating: 0, count: SealingKey.tagBytes)
-            sealing.seal(&bytes, range: 28..<28 + plain.count, nonce: Array(bytes[4..<28]), authenticating: header)
+            sealing.seal(&bytes, range: 28..<28 + plain.count, nonceAt: 4, authenticating: header)
             return bytes
         }
         do { let found = Self.fields(&receiver, packet([7, 0x80, 0, 0])); #expect(found != nil) }
@@ -139,7 +139,7 @@ import Testing
         _ seed: UInt64
     ) {
         var random = SplitMix64(seed: seed)
-        var window = ReplayWindow()
+        var window = ReplayWindow(width: ReplayGuard.windowWidth)
         var seen: Set<UInt64> = []
         var newest: UInt64 = UInt64.random(in: 0...70, using: &random)
         var isFirst = true
@@ -165,7 +165,7 @@ import Testing
     }
 
     @Test func `a sender's first counter may be zero, and a large jump clears the window`() {
-        var window = ReplayWindow()
+        var window = ReplayWindow(width: ReplayGuard.windowWidth)
         let zero = [window.admit(0), window.admit(0)]
         #expect(zero == [true, false])
         // 17 words later, in the same slot of the window's memory.
