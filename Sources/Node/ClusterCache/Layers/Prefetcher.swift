@@ -6,6 +6,7 @@ package import OCI
 internal import Snapshots
 package import Solver
 internal import Synchronization
+internal import Tasks
 
 /// Fetches the inputs of a segment's later steps while an earlier one runs: one snapshot at a time, at low priority.
 ///
@@ -104,12 +105,7 @@ package final class Prefetcher: Sendable {
 
     private func work() async {
         while !Task.isCancelled, let current = next() {
-            await withTaskGroup(of: Void.self) { group in
-                group.addTask { await self.fetch(current.selection) }
-                group.addTask { _ = try? await current.stop.value }
-                await group.next()
-                group.cancelAll()
-            }
+            try? await firstToEnd({ await self.fetch(current.selection) }, or: { try await current.stop.value })
             state.withLock { $0.current = nil }
             current.end.fulfil(())
         }

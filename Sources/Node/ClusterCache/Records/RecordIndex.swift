@@ -224,14 +224,11 @@ package final class RecordIndex: RecordProvider {
     private func query(
         _ peers: [PeerID], for key: CacheKey, areHinted: Bool = true
     ) async -> [PeerID: RecordSearch.Answer] {
-        let answers = await withTaskGroup(of: (peer: PeerID, answer: RecordSearch.Answer).self) { group in
-            for peer in peers { group.addTask { (peer, await self.digests.sendQuery(key, at: peer)) } }
-            return await group.reduce(into: [PeerID: RecordSearch.Answer]()) { $0[$1.peer] = $1.answer }
-        }
-        let denied = areHinted ? answers.values.count { $0 == .denied } : 0
+        let answers = await peers.concurrentMap { await self.digests.sendQuery(key, at: $0) }
+        let denied = areHinted ? answers.count { $0 == .denied } : 0
         counters.add(\.bloomHits, UInt64(denied))
         counters.add(\.bloomHitsDenied, UInt64(denied))
-        return answers
+        return Dictionary(zip(peers, answers)) { $1 }
     }
 
     /// Fetches a peer's record of a key; returns nil if it has none or does not respond.

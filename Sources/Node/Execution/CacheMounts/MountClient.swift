@@ -4,6 +4,7 @@ internal import Foundation
 internal import OCI
 internal import Solver
 internal import SwiftProtobuf
+internal import Tasks
 internal import Transfer
 
 /// The client of the `mounts` peer service.
@@ -23,17 +24,10 @@ struct MountClient: Sendable {
 
     /// Returns the status of a mount at each of `peers`; nil for those that did not respond.
     func find(_ key: String, _ generation: MountGeneration, at peers: [PeerID]) async -> [(PeerID, MountStatus?)] {
-        await withTaskGroup(of: (PeerID, MountStatus?).self) { group in
-            for peer in peers {
-                group.addTask {
-                    guard
-                        case .status(let status) = try? await call(
-                            .find(generation), about: key, at: peer, then: { $0 })
-                    else { return (peer, nil) }
-                    return (peer, status)
-                }
-            }
-            return await group.reduce(into: [(PeerID, MountStatus?)]()) { $0.append($1) }
+        await peers.concurrentMap { peer -> (PeerID, MountStatus?) in
+            let response = try? await call(.find(generation), about: key, at: peer) { $0 }
+            guard case .status(let status) = response else { return (peer, nil) }
+            return (peer, status)
         }
     }
 
@@ -89,18 +83,12 @@ struct MountClient: Sendable {
     private func whileLive<Value: Sendable>(
         _ peer: PeerID, _ work: @escaping @Sendable () async throws -> Value
     ) async throws -> Value {
-        try await withThrowingTaskGroup(of: Value.self) { group in
-            defer { group.cancelAll() }
-            group.addTask { try await work() }
-            group.addTask {
-                let end = ContinuousClock.now + Self.idleTimeout
-                repeat {
-                    try await Task.sleep(for: Self.pollInterval)
-                } while ContinuousClock.now < end && dialer.isLive(peer)
-                throw PeerCallError.timedOut(.mounts, peer)
-            }
-            guard let value = try await group.next() else { throw CancellationError() }
-            return value
+        try await firstToEnd(work) {
+            let end = ContinuousClock.now + Self.idleTimeout
+            repeat {
+                try await Task.sleep(for: Self.pollInterval)
+            } while ContinuousClock.now < end && dialer.isLive(peer)
+            throw PeerCallError.timedOut(.mounts, peer)
         }
     }
 
