@@ -25,11 +25,12 @@ struct FailureDetector: Sendable {
         // Acks may be unread in the socket, so the running probes prove nothing.
         prober.endAll()
         for id in local.table.accused {
-            guard local.table.suspicions[id]?.isPublic == true else {
+            guard var suspicion = local.table.suspicions[id], suspicion.isPublic else {
                 setSuspicion(nil, of: id, as: &local)
                 continue
             }
-            local.table.updateSuspicion(id) { $0.compensatePause(for: late, at: now) }
+            suspicion.compensatePause(for: late, at: now)
+            local.table.setSuspicion(suspicion, of: id)
         }
         nextSuspicionDeadline = local.table.accused.isEmpty ? nil : now
     }
@@ -120,7 +121,7 @@ struct FailureDetector: Sendable {
     ///
     /// Returns a member whose table entry is outdated, so that the caller exchanges states with it.
     mutating func connectFinished(
-        _ token: UInt64, _ outcome: Membership.ConnectOutcome, at now: MonotonicInstant, as local: inout LocalNode
+        _ token: UInt64, _ outcome: TCPProbeResult, at now: MonotonicInstant, as local: inout LocalNode
     ) -> PeerID? {
         switch prober.connectFinished(token, outcome, at: now, as: &local) {
         case .undecided: return nil
