@@ -49,7 +49,7 @@ struct SlotsTests {
                 group.addTask {
                     await withTaskGroup(of: Void.self) { inner in
                         inner.addTask {
-                            try? await slots.withSlot(plan.isPeer ? .peer : .local) {
+                            try? await slots.withSlot(isFromPeer: plan.isPeer) {
                                 meter.enter()
                                 defer { meter.leave() }
                                 for _ in 0..<plan.yields { await Task.yield() }
@@ -69,7 +69,7 @@ struct SlotsTests {
         await withTaskGroup(of: Void.self) { group in
             for _ in 0..<count {
                 group.addTask {
-                    try? await slots.withSlot(.local) {
+                    try? await slots.withSlot {
                         meter.enter()
                         while meter.now < count { await Task.yield() }
                     }
@@ -84,11 +84,11 @@ struct SlotsTests {
         let journal = Journal()
         let (gate, opener) = AsyncStream.makeStream(of: Void.self)
         try await withThrowingTaskGroup(of: Void.self) { group in
-            group.addTask { try await slots.withSlot(.local) { for await _ in gate { return } } }
+            group.addTask { try await slots.withSlot { for await _ in gate { return } } }
             while slots.current.running == 0 { await Task.yield() }
             for (number, name) in ["local 1", "peer 1", "local 2", "peer 2"].enumerated() {
                 group.addTask {
-                    try await slots.withSlot(name.hasPrefix("peer") ? .peer : .local, for: BuildID(name)) {
+                    try await slots.withSlot(isFromPeer: name.hasPrefix("peer"), for: BuildID(name)) {
                         journal.add(name)
                     }
                 }
@@ -105,12 +105,12 @@ struct SlotsTests {
         let journal = Journal()
         let (gate, opener) = AsyncStream.makeStream(of: Void.self)
         try await withThrowingTaskGroup(of: Void.self) { group in
-            group.addTask { try await slots.withSlot(.local, for: "wide") { for await _ in gate { return } } }
+            group.addTask { try await slots.withSlot(for: "wide") { for await _ in gate { return } } }
             while slots.current.running == 0 { await Task.yield() }
             let line = (1...4).map { "wide \($0)" } + ["one 1", "two 1", "one 2"]
             for (number, name) in line.enumerated() {
                 group.addTask {
-                    try await slots.withSlot(.local, for: "\(name.prefix(3))") { journal.add(name) }
+                    try await slots.withSlot(for: "\(name.prefix(3))") { journal.add(name) }
                 }
                 while slots.current.queued <= number { await Task.yield() }
             }
@@ -124,11 +124,11 @@ struct SlotsTests {
         let slots = Slots(count: 1, clock: SystemClock())
         let (gate, opener) = AsyncStream.makeStream(of: Void.self)
         await withTaskGroup(of: Void.self) { group in
-            group.addTask { try? await slots.withSlot(.local) { for await _ in gate { return } } }
+            group.addTask { try? await slots.withSlot { for await _ in gate { return } } }
             while slots.current.running == 0 { await Task.yield() }
             let waiter = Task {
                 do {
-                    try await slots.withSlot(.peer) {}
+                    try await slots.withSlot(isFromPeer: true) {}
                     return false
                 } catch {
                     return error is CancellationError
@@ -146,8 +146,8 @@ struct SlotsTests {
 
 extension Slots {
     fileprivate nonisolated func withSlot(
-        _ priority: Priority, for build: BuildID = "build", _ body: @Sendable () async -> Void
+        isFromPeer: Bool = false, for build: BuildID = "build", _ body: @Sendable () async -> Void
     ) async throws {
-        try await withSlot(SlotRequest(build: build, isFromPeer: priority == .peer)) { _ in await body() }
+        try await withSlot(SlotRequest(build: build, isFromPeer: isFromPeer)) { _ in await body() }
     }
 }
