@@ -134,7 +134,7 @@ struct PeerServer: Sendable {
             defer { use?.end() }
             let scope = BuildScope(build: "", traceparent: stream.traceparent, spans: spans)
             try await BuildScope.$current.withValue(scope) {
-                try await drains.own.work.during(service) { try await handler(stream, peer) }
+                try await drains.own.counting(service) { try await handler(stream, peer) }
             }
         } catch {
             failures.log.withLock {

@@ -7,12 +7,8 @@ internal import Tasks
 
 /// The client and server sides of the drain service, which lets a client of one node cordon or drain any member.
 struct DrainService: Sendable {
-    /// An operation on a member.
-    enum Action: Sendable {
-        case cordon(Bool)
-        /// Without a timeout, the member's own applies.
-        case drain(within: Duration?)
-    }
+    /// Cordons or uncordons a member if `cordon` is set, and otherwise drains it.
+    typealias Request = Peerbuild_Peer_V1_DrainRequest
 
     /// A draining node sends progress every second.
     static let idleTimeout = Duration.seconds(30)
@@ -20,19 +16,22 @@ struct DrainService: Sendable {
     let cluster: ClusterShell
     let own: NodeDrain
 
-    /// Performs the action on the member with that name or ID, or on this node if `name` is nil.
+    /// Performs the request on the member with that name or ID, or on this node if `name` is nil.
     ///
     /// - Throws: `NodeError.unknownMember`, `DrainError`, `CancellationError`, or the error of `onProgress`.
-    func request(_ name: String?, _ action: Action, onProgress: @escaping NodeDrain.Listener) async throws {
+    func send(_ request: Request, to name: String?, onProgress: @escaping NodeDrain.Listener) async throws {
         guard let name, name != "\(cluster.selfID)", name != cluster.name(of: cluster.selfID) else {
-            return try await perform(action, onProgress)
+            return try await perform(request, onProgress)
         }
         let members = cluster.upPeers.filter { $0.name == name || "\($0.id)" == name }
         guard let member = members.first else { throw NodeError.unknownMember(name) }
-        guard members.count == 1 else { throw DrainError.ambiguous(name, ids: members.map(\.id)) }
+        guard members.count == 1 else {
+            let ids = members.map { "\($0.id)" }.joined(separator: ", ")
+            throw DrainError("several nodes are named \"\(name)\"; select one by its ID: \(ids)")
+        }
         let stream = try await Self.awaiting(from: member) { try await cluster.open(.drain, to: member.id) }
         defer { stream.reset() }
-        try await Self.awaiting(from: member) { try await stream.send(Self.message(action)) }
+        try await Self.awaiting(from: member) { try await stream.send(request) }
         while true {
             let event = try await Self.awaiting(from: member) {
                 try await stream.receive(Peerbuild_Peer_V1_DrainEvent.self)
@@ -41,7 +40,7 @@ struct DrainService: Sendable {
             case .underWay(let text): try await onProgress(DrainProgress(.underWay, text))
             case .complete(let text): return try await onProgress(DrainProgress(.complete, text))
             case .incomplete(let text): return try await onProgress(DrainProgress(.incomplete, text))
-            case .failed(let reason): throw DrainError.refused(reason)
+            case .failed(let reason): throw DrainError(reason)
             case .done: return
             case nil: continue
             }
@@ -56,37 +55,25 @@ struct DrainService: Sendable {
             return try await withTimeout(idleTimeout, orThrow: timeoutError, body)
         } catch {
             try Task.checkCancellation()
-            throw DrainError.unanswered(member.name, cause: "\(error)")
+            throw DrainError(
+                "node \(member.name) has stopped or is unreachable (\(error)); "
+                    + "see `peerbuild status`, or address it with --addr")
         }
     }
 
-    private static func message(_ action: Action) -> Peerbuild_Peer_V1_DrainRequest {
-        .with {
-            switch action {
-            case .cordon(let isCordoned): $0.cordon = isCordoned
-            case .drain(let timeout):
-                if let timeout { $0.timeoutMilliseconds = UInt32(clamping: timeout.nanoseconds / 1_000_000) }
-            }
-        }
-    }
-
-    private func perform(_ action: Action, _ onProgress: NodeDrain.Listener) async throws {
-        switch action {
-        case .cordon(let isCordoned): try await own.setCordoned(isCordoned)
-        case .drain(let timeout): try await own.run(within: timeout, onProgress: onProgress)
-        }
+    private func perform(_ request: Request, _ onProgress: NodeDrain.Listener) async throws {
+        guard !request.hasCordon else { return try await own.setCordoned(request.cordon) }
+        let timeout = request.hasTimeoutMilliseconds ? Duration.milliseconds(request.timeoutMilliseconds) : nil
+        try await own.run(within: timeout, onProgress: onProgress)
     }
 
     /// Serves a peer's request.
     ///
     /// A drain ends as soon as its progress cannot be sent.
     func serve(_ stream: any PeerStream) async throws {
-        let request = try await stream.receive(Peerbuild_Peer_V1_DrainRequest.self, timeout: Self.idleTimeout)
-        let timeout = request.hasTimeoutMilliseconds ? Duration.milliseconds(request.timeoutMilliseconds) : nil
+        let request = try await stream.receive(Request.self, timeout: Self.idleTimeout)
         do {
-            try await perform(request.hasCordon ? .cordon(request.cordon) : .drain(within: timeout)) { progress in
-                try await stream.send(Self.message(progress))
-            }
+            try await perform(request) { try await stream.send(Self.message($0)) }
             if request.hasCordon { try await stream.send(Peerbuild_Peer_V1_DrainEvent.with { $0.done = true }) }
         } catch let error as DrainError {
             try await stream.send(Peerbuild_Peer_V1_DrainEvent.with { $0.failed = error.description })

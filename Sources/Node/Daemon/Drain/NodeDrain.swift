@@ -7,6 +7,7 @@ package import Interfaces
 internal import Logging
 internal import Scheduler
 internal import Solver
+internal import SwiftProtobuf
 internal import Synchronization
 
 /// Cordons, drains and uncordons this node.
@@ -23,7 +24,6 @@ final class NodeDrain: Sendable {
     private static let progressInterval = Duration.seconds(1)
 
     let admissionGate = AdmissionGate()
-    let work = PeerCallCounter()
     private let name: String
     /// The default timeout of a drain.
     private let timeout: Duration
@@ -31,6 +31,8 @@ final class NodeDrain: Sendable {
     private let peers: ClusterComponents
     private let executing: ExecutionParts
     private let builds: BuildController
+    /// The number of steps and exports that this node runs for other nodes.
+    private let peerCalls = Mutex(0)
     private let isStopping = Atomic(false)
     private let lastMessage = Mutex<String?>(nil)
 
@@ -50,9 +52,19 @@ final class NodeDrain: Sendable {
 
     /// Cordons the node, or returns it to service, which also ends a drain.
     func setCordoned(_ isCordoned: Bool) async throws(DrainError) {
-        guard isCordoned || !isStopping.load(ordering: .acquiring) else { throw .stopping(name) }
+        guard isCordoned || !isStopping.load(ordering: .acquiring) else {
+            throw DrainError("node \(name) is stopping; it returns to service when it is restarted")
+        }
         if !isCordoned { admissionGate.refusal = nil }
         await peers.cluster.setDraining(isCordoned)
+    }
+
+    /// Runs `body`, which serves a peer's call, and makes a drain wait for it if its service requires that.
+    func counting(_ service: PeerService, _ body: () async throws -> Void) async throws {
+        guard service.delaysDrain else { return try await body() }
+        peerCalls.withLock { $0 += 1 }
+        defer { peerCalls.withLock { $0 -= 1 } }
+        try await body()
     }
 
     /// Drains the node and reports the progress.
@@ -61,7 +73,7 @@ final class NodeDrain: Sendable {
     ///
     /// A drain with `beforeStop` cannot be undone.
     ///
-    /// - Throws: `DrainError.uncordoned`, `CancellationError`, or the error of `onProgress`.
+    /// - Throws: `DrainError` if it is uncordoned, `CancellationError`, or the error of `onProgress`.
     func run(within timeout: Duration?, beforeStop: Bool = false, onProgress: Listener) async throws {
         if beforeStop { isStopping.store(true, ordering: .releasing) }
         admissionGate.refusal =
@@ -100,7 +112,9 @@ final class NodeDrain: Sendable {
             var state = DrainState(timeout: timeout)
             var (isReplicating, reportedAt, wakeup) = (false, began, Wakeup.poll)
             while true {
-                guard admissionGate.refusal != nil else { throw DrainError.uncordoned(name) }
+                guard admissionGate.refusal != nil else {
+                    throw DrainError("node \(name) was uncordoned before its drain finished")
+                }
                 let status = status(isReplicating: isReplicating)
                 for action in state.actions(for: status, after: .now - began) {
                     switch action {
@@ -139,7 +153,7 @@ final class NodeDrain: Sendable {
         status.builds = max(builds.views.count, admissionGate.activeClients(at: .now))
         // Steps whose coordinator was lost have a slot but no stream.
         let slots = executing.slots.current
-        status.steps = max(work.count, slots.running + slots.queued)
+        status.steps = max(peerCalls.withLock { $0 }, slots.running + slots.queued)
         status.resultCount = executing.counters.current.verticesExecuted
         status.hasTargets = !peers.cluster.peersInService.isEmpty
         status.isReplicating = isReplicating
@@ -148,25 +162,10 @@ final class NodeDrain: Sendable {
 }
 
 /// The reason why a node was not drained or uncordoned.
-enum DrainError: Error, CustomStringConvertible {
-    case stopping(String)
-    case uncordoned(String)
-    case ambiguous(String, ids: [PeerID])
-    case unanswered(String, cause: String)
-    case refused(String)
+struct DrainError: Error, CustomStringConvertible {
+    let description: String
 
-    var description: String {
-        switch self {
-        case .stopping(let node): "node \(node) is stopping; it returns to service when it is restarted"
-        case .uncordoned(let node): "node \(node) was uncordoned before its drain finished"
-        case .ambiguous(let node, let ids):
-            "several nodes are named \"\(node)\"; select one by its ID: \(ids.map { "\($0)" }.joined(separator: ", "))"
-        case .unanswered(let node, let cause):
-            "node \(node) has stopped or is unreachable (\(cause)); "
-                + "see `peerbuild status`, or address it with --addr"
-        case .refused(let reason): reason
-        }
-    }
+    init(_ description: String) { self.description = description }
 }
 
 /// Formats the progress of a drain.
@@ -222,14 +221,16 @@ extension Node {
     package var admissionGate: AdmissionGate { server.drains.own.admissionGate }
 
     package func setDraining(node name: String, _ draining: Bool) async throws {
-        try await server.drains.request(name, .cordon(draining)) { _ in }
+        try await server.drains.send(.with { $0.cordon = draining }, to: name) { _ in }
     }
 
     package func drain(
         node name: String?, within timeout: Duration?,
         onProgress: @escaping @Sendable (DrainProgress) async throws -> Void
     ) async throws {
-        try await server.drains.request(name, .drain(within: timeout), onProgress: onProgress)
+        var request = DrainService.Request()
+        if let timeout { request.timeoutMilliseconds = UInt32(clamping: timeout.nanoseconds / 1_000_000) }
+        try await server.drains.send(request, to: name, onProgress: onProgress)
     }
 
     /// Drains the node before shutdown and logs the progress.
@@ -243,22 +244,5 @@ extension Node {
             let hint = progress.state == .underWay ? "; a second signal stops it at once" : ""
             logger.notice("\(progress.text)\(hint)")
         }
-    }
-}
-
-/// Counts the steps and exports that this node runs for other nodes.
-///
-/// A drain waits for them.
-final class PeerCallCounter: Sendable {
-    private let calls = Mutex(0)
-
-    var count: Int { calls.withLock { $0 } }
-
-    /// Counts the call while `body` serves it, if its service delays a drain.
-    func during(_ service: PeerService, _ body: () async throws -> Void) async throws {
-        guard service.delaysDrain else { return try await body() }
-        calls.withLock { $0 += 1 }
-        defer { calls.withLock { $0 -= 1 } }
-        try await body()
     }
 }
