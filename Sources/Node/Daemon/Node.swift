@@ -97,12 +97,16 @@ package final class Node: Sendable {
 
         history = try Self.history(
             settings, root.stores, executing, hasClusterKey: hasClusterKey, cluster: peers.cluster, jobs: jobs, logger)
-        server = PeerServer(
+        let drain = NodeDrain(settings, stores: root.stores, peers: peers, executing: executing, builds: builds)
+        var server = PeerServer(
             stores: root.stores, peers: peers, executing: executing, coordinator: coordinator, history: history.server,
-            dashboard: peers.dashboardService(root.stores, jobs),
-            drain: NodeDrain(settings, stores: root.stores, peers: peers, executing: executing, builds: builds),
+            dashboard: DashboardService(
+                root: root.path, records: root.stores.records, digests: peers.digests, dialer: peers.cluster, jobs: jobs
+            ), drains: DrainService(cluster: peers.cluster, own: drain),
             doctor: Doctor(settings, peers: peers, executing: executing, steps: steps),
             spans: settings.process.spans, logger: logger)
+        server.services = server.registry()
+        self.server = server
         machine = MachineSampler(root: root.path)
         joinDeadline = Mutex(settings.cluster.join.isEmpty ? nil : .now + settings.cluster.seedTimeout)
         addressAnnouncer = Mutex(AddressAnnouncer(peers.announcedAddresses))

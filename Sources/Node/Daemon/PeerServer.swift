@@ -28,72 +28,44 @@ struct PeerServer: Sendable {
     /// Until it arrives, the stream occupies one of the transfer slots.
     static let pullRequestTimeout = Duration.seconds(10)
 
-    let cluster: ClusterShell
-    let drains: DrainService
-    let digests: CacheMapShell
-    let keys: KeyShell
-    let stalls: StallMonitor
-    let snapshots: SnapshotStore
-    let blobs: ContentStore
-    let replicaReceiver: ReplicaReceiver
+    let stores: NodeStores
+    let peers: ClusterComponents
     let executing: ExecutionParts
-    let execution: ExecutionService
-    let exports: PeerExportService
-    let sessions: SessionServer
-    let contents: ContentDigests
-    let copies: ContextReplicator
-    let times: DurationSharing
-    let scheduler: SchedulerShell
+    let coordinator: Coordinator
     let history: HistoryServer
     let dashboard: DashboardService
+    let drains: DrainService
     let doctor: Doctor
+    let spans: SpanQueue?
     let logger: Logger
-    private let spans: SpanQueue?
     private let failures = FailureLog()
-    private(set) var services = PeerServiceRegistry()
-
-    init(
-        stores: NodeStores, peers: ClusterComponents, executing: ExecutionParts, coordinator: Coordinator,
-        history: HistoryServer,
-        dashboard: DashboardService, drain: NodeDrain, doctor: Doctor, spans: SpanQueue?, logger: Logger
-    ) {
-        (cluster, digests, keys) = (peers.cluster, peers.digests, peers.keys)
-        stalls = peers.stalls
-        (snapshots, blobs) = (stores.snapshots, stores.blobs)
-        drains = DrainService(cluster: peers.cluster, own: drain)
-        replicaReceiver = ReplicaReceiver(
-            stores: stores, records: executing.records, fetcher: executing.fetcher, cluster: peers.cluster,
-            digests: peers.digests)
-        self.executing = executing
-        execution = ExecutionService(
-            executor: executing.executor, dialer: peers.cluster,
-            clients: { [solver = coordinator.solver] in await solver.session(of: $0) })
-        (exports, sessions, contents) = (executing.exports, coordinator.sessions, coordinator.contents)
-        (copies, times, scheduler) = (coordinator.contextReplicator, coordinator.times, coordinator.scheduler)
-        self.history = history
-        self.spans = spans
-        self.dashboard = dashboard
-        self.doctor = doctor
-        self.logger = logger
-        services = registry()
-    }
+    /// The result of `registry`, once the node has stored it.
+    var services = PeerServiceRegistry()
 
     /// Registers every peer service with its handler.
-    private func registry() -> PeerServiceRegistry {
+    func registry() -> PeerServiceRegistry {
+        let (cluster, exports) = (peers.cluster, executing.exports)
+        let execution = ExecutionService(
+            executor: executing.executor, dialer: cluster,
+            clients: { [solver = coordinator.solver] in await solver.session(of: $0) })
+        let replicaReceiver = ReplicaReceiver(
+            stores: stores, records: executing.records, fetcher: executing.fetcher, cluster: cluster,
+            digests: peers.digests)
+
         var services = PeerServiceRegistry()
         services.register(.gossip) { stream, _ in try await cluster.serveExchange(stream) }
-        services.register(.keys) { stream, _ in try await keys.serve(stream) }
-        services.register(.echo) { await stalls.serve($0, from: $1) }
+        services.register(.keys) { stream, _ in try await peers.keys.serve(stream) }
+        services.register(.echo) { await peers.stalls.serve($0, from: $1) }
 
-        services.register(unary: .offer) { request, _ in try await scheduler.serve(request) }
-        services.register(unary: .times) { request, _ in try await times.serve(request) }
+        services.register(unary: .offer) { request, _ in try await coordinator.scheduler.serve(request) }
+        services.register(unary: .times) { request, _ in try await coordinator.times.serve(request) }
         services.register(.claim) { try await executing.claimServer.serve($0, from: $1) }
         services.register(.execute) { stream, _ in try await execution.serve(stream) }
         services.register(.export) { stream, _ in try await exports.serve(stream) }
         services.register(.cachePush) { stream, _ in try await CachePushService(exports).serve(stream) }
-        services.register(.session) { stream, _ in try await sessions.serve(stream) }
+        services.register(.session) { stream, _ in try await coordinator.sessions.serve(stream) }
 
-        services.register(.digests) { stream, _ in try await digests.serve(stream) }
+        services.register(.digests) { stream, _ in try await peers.digests.serve(stream) }
         services.register(unary: .have) { request, _ in try have(request) }
         services.register(unary: .content) { request, _ in try await content(request) }
         services.register(unary: .lease) { request, _ in try lease(request) }
@@ -101,7 +73,7 @@ struct PeerServer: Sendable {
         services.register(.invalidations) { stream, _ in try await executing.records.invalidations.serve(stream) }
         services.register(.copies) { try await replicaReceiver.serve($0, from: $1) }
         services.register(.mounts) { try await executing.mounts.serve($0, from: $1) { cluster.isDraining } }
-        services.register(.directories) { try await copies.serve($0, from: $1) }
+        services.register(.directories) { try await coordinator.contextReplicator.serve($0, from: $1) }
 
         services.register(.layer) { stream, _ in try await layer(stream) }
         services.register(.blob) { stream, _ in try await blob(stream) }
@@ -130,7 +102,7 @@ struct PeerServer: Sendable {
             return stream.reset()
         }
         do {
-            let use = service.pinsBlobs ? blobs.lease() : nil
+            let use = service.pinsBlobs ? stores.blobs.lease() : nil
             defer { use?.end() }
             let scope = BuildScope(build: "", traceparent: stream.traceparent, spans: spans)
             try await BuildScope.$current.withValue(scope) {
@@ -140,7 +112,7 @@ struct PeerServer: Sendable {
             failures.log.withLock {
                 $0.log(
                     .failure(service, peer), to: logger, .debug, "a call from a peer failed",
-                    ["service": "\(name)", "from": "\(cluster.name(of: peer))", "error": "\(error)"])
+                    ["service": "\(name)", "from": "\(peers.cluster.name(of: peer))", "error": "\(error)"])
             }
             stream.reset()
         }
@@ -171,7 +143,7 @@ struct PeerServer: Sendable {
         let chain = try PeerMessage.chain(request.chain) ?? .scratch
         do {
             response.digest = Data(
-                try await executing.integrity.checking { try contents.digest(chain, selections) }.bytes)
+                try await executing.integrity.checking { try coordinator.contents.digest(chain, selections) }.bytes)
         } catch let error where error is SnapshotError || error is CorruptDataError {
             // This node lacks the snapshot, so the requester tries another holder.
             throw error
@@ -203,12 +175,9 @@ struct PeerServer: Sendable {
 
     private func layer(_ stream: any PeerStream) async throws {
         let id = try await requestedDigest(stream)
-        guard snapshots.contains(id) else {
-            stream.reset()
-            return
-        }
+        guard stores.snapshots.contains(id) else { return stream.reset() }
         let counters = executing.counters
-        try await LayerServer(of: snapshots).serve(id, on: stream) {
+        try await LayerServer(of: stores.snapshots).serve(id, on: stream) {
             counters.add(\.layerBytesServed, UInt64($0))
         } onReadFailure: {
             _ = try? await executing.integrity.verify([id])
@@ -225,12 +194,9 @@ struct PeerServer: Sendable {
 
     private func blob(_ stream: any PeerStream) async throws {
         let digest = try await requestedDigest(stream)
-        guard blobs.contains(digest) else {
-            stream.reset()
-            return
-        }
-        executing.counters.add(\.layerBytesServed, UInt64(try blobs.size(of: digest)))
-        try await blobs.serveBlob(digest, on: stream)
+        guard stores.blobs.contains(digest) else { return stream.reset() }
+        executing.counters.add(\.layerBytesServed, UInt64(try stores.blobs.size(of: digest)))
+        try await stores.blobs.serveBlob(digest, on: stream)
     }
 }
 

@@ -37,6 +37,8 @@ final class ClusterItems: DashboardStream {
     private let dialer: any PeerDialer
     private let subscribers: SubscriberCount
     private let state = Mutex(State())
+    /// The nodes whose lines are being streamed.
+    private let followed = Mutex<Set<PeerID>>([])
 
     init(own: LocalItems, dialer: any PeerDialer, jobs: TaskRegistry) {
         self.own = own
@@ -100,13 +102,12 @@ final class ClusterItems: DashboardStream {
     // MARK: While there are viewers
 
     private func aggregate() async {
-        let followed = Followed()
         await withDiscardingTaskGroup { group in
-            group.addTask { [self] in await follow(dialer.selfID, followed) }
+            group.addTask { [self] in await follow(dialer.selfID) }
             var shown: Set<String> = []
             while subscribers.hasSubscribers {
-                for peer in dialer.livePeers.map(\.id) where followed.peers.withLock({ $0.insert(peer).inserted }) {
-                    group.addTask { [self] in await follow(peer, followed) }
+                for peer in dialer.livePeers.map(\.id) where followed.withLock({ $0.insert(peer).inserted }) {
+                    group.addTask { [self] in await follow(peer) }
                 }
                 show(await own.node?.members() ?? [], after: &shown)
                 try? await Task.sleep(for: Self.membersInterval)
@@ -116,13 +117,9 @@ final class ClusterItems: DashboardStream {
         state.withLock { $0 = State(count: $0.count) }
     }
 
-    private final class Followed: Sendable {
-        let peers = Mutex<Set<PeerID>>([])
-    }
-
     /// Streams a node's lines for as long as it is alive.
-    private func follow(_ peer: PeerID, _ followed: Followed) async {
-        defer { followed.peers.withLock { _ = $0.remove(peer) } }
+    private func follow(_ peer: PeerID) async {
+        defer { followed.withLock { _ = $0.remove(peer) } }
         let source = "\(peer)"
         var delay = Self.retryDelay.first
         while dialer.isLive(peer), !Task.isCancelled {

@@ -1,3 +1,4 @@
+package import CacheRecords
 package import Cluster
 package import ClusterModel
 package import DashboardModel
@@ -22,9 +23,11 @@ package final class DashboardService: BuildObserver {
     /// Stores the savings in a file below `root`.
     ///
     /// The node's state is published only after `show`.
-    package init(root: String, costs: StepCosts, dialer: any PeerDialer, jobs: TaskRegistry) {
+    package init(
+        root: String, records: RecordStore, digests: CacheMapShell, dialer: any PeerDialer, jobs: TaskRegistry
+    ) {
         self.jobs = jobs
-        savings = SavingsStore(path: root + "/savings", costs: costs, dialer: dialer)
+        savings = SavingsStore(path: root + "/savings", records: records, digests: digests, dialer: dialer)
         own = LocalItems(savings: savings, jobs: jobs)
         all = ClusterItems(own: own, dialer: dialer, jobs: jobs)
         links = DashboardLinks(dialer: dialer)

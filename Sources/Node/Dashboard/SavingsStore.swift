@@ -1,10 +1,12 @@
+internal import CacheMap
+internal import CacheRecords
 internal import Cluster
-package import ClusterModel
+internal import ClusterModel
 internal import DashboardModel
 internal import Foundation
 internal import Gossip
 internal import Interfaces
-package import OCI
+internal import OCI
 internal import SwiftProtobuf
 internal import Synchronization
 
@@ -20,13 +22,15 @@ final class SavingsStore: Sendable {
     static let keysMax = 1_024
 
     private let path: String
-    private let costs: StepCosts
+    private let records: RecordStore
+    private let digests: CacheMapShell
     private let dialer: any PeerDialer
     private let state: Mutex<(hours: HourlySavings, isWritten: Bool)>
 
-    init(path: String, costs: StepCosts, dialer: any PeerDialer) {
+    init(path: String, records: RecordStore, digests: CacheMapShell, dialer: any PeerDialer) {
         self.path = path
-        self.costs = costs
+        self.records = records
+        self.digests = digests
         self.dialer = dialer
         state = Mutex((HourlySavings(text: (try? String(contentsOfFile: path, encoding: .utf8)) ?? ""), true))
     }
@@ -66,7 +70,7 @@ final class SavingsStore: Sendable {
         var wanted: [PeerID: [Int]] = [:]
         let peers = dialer.livePeers
         let unknown = keys.indices.filter { known[$0] == 0 }
-        for (index, holders) in zip(unknown, await costs.holders(unknown.map { keys[$0] })) {
+        for (index, holders) in zip(unknown, await digests.holders(of: unknown.map { CacheKey(keys[$0]) })) {
             for peer in peers where peer.name == nodes[index] || holders.contains(peer.id) {
                 wanted[peer.id, default: []].append(index)
             }
@@ -83,7 +87,10 @@ final class SavingsStore: Sendable {
     }
 
     /// Returns the run time in this node's record for the key, or 0 if there is none.
-    func milliseconds(of key: Digest) -> UInt32 { UInt32(exactly: (costs.seconds(key) * 1_000).rounded(.up)) ?? 0 }
+    func milliseconds(of key: Digest) -> UInt32 {
+        let seconds = (try? records.cost(of: CacheKey(key))) ?? 0
+        return UInt32(exactly: (seconds * 1_000).rounded(.up)) ?? 0
+    }
 
     /// Writes the counts if they have changed.
     ///
@@ -91,21 +98,5 @@ final class SavingsStore: Sendable {
     func write() {
         guard let text = state.withLock({ exchange(&$0.isWritten, with: true) ? nil : $0.hours.text }) else { return }
         try? Data(text.utf8).write(to: URL(filePath: path))
-    }
-}
-
-/// Looks up the run times of cached steps.
-package struct StepCosts: Sendable {
-    let seconds: @Sendable (Digest) -> Double
-    let holders: @Sendable ([Digest]) async -> [[PeerID]]
-
-    /// `seconds` reads this node's record, and returns 0 without one.
-    ///
-    /// `holders` returns the peers that may have each record.
-    package init(
-        seconds: @escaping @Sendable (Digest) -> Double, holders: @escaping @Sendable ([Digest]) async -> [[PeerID]]
-    ) {
-        self.seconds = seconds
-        self.holders = holders
     }
 }

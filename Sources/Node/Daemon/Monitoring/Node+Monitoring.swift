@@ -1,5 +1,3 @@
-internal import CacheMap
-internal import CacheRecords
 internal import Cluster
 internal import ClusterCache
 internal import ClusterModel
@@ -10,7 +8,6 @@ internal import Execution
 internal import Files
 internal import GarbageCollection
 internal import Interfaces
-internal import OCI
 internal import Snapshots
 internal import Synchronization
 package import Telemetry
@@ -70,17 +67,5 @@ extension Node: DashboardSource {
         snapshot.warnings = await peers.cluster.warnings
         if let lack = executing.health.missing { snapshot.warnings.insert("cannot run steps: \(lack)", at: 0) }
         return snapshot
-    }
-}
-
-extension ClusterComponents {
-    /// Creates the node's dashboard service.
-    func dashboardService(_ stores: NodeStores, _ jobs: TaskRegistry) -> DashboardService {
-        let costs = StepCosts {
-            (try? stores.records.cost(of: CacheKey($0))) ?? 0
-        } holders: { [digests] keys in
-            await digests.holders(of: keys.map { CacheKey($0) })
-        }
-        return DashboardService(root: stores.root, costs: costs, dialer: cluster, jobs: jobs)
     }
 }
