@@ -1,7 +1,7 @@
 internal import Cluster
 internal import ClusterModel
-internal import DashboardModel
-internal import Interfaces
+package import DashboardModel
+package import Interfaces
 internal import Synchronization
 
 /// The dashboard lines about this node: its builds, transfers, disk and savings.
@@ -74,7 +74,7 @@ final class LocalItems: Sendable {
             defer { samples += 1 }
             if let node {
                 let lines =
-                    samples.isMultiple(of: Self.samplesPerSnapshot) ? [await node.snapshot().line, savings.line] : []
+                    samples.isMultiple(of: Self.samplesPerSnapshot) ? [await node.healthLine(), savings.line] : []
                 // Read the running builds first. A build that ends meanwhile is then in both lists, never in neither.
                 let running = node.timelines
                 let (all, recent) = (running + ended.withLock { $0.reversed() }, node.pulls.pulls)
@@ -102,4 +102,16 @@ final class LocalItems: Sendable {
             table.set(line.bytes, for: line.key)
         }
     }
+}
+
+/// The state of a node that the dashboard reads.
+package protocol DashboardSource: AnyObject, Sendable {
+    /// The running builds that the node coordinates.
+    var timelines: [BuildTimeline] { get }
+    /// The recent transfers from other nodes.
+    var pulls: RecentPulls { get }
+    /// Samples the node's disk, drain and warnings, as the line with the key `n`.
+    func healthLine() async -> ItemLine
+    /// All members as the node sees them.
+    func members() async -> [MemberView]
 }

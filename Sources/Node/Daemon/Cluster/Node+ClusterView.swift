@@ -20,7 +20,7 @@ extension Node: ClusterView {
         let stalls = peers.cluster.stalls
         return all.map { member in
             var view = MemberView(
-                name: member.name, id: "\(member.id)", address: "\(member.address)", state: Self.name(of: member.state))
+                name: member.name, id: "\(member.id)", address: "\(member.address)", state: "\(member.state)")
             view.incarnation = UInt64(member.incarnation)
             view.slots = member.slots
             view.running = Int(member.load.running)
@@ -53,34 +53,24 @@ extension Node: ClusterView {
     private static let cpuBusyMax = 255.0
 
     private static func conditions(of member: Member, keySet: UInt16) -> [String] {
+        guard member.isUp else { return [] }
         var conditions: [String] = []
-        if member.isUp {
-            switch member.condition {
-            case .well: break
-            case .stalled: conditions.append("stalled")
-            case .udpBlocked: conditions.append("udp-blocked")
-            }
-            let flags = member.load.flags
-            if flags.contains(.stalled), member.condition != .stalled { conditions.append("stalled") }
-            if flags.contains(.udpBlocked), member.condition != .udpBlocked { conditions.append("udp-blocked") }
-            if flags.contains(.addressMismatch) { conditions.append("address-doubtful") }
-            if flags.contains(.draining) { conditions.append("draining") }
-            if member.load.hasFoundCorruption { conditions.append("corruption-found") }
-            if member.load.isDiskLow { conditions.append("disk-low") }
-            if member.metadata.capabilities.contains(.noStepNetwork) { conditions.append("no-step-network") }
-            if let fault = member.load.fault { conditions += ["unable", fault.condition] }
-            if member.load.keySet != keySet, member.loadAt != nil { conditions.append("key-set-differs") }
+        switch member.condition {
+        case .well: break
+        case .stalled: conditions.append("stalled")
+        case .udpBlocked: conditions.append("udp-blocked")
         }
+        let flags = member.load.flags
+        if flags.contains(.stalled), member.condition != .stalled { conditions.append("stalled") }
+        if flags.contains(.udpBlocked), member.condition != .udpBlocked { conditions.append("udp-blocked") }
+        if flags.contains(.addressMismatch) { conditions.append("address-doubtful") }
+        if flags.contains(.draining) { conditions.append("draining") }
+        if member.load.hasFoundCorruption { conditions.append("corruption-found") }
+        if member.load.isDiskLow { conditions.append("disk-low") }
+        if member.metadata.capabilities.contains(.noStepNetwork) { conditions.append("no-step-network") }
+        if let fault = member.load.fault { conditions += ["unable", fault.condition] }
+        if member.load.keySet != keySet, member.loadAt != nil { conditions.append("key-set-differs") }
         return conditions
-    }
-
-    private static func name(of state: Member.State) -> String {
-        switch state {
-        case .alive: "alive"
-        case .suspect: "suspect"
-        case .dead: "dead"
-        case .left: "left"
-        }
     }
 
     package func builds() async -> [BuildView] { builds.views }

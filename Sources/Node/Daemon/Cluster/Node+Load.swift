@@ -20,13 +20,12 @@ extension Node {
             await reportLoad()
             await refreshBlockedPorts()
             await peers.stalls.poll()
-            do {
-                try await Task.sleep(for: Self.loadReportInterval)
-            } catch {
-                return
-            }
+            try? await Task.sleep(for: Self.loadReportInterval)
         }
     }
+
+    /// Returns the load of the cluster as this node sees it.
+    package func clusterLoad() async -> ClusterLoad { ClusterLoad(members: await peers.cluster.allMembers) }
 
     func reportLoad() async {
         let capabilities = executing.runner.capabilities.node.capabilities
@@ -66,8 +65,6 @@ package struct ClusterLoad: Hashable, Sendable {
         package var running = 0
         /// The slots of the nodes that accept new steps.
         package var slots = 0
-
-        package init() {}
     }
 
     /// By `os/architecture`: the native platform of the node that has a step, or that an unplaced step needs.
@@ -98,9 +95,4 @@ package struct ClusterLoad: Hashable, Sendable {
             }
         }
     }
-}
-
-extension Node {
-    /// Returns the load of the cluster as this node sees it.
-    package func clusterLoad() async -> ClusterLoad { ClusterLoad(members: await peers.cluster.allMembers) }
 }

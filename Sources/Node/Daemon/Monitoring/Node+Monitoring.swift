@@ -21,13 +21,6 @@ extension Node {
     /// The counters since startup.
     package var meters: MetricCounters { executing.counters.meters }
 
-    /// The counts since startup of corrupt items by kind, results revoked because of them, and bytes read by the scrub.
-    package var integrityCounts: (found: [String: UInt64], revoked: UInt64, scrubbedBytes: UInt64) {
-        let counts = executing.integrity.counts
-        let found = StoreIntegrity.Kind.allCases.map { ($0.rawValue, counts.found[$0, default: 0]) }
-        return (Dictionary(uniqueKeysWithValues: found), counts.revoked, counts.scrubbedBytes)
-    }
-
     /// The queue of spans for the collector, or nil without a collector.
     package var spans: SpanQueue? { settings.process.spans }
 
@@ -59,13 +52,20 @@ extension Node: DashboardSource {
 
     package var pulls: RecentPulls { executing.counters.pulls }
 
-    package func snapshot() async -> NodeSnapshot {
-        var snapshot = NodeSnapshot()
-        snapshot.disk = FileSystem.space(at: root.path)
-        snapshot.cacheBytes = Int64(clamping: root.stores.snapshots.totals.bytes)
-        snapshot.drain = admissionGate.refusal == nil ? nil : server.drains.own.lastProgress
-        snapshot.warnings = await peers.cluster.warnings
-        if let lack = executing.health.missing { snapshot.warnings.insert("cannot run steps: \(lack)", at: 0) }
-        return snapshot
+    /// Free space is rounded to this, so that a busy disk does not change the line constantly.
+    private static let freeSpaceStep: Int64 = 1 << 20
+    private static let shownWarningsMax = 8
+
+    package func healthLine() async -> ItemLine {
+        var line = ItemLine("n")
+        let disk = FileSystem.space(at: root.path)
+        line.add("free", number: disk.map { $0.free / Self.freeSpaceStep * Self.freeSpaceStep })
+        line.add("disk", number: disk?.total)
+        line.add("cache", number: Int64(clamping: root.stores.snapshots.totals.bytes))
+        line.add("drain", admissionGate.refusal == nil ? nil : server.drains.own.lastProgress)
+        var warnings = await peers.cluster.warnings
+        if let lack = executing.health.missing { warnings.insert("cannot run steps: \(lack)", at: 0) }
+        line.add("warnings", texts: Array(warnings.prefix(Self.shownWarningsMax)))
+        return line
     }
 }

@@ -1,3 +1,5 @@
+internal import ClusterCache
+internal import Execution
 internal import HTTPServing
 internal import Interfaces
 internal import Telemetry
@@ -122,9 +124,11 @@ struct NodeMetrics: Sendable {
         }
         text.add("peerbuild_collection_seconds", "Duration of garbage collections.", [([:], meters.gcDurations)])
         text.add("peerbuild_collection_freed_bytes_total", "Bytes that garbage collection freed.", meters.gcFreedBytes)
-        let integrity = node.integrityCounts
+        let integrity = node.executing.integrity.counts
+        let found = StoreIntegrity.Kind.allCases.map { ($0.rawValue, integrity.found[$0, default: 0]) }
         text.add(
-            "peerbuild_corruptions_total", "Corrupt items that this node quarantined.", by: "kind", integrity.found)
+            "peerbuild_corruptions_total", "Corrupt items that this node quarantined.", by: "kind",
+            Dictionary(uniqueKeysWithValues: found))
         text.add(
             "peerbuild_corruption_revoked_total", "Cache keys revoked because their steps read corrupt data.",
             integrity.revoked)

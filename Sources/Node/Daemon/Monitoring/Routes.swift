@@ -28,7 +28,7 @@ package struct Routes: Sendable {
         case "/livez": return .text("ok")
         case "/readyz" where node.admissionGate.refusal != nil: return .text("draining", status: 503)
         case "/readyz": return node.isJoining ? .text("joining", status: 503) : .text("ok")
-        case "/api/v1/load": return LoadReport.response(await node.clusterLoad(), platform: request.query["platform"])
+        case "/api/v1/load": return await node.clusterLoad().response(platform: request.query["platform"])
         case "/metrics": return await metrics.response()
         default: return await dashboard.respond(request) ?? .text("not found", status: 404)
         }

@@ -1,0 +1,24 @@
+internal import GoFormats
+internal import HTTPServing
+
+extension ClusterLoad {
+    /// The JSON document of `/api/v1/load`, for autoscalers: the totals and all platforms, or one `platform`.
+    ///
+    /// An unknown platform has zeros.
+    func response(platform: String?) -> HTTPServerResponse {
+        if let platform, platform.split(separator: "/").count != 2 {
+            return .text("the platform must be OS/ARCHITECTURE, such as linux/arm64", status: 400)
+        }
+        let all = JSONValue(sorting: platforms.mapValues { Self.json($0) })
+        let report = platform.map { Self.json(platforms[$0] ?? Counts()) } ?? Self.json(total, platforms: all)
+        return HTTPServerResponse(type: "application/json", body: .bytes(report.compact))
+    }
+
+    /// The demand is the number of slots that the cluster could use now.
+    private static func json(_ counts: Counts, platforms: JSONValue? = nil) -> JSONValue {
+        JSONValue([
+            "demand": counts.queued + counts.running, "platforms": platforms, "queued": counts.queued,
+            "running": counts.running, "slots": counts.slots,
+        ])
+    }
+}
