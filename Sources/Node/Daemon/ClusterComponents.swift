@@ -6,6 +6,7 @@ internal import ClusterKeys
 internal import ClusterModel
 internal import Execution
 internal import Gossip
+internal import Interfaces
 internal import Logging
 internal import OCI
 internal import Sodium
@@ -33,8 +34,8 @@ struct ClusterComponents: Sendable {
     ///
     /// An eviction is announced this long in advance.
     let gossipPeriod: Duration
-    /// Fires when the load record needs an update.
-    let loadSignal = LoadSignal()
+    /// Updates the load record, once the node is fully initialized.
+    let reportLoad = Promise<@Sendable () async -> Void>()
 
     /// Binds the peer port.
     ///
@@ -72,7 +73,7 @@ struct ClusterComponents: Sendable {
         cluster = ClusterShell(selfID: root.selfID, own: membership.own, shell: shell, links: links, logger: logger)
         stalls = StallMonitor(cluster: cluster, links: links, jobs: jobs, logger: logger)
 
-        let loadChanged = { @Sendable [loadSignal] in await loadSignal.fire() }
+        let loadChanged = { @Sendable [reportLoad] () async -> Void in await (try? reportLoad.outcome?.get())?() }
         let makeExchange = Self.exchangeMaker(settings, root, membership, period: gossip.period)
         let savedMap = root.path + "/cache-map"
         digests = CacheMapShell(
@@ -167,12 +168,4 @@ struct ClusterComponents: Sendable {
                 hashKey: hashKey, settings: exchange)
         }
     }
-}
-
-/// Lets the cache map and the key ring request a load report before the node is fully initialized.
-actor LoadSignal {
-    private var action: (@Sendable () async -> Void)?
-
-    func set(_ action: @escaping @Sendable () async -> Void) { self.action = action }
-    func fire() async { await action?() }
 }

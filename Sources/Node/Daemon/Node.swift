@@ -171,7 +171,7 @@ package final class Node: Sendable {
 
     /// Connects the components to each other and to the node, which is now fully initialized.
     private func connectComponents() async {
-        await peers.loadSignal.set { [weak self] in await self?.reportLoad() }
+        peers.reportLoad.fulfil { [weak self] in await self?.reportLoad() }
         await peers.digests.start { [server] in server.answer($0) }
         await executing.records.invalidations.start { [weak solver = coordinator.solver] in
             await solver?.invalidated($0)

@@ -20,7 +20,7 @@ extension Node: ClusterView {
         let stalls = peers.cluster.stalls
         return all.map { member in
             var view = MemberView(
-                name: member.name, id: "\(member.id)", address: "\(member.address)", state: "\(member.state)")
+                name: member.name, id: "\(member.id)", address: "\(member.address)", state: Self.name(of: member.state))
             view.incarnation = UInt64(member.incarnation)
             view.slots = member.slots
             view.running = Int(member.load.running)
@@ -71,6 +71,15 @@ extension Node: ClusterView {
         if let fault = member.load.fault { conditions += ["unable", fault.condition] }
         if member.load.keySet != keySet, member.loadAt != nil { conditions.append("key-set-differs") }
         return conditions
+    }
+
+    private static func name(of state: Member.State) -> String {
+        switch state {
+        case .alive: "alive"
+        case .suspect: "suspect"
+        case .dead: "dead"
+        case .left: "left"
+        }
     }
 
     package func builds() async -> [BuildView] { builds.views }

@@ -19,13 +19,17 @@ package final class StoreVerification: Sendable {
     package init(root: String, quarantining: Bool) throws {
         self.root = root
         guard FileManager.default.fileExists(atPath: root + "/snapshots") else {
-            throw StoreVerificationError.noStore(root: root)
+            throw StoreVerificationError(description: "\(root) has no store; pass the --root directory of a node")
         }
         try RootOwnership(root: root).check()
         do {
             lock = try RootLock(root: root)
         } catch NodeError.rootInUse {
-            guard !quarantining else { throw StoreVerificationError.nodeRuns(root: root) }
+            guard !quarantining else {
+                throw StoreVerificationError(
+                    description: "a node is running on \(root); stop it before --repair. "
+                        + "Without --repair, verification also works while it runs")
+            }
             lock = nil
             snapshots = try SnapshotStore(reading: root + "/snapshots")
             content = ContentStore(reading: root + "/content")
@@ -63,13 +67,13 @@ package final class StoreVerification: Sendable {
     /// Returns all blobs in digest order: compressed layers, manifests, image configs and downloads.
     package func blobs() throws -> [Digest] { try content.list() }
 
-    /// Rehashes a blob.
+    /// Rehashes a blob, and returns the size of its file and a description of any corruption.
     ///
     /// Returns nil if the node has evicted it meanwhile.
     ///
     /// With `quarantining`, a corrupt blob is deleted. When the node needs it, it fetches it from a peer or its
     /// registry.
-    package func verify(blob: Digest, quarantining: Bool) throws -> VerifiedBlob? {
+    package func verify(blob: Digest, quarantining: Bool) throws -> (bytes: Int64, damage: String?)? {
         let reader: BlobReader
         do throws(ContentStoreError) { reader = try content.reader(of: blob) } catch {
             if case .notFound = error { return nil }
@@ -77,29 +81,11 @@ package final class StoreVerification: Sendable {
         }
         let damage = try reader.damage()
         if quarantining, damage != nil { try content.delete(reader) }
-        return VerifiedBlob(bytes: reader.size, damage: damage?.description)
+        return (reader.size, damage?.description)
     }
-}
-
-/// The result of rehashing a blob.
-package struct VerifiedBlob: Sendable, Hashable {
-    /// The size of its file.
-    package let bytes: Int64
-    /// A description of the blob, its file and the corruption, or nil if the blob is intact.
-    package let damage: String?
 }
 
 /// The reason why a store cannot be verified or repaired.
-package enum StoreVerificationError: Error, CustomStringConvertible {
-    case nodeRuns(root: String)
-    case noStore(root: String)
-
-    package var description: String {
-        switch self {
-        case .noStore(let root): "\(root) has no store; pass the --root directory of a node"
-        case .nodeRuns(let root):
-            "a node is running on \(root); stop it before --repair. "
-                + "Without --repair, verification also works while it runs"
-        }
-    }
+package struct StoreVerificationError: Error, CustomStringConvertible {
+    package let description: String
 }
