@@ -1,5 +1,4 @@
 internal import ArgumentParser
-internal import Foundation
 internal import GoFormats
 
 /// The value of `--format`.
@@ -22,15 +21,5 @@ struct DurationArgument: ExpressibleByArgument, Hashable {
     init?(argument: String) {
         guard let duration = GoDuration.parse(argument) else { return nil }
         nanoseconds = Int64(duration.attoseconds / 1_000_000_000)
-    }
-}
-
-extension Encodable {
-    /// Encodes the value as one line of JSON, with sorted keys and RFC 3339 dates.
-    func json() throws -> String {
-        let encoder = JSONEncoder()
-        encoder.outputFormatting = [.sortedKeys, .withoutEscapingSlashes]
-        encoder.dateEncodingStrategy = .iso8601
-        return String(decoding: try encoder.encode(self), as: UTF8.self)
     }
 }

@@ -1,6 +1,7 @@
 internal import ArgumentParser
 internal import Client
 internal import Foundation
+internal import GRPCCore
 internal import Rootless
 
 /// The flags that select a node and configure TLS for the connection.
@@ -62,6 +63,14 @@ struct ConnectionFlags: ParsableArguments {
         return try await NodeConnection.with(anyOf: choice.addresses, tls: tls, body)
     }
 
+    /// Makes one call for the command `name` at the first node that answers.
+    func call<Response: Sendable>(
+        _ name: String, timeout: Duration? = nil,
+        _ body: @Sendable (NodeConnection, CallOptions) async throws -> Response
+    ) async throws -> Response {
+        try await withNode { try await $0.call(name, timeout: timeout, body) }
+    }
+
     /// Like `withNode`, but falls back to an embedded node with the state of earlier builds if no default node is
     /// running.
     func withAnyNode<Result: Sendable>(
@@ -71,7 +80,7 @@ struct ConnectionFlags: ParsableArguments {
             return try await withNode(body)
         } catch let error as UnreachableError {
             guard try !choice(environment: ProcessInfo.processInfo.environment).isExplicit, EmbeddedNode.hasState,
-                !error.failures.contains(where: \.isDenied)
+                !error.isDenied
             else { throw error }
         }
         let embedded = try await EmbeddedNode.start()

@@ -1,6 +1,10 @@
-internal import Client
 internal import Foundation
+internal import LLB
+internal import Protos
+internal import SwiftProtobuf
 internal import Testing
+
+@testable internal import Client
 
 @Suite struct ProgressTests {
     private static let second: Int64 = 1_000_000_000
@@ -9,10 +13,10 @@ internal import Testing
         _ digest: String, _ name: String, _ started: Double? = nil, _ completed: Double? = nil, cached: Bool = false,
         error: String = ""
     ) -> ProgressUpdate.Vertex {
-        var vertex = ProgressUpdate.Vertex(digest: digest, name: name)
-        vertex.started = started.map { Int64($0 * 1e9) }
-        vertex.completed = completed.map { Int64($0 * 1e9) }
-        vertex.isCached = cached
+        var vertex = ProgressUpdate.Vertex()
+        (vertex.digest, vertex.name, vertex.cached) = (digest, name, cached)
+        if let started { vertex.started = .init(timeIntervalSince1970: started) }
+        if let completed { vertex.completed = .init(timeIntervalSince1970: completed) }
         vertex.error = error
         return vertex
     }
@@ -23,22 +27,25 @@ internal import Testing
         warnings: [ProgressUpdate.Warning] = []
     ) -> ProgressUpdate {
         var update = ProgressUpdate()
-        update.vertices = vertices
+        update.vertexes = vertices
         update.statuses = statuses
-        update.logs = logs.map {
-            ProgressUpdate.Log(vertex: $0.0, stream: 1, timestamp: Int64($0.1 * 1e9), bytes: Array($0.2.utf8))
+        update.logs = logs.map { vertex, time, text in
+            .with {
+                ($0.vertex, $0.stream, $0.msg) = (vertex, 1, Data(text.utf8))
+                $0.timestamp = .init(timeIntervalSince1970: time)
+            }
         }
         update.warnings = warnings
         return update
     }
 
     @Test func `plain progress has the format of docker build`() {
-        var status = ProgressUpdate.Status(id: "transferring dockerfile:", vertex: "a")
-        status.current = 120
-        status.started = Self.second
-        status.completed = Self.second + 1
-        var warning = ProgressUpdate.Warning(vertex: "b", short: "bad casing")
-        warning.location = "Dockerfile:1"
+        var status = ProgressUpdate.Status()
+        (status.id, status.vertex, status.current) = ("transferring dockerfile:", "a", 120)
+        (status.started.seconds, status.completed) = (1, .init(seconds: 1, nanos: 1))
+        var warning = ProgressUpdate.Warning()
+        (warning.vertex, warning.short) = ("b", Data("bad casing".utf8))
+        (warning.info.filename, warning.ranges) = ("Dockerfile", [.with { $0.start.line = 1 }])
         var printer = PlainProgress()
         var text = ""
         for update in [

@@ -1,3 +1,6 @@
+internal import Foundation
+internal import Protos
+internal import SwiftProtobuf
 internal import Testing
 
 @testable internal import Client
@@ -7,8 +10,10 @@ struct TerminalOutputTests {
     private static func vertex(
         _ name: String, after inputs: [String] = [], _ started: Int64, _ completed: Int64?
     ) -> ProgressUpdate.Vertex {
-        var vertex = ProgressUpdate.Vertex(digest: String(name.prefix(1)), name: name, inputs: inputs)
-        (vertex.started, vertex.completed) = (started * 1_000_000_000, completed.map { $0 * 1_000_000_000 })
+        var vertex = ProgressUpdate.Vertex()
+        (vertex.digest, vertex.name, vertex.inputs) = (String(name.prefix(1)), name, inputs)
+        vertex.started.seconds = started
+        if let completed { vertex.completed.seconds = completed }
         return vertex
     }
 
@@ -16,9 +21,11 @@ struct TerminalOutputTests {
     private static func screen(_ environment: [String: String], lines: Int = 50) -> [Substring] {
         var update = ProgressUpdate()
         let long = "c " + String(repeating: "語\n", count: 40) + " @node-b"
-        update.vertices = [vertex("a", 0, 1), vertex("b", 0, 1), vertex(long, 0, nil)]
-        update.vertices[1].error = "failed"
-        update.logs = (0..<30).map { .init(vertex: "c", stream: 1, timestamp: 0, bytes: Array("\($0)\n".utf8)) }
+        update.vertexes = [vertex("a", 0, 1), vertex("b", 0, 1), vertex(long, 0, nil)]
+        update.vertexes[1].error = "failed"
+        update.logs = (0..<30).map { number in
+            .with { ($0.vertex, $0.stream, $0.msg) = ("c", 1, Data("\(number)\n".utf8)) }
+        }
         var printer = TerminalProgress(
             style: ProgressStyle(environment: environment), columns: { 40 }, lines: { lines })
         _ = printer.text(for: update)
@@ -48,20 +55,18 @@ struct TerminalOutputTests {
 
     @Test func `the summary shows the critical path and the estimated time on one node`() {
         var (update, summary) = (ProgressUpdate(), BuildSummary())
-        update.vertices = [
+        update.vertexes = [
             Self.vertex("0 base", 0, 0), Self.vertex("a @n", after: ["0"], 1, 5),
             Self.vertex("b @m", after: ["0"], 1, 7),
             Self.vertex("c @n", after: ["a", "b"], 7, 9), Self.vertex("exporting", 9, 10),
         ]
-        update.vertices[0].isCached = true
+        update.vertexes[0].cached = true
         summary.record(update)
-        let report = BuildSummary.Report(
-            coordinator: "n", slots: 1, nodes: 2, peerBytes: 2_000_000,
-            steps: [
-                "a": .init(node: "n", outcome: "executed", seconds: 4),
-                "b": .init(node: "m", outcome: "executed", seconds: 6),
-                "c": .init(node: "n", outcome: "executed", seconds: 2),
-            ])
+        var report = BuildSummary.Report()
+        (report.coordinator, report.coordinatorSlots, report.nodes, report.bytesPulled) = ("n", 1, 2, 2_000_000)
+        report.vertices = [("a", "n", 4.0), ("b", "m", 6), ("c", "n", 2)].map { digest, node, seconds in
+            .with { ($0.digest, $0.node, $0.outcome, $0.seconds) = (digest, node, "executed", seconds) }
+        }
         #expect(
             summary.text(seconds: 10, report: report, columns: 80) == """
 

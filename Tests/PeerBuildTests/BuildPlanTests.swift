@@ -1,6 +1,7 @@
 internal import ArgumentParser
 internal import Client
 internal import Foundation
+internal import Interfaces
 internal import Testing
 
 @testable internal import PeerBuild

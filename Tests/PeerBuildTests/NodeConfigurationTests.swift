@@ -1,12 +1,15 @@
 internal import ArgumentParser
+internal import Client
 internal import ClusterModel
 internal import Daemon
 internal import Execution
 internal import Foundation
 internal import GarbageCollection
+internal import GoFormats
 internal import HTTP
 internal import History
 internal import OCI
+internal import Protos
 internal import Registry
 internal import Testing
 internal import Worker
@@ -320,12 +323,16 @@ internal import Worker
     }
 
     @Test func `the JSON output of status has the documented fields and the node's counters`() throws {
-        let member = StatusReport.Member(
-            name: "n", address: "a:1", state: "alive", incarnation: 1, slots: 2, running: 1, queued: 0,
-            labels: ["k": "v"], platforms: ["linux/amd64"], cacheKeys: 3, cacheBytes: 4, version: "1")
-        let build = StatusReport.Build(
-            ref: "r", home: "n", vertices: 5, completed: 4, cached: 3, running: 1, started: "2026-01-01T00:00:00Z")
-        let text = try StatusReport(members: [member], builds: [build]).json()
+        var member = Peerbuild_V1_Member()
+        (member.name, member.address, member.state, member.version) = ("n", "a:1", "alive", "1")
+        (member.incarnation, member.slots, member.running, member.loadAgeSeconds) = (1, 2, 1, -1)
+        (member.labels, member.platforms, member.cacheKeys, member.cacheBytes) = (["k": "v"], ["linux/amd64"], 3, 4)
+        var build = Peerbuild_V1_RunningBuild()
+        (build.ref, build.coordinator, build.started) = ("r", "n", "2026-01-01T00:00:00Z")
+        (build.vertices, build.completed, build.cached, build.running) = (5, 4, 3, 1)
+        var status = Peerbuild_V1_StatusResponse()
+        (status.members, status.builds) = ([member], [build])
+        let text = try status.json.jsonLine()
         #expect(
             text == #"{"builds":[{"cached":3,"completed":4,"home":"n","ref":"r","running":1,"#
                 + #""started":"2026-01-01T00:00:00Z","vertices":5}],"counters":{"bloomHits":0,"bloomHitsDenied":0,"#
@@ -335,6 +342,11 @@ internal import Worker
                 + #""address":"a:1","alternatives":[],"cacheBytes":4,"cacheKeys":3,"conditions":[],"cpuBusy":0,"#
                 + #""diskFree":0,"incarnation":1,"labels":{"k":"v"},"loadAgeSeconds":-1,"memoryFree":0,"name":"n","#
                 + #""platforms":["linux/amd64"],"queued":0,"running":1,"slots":2,"state":"alive","version":"1"}]}"#)
+    }
+
+    @Test func `dots in the names of counters separate JSON objects`() throws {
+        let counters = JSONValue(nesting: ["a.b.c": 1, "a.b.d": 2, "a.e": 3, "f": 4])
+        #expect(try counters.jsonLine() == #"{"a":{"b":{"c":1,"d":2},"e":3},"f":4}"#)
     }
 
     @Test(arguments: [("512MB", 512_000_000), ("1GiB", 1_073_741_824), ("7", 7), ("1.5k", 1_536)] as [(String, Int64)])

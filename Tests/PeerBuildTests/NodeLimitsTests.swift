@@ -1,5 +1,6 @@
 internal import ArgumentParser
 internal import Daemon
+internal import Protos
 internal import Testing
 
 @testable internal import PeerBuild
@@ -25,9 +26,8 @@ struct NodeLimitsTests {
     }
 
     @Test func `the status table shows a member's machine load and its age`() {
-        var member = StatusReport.Member(
-            name: "n", address: "a:1", state: "alive", incarnation: 1, slots: 2, running: 1, queued: 0,
-            labels: [:], platforms: [], cacheKeys: 3, cacheBytes: 4, version: "1")
+        var member = Peerbuild_V1_Member()
+        (member.slots, member.running, member.loadAgeSeconds) = (2, 1, -1)
         #expect(Array(member.cells[3...8]) == ["-", "1/2", "0", "-", "-", "-"])
         member.loadAgeSeconds = 1.25
         member.cpuBusy = 0.256
@@ -35,7 +35,9 @@ struct NodeLimitsTests {
         member.diskFree = 70_000_000
         #expect(Array(member.cells[4...8]) == ["1/2", "0", "26%", "3.0GB", "70.0MB"])
         #expect(member.cells[3].hasSuffix("s"))
-        #expect(StatusReport.Member.header.count == member.cells.count)
-        #expect(StatusReport(members: [member], builds: []).table(columns: 200).contains("MEMORY FREE"))
+        #expect(Peerbuild_V1_Member.header.count == member.cells.count)
+        var status = Peerbuild_V1_StatusResponse()
+        status.members = [member]
+        #expect(status.table(columns: 200).contains("MEMORY FREE"))
     }
 }

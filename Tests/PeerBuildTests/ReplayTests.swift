@@ -3,6 +3,7 @@ internal import Client
 internal import Foundation
 internal import ImageDiff
 internal import OCI
+internal import Protos
 internal import Provenance
 internal import Testing
 
@@ -63,8 +64,10 @@ internal import Testing
                     "attest:provenance": "mode=max",
                 ])
             let image = "docker-image://docker.io/library/busybox:latest"
-            #expect(
-                request.replacements == [.init(identifier: image, replacement: "\(image)@\(Digest.of([1]))")])
+            var rule = Moby_Buildkit_V1_Sourcepolicy_Rule()
+            (rule.action, rule.selector.identifier, rule.selector.matchType) = (.convert, image, .exact)
+            rule.updates.identifier = "\(image)@\(Digest.of([1]))"
+            #expect(request.replacements == [rule])
         }
     }
 

@@ -12,22 +12,22 @@ struct TableWidthTests {
     private static let step = "[linux/arm64 build 12/30] RUN " + String(repeating: "make 日本語\n", count: 60)
     private static let id = String(repeating: "0123456789abcdef", count: 4)
 
-    private static func status(_ name: String, _ address: String, conditions: [String]) -> StatusReport {
-        var member = StatusReport.Member(
-            name: name, address: address, state: "alive", incarnation: 1, slots: 128, running: 128, queued: 4_096,
-            labels: conditions.isEmpty ? [:] : ["zone": id], platforms: ["linux/amd64", "linux/arm64"],
-            cacheKeys: 1_000_000, cacheBytes: 999_000_000_000, version: "1")
+    private static func status(_ name: String, _ address: String, conditions: [String]) -> Peerbuild_V1_StatusResponse {
+        var member = Peerbuild_V1_Member()
+        (member.name, member.address, member.state) = (name, address, "alive")
+        (member.slots, member.running, member.queued) = (128, 128, 4_096)
+        (member.labels, member.platforms) = (conditions.isEmpty ? [:] : ["zone": id], ["linux/amd64", "linux/arm64"])
+        (member.cacheKeys, member.cacheBytes) = (1_000_000, 999_000_000_000)
         (member.conditions, member.loadAgeSeconds, member.diskFree) = (conditions, 1, 999_000_000_000)
-        return StatusReport(members: [member], builds: [])
+        return .with { $0.members = [member] }
     }
 
     private static func tables(columns: Int) -> [String] {
         var status = Self.status(node, address, conditions: ["udp-blocked", "unable", "no-control-groups"])
-        status.builds = [
-            .init(
-                ref: id, home: node, vertices: 999, completed: 1, cached: 1, running: 1, started: "2026-01-02T03:04:05Z"
-            )
-        ]
+        var build = Peerbuild_V1_RunningBuild()
+        (build.ref, build.coordinator, build.started) = (id, node, "2026-01-02T03:04:05Z")
+        (build.vertices, build.completed, build.cached, build.running) = (999, 1, 1, 1)
+        status.builds = [build]
         (status.gossip.warnings, status.counters.layerBytesPulled) = ([step], 999_000_000)
         var (vertex, explained) = (Peerbuild_V1_VertexReport(), Peerbuild_V1_ExplainResponse())
         (vertex.node, vertex.name, vertex.outcome, vertex.attempts) = (node, step, "executed", 2)

@@ -1,4 +1,6 @@
 internal import ArgumentParser
+internal import Client
+internal import GoFormats
 internal import Protos
 internal import SwiftProtobuf
 internal import Testing
@@ -53,9 +55,10 @@ struct UsageReportTests {
     @Test func `the JSON output has one line per node`() throws {
         let node = try #require(Self.report.0.nodes["a"])
         #expect(
-            try node.json().hasPrefix(#"{"diskFree":7000,"diskSize":9000,"node":"a","reclaimable":1000,"records":[{"#))
+            try node.json.jsonLine().hasPrefix(
+                #"{"diskFree":7000,"diskSize":9000,"node":"a","reclaimable":1000,"records":[{"#))
         let failed = try #require(Self.report.0.nodes["c"])
-        let line = try failed.json()
+        let line = try failed.json.jsonLine()
         #expect(line.contains(#""absence":"it is dead""#) && !line.contains("error"))
     }
 

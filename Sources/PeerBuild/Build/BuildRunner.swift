@@ -93,7 +93,7 @@ struct BuildRunner {
         do {
             _ = try await NodeConnection.firstListening(choice.addresses)
             return nil
-        } catch let error as UnreachableError where !error.failures.contains(where: \.isDenied) {
+        } catch let error as UnreachableError where !error.isDenied {
             Terminal.printError("peerbuild: no node answers at \(choice.addresses[0]); building in this process")
             return try await EmbeddedNode.start()
         }

@@ -1,5 +1,8 @@
 internal import ArgumentParser
 internal import Client
+internal import GRPCCore
+internal import Protos
+internal import SwiftProtobuf
 
 /// `peerbuild cancel`.
 struct CancelCommand: AsyncParsableCommand {
@@ -10,7 +13,8 @@ struct CancelCommand: AsyncParsableCommand {
     @Argument(help: "Reference of the build") var build: String
 
     func run() async throws {
-        try await node.withNode { [build] in try await AttachedBuild(reference: build).cancel(on: $0) }
+        let request = Peerbuild_V1_CancelRequest.with { $0.ref = build }
+        _ = try await node.call("cancel") { try await $0.builds.cancel(request, options: $1) }
         Terminal.printError("peerbuild: cancelled build \(build)")
     }
 }

@@ -15,8 +15,8 @@ struct ExplainCommand: AsyncParsableCommand {
     @Argument(help: "Reference of the build (default: the node's last build)") var build: String?
 
     func run() async throws {
-        let (format, build) = (format, build)
-        let response = try await node.withNode { try await $0.explain(build) }
+        let request = Peerbuild_V1_ExplainRequest.with { $0.ref = build ?? "" }
+        let response = try await node.call("explain") { try await $0.cluster.explain(request, options: $1) }
         switch format {
         case .json: Terminal.printResult(try response.jsonString())
         case .table: Terminal.printResult(Self.table(response))

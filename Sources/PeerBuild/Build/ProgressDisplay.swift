@@ -1,5 +1,6 @@
 internal import Client
 internal import Foundation
+internal import Protos
 
 /// Prints a build's progress as it arrives, and redraws it ten times per second.
 actor ProgressDisplay {

@@ -17,11 +17,12 @@ struct WhyCommand: AsyncParsableCommand {
     var step: [String] = []
 
     func run() async throws {
-        let (step, build, against) = (step.joined(separator: " "), build ?? "", against ?? "")
-        let query: @Sendable (NodeConnection) async throws -> Peerbuild_V1_WhyResponse = {
-            try await $0.why(step: step, build: build, against: against)
+        let request = Peerbuild_V1_WhyRequest.with {
+            ($0.step, $0.ref, $0.against) = (step.joined(separator: " "), build ?? "", against ?? "")
         }
-        let response = try await node.withAnyNode(query)
+        let response = try await node.withAnyNode { connection in
+            try await connection.call("why") { try await $0.builds.why(request, options: $1) }
+        }
         switch format {
         case .json: Terminal.printResult(try response.jsonString())
         case .table: Terminal.printResult(Self.text(response, columns: Terminal.resultColumns))

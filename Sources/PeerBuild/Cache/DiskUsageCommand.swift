@@ -1,6 +1,7 @@
 internal import ArgumentParser
 internal import Client
 internal import Protos
+internal import SwiftProtobuf
 
 /// `peerbuild du`.
 struct DiskUsageCommand: AsyncParsableCommand {
@@ -13,10 +14,12 @@ struct DiskUsageCommand: AsyncParsableCommand {
     @Option(help: "Format the output") var format = OutputFormat.table
 
     func run() async throws {
-        let (names, filter) = (nodes.node, filter)
+        let request = Peerbuild_V1_ClusterUsageRequest.with { ($0.nodes, $0.filter) = (nodes.node, filter) }
         let printer = UsagePrinter(format, of: .kept)
-        try await printer.show(requestedNodes: names) { onEvent in
-            try await options.withNode { try await $0.diskUsage(at: names, filter: filter, onEvent: onEvent) }
+        try await printer.show(requestedNodes: nodes.node) {
+            try await options.call("du") {
+                try await $0.cluster.diskUsage(request, options: $1, onResponse: printer.receive)
+            }
         }
     }
 }

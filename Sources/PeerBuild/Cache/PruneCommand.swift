@@ -19,17 +19,19 @@ struct PruneCommand: AsyncParsableCommand {
     @Option(help: "Format the output") var format = OutputFormat.table
 
     func run() async throws {
-        var request = Moby_Buildkit_V1_PruneRequest()
-        request.filter = filter
-        request.all = all
-        request.keepDuration = keepDuration?.nanoseconds ?? 0
-        request.maxUsedSpace = maxUsedSpace?.bytes ?? 0
-        request.reservedSpace = reservedSpace?.bytes ?? 0
-        request.minFreeSpace = minFreeSpace?.bytes ?? 0
-        let names = nodes.node
+        var request = Peerbuild_V1_ClusterPruneRequest()
+        request.prune.filter = filter
+        request.prune.all = all
+        request.prune.keepDuration = keepDuration?.nanoseconds ?? 0
+        request.prune.maxUsedSpace = maxUsedSpace?.bytes ?? 0
+        request.prune.reservedSpace = reservedSpace?.bytes ?? 0
+        request.prune.minFreeSpace = minFreeSpace?.bytes ?? 0
+        request.nodes = nodes.node
         let printer = UsagePrinter(format, of: .removed)
-        try await printer.show(requestedNodes: names) { [request] onEvent in
-            try await options.withNode { try await $0.prune(request, at: names, onEvent: onEvent) }
+        try await printer.show(requestedNodes: nodes.node) {
+            try await options.call("prune") { [request] in
+                try await $0.cluster.prune(request, options: $1, onResponse: printer.receive)
+            }
         }
     }
 }

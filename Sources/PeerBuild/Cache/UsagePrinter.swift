@@ -1,5 +1,7 @@
 internal import ArgumentParser
+internal import Client
 internal import Foundation
+internal import GRPCCore
 internal import GoFormats
 internal import Protos
 internal import Synchronization
@@ -18,12 +20,9 @@ final class UsagePrinter: Sendable {
     /// Runs the call and prints its results, even if it fails at the end.
     ///
     /// - Throws: the error of `call`, or an exit code if a node failed or a requested node was not queried.
-    func show(
-        requestedNodes names: [String],
-        _ call: (_ onEvent: @escaping @Sendable (Peerbuild_V1_NodeUsage) -> Void) async throws -> Void
-    ) async throws {
+    func show(requestedNodes names: [String], _ call: () async throws -> Void) async throws {
         let result: Result<Void, any Error>
-        do { result = .success(try await call { self.apply($0) }) } catch { result = .failure(error) }
+        do { result = .success(try await call()) } catch { result = .failure(error) }
         let report = report.withLock(\.self)
         if format == .table, !report.nodes.isEmpty {
             if purpose == .kept {
@@ -36,6 +35,11 @@ final class UsagePrinter: Sendable {
         if !isWhole { throw ExitCode(ExitStatus.failed) }
     }
 
+    /// Consumes the response of the call.
+    @Sendable func receive(_ response: StreamingClientResponse<Peerbuild_V1_NodeUsage>) async throws {
+        for try await usage in response.messages { apply(usage) }
+    }
+
     private func apply(_ response: Peerbuild_V1_NodeUsage) {
         let ended = report.withLock { $0.apply(response) }
         if case .record(let record) = response.event, purpose == .removed, format == .table {
@@ -43,6 +47,6 @@ final class UsagePrinter: Sendable {
         }
         guard let ended else { return }
         if let reason = ended.error ?? ended.absence { Terminal.printError("peerbuild: node \(ended.node): \(reason)") }
-        if format == .json, let line = try? ended.json() { Terminal.printResult(line) }
+        if format == .json, let line = try? ended.json.jsonLine() { Terminal.printResult(line) }
     }
 }

@@ -8,10 +8,8 @@ internal import SwiftProtobuf
 struct UsageReport: Sendable, Hashable {
     private(set) var nodes: [String: Node] = [:]
 
-    /// A line of `du --format json` and `prune --format json`.
-    ///
-    /// Scripts rely on the field names.
-    struct Node: Encodable, Sendable, Hashable {
+    /// The report of one node.
+    struct Node: Sendable, Hashable {
         var node: String
         /// The bytes of all records, and of the unused ones.
         var size: Int64 = 0
@@ -19,26 +17,21 @@ struct UsageReport: Sendable, Hashable {
         /// The free and total bytes of the node's file system, or 0 if unknown.
         var diskFree: Int64 = 0
         var diskSize: Int64 = 0
-        var records: [Record] = []
+        var records: [Moby_Buildkit_V1_UsageRecord] = []
         /// The reason why the node's report is incomplete.
         var error: String?
         /// The reason why the node was not queried.
         var absence: String?
-    }
 
-    struct Record: Encodable, Sendable, Hashable {
-        var id: String
-        var type: String
-        var description: String
-        var parents: [String]
-        var size: Int64
-        var inUse: Bool
-        var mutable: Bool
-        var shared: Bool
-        var usageCount: Int64
-        /// Encoded as RFC 3339.
-        var createdAt: Date
-        var lastUsedAt: Date
+        /// A line of `du --format json` and `prune --format json`.
+        ///
+        /// Scripts rely on the field names.
+        var json: JSONValue {
+            JSONValue([
+                "node": node, "size": size, "reclaimable": reclaimable, "diskFree": diskFree, "diskSize": diskSize,
+                "records": records.map(\.json), "error": error, "absence": absence,
+            ])
+        }
     }
 
     /// Adds a response.
@@ -48,8 +41,8 @@ struct UsageReport: Sendable, Hashable {
         var node = nodes[response.node] ?? Node(node: response.node)
         defer { nodes[response.node] = node }
         switch response.event {
-        case .record(let message):
-            let record = Record(message)
+        case .record(var record):
+            record.size = max(0, record.size)
             node.records.append(record)
             node.size = node.size.saturatingAdd(record.size)
             if !record.inUse { node.reclaimable = node.reclaimable.saturatingAdd(record.size) }
@@ -92,19 +85,15 @@ struct UsageReport: Sendable, Hashable {
     private var sorted: [Node] { nodes.values.sorted { $0.node < $1.node } }
 }
 
-extension UsageReport.Record {
-    init(_ message: Moby_Buildkit_V1_UsageRecord) {
-        id = message.id
-        type = message.recordType
-        description = message.description_p
-        parents = message.parents
-        size = max(0, message.size)
-        inUse = message.inUse
-        mutable = message.mutable
-        shared = message.shared
-        usageCount = message.usageCount
-        createdAt = message.createdAt.date
-        lastUsedAt = message.hasLastUsedAt ? message.lastUsedAt.date : createdAt
+extension Moby_Buildkit_V1_UsageRecord {
+    private var lastUse: Date { (hasLastUsedAt ? lastUsedAt : createdAt).date }
+
+    var json: JSONValue {
+        JSONValue([
+            "id": id, "type": recordType, "description": description_p, "parents": parents, "size": size,
+            "inUse": inUse, "mutable": mutable, "shared": shared, "usageCount": usageCount,
+            "createdAt": createdAt.date.formatted(.iso8601), "lastUsedAt": lastUse.formatted(.iso8601),
+        ])
     }
 
     /// The maximum width of a description in a table.
@@ -114,8 +103,8 @@ extension UsageReport.Record {
 
     func cells(now: TimeInterval) -> [String] {
         [
-            id, type, inUse ? "false" : "true", ByteSize.format(size),
-            TextTable.age(now - lastUsedAt.timeIntervalSince1970), ScreenText.cut(description, to: Self.descriptionMax),
+            id, recordType, inUse ? "false" : "true", ByteSize.format(size),
+            TextTable.age(now - lastUse.timeIntervalSince1970), ScreenText.cut(description_p, to: Self.descriptionMax),
         ]
     }
 }

@@ -30,14 +30,14 @@ struct DoctorCommand: AsyncParsableCommand {
         do {
             findings += try await diagnoseCluster(environment)
         } catch let error as UnreachableError {
-            guard try !node.choice(environment: environment).isExplicit, !error.failures.contains(where: \.isDenied)
+            guard try !node.choice(environment: environment).isExplicit, !error.isDenied
             else { throw error }
             findings += await diagnoseMachine(environment)
         } catch let error as CallError {
             findings.append(Finding(.error, .node, describing: error.description))
         }
         let report = DoctorReport(findings: findings)
-        Terminal.printResult(format == .json ? try report.json() : report.text())
+        Terminal.printResult(format == .json ? try report.jsonLine() : report.text())
         if findings.contains(where: { $0.status == .error }) { throw ExitCode(ExitStatus.failed) }
     }
 
@@ -53,8 +53,10 @@ struct DoctorCommand: AsyncParsableCommand {
             addresses =
                 config == nil ? addresses + sockets + (try NodeAddress.list(BuildkitdArguments.socket)) : sockets
         }
-        let messages = try await NodeConnection.with(anyOf: addresses, tls: node.tls) {
-            try await $0.diagnose(timeout: Self.timeout)
+        let messages = try await NodeConnection.with(anyOf: addresses, tls: node.tls) { connection in
+            try await connection.call("doctor", timeout: Self.timeout) {
+                try await $0.cluster.diagnose(.init(), options: $1).findings
+            }
         }
         return messages.map {
             Finding(

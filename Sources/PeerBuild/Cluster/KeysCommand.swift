@@ -1,7 +1,9 @@
 internal import ArgumentParser
 internal import Client
 internal import Foundation
+internal import GoFormats
 internal import Protos
+internal import SwiftProtobuf
 
 /// `peerbuild keys`.
 struct KeysCommand: AsyncParsableCommand {
@@ -16,10 +18,9 @@ struct KeysCommand: AsyncParsableCommand {
     struct List: AsyncParsableCommand {
         static let configuration = CommandConfiguration(commandName: "list", abstract: "List the keys of a node")
 
-        @OptionGroup var node: ConnectionFlags
-        @Option(help: "Format the output") var format = OutputFormat.table
+        @OptionGroup var flags: Flags
 
-        func run() async throws { try await KeysCommand.run(node, .list, format: format) }
+        func run() async throws { try await flags.run(.list) }
     }
 
     struct Install: AsyncParsableCommand {
@@ -28,13 +29,10 @@ struct KeysCommand: AsyncParsableCommand {
             discussion:
                 "The key is read from a file or standard input, because other users can see command lines.")
 
-        @OptionGroup var node: ConnectionFlags
-        @Option(help: "Format the output") var format = OutputFormat.table
+        @OptionGroup var flags: Flags
         @Argument(help: "File with one key from `peerbuild keygen`, or - for standard input") var file: String
 
-        func run() async throws {
-            try await KeysCommand.run(node, .install, key: try Self.key(in: file), format: format)
-        }
+        func run() async throws { try await flags.run(.install, key: try Self.key(in: file)) }
 
         /// The maximum size of the file: one key and some blank lines.
         private static let bytesMax = 4_096
@@ -62,11 +60,10 @@ struct KeysCommand: AsyncParsableCommand {
     struct Use: AsyncParsableCommand {
         static let configuration = CommandConfiguration(commandName: "use", abstract: "Encrypt with an installed key")
 
-        @OptionGroup var node: ConnectionFlags
-        @Option(help: "Format the output") var format = OutputFormat.table
+        @OptionGroup var flags: Flags
         @Argument(help: "Prefix of the key's fingerprint") var key: String
 
-        func run() async throws { try await KeysCommand.run(node, .use, key: key, format: format) }
+        func run() async throws { try await flags.run(.use, key: key) }
     }
 
     struct Remove: AsyncParsableCommand {
@@ -74,11 +71,10 @@ struct KeysCommand: AsyncParsableCommand {
             commandName: "remove",
             abstract: "Retire a key; it is still accepted during its grace period (--key-grace)")
 
-        @OptionGroup var node: ConnectionFlags
-        @Option(help: "Format the output") var format = OutputFormat.table
+        @OptionGroup var flags: Flags
         @Argument(help: "Prefix of the key's fingerprint") var key: String
 
-        func run() async throws { try await KeysCommand.run(node, .remove, key: key, format: format) }
+        func run() async throws { try await flags.run(.remove, key: key) }
     }
 
     struct Rotate: AsyncParsableCommand {
@@ -86,21 +82,31 @@ struct KeysCommand: AsyncParsableCommand {
             commandName: "rotate",
             abstract: "Install and use a new key on all nodes, and retire the other keys")
 
+        @OptionGroup var flags: Flags
+
+        func run() async throws { try await flags.run(.rotate) }
+    }
+
+    /// The flags that all subcommands have.
+    struct Flags: ParsableArguments {
+        /// Long, because the response arrives only when all members have the change.
+        private static let timeout = Duration.seconds(120)
+
         @OptionGroup var node: ConnectionFlags
         @Option(help: "Format the output") var format = OutputFormat.table
 
-        func run() async throws { try await KeysCommand.run(node, .rotate, format: format) }
-    }
-
-    private static func run(
-        _ node: ConnectionFlags, _ action: Peerbuild_V1_KeysRequest.Action, key: String = "", format: OutputFormat
-    ) async throws {
-        let keys = try await node.withNode { try await $0.keys(action, key) }.map(StatusReport.Key.init)
-        switch format {
-        case .json: Terminal.printResult(try keys.json())
-        case .table:
-            let rows = keys.map { [$0.fingerprint, $0.state, "\($0.generation)", $0.retiredUntil] }
-            Terminal.printResult(TextTable.format(["KEY", "STATE", "GENERATION", "ACCEPTED UNTIL"], rows))
+        /// Performs the action and prints the resulting keys.
+        func run(_ action: Peerbuild_V1_KeysRequest.Action, key: String = "") async throws {
+            let request = Peerbuild_V1_KeysRequest.with { ($0.action, $0.key) = (action, key) }
+            let keys = try await node.call("keys", timeout: Self.timeout) {
+                try await $0.cluster.keys(request, options: $1).keys
+            }
+            switch format {
+            case .json: Terminal.printResult(try keys.map(\.json).jsonLine())
+            case .table:
+                let rows = keys.map { [$0.fingerprint, $0.state, "\($0.generation)", $0.retiredUntil] }
+                Terminal.printResult(TextTable.format(["KEY", "STATE", "GENERATION", "ACCEPTED UNTIL"], rows))
+            }
         }
     }
 }

@@ -1,6 +1,7 @@
 internal import ArgumentParser
 internal import Client
 internal import Foundation
+internal import GoFormats
 internal import Protos
 
 /// `peerbuild status`.
@@ -18,9 +19,9 @@ struct StatusCommand: AsyncParsableCommand {
         let (format, watch) = (format, watch)
         try await node.withNode { connection in
             repeat {
-                let report = StatusReport(try await connection.clusterStatus())
+                let report = try await connection.call("status") { try await $0.cluster.status(.init(), options: $1) }
                 switch format {
-                case .json: Terminal.printResult(try report.json())
+                case .json: Terminal.printResult(try report.json.jsonLine())
                 case .table: Terminal.printResult((watch ? "\u{1B}[H\u{1B}[2J" : "") + report.table())
                 }
                 if watch { try await Task.sleep(for: .seconds(Self.watchSeconds)) }

@@ -1,140 +1,38 @@
-internal import Client
 internal import Foundation
 internal import GoFormats
 internal import Protos
 
-/// The output of `status --format json`.
+/// The output of `peerbuild status`.
 ///
-/// Scripts rely on the field names.
-struct StatusReport: Encodable, Hashable {
-    var members: [Member]
-    var builds: [Build]
-    var counters = Counters()
-    var gossip = GossipStatus()
-    var links: [Link] = []
-
-    struct Member: Encodable, Hashable {
-        var name: String
-        var address: String
-        var state: String
-        var incarnation: UInt64
-        var slots: UInt32
-        var running: UInt32
-        var queued: UInt32
-        var labels: [String: String]
-        var platforms: [String]
-        var cacheKeys: UInt64
-        var cacheBytes: UInt64
-        var version: String
-        /// The age of the member's load record in seconds.
-        ///
-        /// Negative until the first record arrives.
-        var loadAgeSeconds = -1.0
-        var alternatives: [String] = []
-        /// Problems in addition to the state, such as `stalled`, `udp-blocked` or `disk-low`.
-        var conditions: [String] = []
-        /// The CPU utilization, from 0 to 1.
-        var cpuBusy = 0.0
-        /// The available memory in bytes, or 0 if unknown.
-        var memoryFree: UInt64 = 0
-        /// The free bytes of the root directory's file system, or 0 if unknown.
-        var diskFree: UInt64 = 0
-    }
-
-    /// A cluster key without its secret.
-    struct Key: Encodable, Hashable {
-        var fingerprint: String
-        /// `seals`, `opens` or `retired`.
-        var state: String
-        var generation: UInt64
-        /// RFC 3339.
-        ///
-        /// Empty unless the key is retired.
-        var retiredUntil: String
-
-        init(_ key: Peerbuild_V1_Key) {
-            fingerprint = key.fingerprint
-            state = key.state
-            generation = key.generation
-            retiredUntil = key.retiredUntil
+/// Scripts rely on the field names of the JSON form.
+extension Peerbuild_V1_StatusResponse {
+    var json: JSONValue {
+        let seeds = gossip.seeds.map { JSONValue(["name": $0.name, "addresses": $0.addresses, "error": $0.error]) }
+        let lists = JSONValue(["seeds": seeds, "keyring": gossip.keys.map(\.json), "warnings": gossip.warnings])
+        let builds = builds.map {
+            JSONValue([
+                "ref": $0.ref, "home": $0.coordinator, "vertices": $0.vertices, "completed": $0.completed,
+                "cached": $0.cached, "running": $0.running, "started": $0.started,
+            ])
         }
-    }
-
-    struct Build: Encodable, Hashable {
-        var ref: String
-        var home: String
-        var vertices: UInt32
-        var completed: UInt32
-        var cached: UInt32
-        var running: UInt32
-        /// RFC 3339.
-        var started: String
-    }
-
-    /// The counters of the responding node since it started.
-    struct Counters: Encodable, Hashable {
-        var verticesExecuted: UInt64 = 0
-        var layerBytesPulled: UInt64 = 0
-        var layerBytesServed: UInt64 = 0
-        var layerBytesDeduplicated: UInt64 = 0
-        var layerBytesResumed: UInt64 = 0
-        var layerBytesLeftOut: UInt64 = 0
-        var layerBytesPrefetched: UInt64 = 0
-        var registryBytesPulled: UInt64 = 0
-        var bloomHits: UInt64 = 0
-        var bloomHitsDenied: UInt64 = 0
-        /// Nested counters of the links to peers.
-        var links: [String: GossipStatus.Node] = [:]
-    }
-
-    /// A link to a peer, with its counters since it was established.
-    struct Link: Encodable, Hashable {
-        var peer: String
-        var address: String
-        var dialed: Bool
-        var cipher: String
-        var ageSeconds: Double
-        var openStreams: UInt32
-        /// The bytes of encrypted records.
-        var bytesOut: UInt64
-        var bytesIn: UInt64
-    }
-
-    init(members: [Member], builds: [Build]) {
-        self.members = members
-        self.builds = builds
-    }
-
-    init(_ response: Peerbuild_V1_StatusResponse) {
-        members = response.members.map {
-            Member(
-                name: $0.name, address: $0.address, state: $0.state, incarnation: $0.incarnation, slots: $0.slots,
-                running: $0.running, queued: $0.queued, labels: $0.labels, platforms: $0.platforms,
-                cacheKeys: $0.cacheKeys, cacheBytes: $0.cacheBytes, version: $0.version,
-                loadAgeSeconds: ($0.loadAgeSeconds * 1_000).rounded() / 1_000, alternatives: $0.alternatives,
-                conditions: $0.conditions, cpuBusy: ($0.cpuBusy * 1_000).rounded() / 1_000,
-                memoryFree: $0.memoryFree, diskFree: $0.diskFree)
+        let links = links.map {
+            JSONValue([
+                "peer": $0.peer, "address": $0.address, "dialed": $0.dialed, "cipher": $0.cipher,
+                "ageSeconds": $0.ageSeconds.roundedToThousandths, "openStreams": $0.openStreams, "bytesOut": $0.bytesOut,
+                "bytesIn": $0.bytesIn,
+            ])
         }
-        builds = response.builds.map {
-            Build(
-                ref: $0.ref, home: $0.coordinator, vertices: $0.vertices, completed: $0.completed, cached: $0.cached,
-                running: $0.running, started: $0.started)
-        }
-        counters = Counters(response.counters)
-        gossip = GossipStatus(response.gossip)
-        links = response.links.map {
-            Link(
-                peer: $0.peer, address: $0.address, dialed: $0.dialed, cipher: $0.cipher,
-                ageSeconds: ($0.ageSeconds * 1_000).rounded() / 1_000, openStreams: $0.openStreams,
-                bytesOut: $0.bytesOut, bytesIn: $0.bytesIn)
-        }
+        return JSONValue([
+            "members": members.map(\.json), "builds": builds, "counters": counters.json,
+            "gossip": JSONValue(nesting: gossip.counters) + lists, "links": links,
+        ])
     }
 
     func table(columns: Int = Terminal.resultColumns) -> String {
         let platforms: TextTable.Overflow =
             Set(members.map(\.platforms)).count > 1 ? .below("PLATFORMS") : .hidden("PLATFORMS")
         var text = TextTable.format(
-            Member.header, members.map(\.cells),
+            Peerbuild_V1_Member.header, members.map(\.cells),
             overflowing: [
                 .below("LABELS"), platforms, .hidden("KEYS"), .hidden("AGE"), .hidden("MEMORY FREE"), .below("ADDRESS"),
                 .hidden("CPU"),
@@ -145,7 +43,7 @@ struct StatusReport: Encodable, Hashable {
         guard !builds.isEmpty else { return text }
         let buildRows = builds.map { build in
             [
-                build.ref, build.home, "\(build.completed)/\(build.vertices)", "\(build.cached)", "\(build.running)",
+                build.ref, build.coordinator, "\(build.completed)/\(build.vertices)", "\(build.cached)", "\(build.running)",
                 build.started,
             ]
         }
@@ -156,7 +54,17 @@ struct StatusReport: Encodable, Hashable {
     }
 }
 
-extension StatusReport.Member {
+extension Peerbuild_V1_Member {
+    var json: JSONValue {
+        JSONValue([
+            "name": name, "address": address, "state": state, "incarnation": incarnation, "slots": slots,
+            "running": running, "queued": queued, "labels": JSONValue(sorting: labels), "platforms": platforms,
+            "cacheKeys": cacheKeys, "cacheBytes": cacheBytes, "version": version,
+            "loadAgeSeconds": loadAgeSeconds.roundedToThousandths, "alternatives": alternatives, "conditions": conditions,
+            "cpuBusy": cpuBusy.roundedToThousandths, "memoryFree": memoryFree, "diskFree": diskFree,
+        ])
+    }
+
     /// The headers of the columns in `cells`.
     static let header = [
         "NAME", "ADDRESS", "STATE", "AGE", "RUNNING", "QUEUED", "CPU", "MEMORY FREE", "DISK FREE", "KEYS", "CACHE",
@@ -178,21 +86,15 @@ extension StatusReport.Member {
     }
 }
 
-extension StatusReport.Counters {
-    init(_ message: Peerbuild_V1_Counters) {
-        verticesExecuted = message.verticesExecuted
-        layerBytesPulled = message.layerBytesPulled
-        layerBytesServed = message.layerBytesServed
-        layerBytesDeduplicated = message.layerBytesDeduplicated
-        layerBytesResumed = message.layerBytesResumed
-        layerBytesLeftOut = message.layerBytesLeftOut
-        layerBytesPrefetched = message.layerBytesPrefetched
-        registryBytesPulled = message.registryBytesPulled
-        bloomHits = message.bloomHits
-        bloomHitsDenied = message.bloomHitsDenied
-        for (name, count) in message.links {
-            GossipStatus.put(count, at: name.split(separator: ".")[...], into: &links)
-        }
+extension Peerbuild_V1_Counters {
+    var json: JSONValue {
+        JSONValue([
+            "verticesExecuted": verticesExecuted, "layerBytesPulled": layerBytesPulled,
+            "layerBytesServed": layerBytesServed, "layerBytesDeduplicated": layerBytesDeduplicated,
+            "layerBytesResumed": layerBytesResumed, "layerBytesLeftOut": layerBytesLeftOut,
+            "layerBytesPrefetched": layerBytesPrefetched, "registryBytesPulled": registryBytesPulled,
+            "bloomHits": bloomHits, "bloomHitsDenied": bloomHitsDenied, "links": JSONValue(nesting: links),
+        ])
     }
 
     /// One line with the bytes that the node has transferred and saved, or nil if all are zero.
@@ -205,4 +107,30 @@ extension StatusReport.Counters {
         guard parts.contains(where: { $0.1 > 0 }) else { return nil }
         return "moved: " + parts.map { "\($0.0) \(ByteSize.format(Int64(clamping: $0.1)))" }.joined(separator: ", ")
     }
+}
+
+extension Peerbuild_V1_Key {
+    var json: JSONValue {
+        JSONValue(["fingerprint": fingerprint, "state": state, "generation": generation, "retiredUntil": retiredUntil])
+    }
+}
+
+extension JSONValue {
+    /// Creates nested objects from counters whose names have a dot between levels.
+    init(nesting counters: [String: UInt64]) {
+        var members: [String: JSONValue] = [:]
+        var levels: [String: [String: UInt64]] = [:]
+        for (name, count) in counters {
+            if let dot = name.firstIndex(of: ".") {
+                levels[String(name[..<dot]), default: [:]][String(name[dot...].dropFirst())] = count
+            } else {
+                members[name] = count.json
+            }
+        }
+        self.init(sorting: members.merging(levels.mapValues { JSONValue(nesting: $0) }) { $1 })
+    }
+}
+
+extension Double {
+    fileprivate var roundedToThousandths: Double { (self * 1_000).rounded() / 1_000 }
 }

@@ -2,6 +2,8 @@ internal import ArgumentParser
 internal import Client
 internal import ControlAPI
 internal import Foundation
+internal import LLB
+internal import Protos
 
 /// The behaviour of the executable when it is started through a link named `buildkitd` or `buildctl`.
 ///
@@ -71,7 +73,7 @@ private struct BuildctlCommand: ParsableCommand {
             let (addresses, deadline) = (try BuildctlCommand.addresses(node), ContinuousClock.now + Self.startTimeout)
             while true {
                 do { return try await NodeConnection.firstListening(addresses) } catch let error as UnreachableError {
-                    guard .now < deadline, !error.failures.contains(where: \.isDenied) else { throw error }
+                    guard .now < deadline, !error.isDenied else { throw error }
                     try await Task.sleep(for: .milliseconds(100))
                 }
             }
@@ -88,10 +90,14 @@ private struct BuildctlCommand: ParsableCommand {
         @OptionGroup var node: ConnectionFlags
 
         func run() async throws {
-            let workers = try await NodeConnection.with(anyOf: BuildctlCommand.addresses(node), tls: node.tls) {
-                try await $0.workers()
+            let addresses = try BuildctlCommand.addresses(node)
+            let workers = try await NodeConnection.with(anyOf: addresses, tls: node.tls) { connection in
+                try await connection.call("debug workers") { try await $0.control.listWorkers(.init(), options: $1) }
             }
-            let rows = workers.map { [$0.id, $0.platforms.joined(separator: ",")] }
+            let rows = workers.record.map { worker in
+                let platforms = worker.platforms.map { [$0.os, $0.architecture, $0.variant].filter { !$0.isEmpty } }
+                return [worker.id, platforms.map { $0.joined(separator: "/") }.joined(separator: ",")]
+            }
             Terminal.printResult(TextTable.format(["ID", "PLATFORMS"], rows))
         }
     }

@@ -1,3 +1,4 @@
+internal import Client
 internal import Daemon
 internal import Foundation
 internal import Logging
@@ -48,6 +49,6 @@ private struct JSONLogHandler: LogHandler {
         fields["time"] = Date().formatted(.iso8601)
         fields["level"] = event.level.rawValue
         fields["msg"] = "\(event.message)"
-        if let line = try? fields.json() { Terminal.printError(line) }
+        if let line = try? fields.jsonLine() { Terminal.printError(line) }
     }
 }

@@ -1,7 +1,9 @@
 internal import ArgumentParser
 internal import Client
 internal import Foundation
+internal import Protos
 internal import Provenance
+internal import SwiftProtobuf
 
 /// Derives the solve options that rebuild an image from its provenance.
 struct ReplayPlan {
@@ -31,10 +33,12 @@ struct ReplayPlan {
         request.frontend = recorded.frontend
         request.compatibilityVersion = recorded.compatibilityVersion
         request.attributes.merge(recorded.options) { own, _ in own }
-        request.replacements = recorded.materials.flatMap(SourcePin.pins).map {
-            .init(
-                identifier: $0.identifier, isPattern: $0.isPattern, replacement: $0.replacement,
-                attributes: $0.attributes)
+        request.replacements = recorded.materials.flatMap(SourcePin.pins).map { pin in
+            .with {
+                $0.action = .convert
+                ($0.selector.identifier, $0.selector.matchType) = (pin.identifier, pin.isPattern ? .wildcard : .exact)
+                ($0.updates.identifier, $0.updates.attrs) = (pin.replacement, pin.attributes)
+            }
         }
         try addDockerfile(recorded, system)
         guard let archive else {

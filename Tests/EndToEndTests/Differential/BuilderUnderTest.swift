@@ -1,6 +1,7 @@
 internal import Client
 internal import Foundation
 internal import GRPCCore
+internal import Interfaces
 internal import Protos
 internal import Provenance
 internal import RegistryFixtures
@@ -135,7 +136,7 @@ struct BuilderUnderTest: Sendable {
         do {
             _ = try await NodeConnection.with(anyOf: [address]) { connection in
                 try await ClientBuild(request, on: connection).run { update in
-                    for name in update.vertices.map(\.name) {
+                    for name in update.vertexes.map(\.name) {
                         guard let instruction = StepServer.instruction(in: name),
                             let suffix = name.range(of: " @n", options: .backwards)
                         else { continue }

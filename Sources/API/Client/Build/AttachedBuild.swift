@@ -1,5 +1,5 @@
 internal import GRPCCore
-internal import Protos
+package import Protos
 internal import SwiftProtobuf
 internal import Synchronization
 
@@ -28,11 +28,11 @@ package struct AttachedBuild: Sendable {
                 $0.ref = reference
                 $0.wasRunning = wasRunning.load(ordering: .relaxed)
             }
-            return try await connection.call("attach") {
+            return try await connection.call("attach") { connection, _ in
                 try await Self.events(of: request, on: connection) { event in
                     wasRunning.store(true, ordering: .relaxed)
                     if case .notice(let text) = event.event { return notice(text) }
-                    await report(ProgressUpdate(event.status))
+                    await report(event.status.displayed)
                 }
             }
         }
@@ -40,23 +40,12 @@ package struct AttachedBuild: Sendable {
         return end.images
     }
 
-    /// Cancels the build and waits until it has ended.
-    ///
-    /// - Throws: `CallError` if it ended in another way, or no node knows it.
-    package func cancel(on connection: NodeConnection) async throws {
-        _ = try await connection.call("cancel") {
-            try await Peerbuild_V1_Builds.Client(wrapping: connection.client)
-                .cancel(.with { $0.ref = reference }, options: NodeConnection.options)
-        }
-    }
-
     private static func events(
         of request: Peerbuild_V1_AttachRequest, on connection: NodeConnection,
         _ show: @escaping @Sendable (Peerbuild_V1_AttachEvent) async -> Void
     ) async throws -> Peerbuild_V1_AttachEvent.End {
-        let client = Peerbuild_V1_Builds.Client(wrapping: connection.client)
         do {
-            return try await client.attach(request, options: NodeConnection.options) { response in
+            return try await connection.builds.attach(request, options: NodeConnection.options) { response in
                 for try await event in response.messages {
                     if case .end(let end) = event.event { return end }
                     await show(event)

@@ -24,11 +24,7 @@ struct BuildMigration: Sendable {
     let addresses: [NodeAddress]
     let tls: NodeConnection.TLS?
 
-    private var options: CallOptions {
-        var options = NodeConnection.options
-        options.timeout = Self.responseTimeout
-        return options
-    }
+    private var options: CallOptions { NodeConnection.options(timeout: Self.responseTimeout) }
 
     /// Runs the build on its coordinator.
     ///
@@ -51,13 +47,11 @@ struct BuildMigration: Sendable {
     private final class Destination: Sendable { let address = Mutex<NodeAddress?>(nil) }
 
     private func migrateWhenRequested(_ next: Destination) async throws {
-        let client = Peerbuild_V1_Builds.Client(wrapping: coordinator.client)
-        var request = Peerbuild_V1_HandOverRequest()
-        request.ref = reference
+        var request = Peerbuild_V1_HandOverRequest.with { $0.ref = reference }
         while true {
             try await Task.sleep(for: Self.pollInterval)
             let answer: Peerbuild_V1_HandOverResponse
-            do { answer = try await client.handOver(request, options: options) } catch let error as RPCError {
+            do { answer = try await coordinator.builds.handOver(request, options: options) } catch let error as RPCError {
                 // buildkitd does not have this call.
                 if error.code == .unimplemented { return }
                 continue
@@ -67,7 +61,7 @@ struct BuildMigration: Sendable {
             guard !StandardOutput.hasBegun.load(ordering: .relaxed) else { return }
             next.address.withLock { $0 = address }
             request.leaves = true
-            _ = try await client.handOver(request, options: options)
+            _ = try await coordinator.builds.handOver(request, options: options)
             return
         }
     }

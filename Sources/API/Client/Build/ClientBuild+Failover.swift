@@ -1,6 +1,6 @@
 internal import GRPCCore
 internal import GRPCTransport
-internal import Protos
+package import Protos
 internal import Synchronization
 
 extension ClientBuild {
@@ -205,8 +205,7 @@ extension NodeConnection {
     ///
     /// Any response from the node counts, even an error.
     fileprivate func checkHealth(within timeout: Duration) async -> Health {
-        var options = Self.options
-        options.timeout = timeout
+        let options = Self.options(timeout: timeout)
         let start = ContinuousClock.now
         do {
             _ = try await Grpc_Health_V1_Health.Client(wrapping: client).check(.init(), options: options)

@@ -1,8 +1,9 @@
 internal import Foundation
 internal import GRPCCore
+internal import Interfaces
 internal import LLB
 internal import OCI
-internal import Protos
+package import Protos
 internal import SwiftProtobuf
 
 /// Runs one build on a node through BuildKit's gateway API, as `buildctl` and `buildx` do.
@@ -110,13 +111,12 @@ package struct ClientBuild: Sendable {
     }
 
     private func followStatus(_ report: @Sendable (ProgressUpdate) async -> Void) async throws {
-        var message = Moby_Buildkit_V1_StatusRequest()
-        message.ref = reference
+        let message = Moby_Buildkit_V1_StatusRequest.with { $0.ref = reference }
         try await withoutActuallyEscaping(report) { report in
             try await connection.control.status(message, options: NodeConnection.options) { response in
                 for try await update in response.messages {
                     failover?.record(update)
-                    await report(ProgressUpdate(update))
+                    await report(update.displayed)
                 }
             }
         }
@@ -161,12 +161,9 @@ package struct ClientBuild: Sendable {
         message.internal = request.isInternal
         message.compatibilityVersion = Int64(request.compatibilityVersion)
         message.exporters = request.exporters.map { exporter in
-            var entry = Moby_Buildkit_V1_Exporter()
-            entry.type = exporter.type
-            entry.attrs = exporter.attributes
-            return entry
+            .with { ($0.type, $0.attrs) = (exporter.type, exporter.attributes) }
         }
-        if !request.replacements.isEmpty { message.sourcePolicy.rules = request.replacements.map(Self.rule) }
+        if !request.replacements.isEmpty { message.sourcePolicy.rules = request.replacements }
         message.cache.exports = request.cacheExports.map(Self.entry)
         message.cache.imports = request.cacheImports.map(Self.entry)
         var metadata = request.trace?.metadata ?? [:]
@@ -175,21 +172,8 @@ package struct ClientBuild: Sendable {
             .exporterResponse
     }
 
-    private static func rule(_ replacement: SolveOptions.SourceReplacement) -> Moby_Buildkit_V1_Sourcepolicy_Rule {
-        var rule = Moby_Buildkit_V1_Sourcepolicy_Rule()
-        rule.action = .convert
-        rule.selector.identifier = replacement.identifier
-        rule.selector.matchType = replacement.isPattern ? .wildcard : .exact
-        rule.updates.identifier = replacement.replacement
-        rule.updates.attrs = replacement.attributes
-        return rule
-    }
-
-    private static func entry(_ option: SolveOptions.CacheOption) -> Moby_Buildkit_V1_CacheOptionsEntry {
-        var entry = Moby_Buildkit_V1_CacheOptionsEntry()
-        entry.type = option.type
-        entry.attrs = option.attributes
-        return entry
+    private static func entry(_ option: CacheOption) -> Moby_Buildkit_V1_CacheOptionsEntry {
+        .with { ($0.type, $0.attrs) = (option.type, option.attributes) }
     }
 
     /// Runs the frontend through the gateway, and returns its result or error to the node.
@@ -243,10 +227,7 @@ package struct ClientBuild: Sendable {
         message.allowResultReturn = true
         message.allowResultArrayRef = true
         message.cacheImports = request.cacheImports.map { option in
-            var entry = Moby_Buildkit_V1_Frontend_CacheOptionsEntry()
-            entry.type = option.type
-            entry.attrs = option.attributes
-            return entry
+            .with { ($0.type, $0.attrs) = (option.type, option.attributes) }
         }
         return message
     }

@@ -21,10 +21,13 @@ package struct NodeConnection: Sendable {
     package var control: Moby_Buildkit_V1_Control.Client<Transport> { .init(wrapping: client) }
     package var bridge: Moby_Buildkit_V1_Frontend_LLBBridge.Client<Transport> { .init(wrapping: client) }
     package var cluster: Peerbuild_V1_Cluster.Client<Transport> { .init(wrapping: client) }
+    package var builds: Peerbuild_V1_Builds.Client<Transport> { .init(wrapping: client) }
 
-    package static var options: CallOptions {
+    package static var options: CallOptions { options(timeout: nil) }
+
+    static func options(timeout: Duration?) -> CallOptions {
         var options = CallOptions.defaults
-        options.maxResponseMessageBytes = messageBytesMax
+        (options.maxResponseMessageBytes, options.timeout) = (messageBytesMax, timeout)
         return options
     }
 
@@ -142,6 +145,9 @@ package struct UnreachableError: Error, Sendable, CustomStringConvertible {
     }
 
     package let failures: [Failure]
+
+    /// Whether the user lacks permission for one of the sockets.
+    package var isDenied: Bool { failures.contains(where: \.isDenied) }
 
     package var description: String {
         if case .unix(let path) = failures.first(where: \.isDenied)?.address {

@@ -1,30 +1,17 @@
 internal import Foundation
+package import Protos
 
 /// The summary of a build: duration, cache hits, critical path, transferred bytes and the estimated time on one node.
 package struct BuildSummary: Sendable {
     /// The coordinator's information about a build, in addition to its progress.
-    package struct Report: Sendable, Hashable {
-        /// One vertex, as `peerbuild explain` reports it.
-        struct Step: Sendable, Hashable {
-            var node: String
-            var outcome: String
-            var seconds: Double
-        }
-
-        var coordinator = ""
-        /// The coordinator's slots, and the number of live nodes.
-        var slots = 0
-        var nodes = 0
-        var peerBytes: Int64 = 0
-        var registryBytes: Int64 = 0
-        /// By digest.
-        var steps: [String: Step] = [:]
-    }
+    package typealias Report = Peerbuild_V1_ExplainResponse
 
     /// A step that was not cached.
     private struct Run {
         var vertex: ProgressUpdate.Vertex
         var seconds: Double
+        /// The node that ran it, if the report has it.
+        var node: String?
     }
 
     /// The maximum number of critical steps, and of nodes, that are listed.
@@ -39,7 +26,7 @@ package struct BuildSummary: Sendable {
 
     /// Records a progress update.
     package mutating func record(_ update: ProgressUpdate) {
-        for vertex in update.vertices { vertices[vertex.digest] = vertex }
+        for vertex in update.vertexes { vertices[vertex.digest] = vertex }
         for status in update.statuses where status.id.hasPrefix("transferring ") {
             sent[status.vertex] = max(sent[status.vertex] ?? 0, status.current)
         }
@@ -49,17 +36,19 @@ package struct BuildSummary: Sendable {
     ///
     /// A buildkitd provides no `report`.
     package func text(seconds: Double, report: Report?, columns: Int) -> String {
+        let reported = Dictionary((report?.vertices ?? []).map { ($0.digest, $0) }) { $1 }
         // Sorting by completion puts inputs before their consumers.
         let steps = vertices.values.filter { vertex in
-            guard vertex.completed != nil, vertex.error.isEmpty else { return false }
-            if let known = report?.steps[vertex.digest] { return known.outcome != "loaded" }
-            return vertex.isCached || report == nil && !vertex.inputs.isEmpty
-        }.sorted { ($0.completed ?? 0, $0.digest) < ($1.completed ?? 0, $1.digest) }
-        let runs = steps.filter { !$0.isCached }.map { vertex in
-            let shown = Double((vertex.completed ?? 0) &- (vertex.started ?? 0)) / 1e9
-            return Run(vertex: vertex, seconds: max(0, report?.steps[vertex.digest]?.seconds ?? shown))
+            guard vertex.endTime != nil, vertex.error.isEmpty else { return false }
+            if let known = reported[vertex.digest] { return known.outcome != "loaded" }
+            return vertex.cached || report == nil && !vertex.inputs.isEmpty
+        }.sorted { ($0.endTime ?? 0, $0.digest) < ($1.endTime ?? 0, $1.digest) }
+        let runs = steps.filter { !$0.cached }.map { vertex in
+            let shown = Double((vertex.endTime ?? 0) &- (vertex.startTime ?? 0)) / 1e9
+            let known = reported[vertex.digest]
+            return Run(vertex: vertex, seconds: max(0, known?.seconds ?? shown), node: known?.node)
         }
-        var lines = ScreenText.wrapped(Self.headline(steps, seconds: seconds, report), to: columns)
+        var lines = ScreenText.wrapped(Self.headline(steps, reported, seconds: seconds, report), to: columns)
         let available = columns - Self.labelColumns
         func add(_ label: String, _ texts: [String]) {
             for (index, text) in texts.enumerated() {
@@ -69,11 +58,11 @@ package struct BuildSummary: Sendable {
         }
         add("critical path", Self.describe(Self.criticalPath(runs), columns: available))
         let moved = [
-            (sent.values.reduce(0, &+), "from this client"), (report?.peerBytes ?? 0, "between nodes"),
-            (report?.registryBytes ?? 0, "from registries"),
+            (sent.values.reduce(0, &+), "from this client"), (Int64(clamping: report?.bytesPulled ?? 0), "between nodes"),
+            (Int64(clamping: report?.registryBytes ?? 0), "from registries"),
         ].filter { $0.0 > 0 }.map { "\(ProgressText.bytes($0.0)) \($0.1)" }
         add("moved", ScreenText.wrapped(moved.isEmpty ? "nothing" : moved.joined(separator: ", "), to: available))
-        if let report, report.nodes > 1, report.slots > 0, !runs.isEmpty {
+        if let report, report.nodes > 1, report.coordinatorSlots > 0, !runs.isEmpty {
             add(
                 "on one node",
                 ScreenText.wrapped(Self.singleNodeEstimate(runs, seconds: seconds, report), to: available))
@@ -87,9 +76,12 @@ package struct BuildSummary: Sendable {
         "\(number) \(thing)\(number == 1 ? "" : "s")"
     }
 
-    private static func headline(_ steps: [ProgressUpdate.Vertex], seconds: Double, _ report: Report?) -> String {
-        let known = steps.compactMap { report?.steps[$0.digest] }
-        let cached = steps.count(where: \.isCached)
+    private static func headline(
+        _ steps: [ProgressUpdate.Vertex], _ reported: [String: Peerbuild_V1_VertexReport], seconds: Double,
+        _ report: Report?
+    ) -> String {
+        let known = steps.compactMap { reported[$0.digest] }
+        let cached = steps.count(where: \.cached)
         let (atPeers, shared) = (known.count { $0.outcome == "cached-peer" }, known.count { $0.outcome == "merged" })
         var text = "Built in \(time(seconds)): \(count(steps.count, "step")), \(cached) cached"
         if atPeers > 0 { text += " (\(atPeers) found at other nodes)" }
@@ -126,13 +118,13 @@ package struct BuildSummary: Sendable {
 
     /// Estimates the duration if the same steps, with the same run times, had run in the coordinator's slots alone.
     private static func singleNodeEstimate(_ runs: [Run], seconds: Double, _ report: Report) -> String {
-        guard runs.contains(where: { report.steps[$0.vertex.digest]?.node != report.coordinator }) else {
+        guard runs.contains(where: { $0.node != report.coordinator }) else {
             return "the same: all ran at \(report.coordinator)"
         }
-        var slots = [Double](repeating: 0, count: min(report.slots, runs.count))
+        var slots = [Double](repeating: 0, count: min(Int(report.coordinatorSlots), runs.count))
         var ends: [String: Double] = [:]
         var (busy, busyUntil) = (Int64(0), Int64.min)
-        let begun = runs.enumerated().sorted { ($0.1.vertex.started ?? 0, $0.0) < ($1.1.vertex.started ?? 0, $1.0) }
+        let begun = runs.enumerated().sorted { ($0.1.vertex.startTime ?? 0, $0.0) < ($1.1.vertex.startTime ?? 0, $1.0) }
         for (_, run) in begun {
             let ready = run.vertex.inputs.compactMap { ends[$0] }.max() ?? 0
             // Pick the slot that became free last, which leaves the others for steps that are ready sooner.
@@ -141,13 +133,13 @@ package struct BuildSummary: Sendable {
                 ?? slots.indices.min { slots[$0] < slots[$1] } ?? 0
             slots[slot] = max(ready, slots[slot]) + run.seconds
             ends[run.vertex.digest] = slots[slot]
-            let (start, end) = (run.vertex.started ?? 0, run.vertex.completed ?? 0)
+            let (start, end) = (run.vertex.startTime ?? 0, run.vertex.endTime ?? 0)
             busy &+= max(0, end &- max(start, busyUntil))
             busyUntil = max(busyUntil, end)
         }
         let estimate = max(0, seconds - Double(busy) / 1e9) + (slots.max() ?? 0)
         let ratio = String(format: "%.1f", estimate / max(seconds, 0.001))
         return
-            "about \(time(estimate)) at \(report.coordinator) with \(count(report.slots, "slot")), \(ratio) times as long"
+            "about \(time(estimate)) at \(report.coordinator) with \(count(Int(report.coordinatorSlots), "slot")), \(ratio) times as long"
     }
 }

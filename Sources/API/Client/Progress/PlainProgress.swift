@@ -1,3 +1,7 @@
+internal import Foundation
+internal import LLB
+package import Protos
+
 /// `--progress plain`: numbered vertices, one block at a time, for logs.
 package struct PlainProgress: ProgressPrinter {
     /// Log lines of a failed vertex that are repeated at the end.
@@ -18,6 +22,13 @@ package struct PlainProgress: ProgressPrinter {
         /// Whether its name has been printed.
         var isShown = false
         var isEnded = false
+
+        /// Formats a line of output, and keeps it for the case that the step fails.
+        mutating func line(_ bytes: some Sequence<UInt8>, age: String) -> String {
+            let text = "\(age) \(ProgressText.printable(bytes))"
+            tail = (tail + [text]).suffix(PlainProgress.tailLinesMax)
+            return "#\(number) \(text)\n"
+        }
     }
 
     private var steps: [String: Step] = [:]
@@ -43,9 +54,9 @@ package struct PlainProgress: ProgressPrinter {
         let update = waiting
         waiting = ProgressUpdate()
         var out = ""
-        for vertex in update.vertices { open(vertex) }
+        for vertex in update.vertexes { open(vertex) }
         let touched = Set(
-            update.vertices.map(\.digest) + update.statuses.map(\.vertex) + update.logs.map(\.vertex)
+            update.vertexes.map(\.digest) + update.statuses.map(\.vertex) + update.logs.map(\.vertex)
                 + update.warnings.map(\.vertex))
         let order = touched.compactMap { steps[$0] }.sorted { left, right in
             let (isLeft, isRight) = (left.vertex.digest == focused, right.vertex.digest == focused)
@@ -57,7 +68,7 @@ package struct PlainProgress: ProgressPrinter {
             for status in update.statuses where status.vertex == digest { show(status, &lines) }
             for log in update.logs where log.vertex == digest { show(log, &lines) }
             for warning in update.warnings where warning.vertex == digest { show(warning, &lines) }
-            if step.vertex.completed != nil { close(step.vertex, &lines) }
+            if step.vertex.endTime != nil { close(step.vertex, &lines) }
             guard !lines.isEmpty || !step.isShown else { continue }
             steps[digest]?.isShown = true
             if !step.isShown, focused == digest { out += "#\(step.number) \(step.vertex.name)\n" }
@@ -68,7 +79,7 @@ package struct PlainProgress: ProgressPrinter {
     }
 
     private mutating func open(_ vertex: ProgressUpdate.Vertex) {
-        guard vertex.started != nil else { return }
+        guard vertex.startTime != nil else { return }
         if steps[vertex.digest] == nil {
             numbers += 1
             steps[vertex.digest] = Step(number: numbers, vertex: vertex)
@@ -76,8 +87,8 @@ package struct PlainProgress: ProgressPrinter {
         }
         // A restarted vertex is shown again under the same number.
         let isRestarted =
-            steps[vertex.digest]?.isEnded == true && steps[vertex.digest]?.vertex.started != vertex.started
-        if isRestarted, !vertex.isCached { steps[vertex.digest]?.isEnded = false }
+            steps[vertex.digest]?.isEnded == true && steps[vertex.digest]?.vertex.startTime != vertex.startTime
+        if isRestarted, !vertex.cached { steps[vertex.digest]?.isEnded = false }
         // Repeat the header if it now names another node.
         if steps[vertex.digest]?.vertex.name != vertex.name { steps[vertex.digest]?.isShown = false }
         steps[vertex.digest]?.vertex = vertex
@@ -97,41 +108,37 @@ package struct PlainProgress: ProgressPrinter {
     private mutating func show(_ status: ProgressUpdate.Status, _ out: inout String) {
         guard let step = steps[status.vertex] else { return }
         let isNew = !step.announced.contains(status.id)
-        guard isNew && status.current == 0 || status.completed != nil else { return }
-        let key = status.completed == nil ? status.id : status.id + "\u{0}done"
+        guard isNew && status.current == 0 || status.endTime != nil else { return }
+        let key = status.endTime == nil ? status.id : status.id + "\u{0}done"
         guard steps[status.vertex]?.announced.insert(key).inserted == true else { return }
         out += "#\(step.number) \(ProgressText.status(status))\n"
     }
 
     private mutating func show(_ log: ProgressUpdate.Log, _ out: inout String) {
         guard var step = steps[log.vertex] else { return }
-        let age = ProgressText.precise(log.timestamp - (step.vertex.started ?? log.timestamp))
-        let bytes = (step.partial[log.stream] ?? []) + log.bytes
+        let age = ProgressText.age(of: log, in: step.vertex)
+        let bytes: [UInt8] = (step.partial[log.stream] ?? []) + log.msg
         var lines = bytes.split(separator: UInt8(ascii: "\n"), omittingEmptySubsequences: false)
         let rest = lines.popLast() ?? []
         if rest.count > Self.lineBytesMax { lines.append(rest) }
         step.partial[log.stream] = rest.count > Self.lineBytesMax ? [] : Array(rest)
-        for line in lines {
-            let text = "\(age) \(ProgressText.printable(line))"
-            out += "#\(step.number) \(text)\n"
-            step.tail = (step.tail + [text]).suffix(Self.tailLinesMax)
-        }
+        for line in lines { out += step.line(line, age: age) }
         steps[log.vertex] = step
     }
 
     private mutating func show(_ warning: ProgressUpdate.Warning, _ out: inout String) {
         guard let step = steps[warning.vertex] else { return }
-        let location = warning.location.isEmpty ? "" : " (\(warning.location))"
-        out += "#\(step.number) WARN: \(warning.short)\(location)\n"
+        let line = warning.hasInfo ? warning.ranges.first?.start.line : nil
+        let location = line.map { " (\(warning.info.filename):\($0))" } ?? ""
+        out += "#\(step.number) WARN: \(String(decoding: warning.short, as: UTF8.self))\(location)\n"
     }
 
     private mutating func close(_ vertex: ProgressUpdate.Vertex, _ out: inout String) {
         guard var step = steps[vertex.digest], !step.isEnded else { return }
-        let age = ProgressText.precise((vertex.completed ?? 0) - (vertex.started ?? 0))
+        let elapsed = (vertex.endTime ?? 0) - (vertex.startTime ?? 0)
+        let age = ProgressText.precise(elapsed)
         for (_, rest) in step.partial.sorted(by: { $0.key < $1.key }) where !rest.isEmpty {
-            let line = "\(age) \(ProgressText.printable(rest))"
-            out += "#\(step.number) \(line)\n"
-            step.tail = (step.tail + [line]).suffix(Self.tailLinesMax)
+            out += step.line(rest, age: age)
         }
         step.partial = [:]
         step.isEnded = true
@@ -141,24 +148,16 @@ package struct PlainProgress: ProgressPrinter {
         } else if !vertex.error.isEmpty {
             out += "#\(step.number) ERROR: \(vertex.error)\n"
             failed.append(vertex.digest)
-        } else if vertex.isCached {
+        } else if vertex.cached {
             out += "#\(step.number) CACHED\n"
         } else {
-            let elapsed = (vertex.completed ?? 0) - (vertex.started ?? 0)
             out += "#\(step.number) DONE \(ProgressText.seconds(elapsed))s\n"
         }
     }
 
     /// Formats the remaining updates and the last log lines of the failed steps.
     package mutating func end(at now: Int64) -> String {
-        flush() + failed.compactMap { steps[$0] }.map { FailedStep(name: $0.vertex.name, tail: $0.tail).text }.joined()
+        flush()
+            + failed.compactMap { steps[$0] }.map { ProgressText.failure(of: $0.vertex.name, tail: $0.tail) }.joined()
     }
-}
-
-/// The end of a failed vertex's output, framed.
-struct FailedStep {
-    let name: String
-    let tail: [String]
-
-    var text: String { "------\n > \(name):\n" + tail.map { $0 + "\n" }.joined() + "------\n" }
 }

@@ -1,3 +1,5 @@
+package import Protos
+
 /// Formats progress for a terminal or a log.
 package protocol ProgressPrinter: Sendable {
     /// Returns the text to print for an update, which may be empty.

@@ -1,5 +1,7 @@
 internal import Foundation
 internal import GoFormats
+internal import Protos
+internal import SwiftProtobuf
 
 /// Formats numbers and statuses as `docker build` does.
 enum ProgressText {
@@ -8,6 +10,16 @@ enum ProgressText {
 
     /// Seconds with three decimals, for the age of a line of output.
     static func precise(_ nanoseconds: Int64) -> String { String(format: "%.3f", Double(max(0, nanoseconds)) / 1e9) }
+
+    /// The time from the start of a vertex to a line of its output.
+    static func age(of log: ProgressUpdate.Log, in vertex: ProgressUpdate.Vertex) -> String {
+        precise(vertex.startTime.map { log.timestamp.nanosecondsSince1970 - $0 } ?? 0)
+    }
+
+    /// The end of a failed vertex's output, framed.
+    static func failure(of name: String, tail: [String]) -> String {
+        "------\n > \(name):\n" + tail.map { $0 + "\n" }.joined() + "------\n"
+    }
 
     /// Bytes in decimal units, such as `1.23MB`.
     static func bytes(_ count: Int64) -> String { ByteSize.format(count, fractionDigits: 2) }
@@ -20,11 +32,11 @@ enum ProgressText {
         } else if status.current > 0 {
             text += " \(bytes(status.current))"
         }
-        if let started = status.started {
-            let elapsed = (status.completed ?? status.timestamp) - started
+        if let started = status.startTime {
+            let elapsed = (status.endTime ?? status.timestamp.nanosecondsSince1970) - started
             if elapsed >= 50_000_000 { text += " \(seconds(elapsed))s" }
         }
-        return status.completed == nil ? text : text + " done"
+        return status.endTime == nil ? text : text + " done"
     }
 
     /// Truncates a step's name to a width, and keeps the node name at its end.

@@ -1,3 +1,6 @@
+internal import Foundation
+package import Protos
+
 /// `--progress tty`: a block that is redrawn in place, with the last log lines of the running steps.
 package struct TerminalProgress: ProgressPrinter {
     /// The assumed height if the screen's height is unknown.
@@ -36,9 +39,9 @@ package struct TerminalProgress: ProgressPrinter {
 
     package mutating func text(for update: ProgressUpdate) -> String {
         needsRedraw = true
-        for vertex in update.vertices {
+        for vertex in update.vertexes {
             known.insert(vertex.digest)
-            guard let started = vertex.started else { continue }
+            guard let started = vertex.startTime else { continue }
             began = min(began ?? started, started)
             if let index = indexes[vertex.digest] {
                 rows[index].vertex = vertex
@@ -55,18 +58,14 @@ package struct TerminalProgress: ProgressPrinter {
 
     private mutating func apply(_ status: ProgressUpdate.Status) {
         guard let index = indexes[status.vertex] else { return }
-        if let place = rows[index].statuses.firstIndex(where: { $0.id == status.id }) {
-            rows[index].statuses[place] = status
-        } else {
-            rows[index].statuses.append(status)
-        }
+        rows[index].statuses.upsert(status) { $0.id == status.id }
     }
 
     private mutating func apply(_ log: ProgressUpdate.Log) {
         guard let index = indexes[log.vertex] else { return }
-        rows[index].partial += log.bytes
+        rows[index].partial += log.msg
         while let newline = rows[index].partial.firstIndex(of: UInt8(ascii: "\n")) {
-            let age = ProgressText.precise(log.timestamp - (rows[index].vertex.started ?? log.timestamp))
+            let age = ProgressText.age(of: log, in: rows[index].vertex)
             // A step's output must not move the cursor within the block.
             let line = ProgressText.printable(rows[index].partial[..<newline].filter { $0 >= 0x20 || $0 == 0x0D })
             rows[index].lines.append("\(age) \(line)")
@@ -76,7 +75,7 @@ package struct TerminalProgress: ProgressPrinter {
     }
 
     package mutating func tick(at now: Int64) -> String {
-        guard needsRedraw || rows.contains(where: { $0.vertex.completed == nil }) else { return "" }
+        guard needsRedraw || rows.contains(where: { $0.vertex.endTime == nil }) else { return "" }
         needsRedraw = false
         return redraw(at: now, isLast: false)
     }
@@ -84,13 +83,14 @@ package struct TerminalProgress: ProgressPrinter {
     package mutating func end(at now: Int64) -> String {
         let failures = rows.filter { !$0.vertex.error.isEmpty && !$0.vertex.error.hasSuffix("context canceled") }
         return redraw(at: now, isLast: true)
-            + failures.map { FailedStep(name: $0.vertex.name, tail: $0.lines.suffix(Self.tailLinesMax)).text }.joined()
+            + failures.map { ProgressText.failure(of: $0.vertex.name, tail: $0.lines.suffix(Self.tailLinesMax)) }
+            .joined()
     }
 
     private mutating func redraw(at now: Int64, isLast: Bool) -> String {
         guard !rows.isEmpty else { return "" }
         let width = max(20, columns())
-        let done = rows.count { $0.vertex.completed != nil }
+        let done = rows.count { $0.vertex.endTime != nil }
         let state = isLast ? (rows.contains { !$0.vertex.error.isEmpty } ? " ERROR" : " FINISHED") : ""
         let elapsed = ProgressText.seconds(now - (began ?? now))
         var lines = [ScreenText.cut("[+] Building \(elapsed)s (\(done)/\(known.count))\(state)", to: width)]
@@ -109,23 +109,23 @@ package struct TerminalProgress: ProgressPrinter {
     /// shares, then the most recently finished steps.
     private func fitting() -> [(Row, Int)] {
         var available = max(1, (screenLines?() ?? Self.defaultLines) - 2)
-        let running = rows.indices.filter { rows[$0].vertex.completed == nil }.prefix(available)
+        let running = rows.indices.filter { rows[$0].vertex.endTime == nil }.prefix(available)
         available -= running.count
         var shown: [(index: Int, details: Int)] = []
         for (number, index) in running.enumerated() {
             let wanted =
-                rows[index].statuses.count { $0.completed == nil } + min(rows[index].lines.count, style.logLines)
+                rows[index].statuses.count { $0.endTime == nil } + min(rows[index].lines.count, style.logLines)
             let details = min(wanted, available / (running.count - number))
             shown.append((index, details))
             available -= details
         }
-        shown += rows.indices.filter { rows[$0].vertex.completed != nil }.suffix(available).map { ($0, 0) }
+        shown += rows.indices.filter { rows[$0].vertex.endTime != nil }.suffix(available).map { ($0, 0) }
         return shown.sorted { $0.index < $1.index }.map { (rows[$0.index], $0.details) }
     }
 
     private func details(of row: Row, width: Int) -> [String] {
-        guard row.vertex.completed == nil else { return [] }
-        let statuses = row.statuses.filter { $0.completed == nil }
+        guard row.vertex.endTime == nil else { return [] }
+        let statuses = row.statuses.filter { $0.endTime == nil }
         return statuses.map { ScreenText.cut(" => => \(ProgressText.status($0))", to: width) }
             + row.lines.suffix(style.logLines).map { style.output(ScreenText.cut(" => => # \($0)", to: width)) }
     }
@@ -137,10 +137,10 @@ package struct TerminalProgress: ProgressPrinter {
             vertex.error.hasSuffix("context canceled")
             ? ("CANCELED ", .cancel)
             : !vertex.error.isEmpty
-                ? ("ERROR ", .error) : (vertex.isCached ? "CACHED " : "", row.hasWarning ? .warning : .run)
-        let time = ProgressText.seconds((vertex.completed ?? now) - (vertex.started ?? now)) + "s"
+                ? ("ERROR ", .error) : (vertex.cached ? "CACHED " : "", row.hasWarning ? .warning : .run)
+        let time = ProgressText.seconds((vertex.endTime ?? now) - (vertex.startTime ?? now)) + "s"
         let text = ProgressText.step(" => \(word)\(vertex.name)", columns: width - time.count - 2)
         let line = text + String(repeating: " ", count: max(0, width - time.count - ScreenText.width(of: text))) + time
-        return vertex.completed == nil ? line : style.finished(line, mark)
+        return vertex.endTime == nil ? line : style.finished(line, mark)
     }
 }

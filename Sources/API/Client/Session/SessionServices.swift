@@ -1,4 +1,5 @@
 internal import GRPCCore
+internal import Interfaces
 
 /// The services of a build's session, and the method names that are announced to the node.
 struct SessionServices {

@@ -1,5 +1,7 @@
 internal import Client
 internal import Foundation
+internal import GoFormats
+internal import Interfaces
 internal import OCI
 
 /// Translates the flags of a command line to solve options.
@@ -305,24 +307,15 @@ struct BuildPlan {
             if let path = option.attributes["dest"] { try OutputPath.checkDirectory(path, flag: "--cache-to") }
         }
         guard !request.cacheImports.isEmpty else { return }
-        let imports = request.cacheImports.map { CacheImport(type: $0.type, attributes: $0.attributes) }
-        request.attributes["cache-imports"] = try imports.json()
-    }
-
-    /// A cache import with the field names of BuildKit's JSON.
-    private struct CacheImport: Encodable {
-        let type: String
-        let attributes: [String: String]
-
-        enum CodingKeys: String, CodingKey {
-            case type = "Type"
-            case attributes = "Attrs"
+        let imports = request.cacheImports.map {
+            JSONValue(["Type": $0.type, "Attrs": JSONValue(sorting: $0.attributes)])
         }
+        request.attributes["cache-imports"] = try imports.jsonLine()
     }
 
     private static func cacheOption(
         _ text: String, flag: String, _ system: ClientSystem
-    ) throws -> SolveOptions.CacheOption {
+    ) throws -> CacheOption {
         guard text.contains("=") else { return .init(type: "registry", attributes: ["ref": text]) }
         let fields = try CSVFields(text, flag: flag)
         guard let type = fields["type"] else { throw BuildPlanError(usage: "\(flag) \(text): type is missing") }
