@@ -1,6 +1,7 @@
-internal import Client
 internal import Foundation
 internal import Testing
+
+@testable internal import Client
 
 @Suite struct DockerConfigTests {
     private static func config(_ json: String) throws -> DockerConfig {

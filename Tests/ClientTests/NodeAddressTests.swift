@@ -1,5 +1,6 @@
-internal import Client
 internal import Testing
+
+@testable internal import Client
 
 @Suite struct NodeAddressTests {
     @Test(arguments: [

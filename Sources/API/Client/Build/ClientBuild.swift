@@ -49,16 +49,13 @@ package struct ClientBuild: Sendable {
     /// Cancelling the task cancels the build on the node. Throws `SolveError` if the node reports a failure.
     package func run(_ report: @escaping @Sendable (ProgressUpdate) async -> Void) async throws -> Outcome {
         let (sessionEnd, endSession) = AsyncStream<Never>.makeStream()
-        let sessionID = Self.randomID()
-        let contents = SessionServices(request)
-        let tunnel = ClientSessionTunnel(
-            id: sessionID, sharedKey: request.sharedKey, methods: contents.methods, services: contents.services)
+        let tunnel = ClientSessionTunnel(request)
         return try await withThrowingTaskGroup(of: Void.self) { group in
             group.addTask { try? await tunnel.run(over: connection, until: sessionEnd) }
             group.addTask { try? await followStatus(report) }
             defer { endSession.finish() }
             do {
-                let outcome = try await solve(sessionID)
+                let outcome = try await solve(tunnel.id)
                 endSession.finish()
                 await Self.drain(&group)
                 try publishLocalCaches(outcome)

@@ -12,12 +12,6 @@ package struct SolveError: Error, Sendable, CustomStringConvertible {
         package var text: String
         /// Line ranges, 1-based and inclusive.
         package var ranges: [ClosedRange<Int>]
-
-        package init(filename: String, text: String, ranges: [ClosedRange<Int>]) {
-            self.filename = filename
-            self.text = text
-            self.ranges = ranges
-        }
     }
 
     package var message: String
@@ -27,13 +21,6 @@ package struct SolveError: Error, Sendable, CustomStringConvertible {
     package private(set) var isConnectionLost = false
     /// Whether the node still runs a build with this reference, because it has not yet noticed the broken connection.
     private(set) var isReferenceInUse = false
-
-    package init(message: String, sources: [Source] = [], isCancelled: Bool = false) {
-        self.message = message
-        self.sources = sources
-        self.isCancelled = isCancelled
-    }
-
     /// Whether `peerbuild cancel` ended the build, as opposed to a node that is stopping.
     private(set) var isCancelledByCommand = false
 

@@ -10,16 +10,16 @@ package enum NodeAddress: Sendable, Hashable, CustomStringConvertible {
     package init(parsing text: String) throws(NodeAddressError) {
         if text.hasPrefix("unix://") {
             let path = String(text.dropFirst("unix://".count))
-            guard path.hasPrefix("/"), path.utf8.count < 108 else { throw .malformed(text) }
+            guard path.hasPrefix("/"), path.utf8.count < 108 else { throw NodeAddressError(text: text) }
             self = .unix(path: path)
             return
         }
         let rest = text.dropFirst("tcp://".count)
-        guard text.hasPrefix("tcp://"), let colon = rest.lastIndex(of: ":") else { throw .malformed(text) }
+        guard text.hasPrefix("tcp://"), let colon = rest.lastIndex(of: ":") else { throw NodeAddressError(text: text) }
         var host = String(rest[..<colon])
         if host.hasPrefix("["), host.hasSuffix("]") { host = String(host.dropFirst().dropLast()) }
         guard !host.isEmpty, let port = Int(rest[colon...].dropFirst()), (1...65_535).contains(port) else {
-            throw .malformed(text)
+            throw NodeAddressError(text: text)
         }
         self = .tcp(host: host, port: port)
     }
@@ -28,7 +28,7 @@ package enum NodeAddress: Sendable, Hashable, CustomStringConvertible {
     package static func list(_ text: String) throws(NodeAddressError) -> [NodeAddress] {
         var addresses: [NodeAddress] = []
         for part in text.split(separator: ",") { addresses.append(try NodeAddress(parsing: String(part))) }
-        guard !addresses.isEmpty else { throw .malformed(text) }
+        guard !addresses.isEmpty else { throw NodeAddressError(text: text) }
         return addresses
     }
 
@@ -41,13 +41,10 @@ package enum NodeAddress: Sendable, Hashable, CustomStringConvertible {
 }
 
 /// An invalid node address.
-package enum NodeAddressError: Error, Hashable, CustomStringConvertible {
-    case malformed(String)
+package struct NodeAddressError: Error, Hashable, CustomStringConvertible {
+    let text: String
 
     package var description: String {
-        switch self {
-        case .malformed(let text):
-            "address \"\(text)\" is neither unix:///PATH nor tcp://HOST:PORT (see --addr and PEERBUILD_HOST)"
-        }
+        "address \"\(text)\" is neither unix:///PATH nor tcp://HOST:PORT (see --addr and PEERBUILD_HOST)"
     }
 }

@@ -2,6 +2,7 @@ internal import Foundation
 internal import GRPCCore
 internal import GRPCTransport
 internal import Protos
+internal import SwiftProtobuf
 
 /// Forwards connections to the user's SSH agents (`SSH.ForwardAgent`).
 struct AgentService: Moby_Sshforward_V1_SSH.ServiceProtocol {
@@ -41,11 +42,7 @@ struct AgentService: Moby_Sshforward_V1_SSH.ServiceProtocol {
                     defer { agent.close() }
                     for try await message in request.messages { try await agent.write([UInt8](message.data)) }
                 }
-                while let bytes = try await agent.read() {
-                    var message = Moby_Sshforward_V1_BytesMessage()
-                    message.data = Data(bytes)
-                    try await writer.write(message)
-                }
+                while let bytes = try await agent.read() { try await writer.write(.with { $0.data = Data(bytes) }) }
                 group.cancelAll()
             }
             return [:]

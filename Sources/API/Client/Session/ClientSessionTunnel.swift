@@ -1,7 +1,9 @@
 internal import Foundation
 internal import GRPCCore
 internal import GRPCTransport
+internal import Interfaces
 internal import Protos
+internal import SwiftProtobuf
 
 /// A build's session: the client's gRPC services, which the node calls through `Control.Session`.
 ///
@@ -17,11 +19,55 @@ struct ClientSessionTunnel: Sendable {
     /// The flow-control window inside the tunnel, as in Go's clients.
     private static let windowBytes = 1 << 20
 
-    let id: String
-    let sharedKey: String
+    let id = ClientBuild.randomID()
+    private let sharedKey: String
     /// The methods that the node may call, as `/package.Service/Method`.
-    let methods: [String]
-    let services: [any RegistrableRPCService]
+    private var methods = [
+        "/grpc.health.v1.Health/Check", "/moby.filesync.v1.Auth/Credentials", "/moby.filesync.v1.Auth/FetchToken",
+        "/moby.buildkit.secrets.v1.Secrets/GetSecret", "/moby.sshforward.v1.SSH/CheckAgent",
+        "/moby.sshforward.v1.SSH/ForwardAgent",
+    ]
+    private var services: [any RegistrableRPCService]
+
+    /// Creates a session with the services that the request needs.
+    init(_ request: SolveOptions) {
+        sharedKey = request.sharedKey
+        services = [
+            SessionHealthService(), CredentialService(config: request.credentials),
+            SecretService(secrets: request.secrets), AgentService(agents: request.sshAgents),
+        ]
+        if !request.directories.isEmpty {
+            add(
+                DirectoryService(directories: request.directories, detachment: request.detachment),
+                ["/moby.filesync.v1.FileSync/DiffCopy"])
+        }
+        if request.exporters.contains(where: { $0.target != .none }) {
+            add(ExportService(exporters: request.exporters), ["/moby.filesync.v1.FileSend/DiffCopy"])
+        }
+        if !request.uploads.isEmpty {
+            add(UploadService(uploads: request.uploads), ["/moby.upload.v1.Upload/Pull"])
+        }
+        var stores: [String: String] = [:]
+        for (id, directory) in request.layouts { stores["oci:" + id] = directory }
+        for option in request.cacheImports where option.type == "local" {
+            if let source = option.attributes["src"] { stores["local:" + source] = source }
+        }
+        var writable: [String: String] = [:]
+        for option in request.cacheExports where option.type == "local" {
+            if let destination = option.attributes["dest"] { writable["local:" + destination] = destination }
+        }
+        writable["export"] = request.exporters.compactMap(\.layoutDirectory).first
+        stores.merge(writable) { $1 }
+        guard !stores.isEmpty else { return }
+        let name = "/containerd.services.content.v1.Content/"
+        if !writable.isEmpty { add(ContentWriteService(stores: writable), [name + "Write"]) }
+        add(ContentReadService(stores: stores), [name + "Info", name + "Read"])
+    }
+
+    private mutating func add(_ service: any RegistrableRPCService, _ names: [String]) {
+        services.append(service)
+        methods += names
+    }
 
     /// Serves the node until `end` finishes or the node closes the session.
     func run(over connection: NodeConnection, until end: AsyncStream<Never>) async throws {
@@ -48,11 +94,7 @@ struct ClientSessionTunnel: Sendable {
         var metadata: Metadata = [Header.id: .string(id), Header.sharedKey: .string(sharedKey)]
         for method in methods { metadata.addString(method, forKey: Header.method) }
         try await connection.control.session(metadata: metadata, options: NodeConnection.options) { writer in
-            while let bytes = await tunnel.nextOutput() {
-                var message = Moby_Buildkit_V1_BytesMessage()
-                message.data = Data(bytes)
-                try await writer.write(message)
-            }
+            while let bytes = await tunnel.nextOutput() { try await writer.write(.with { $0.data = Data(bytes) }) }
         } onResponse: { response in
             for try await message in response.messages {
                 guard message.data.withUnsafeBytes({ tunnel.receive($0) }) else { break }

@@ -3,6 +3,7 @@ internal import GRPCCore
 internal import GRPCProtobuf
 internal import OCI
 internal import Protos
+internal import SwiftProtobuf
 
 /// Serves the blobs of OCI layout directories to the node (`Content.Info` and `Content.Read`).
 struct ContentReadService: RegistrableRPCService {
@@ -42,10 +43,7 @@ struct ContentReadService: RegistrableRPCService {
                 while rest > 0, let data = try file.read(upToCount: Int(min(rest, Int64(Self.chunkBytes)))),
                     !data.isEmpty
                 {
-                    var response = Containerd_Services_Content_V1_ReadContentResponse()
-                    response.offset = offset
-                    response.data = data
-                    try await writer.write(response)
+                    try await writer.write(.with { ($0.offset, $0.data) = (offset, data) })
                     offset += Int64(data.count)
                     rest -= Int64(data.count)
                 }

@@ -6,25 +6,19 @@ internal import Glibc
 /// This does not use `ChildProcess`, which starts a new session and needs Linux 5.11: a helper may prompt on the user's
 /// terminal, and the client also runs on older kernels.
 enum CredentialHelper {
-    struct Output: Sendable {
-        let status: Int32
-        /// Standard output.
-        let bytes: [UInt8]
-    }
-
-    /// Runs `program` from PATH with `input`, and collects its output.
-    static func run(_ program: String, _ arguments: [String], input: [UInt8]) async throws -> Output {
+    /// Runs `program get` from PATH with `input`, and collects its standard output.
+    static func run(_ program: String, input: String) async throws -> (status: Int32, output: Data) {
         let process = Process()
         process.executableURL = URL(fileURLWithPath: "/usr/bin/env")
-        process.arguments = [program] + arguments
+        process.arguments = [program, "get"]
         let standardOutput = Pipe()
-        process.standardInput = try file(holding: input)
+        process.standardInput = try file(holding: Array(input.utf8))
         process.standardOutput = standardOutput
         process.standardError = FileHandle.nullDevice
         try process.run()
         let bytes = try standardOutput.fileHandleForReading.readToEnd() ?? Data()
         process.waitUntilExit()
-        return Output(status: process.terminationStatus, bytes: Array(bytes))
+        return (process.terminationStatus, bytes)
     }
 
     /// Returns an unlinked temporary file, positioned at its start.

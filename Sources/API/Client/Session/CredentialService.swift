@@ -1,5 +1,6 @@
 internal import GRPCCore
 internal import Protos
+internal import SwiftProtobuf
 
 /// Provides registry credentials to the node that pulls or pushes (`Auth.Credentials`).
 ///
@@ -10,24 +11,19 @@ struct CredentialService: Moby_Filesync_V1_Auth.SimpleServiceProtocol {
     func credentials(
         request: Moby_Filesync_V1_CredentialsRequest, context: ServerContext
     ) async throws -> Moby_Filesync_V1_CredentialsResponse {
-        var response = Moby_Filesync_V1_CredentialsResponse()
         do throws(DockerConfigError) {
-            guard let credentials = try await config.credentials(forHost: request.host) else { return response }
-            response.username = credentials.username
-            response.secret = credentials.secret
+            guard let credentials = try await config.credentials(forHost: request.host) else { return .init() }
+            return .with { ($0.username, $0.secret) = (credentials.username, credentials.secret) }
         } catch {
             throw RPCError(code: .unknown, message: error.description)
         }
-        return response
     }
 
     func fetchToken(
         request: Moby_Filesync_V1_FetchTokenRequest, context: ServerContext
     ) async throws -> Moby_Filesync_V1_FetchTokenResponse {
         guard let token = config.registryToken(forHost: request.host) else { throw Self.unimplemented }
-        var response = Moby_Filesync_V1_FetchTokenResponse()
-        response.token = token
-        return response
+        return .with { $0.token = token }
     }
 
     func getTokenAuthority(

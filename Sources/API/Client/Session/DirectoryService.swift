@@ -1,5 +1,6 @@
 internal import FileSync
 internal import GRPCCore
+internal import GoFormats
 internal import Protos
 
 /// Lets the node read the build's local sources (`FileSync.DiffCopy`).
@@ -47,24 +48,6 @@ extension Metadata {
     func values(_ name: String) -> [String] {
         let values = Array(self[stringValues: name])
         guard self[stringValues: name + "-encoded"].contains("1") else { return values }
-        return values.map(Self.unescaped)
-    }
-
-    private static func unescaped(_ text: String) -> String {
-        var bytes: [UInt8] = []
-        var rest = Array(text.utf8)[...]
-        while let byte = rest.popFirst() {
-            if byte == UInt8(ascii: "+") {
-                bytes.append(UInt8(ascii: " "))
-            } else if byte == UInt8(ascii: "%"), rest.count >= 2,
-                let value = UInt8(String(decoding: rest.prefix(2), as: UTF8.self), radix: 16)
-            {
-                bytes.append(value)
-                rest = rest.dropFirst(2)
-            } else {
-                bytes.append(byte)
-            }
-        }
-        return String(decoding: bytes, as: UTF8.self)
+        return values.map { PercentEncoding.decode($0.replacing("+", with: " ")[...]) }
     }
 }

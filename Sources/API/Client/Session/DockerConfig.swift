@@ -6,11 +6,6 @@ package struct DockerConfig: Sendable, Hashable {
         /// Empty when `secret` is an identity token.
         package var username: String
         package var secret: String
-
-        package init(username: String, secret: String) {
-            self.username = username
-            self.secret = secret
-        }
     }
 
     private struct File: Decodable {
@@ -119,18 +114,18 @@ package struct DockerConfig: Sendable, Hashable {
             throw .helperFailed(helper, reason: "its name is not that of a program in PATH")
         }
         let program = "docker-credential-\(helper)"
-        let output: CredentialHelper.Output
+        let (status, output): (Int32, Data)
         do {
-            output = try await CredentialHelper.run(program, ["get"], input: Array(server.utf8))
+            (status, output) = try await CredentialHelper.run(program, input: server)
         } catch {
             throw .helperFailed(program, reason: "\(error)")
         }
-        guard output.status == 0 else {
-            let text = String(decoding: output.bytes, as: UTF8.self)
+        guard status == 0 else {
+            let text = String(decoding: output, as: UTF8.self)
             if text.contains("credentials not found") { return nil }
             throw .helperFailed(program, reason: text.trimmingCharacters(in: .whitespacesAndNewlines))
         }
-        guard let answer = try? JSONDecoder().decode(HelperResponse.self, from: Data(output.bytes)) else {
+        guard let answer = try? JSONDecoder().decode(HelperResponse.self, from: output) else {
             throw .helperFailed(program, reason: "its output is not JSON with Username and Secret")
         }
         return Credentials(username: answer.Username == tokenUser ? "" : answer.Username, secret: answer.Secret)

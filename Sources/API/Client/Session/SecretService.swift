@@ -1,6 +1,7 @@
 internal import Foundation
 internal import GRPCCore
 internal import Protos
+internal import SwiftProtobuf
 
 /// Provides the build's secrets to the node that needs them (`Secrets.GetSecret`).
 struct SecretService: Moby_Buildkit_Secrets_V1_Secrets.SimpleServiceProtocol {
@@ -19,9 +20,7 @@ struct SecretService: Moby_Buildkit_Secrets_V1_Secrets.SimpleServiceProtocol {
                 code: .invalidArgument,
                 message: "secret \(request.id) has more than \(Self.bytesMax) bytes")
         }
-        var response = Moby_Buildkit_Secrets_V1_GetSecretResponse()
-        response.data = data
-        return response
+        return .with { $0.data = data }
     }
 
     private static func read(_ source: SolveOptions.SecretSource) -> Data? {

@@ -1,6 +1,7 @@
 internal import Foundation
 internal import GRPCCore
 internal import Protos
+internal import SwiftProtobuf
 
 /// Serves a context that was read from standard input (`Upload.Pull`).
 struct UploadService: Moby_Upload_V1_Upload.ServiceProtocol {
@@ -18,9 +19,8 @@ struct UploadService: Moby_Upload_V1_Upload.ServiceProtocol {
         }
         return StreamingServerResponse { writer in
             for start in stride(from: 0, to: body.count, by: Self.chunkBytes) {
-                var message = Moby_Upload_V1_BytesMessage()
-                message.data = Data(body[start..<min(body.count, start + Self.chunkBytes)])
-                try await writer.write(message)
+                let chunk = Data(body[start..<min(body.count, start + Self.chunkBytes)])
+                try await writer.write(.with { $0.data = chunk })
             }
             return [:]
         }
