@@ -112,6 +112,18 @@ extension UserFacing {
     var isUsage: Bool { false }
 }
 
+/// The failure of a command, with the complete message.
+struct CommandError: Error, Hashable, CustomStringConvertible, UserFacing {
+    let description: String
+    let isUsage: Bool
+
+    /// A failure that depends on files or on the environment.
+    init(_ description: String) { (self.description, isUsage) = (description, false) }
+
+    /// A usage error: an invalid flag value.
+    init(usage description: String) { (self.description, isUsage) = (description, true) }
+}
+
 extension CallError: UserFacing {}
 extension NodeAddressError: UserFacing {
     var isUsage: Bool { true }

@@ -97,7 +97,7 @@ internal import Testing
         ["--build-context", "x=oci-layout:///no/layout", "/tmp"], ["-o", "-", "-o", "type=oci,dest=-", "/tmp"],
     ])
     func `invalid flags, missing files and conflicting outputs are rejected`(arguments: [String]) {
-        #expect(throws: BuildPlanError.self) { try Self.plan(arguments) }
+        #expect(throws: CommandError.self) { try Self.plan(arguments) }
     }
 
     @Test(arguments: [
@@ -108,7 +108,7 @@ internal import Testing
         "--cache-to mode=max",
     ])
     func `an invalid value is a usage error`(line: String) {
-        let error = #expect(throws: BuildPlanError.self) {
+        let error = #expect(throws: CommandError.self) {
             try Self.plan(line.split(separator: " ").map(String.init) + ["/tmp"])
         }
         #expect(error?.isUsage == true)
@@ -174,7 +174,7 @@ internal import Testing
             ["-o", "type=tar,dest=/dev/null/files.tar"],
         ])
     func `unwritable outputs are rejected before the build, with the path and the reason`(flags: [String]) throws {
-        let error = #expect(throws: BuildPlanError.self) { try Self.plan(flags + ["/tmp"]) }
+        let error = #expect(throws: CommandError.self) { try Self.plan(flags + ["/tmp"]) }
         let text = try #require(error?.description)
         let path = try #require(flags[1].split(separator: "=").last)
         #expect(text.contains("\(path): cannot be written: "))

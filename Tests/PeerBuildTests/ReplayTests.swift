@@ -84,7 +84,7 @@ internal import Testing
     @Test func `a provenance cannot make a local path the context`() throws {
         for place in ["/etc", "-", "--file=/etc/passwd", "file:///etc"] {
             let recorded = try Self.recorded(source: "git://x/y", configSource: #"{"uri":"\#(place)"}"#)
-            #expect(throws: BuildPlanError.self, "\(place)") { try Self.plan(recorded, []) }
+            #expect(throws: CommandError.self, "\(place)") { try Self.plan(recorded, []) }
         }
         let address = "https://host/x.git#main"
         let other = try Self.recorded(source: "git://x/y", configSource: #"{"uri":"\#(address)"}"#)

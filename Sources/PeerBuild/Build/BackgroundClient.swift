@@ -101,7 +101,7 @@ enum BackgroundClient {
         let program = try FileManager.default.destinationOfSymbolicLink(atPath: "/proc/self/exe")
         let code = posix_spawn(&process, program, &actions, &attributes, arguments + [nil], variables + [nil])
         guard code == 0 else {
-            throw BuildPlanError("--detach: \(program) cannot be started: \(String(cString: strerror(code)))")
+            throw CommandError("--detach: \(program) cannot be started: \(String(cString: strerror(code)))")
         }
         return process
     }

@@ -22,11 +22,11 @@ struct BuildCommand: AsyncParsableCommand {
         defer { scratch.remove() }
         let system = BuildPlan.ClientSystem(
             environment: environment, standardInput: Self.readStandardInput, temporaryDirectory: scratch.make,
-            remoteDockerfile: try await RemoteDockerfile(options.file)?.download())
+            remoteDockerfile: try await RemoteDockerfile.download(options.file))
         let plan = try BuildPlan(options, system)
-        if let missing = MissingDockerfile(plan.request) { throw missing }
+        try plan.requireDockerfile()
         if isatty(STDOUT_FILENO) == 1, plan.request.exporters.contains(where: { $0.target == .standardOutput }) {
-            throw BuildPlanError(
+            throw CommandError(
                 usage: "--output would write an archive to the terminal; add dest=FILE, or redirect it")
         }
         var request = plan.request
@@ -78,7 +78,7 @@ struct BuildCommand: AsyncParsableCommand {
         while let piece = try FileHandle.standardInput.read(upToCount: 1 << 20), !piece.isEmpty {
             data += piece
             guard data.count <= BuildPlan.standardInputBytesMax else {
-                throw BuildPlanError("standard input has more than \(BuildPlan.standardInputBytesMax) bytes")
+                throw CommandError("standard input has more than \(BuildPlan.standardInputBytesMax) bytes")
             }
         }
         return Array(data)

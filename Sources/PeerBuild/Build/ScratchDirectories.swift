@@ -10,7 +10,7 @@ final class ScratchDirectories: Sendable {
         let base = FileManager.default.temporaryDirectory.path
         var template = Array("\(base)/peerbuild-XXXXXX".utf8CString)
         guard mkdtemp(&template) != nil else {
-            throw BuildPlanError("cannot create a temporary directory in \(base): \(String(cString: strerror(errno)))")
+            throw CommandError("cannot create a temporary directory in \(base): \(String(cString: strerror(errno)))")
         }
         let path = String(decoding: template.dropLast().map(UInt8.init(bitPattern:)), as: UTF8.self)
         paths.withLock { $0.append(path) }

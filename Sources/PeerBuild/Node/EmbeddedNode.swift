@@ -40,10 +40,9 @@ struct EmbeddedNode {
                 let last = (try? String(contentsOfFile: root + "/name", encoding: .utf8)) ?? ""
                 let isCommand = [name, ""].contains(last.trimmingCharacters(in: .whitespacesAndNewlines))
                 guard start.duration(to: .now) < (isCommand ? lockTimeout : nameFileTimeout) else {
-                    throw NodeServiceError(
-                        BuildPlanError(
-                            "another \(isCommand ? "build still" : "node") uses \(root); stop it, select a node with --addr, "
-                                + "or set XDG_STATE_HOME to another directory"))
+                    throw CommandError(
+                        "another \(isCommand ? "build still" : "node") uses \(root); stop it, select a node with --addr, "
+                            + "or set XDG_STATE_HOME to another directory")
                 }
                 if isCommand, !hasWarned {
                     hasWarned = true
@@ -53,7 +52,7 @@ struct EmbeddedNode {
                 }
                 try await Task.sleep(for: lockPollInterval)
             } catch {
-                throw NodeServiceError(error)
+                throw CommandError("\(error)")
             }
         }
     }

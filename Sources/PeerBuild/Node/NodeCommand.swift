@@ -38,7 +38,7 @@ struct NodeCommand: AsyncParsableCommand {
         }
         try RootlessNamespace.enter()
         let inherited: InheritedSockets
-        do { inherited = try InheritedSockets(environment: environment) } catch { throw NodeServiceError(error) }
+        do { inherited = try InheritedSockets(environment: environment) } catch { throw CommandError("\(error)") }
         let loaded = try load(
             environment: environment, defaultFiles: files, inherited: inherited.addresses.map(\.description),
             as: buildkitd)

@@ -49,7 +49,7 @@ extension NodeCommand {
             await service.stop(grace: shutdownGracePeriod)
             await web?.stop()
         } catch {
-            throw NodeServiceError(error)
+            throw CommandError("\(error)")
         }
     }
 
@@ -156,13 +156,4 @@ final class RunningNode: Sendable {
         _ = await serving.result
         await tracing?.stop()
     }
-}
-
-/// An error that prevented a node from starting or running.
-///
-/// The description is the complete message.
-struct NodeServiceError: Error, CustomStringConvertible, UserFacing {
-    let description: String
-
-    init(_ error: any Error) { description = "\(error)" }
 }

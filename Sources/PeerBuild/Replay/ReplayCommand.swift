@@ -26,7 +26,7 @@ struct ReplayCommand: AsyncParsableCommand {
             case is RegistryError: text = "\(options.image) cannot be read: \(error)"
             default: throw error
             }
-            throw BuildPlanError(ReplayReport.line(text))
+            throw CommandError(ReplayReport.line(text))
         }
     }
 
@@ -38,7 +38,7 @@ struct ReplayCommand: AsyncParsableCommand {
         let credentials = try BuildRunner.credentials(environment)
         let wanted = try options.platform.map { text in
             guard let platform = Platform(text) else {
-                throw BuildPlanError(usage: "--platform \(text): no such platform")
+                throw CommandError(usage: "--platform \(text): no such platform")
             }
             return platform
         }
@@ -51,8 +51,8 @@ struct ReplayCommand: AsyncParsableCommand {
         do {
             plan = try ReplayPlan(
                 recorded, options, platform: image.platform.description, archive: archive, system)
-        } catch let error as BuildPlanError {
-            throw BuildPlanError(ReplayReport.line("\(options.image): \(error)"))
+        } catch let error as CommandError {
+            throw CommandError(ReplayReport.line("\(options.image): \(error)"))
         }
         for warning in plan.warnings { Terminal.printError("peerbuild: \(warning)") }
         var request = plan.request
@@ -100,7 +100,7 @@ struct ReplayCommand: AsyncParsableCommand {
         let registry = "docker-image://"
         if name.hasPrefix(registry) { name.removeFirst(registry.count) }
         let reference: Reference
-        do { reference = try Reference(parsing: name) } catch { throw BuildPlanError(usage: "\(error)") }
+        do { reference = try Reference(parsing: name) } catch { throw CommandError(usage: "\(error)") }
         let client = RegistryClient(
             configuration: RegistryConfiguration(hosts: try hosts()),
             logger: Logger(label: "peerbuild") { _ in SwiftLogNoOpLogHandler() })
@@ -118,7 +118,7 @@ struct ReplayCommand: AsyncParsableCommand {
     private func hosts() throws -> [String: RegistryHostConfiguration] {
         guard let file = options.config else { return [:] }
         guard let text = try? String(contentsOfFile: file, encoding: .utf8) else {
-            throw BuildPlanError("--config \(file) cannot be read")
+            throw CommandError("--config \(file) cannot be read")
         }
         return try ConfigurationFile.parse(text, path: file).registries
     }

@@ -66,24 +66,24 @@ struct ReplayPlan {
         let missing = recorded.clientContexts.filter { !given.contains($0) }
         guard missing.isEmpty else {
             let flags = missing.map { $0 == "context" ? "--context DIR" : "--build-context \($0)=DIR" }
-            throw BuildPlanError(
+            throw CommandError(
                 "it was built from local contexts (\(missing.joined(separator: ", "))), which the provenance "
                     + "does not contain; supply them with \(flags.joined(separator: " and "))")
         }
         if let address = recorded.context {
             // Provenance is untrusted, so it must not make the client read local paths.
             guard BuildPlan.isURL(address) else {
-                throw BuildPlanError("its provenance names the context \(address), which is not a URL")
+                throw CommandError("its provenance names the context \(address), which is not a URL")
             }
             guard options.context == nil else {
-                throw BuildPlanError("it was built from \(address), which will be fetched again; omit --context")
+                throw CommandError("it was built from \(address), which will be fetched again; omit --context")
             }
             return (address, options.file ?? recorded.filename)
         }
         let context = try options.context ?? system.temporaryDirectory()
         if let file = options.file { return (context, file) }
         guard let text = recorded.dockerfile else {
-            throw BuildPlanError("its provenance has no Dockerfile; supply it with --file")
+            throw CommandError("its provenance has no Dockerfile; supply it with --file")
         }
         return (context, try write(text, recorded, beside: options.context, system))
     }
@@ -117,7 +117,7 @@ struct ReplayPlan {
     private static func check(_ needed: [String], _ given: some Collection<String>, _ flag: String) throws {
         let missing = needed.filter { !given.contains($0) }
         guard missing.isEmpty else {
-            throw BuildPlanError("its steps need \(missing.map { flag + $0 }.joined(separator: " and "))")
+            throw CommandError("its steps need \(missing.map { flag + $0 }.joined(separator: " and "))")
         }
     }
 }

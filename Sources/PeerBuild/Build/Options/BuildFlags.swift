@@ -113,7 +113,7 @@ struct BuildFlags: ParsableArguments {
 
     /// The frontend subrequest that replaces the build, or nil for a normal build.
     var frontendCall: FrontendCall? {
-        get throws(BuildPlanError) { try FrontendCall(call ?? (check ? "check" : "build")) }
+        get throws(CommandError) { try FrontendCall(call ?? (check ? "check" : "build")) }
     }
 
     /// The options of the requested attestations, by type.
@@ -123,7 +123,7 @@ struct BuildFlags: ParsableArguments {
             for text in attests where !text.isEmpty {
                 let fields = try CSVFields(text, flag: "--attest", keepsCase: true)
                 guard let type = fields["type"], ["sbom", "provenance"].contains(type) else {
-                    throw BuildPlanError(usage: "--attest \(text): type must be sbom or provenance")
+                    throw CommandError(usage: "--attest \(text): type must be sbom or provenance")
                 }
                 let isOff = BuildxSyntax.boolean(fields["disabled"] ?? "") == true
                 wanted[type] = isOff ? nil : CSVFields.text(fields.attributes(without: ["type", "disabled"]))

@@ -8,16 +8,16 @@ internal import OCI
 /// Client-side validation.
 extension BuildPlan {
     /// Rejects values that the node would reject later, so that they are reported as usage errors.
-    func checkValues(_ options: BuildFlags) throws(BuildPlanError) {
+    func checkValues(_ options: BuildFlags) throws(CommandError) {
         func require(
             _ flag: String, _ values: [String?], _ form: String, _ isValid: (String) -> Bool
-        ) throws(BuildPlanError) {
+        ) throws(CommandError) {
             for case let value? in values where !value.isEmpty && !isValid(value) {
-                throw BuildPlanError(usage: "\(flag) \(value): must be \(form)")
+                throw CommandError(usage: "\(flag) \(value): must be \(form)")
             }
         }
         guard !options.noCache || options.noCacheFilter.isEmpty else {
-            throw BuildPlanError(usage: "--no-cache and --no-cache-filter cannot be used together")
+            throw CommandError(usage: "--no-cache and --no-cache-filter cannot be used together")
         }
         try require("--tag", options.tags, "an image name, such as example.com/app:1") {
             (try? Reference(parsing: $0)) != nil
@@ -33,19 +33,19 @@ extension BuildPlan {
         try require("--allow", request.entitlements, "network.host, security.insecure or device[=NAME]") {
             [.networkHost, .securityInsecure].contains(Entitlement($0)) || Entitlement($0).isDevice
         }
-        if let problem = DockerfileBuild.problem(in: request.attributes) { throw BuildPlanError(usage: problem) }
+        if let problem = DockerfileBuild.problem(in: request.attributes) { throw CommandError(usage: problem) }
     }
 
     /// Returns whether the policy next to the Dockerfile applies.
     ///
     /// Throws if `--policy` asks to evaluate a policy.
-    static func usesDefaultPolicy(_ options: BuildFlags) throws(BuildPlanError) -> Bool {
+    static func usesDefaultPolicy(_ options: BuildFlags) throws(CommandError) -> Bool {
         var applies = true
         for text in options.policies {
             let fields = try CSVFields(text, flag: "--policy")
             let known = ["reset", "disabled", "strict", "log-level"]
             guard fields.fields.allSatisfy({ known.contains($0.key) }) else {
-                throw BuildPlanError(usage: "--policy \(text): \(policyHint)")
+                throw CommandError(usage: "--policy \(text): \(policyHint)")
             }
             if ["reset", "disabled"].contains(where: { BuildxSyntax.boolean(fields[$0] ?? "") == true }) {
                 applies = false
@@ -55,15 +55,38 @@ extension BuildPlan {
     }
 
     /// Rejects a local Dockerfile that has a Rego policy next to it.
-    func rejectLocalPolicy() throws(BuildPlanError) {
+    func rejectLocalPolicy() throws(CommandError) {
         guard let directory = request.directories["dockerfile"], let name = request.attributes["filename"] else {
             return
         }
         for name in [name] + (name == Self.defaultDockerfile ? ["dockerfile"] : []) {
             let path = "\(directory)/\(name)"
             guard [path, path + ".rego"].allSatisfy(FileManager.default.fileExists(atPath:)) else { continue }
-            throw BuildPlanError("\(path).rego: \(Self.policyHint), or skip the policy with --policy disabled=true")
+            throw CommandError("\(path).rego: \(Self.policyHint), or skip the policy with --policy disabled=true")
         }
+    }
+
+    /// The number of directory entries that are searched for a Dockerfile.
+    private static let searchedMax = 200
+
+    /// Rejects a context that lacks the Dockerfile expected at its top, with a suggestion for `-f`.
+    func requireDockerfile() throws(CommandError) {
+        let files = FileManager.default
+        let others = ["context:dockerfile", "build-arg:BUILDKIT_SYNTAX"]
+        guard let directory = request.directories["dockerfile"], others.allSatisfy({ request.attributes[$0] == nil }),
+            request.attributes["filename", default: "Dockerfile"] == "Dockerfile",
+            let names = try? files.contentsOfDirectory(atPath: directory).sorted(),
+            !names.contains("Dockerfile"), !names.contains("dockerfile")
+        else { return }
+        let alike = names.first { name in
+            !name.hasSuffix("ignore") && ["dockerfile", "containerfile"].contains { name.lowercased().contains($0) }
+        }
+        let start = directory == "." ? "" : directory.hasSuffix("/") ? directory : directory + "/"
+        let below = names.prefix(Self.searchedMax).map { $0 + "/Dockerfile" }
+        let found = alike ?? below.first { files.fileExists(atPath: start + $0) }
+        throw CommandError(
+            "there is no Dockerfile in \(directory == "." ? "the current directory" : directory); "
+                + (found.map { "did you mean `-f \(start)\($0)`?" } ?? "create one, or select another file with -f"))
     }
 
     private static let policyHint =

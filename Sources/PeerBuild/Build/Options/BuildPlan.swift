@@ -79,7 +79,7 @@ struct BuildPlan {
         let isRemote = Self.isURL(options.context)
         if options.context == "-" {
             guard options.file != "-" else {
-                throw BuildPlanError(usage: "the context and the Dockerfile cannot both be read from standard input")
+                throw CommandError(usage: "the context and the Dockerfile cannot both be read from standard input")
             }
             try addStandardInput(try system.standardInput(), options, system)
             return
@@ -98,7 +98,7 @@ struct BuildPlan {
         case "-"?: try addDockerfile(try system.standardInput(), system)
         case let file? where Self.isURL(file):
             guard let bytes = system.remoteDockerfile else {
-                throw BuildPlanError(usage: "-f \(file): must be a path, -, or an HTTP or HTTPS URL")
+                throw CommandError(usage: "-f \(file): must be a path, -, or an HTTP or HTTPS URL")
             }
             try addDockerfile(bytes, system)
         case let file? where isRemote && !file.hasPrefix("/"): request.attributes["filename"] = file
@@ -110,7 +110,7 @@ struct BuildPlan {
 
     private mutating func addDockerfile(at file: String) throws {
         guard FileManager.default.fileExists(atPath: file) else {
-            throw BuildPlanError("Dockerfile \(file) does not exist (-f is relative to the current directory)")
+            throw CommandError("Dockerfile \(file) does not exist (-f is relative to the current directory)")
         }
         let url = URL(fileURLWithPath: file)
         request.directories["dockerfile"] = url.deletingLastPathComponent().path
@@ -211,12 +211,12 @@ struct BuildPlan {
         case "host"?:
             request.attributes["force-network-mode"] = "host"
             request.entitlements.append("network.host")
-        case let other?: throw BuildPlanError(usage: "--network \(other): must be default, none or host")
+        case let other?: throw CommandError(usage: "--network \(other): must be default, none or host")
         }
         var hosts: [String] = []
         for text in options.addedHosts.flatMap({ $0.split(separator: ",") }) {
             guard let split = text.firstIndex(of: "=") ?? text.firstIndex(of: ":") else {
-                throw BuildPlanError(usage: "--add-host \(text): must be HOST:IP")
+                throw CommandError(usage: "--add-host \(text): must be HOST:IP")
             }
             let address = String(text[text.index(after: split)...]).filter { $0 != "[" && $0 != "]" }
             hosts.append("\(text[..<split])=\(address)")
@@ -228,16 +228,16 @@ struct BuildPlan {
 
     private mutating func addSecret(_ text: String, _ system: ClientSystem) throws {
         let fields = try CSVFields(text, flag: "--secret")
-        guard let id = fields["id"], !id.isEmpty else { throw BuildPlanError(usage: "--secret \(text): id is missing") }
+        guard let id = fields["id"], !id.isEmpty else { throw CommandError(usage: "--secret \(text): id is missing") }
         for field in fields.fields where !["id", "src", "source", "env", "type"].contains(field.key) {
-            throw BuildPlanError(usage: "--secret \(text): \(field.key) is not a field of a secret")
+            throw CommandError(usage: "--secret \(text): \(field.key) is not a field of a secret")
         }
         let file = fields["src"] ?? fields["source"]
         if let name = fields["env"] ?? (fields["type"] == "env" ? file ?? id : nil) {
             request.secrets[id] = .environment(name)
         } else if let file {
             guard let secret = try? Self.secret(in: file) else {
-                throw BuildPlanError("--secret \(text): \(file) cannot be read")
+                throw CommandError("--secret \(text): \(file) cannot be read")
             }
             request.secrets[id] = secret
         } else {
@@ -266,12 +266,12 @@ struct BuildPlan {
     private mutating func addAgent(_ text: String, _ system: ClientSystem) throws {
         let pair = text.split(separator: "=", maxSplits: 1).map(String.init)
         guard let socket = pair.count == 2 ? pair[1] : system.environment["SSH_AUTH_SOCK"], let id = pair.first else {
-            throw BuildPlanError("--ssh \(text): no SSH agent; start one with ssh-agent or use ID=SOCKET")
+            throw CommandError("--ssh \(text): no SSH agent; start one with ssh-agent or use ID=SOCKET")
         }
         var status = stat()
         let isSocket = stat(socket, &status) == 0 && status.st_mode & S_IFMT == S_IFSOCK
         guard isSocket || pair.count == 2 else {
-            throw BuildPlanError("--ssh \(text): SSH_AUTH_SOCK=\(socket) is not a socket; start ssh-agent")
+            throw CommandError("--ssh \(text): SSH_AUTH_SOCK=\(socket) is not a socket; start ssh-agent")
         }
         let keys = socket.split(separator: ",").map(String.init)
         request.sshAgents[id] =
@@ -286,7 +286,7 @@ struct BuildPlan {
             var option = try Self.cacheOption(text, flag: "--cache-from", system)
             if option.type == "local", option.attributes["digest"] == nil {
                 guard let cache = LocalCacheDirectory(option.attributes, key: "src") else {
-                    throw BuildPlanError(usage: "--cache-from \(text): src is missing; add src=DIRECTORY")
+                    throw CommandError(usage: "--cache-from \(text): src is missing; add src=DIRECTORY")
                 }
                 // The first run of a CI job has no cache yet.
                 do { option.attributes["digest"] = try cache.manifestDigest() } catch {
@@ -318,7 +318,7 @@ struct BuildPlan {
     ) throws -> CacheOption {
         guard text.contains("=") else { return .init(type: "registry", attributes: ["ref": text]) }
         let fields = try CSVFields(text, flag: flag)
-        guard let type = fields["type"] else { throw BuildPlanError(usage: "\(flag) \(text): type is missing") }
+        guard let type = fields["type"] else { throw CommandError(usage: "\(flag) \(text): type is missing") }
         var attributes = fields.attributes(without: ["type"])
         // Do not combine keys from the command line with a session token from the environment.
         if type != "s3" || attributes["access_key_id"] == nil {
@@ -340,9 +340,9 @@ struct BuildPlan {
 
     // MARK: Parsing
 
-    static func pair(_ text: String, flag: String) throws(BuildPlanError) -> (String, String) {
+    static func pair(_ text: String, flag: String) throws(CommandError) -> (String, String) {
         guard let equals = text.firstIndex(of: "="), equals > text.startIndex else {
-            throw BuildPlanError(usage: "\(flag) \(text): must be NAME=VALUE")
+            throw CommandError(usage: "\(flag) \(text): must be NAME=VALUE")
         }
         return (String(text[..<equals]), String(text[text.index(after: equals)...]))
     }
@@ -357,13 +357,13 @@ struct BuildPlan {
         return bytes.count >= 262 && bytes[257..<262].elementsEqual("ustar".utf8)
     }
 
-    private static func checkDirectory(_ path: String, _ what: String) throws(BuildPlanError) {
+    private static func checkDirectory(_ path: String, _ what: String) throws(CommandError) {
         var isDirectory: ObjCBool = false
         guard FileManager.default.fileExists(atPath: path, isDirectory: &isDirectory) else {
-            throw BuildPlanError("\(what) \(path) does not exist; specify a directory, such as . for the current one")
+            throw CommandError("\(what) \(path) does not exist; specify a directory, such as . for the current one")
         }
         guard isDirectory.boolValue else {
-            throw BuildPlanError("\(what) \(path) is not a directory; specify a directory, and the Dockerfile with -f")
+            throw CommandError("\(what) \(path) is not a directory; specify a directory, and the Dockerfile with -f")
         }
     }
 

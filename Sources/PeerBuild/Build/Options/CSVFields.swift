@@ -15,7 +15,7 @@ struct CSVFields: Hashable {
     /// `flag` appears in errors.
     ///
     /// Keys are lowercased unless `keepsCase` is set, which is for keys that are passed on, such as to an SBOM scanner.
-    init(_ text: String, flag: String, keepsCase: Bool = false) throws(BuildPlanError) {
+    init(_ text: String, flag: String, keepsCase: Bool = false) throws(CommandError) {
         for part in try Self.split(text, flag: flag) {
             let pair = part.split(separator: "=", maxSplits: 1, omittingEmptySubsequences: false).map(String.init)
             let key = keepsCase ? pair[0] : pair[0].lowercased().filter { $0 != " " }
@@ -41,23 +41,11 @@ struct CSVFields: Hashable {
         }.joined(separator: ",")
     }
 
-    private static func split(_ text: String, flag: String) throws(BuildPlanError) -> [String] {
+    private static func split(_ text: String, flag: String) throws(CommandError) -> [String] {
         guard let parts = CSVRecord.fields(of: text) else {
-            throw BuildPlanError(usage: "\(flag) \(text): a quote is not closed")
+            throw CommandError(usage: "\(flag) \(text): a quote is not closed")
         }
-        guard !parts.contains("") else { throw BuildPlanError(usage: "\(flag) \(text): a field is empty") }
+        guard !parts.contains("") else { throw CommandError(usage: "\(flag) \(text): a field is empty") }
         return parts
     }
-}
-
-/// An error that prevents a build from being submitted.
-struct BuildPlanError: Error, Hashable, CustomStringConvertible, UserFacing {
-    let description: String
-    let isUsage: Bool
-
-    /// A failure that depends on files or on the environment.
-    init(_ description: String) { (self.description, isUsage) = (description, false) }
-
-    /// A usage error: an invalid flag value.
-    init(usage description: String) { (self.description, isUsage) = (description, true) }
 }

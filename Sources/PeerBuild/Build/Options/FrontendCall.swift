@@ -6,7 +6,7 @@ struct FrontendCall: Hashable {
     private var ignoresStatus = false
 
     /// Returns nil for `build`.
-    init?(_ text: String) throws(BuildPlanError) {
+    init?(_ text: String) throws(CommandError) {
         guard !text.isEmpty else { return nil }
         for field in try CSVFields(text, flag: "--call").fields {
             switch (field.key, field.value) {
@@ -14,10 +14,10 @@ struct FrontendCall: Hashable {
             case ("format", let format?): isJSON = format == "json"
             case ("ignorestatus", let value?) where BuildxSyntax.boolean(value) != nil:
                 ignoresStatus = BuildxSyntax.boolean(value) == true
-            default: throw BuildPlanError(usage: "--call \(text): must be NAME[,format=json][,ignorestatus=true]")
+            default: throw CommandError(usage: "--call \(text): must be NAME[,format=json][,ignorestatus=true]")
             }
         }
-        guard !name.isEmpty else { throw BuildPlanError(usage: "--call \(text): must be check, outline or targets") }
+        guard !name.isEmpty else { throw CommandError(usage: "--call \(text): must be check, outline or targets") }
         if name == "build" { return nil }
     }
 

@@ -17,7 +17,7 @@ struct ImageLayout {
 
     private static let nameKey = "org.opencontainers.image.ref.name"
 
-    init(_ text: String) throws(BuildPlanError) {
+    init(_ text: String) throws(CommandError) {
         if let at = text.lastIndex(of: "@"), let digest = Digest(String(text[text.index(after: at)...])) {
             (directory, tag, self.digest) = (String(text[..<at]), "latest", digest)
             return
@@ -31,10 +31,10 @@ struct ImageLayout {
         let file = path + "/index.json"
         guard let data = FileManager.default.contents(atPath: file),
             let index = try? JSONDecoder().decode(Index.self, from: data)
-        else { throw BuildPlanError("\(path) is not an OCI layout: \(file) cannot be read") }
+        else { throw CommandError("\(path) is not an OCI layout: \(file) cannot be read") }
         let entry = index.manifests.first { wanted == nil || $0.annotations?[Self.nameKey] == wanted }
         guard let entry, let digest = Digest(entry.digest) else {
-            throw BuildPlanError("OCI layout \(path) has no image\(wanted.map { " " + $0 } ?? "")")
+            throw CommandError("OCI layout \(path) has no image\(wanted.map { " " + $0 } ?? "")")
         }
         (directory, tag, self.digest) = (path, wanted ?? "latest", digest)
     }

@@ -6,7 +6,7 @@ internal import Interfaces
 struct OutputFlags {
     private(set) var exporters: [SolveOptions.Exporter] = []
 
-    init(_ options: BuildFlags) throws(BuildPlanError) {
+    init(_ options: BuildFlags) throws(CommandError) {
         for text in options.outputs where !text.isEmpty {
             if let exporter = try Self.exporter(text) { exporters.append(exporter) }
         }
@@ -23,43 +23,43 @@ struct OutputFlags {
             if !tags.isEmpty { exporters[index].attributes["name"] = tags.joined(separator: ",") }
             let attributes = exporters[index].attributes
             if BuildxSyntax.boolean(attributes["push"] ?? "") == true, attributes["name", default: ""].isEmpty {
-                throw BuildPlanError(usage: "a tag is needed when pushing to a registry; add -t")
+                throw CommandError(usage: "a tag is needed when pushing to a registry; add -t")
             }
             for text in options.annotations where !text.isEmpty { try Self.annotate(&exporters[index], text) }
         }
         let onStandardOutput = exporters.count { $0.target == .standardOutput }
         guard exporters.count(where: { $0.layoutDirectory != nil }) < 2 else {
-            throw BuildPlanError(usage: "only one --output can have tar=false")
+            throw CommandError(usage: "only one --output can have tar=false")
         }
-        guard onStandardOutput < 2 else { throw BuildPlanError(usage: "only one --output can go to standard output") }
+        guard onStandardOutput < 2 else { throw CommandError(usage: "only one --output can go to standard output") }
     }
 
     /// Parses one `--output`.
     ///
     /// Returns nil for `type=cacheonly`.
-    private static func exporter(_ text: String) throws(BuildPlanError) -> SolveOptions.Exporter? {
+    private static func exporter(_ text: String) throws(CommandError) -> SolveOptions.Exporter? {
         if text == "-" { return .init(type: "tar", target: .standardOutput) }
         if !text.contains("=") { return .init(type: "local", target: .directory(text)) }
         let fields = try CSVFields(text, flag: "--output")
-        guard let type = fields["type"] else { throw BuildPlanError(usage: "--output \(text): type is missing") }
+        guard let type = fields["type"] else { throw CommandError(usage: "--output \(text): type is missing") }
         var attributes = fields.attributes(without: ["type", "dest"])
         let destination = fields["dest"]
         if type == "cacheonly" { return nil }
         if type == "registry" { attributes["push"] = attributes["push"] ?? "true" }
         guard let exporter = ExporterRegistry.exporter(for: type == "registry" ? .image : ExporterType(type)) else {
-            throw BuildPlanError(
+            throw CommandError(
                 usage: "--output \(text): type must be one of \(ExporterRegistry.typeList), registry, cacheonly")
         }
-        func directory(for option: String) throws(BuildPlanError) -> String {
+        func directory(for option: String) throws(CommandError) -> String {
             guard let destination, destination != "-" else {
-                throw BuildPlanError(usage: "--output \(text): \(option) needs dest=DIR")
+                throw CommandError(usage: "--output \(text): \(option) needs dest=DIR")
             }
             return destination
         }
         var output = SolveOptions.Exporter(type: exporter.type.description, attributes: attributes)
         switch exporter.destination(attributes) {
         case .registry:
-            guard destination == nil else { throw BuildPlanError(usage: "--output \(text): \(type) takes no dest") }
+            guard destination == nil else { throw CommandError(usage: "--output \(text): \(type) takes no dest") }
         case .file: output.target = file(destination, type: exporter.type)
         case .directory: output.target = .directory(try directory(for: type))
         case .contentStore: output.target = .layout(try directory(for: "tar=false"))
@@ -77,7 +77,7 @@ struct OutputFlags {
     }
 
     /// Adds `[TYPE:]KEY=VALUE`, where the types select image indexes or manifests.
-    private static func annotate(_ exporter: inout SolveOptions.Exporter, _ text: String) throws(BuildPlanError) {
+    private static func annotate(_ exporter: inout SolveOptions.Exporter, _ text: String) throws(CommandError) {
         let (name, value) = try BuildPlan.pair(text, flag: "--annotation")
         let types = ["index", "manifest", "index-descriptor", "manifest-descriptor"]
         guard let colon = name.firstIndex(of: ":") else {
@@ -87,7 +87,7 @@ struct OutputFlags {
         let key = name[name.index(after: colon)...]
         for type in name[..<colon].split(separator: ",") {
             guard types.contains(where: { type == $0 || type.hasPrefix($0 + "[") }) else {
-                throw BuildPlanError(
+                throw CommandError(
                     usage: "--annotation \(text): \(type) is not one of \(types.joined(separator: ", "))")
             }
             exporter.attributes["annotation-\(type).\(key)"] = value

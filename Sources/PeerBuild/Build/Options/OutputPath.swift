@@ -8,7 +8,7 @@ enum OutputPath {
     /// Rejects a file that cannot be written.
     ///
     /// With `createsParents`, its directory does not have to exist yet.
-    static func checkFile(_ path: String, flag: String, createsParents: Bool = false) throws(BuildPlanError) {
+    static func checkFile(_ path: String, flag: String, createsParents: Bool = false) throws(CommandError) {
         if let isDirectory = isDirectory(path) {
             guard !isDirectory else { throw writeError(path, flag, EISDIR) }
             guard access(path, W_OK) == 0 else { throw writeError(path, flag, errno) }
@@ -24,7 +24,7 @@ enum OutputPath {
     }
 
     /// Rejects a path that is not a writable directory and cannot be created as one.
-    static func checkDirectory(_ path: String, flag: String) throws(BuildPlanError) {
+    static func checkDirectory(_ path: String, flag: String) throws(CommandError) {
         var existing = path
         while isDirectory(existing) == nil, errno == ENOENT, existing != "/", existing != "." {
             existing = parent(of: existing)
@@ -33,7 +33,7 @@ enum OutputPath {
         guard access(existing, W_OK | X_OK) == 0 else { throw writeError(path, flag, errno, "directory \(existing)") }
     }
 
-    static func write(_ bytes: some Collection<UInt8>, to path: String, flag: String) throws(BuildPlanError) {
+    static func write(_ bytes: some Collection<UInt8>, to path: String, flag: String) throws(CommandError) {
         let file = open(path, O_WRONLY | O_CREAT | O_TRUNC | O_CLOEXEC, 0o666)
         guard file >= 0 else { throw writeError(path, flag, errno) }
         defer { close(file) }
@@ -64,8 +64,8 @@ enum OutputPath {
 
     private static func writeError(
         _ path: String, _ flag: String, _ code: Int32, _ place: String? = nil
-    ) -> BuildPlanError {
+    ) -> CommandError {
         let reason = String(cString: strerror(code))
-        return BuildPlanError("\(flag) \(path): cannot be written: \(place.map { "\($0): " } ?? "")\(reason)")
+        return CommandError("\(flag) \(path): cannot be written: \(place.map { "\($0): " } ?? "")\(reason)")
     }
 }

@@ -3,20 +3,15 @@ internal import HTTP
 /// A Dockerfile that `-f` names by an HTTP or HTTPS URL.
 ///
 /// The client downloads it.
-struct RemoteDockerfile {
+enum RemoteDockerfile {
     /// The same limit as in buildx.
     static let bytesMax = 2 << 20
 
-    let url: String
-
-    /// Returns nil unless `file` is an HTTP or HTTPS URL.
-    init?(_ file: String?) {
-        guard let file, file.hasPrefix("http://") || file.hasPrefix("https://") else { return nil }
-        url = file
-    }
-
     /// Downloads the file, using the proxies and certificate authorities of this process's environment.
-    func download() async throws(BuildPlanError) -> [UInt8] {
+    ///
+    /// Returns nil unless `url` is an HTTP or HTTPS URL.
+    static func download(_ url: String?) async throws(CommandError) -> [UInt8]? {
+        guard let url, url.hasPrefix("http://") || url.hasPrefix("https://") else { return nil }
         let client = HTTPClient()
         defer { client.shutdown() }
         let reason: String
@@ -26,7 +21,7 @@ struct RemoteDockerfile {
                 var bytes: [UInt8] = []
                 for try await piece in response.body {
                     bytes += piece
-                    if bytes.count > Self.bytesMax { throw BuildPlanError("it is larger than 2 MiB") }
+                    if bytes.count > Self.bytesMax { throw CommandError("it is larger than 2 MiB") }
                 }
                 return bytes
             }
@@ -34,6 +29,6 @@ struct RemoteDockerfile {
         } catch {
             reason = "\(error)"
         }
-        throw BuildPlanError("-f \(url): cannot download the Dockerfile: \(reason); check the URL")
+        throw CommandError("-f \(url): cannot download the Dockerfile: \(reason); check the URL")
     }
 }

@@ -19,7 +19,7 @@ struct ResourceFlags: ParsableArguments {
     @Option(help: .hidden) var cpusetMems: String?
 
     /// Returns the limits as attributes of the Dockerfile frontend.
-    func attributes() throws(BuildPlanError) -> [String: String] {
+    func attributes() throws(CommandError) -> [String: String] {
         let single = [
             ("memory", memory), ("memory-swap", memorySwap), ("cpu-shares", cpuShares), ("cpu-period", cpuPeriod),
             ("cpu-quota", cpuQuota), ("cpuset-cpus", cpusetCpus), ("cpuset-mems", cpusetMems),
@@ -34,10 +34,10 @@ struct ResourceFlags: ParsableArguments {
             case "cpu-shares", "cpu-period", "cpu-quota": parsed = Int64(value).map { "\(max(0, $0))" }
             case "cpuset-cpus", "cpuset-mems": parsed = value
             default:
-                throw BuildPlanError(
+                throw CommandError(
                     usage: "--resource \(text): \(name) is not one of \(single.map(\.0).joined(separator: ", "))")
             }
-            guard let parsed else { throw BuildPlanError(usage: "--resource \(text): \(value) is not a valid amount") }
+            guard let parsed else { throw CommandError(usage: "--resource \(text): \(value) is not a valid amount") }
             let isNoLimit = parsed == "0" && !name.hasPrefix("cpuset")
             attributes[name == "memory-swap" ? "memswap" : name.filter { $0 != "-" }] = isNoLimit ? nil : parsed
         }

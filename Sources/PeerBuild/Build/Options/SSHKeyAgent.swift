@@ -18,7 +18,7 @@ enum SSHKeyAgent {
         try process.run()
         let answer = String(decoding: try output.fileHandleForReading.readToEnd() ?? Data(), as: UTF8.self)
         guard answer.hasSuffix("ready\n") else {
-            throw BuildPlanError(
+            throw CommandError(
                 "--ssh: cannot load \(keys.joined(separator: ", ")) (\(answer.trimmingCharacters(in: .newlines))); "
                     + "specify private keys, or the socket of an SSH agent")
         }
