@@ -85,7 +85,7 @@ struct ConnectionFlags: ParsableArguments {
         }
         let embedded = try await EmbeddedNode.start()
         do {
-            let result = try await NodeConnection.with(anyOf: [try NodeAddress(parsing: embedded.address)], body)
+            let result = try await NodeConnection.with(anyOf: [embedded.address], body)
             await embedded.stop()
             return result
         } catch {

@@ -44,12 +44,7 @@ struct PeerBuildCommand: AsyncParsableCommand {
             if CommandLine.arguments.dropFirst().first == "help", let text = hint.unknownCommand {
                 throw ValidationError(text)
             }
-            var command = try parseAsRoot(arguments)
-            if var command = command as? any AsyncParsableCommand {
-                try await command.run()
-            } else {
-                try command.run()
-            }
+            try await parseAndRun(arguments)
         } catch {
             terminate(with: error)
         }
@@ -88,6 +83,15 @@ struct PeerBuildCommand: AsyncParsableCommand {
             Terminal.printError("peerbuild: " + (code == .validationFailure ? hint.text(for: text) : text))
             Foundation.exit(code.rawValue)
         }
+    }
+}
+
+extension ParsableCommand {
+    /// Runs the subcommand that the arguments select.
+    static func parseAndRun(_ arguments: [String]) async throws {
+        var command = try parseAsRoot(arguments)
+        guard var asynchronous = command as? any AsyncParsableCommand else { return try command.run() }
+        try await asynchronous.run()
     }
 }
 

@@ -24,7 +24,8 @@ enum Terminal {
         return max(narrowest, requested ?? size(of: STDOUT_FILENO).map { Int($0.ws_col) } ?? defaultColumns)
     }
 
-    private static func size(of descriptor: Int32) -> winsize? {
+    /// Returns nil if the descriptor is not a terminal.
+    static func size(of descriptor: Int32) -> winsize? {
         var size = winsize()
         return ioctl(descriptor, UInt(TIOCGWINSZ), &size) == 0 && size.ws_col > 0 ? size : nil
     }

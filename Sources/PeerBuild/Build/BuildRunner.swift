@@ -31,10 +31,10 @@ struct BuildRunner {
 
     func run(_ request: SolveOptions) async throws -> ClientBuild.Outcome {
         let embedded = detaches ? nil : try await embeddedNode()
-        let (addresses, tls) = (try addresses(embedded), node.tls)
+        let addresses = try embedded.map { [$0.address] } ?? node.choice(environment: environment).addresses
         let (trace, exporter) = Tracing.ofClient(environment)
         let (start, summarises) = (ContinuousClock.now, summarises && mode != .quiet && mode != .rawjson)
-        let result = await withProgress(then: { await embedded?.stop() }) { [detaches] display in
+        let result = await withProgress(then: { await embedded?.stop() }) { [detaches, tls = node.tls] display in
             var request = request
             request.trace = trace
             if detaches {
@@ -97,11 +97,6 @@ struct BuildRunner {
             Terminal.printError("peerbuild: no node answers at \(choice.addresses[0]); building in this process")
             return try await EmbeddedNode.start()
         }
-    }
-
-    private func addresses(_ embedded: EmbeddedNode?) throws -> [NodeAddress] {
-        guard let embedded else { return try node.choice(environment: environment).addresses }
-        return [try NodeAddress(parsing: embedded.address)]
     }
 
     /// Reads the Docker CLI's registry credentials.

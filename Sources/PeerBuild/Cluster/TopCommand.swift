@@ -39,10 +39,7 @@ struct TopCommand: AsyncParsableCommand {
     }
 
     private static var size: (columns: Int, rows: Int) {
-        var size = winsize()
-        guard ioctl(STDOUT_FILENO, UInt(TIOCGWINSZ), &size) == 0, size.ws_col > 0, size.ws_row > 1 else {
-            return plainSize
-        }
+        guard let size = Terminal.size(of: STDOUT_FILENO), size.ws_row > 1 else { return plainSize }
         return (Int(size.ws_col), Int(size.ws_row))
     }
 }

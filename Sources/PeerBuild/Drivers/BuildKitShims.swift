@@ -25,12 +25,7 @@ enum BuildKitShims {
             try await NodeCommand.parseOrExit(flags.passed).run(as: flags)
         } else {
             do {
-                var command = try BuildctlCommand.parseAsRoot(rest)
-                if var command = command as? any AsyncParsableCommand {
-                    try await command.run()
-                } else {
-                    try command.run()
-                }
+                try await BuildctlCommand.parseAndRun(rest)
             } catch let error where !(error is any UserFacing || error is UnreachableError) {
                 BuildctlCommand.exit(withError: error)
             }

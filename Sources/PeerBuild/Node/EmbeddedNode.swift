@@ -1,3 +1,4 @@
+internal import Client
 internal import ClusterModel
 internal import ControlAPI
 internal import Daemon
@@ -18,8 +19,8 @@ struct EmbeddedNode {
     /// A node writes its name into the directory shortly after it locks it.
     private static let nameFileTimeout = Duration.seconds(2)
 
-    /// The address of its client API: `unix:///PATH`.
-    let address: String
+    /// The address of its client API.
+    let address: NodeAddress
     private let running: RunningNode
     private let directory: String
 
@@ -70,7 +71,7 @@ struct EmbeddedNode {
             configuration.worker.slots = CPULimit.count
             let running = try await RunningNode.start(
                 configuration.prepared(), logger: LogSetup.logger(level: .error, format: .text))
-            return EmbeddedNode(address: "unix://" + socket, running: running, directory: directory)
+            return EmbeddedNode(address: .unix(path: socket), running: running, directory: directory)
         } catch {
             try? FileManager.default.removeItem(atPath: directory)
             throw error

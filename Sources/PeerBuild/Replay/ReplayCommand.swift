@@ -1,5 +1,6 @@
 internal import ArgumentParser
 internal import Client
+internal import Files
 internal import Foundation
 internal import Glibc
 internal import ImageDiff
@@ -90,10 +91,9 @@ struct ReplayCommand: AsyncParsableCommand {
         let layout = "oci-layout://"
         let isLayout = name.hasPrefix(layout)
         if isLayout { name.removeFirst(layout.count) }
-        var isDirectory: ObjCBool = false
-        let exists = FileManager.default.fileExists(atPath: name, isDirectory: &isDirectory)
-        if exists, !isDirectory.boolValue { return try LayoutStore(archive: name, into: try scratch.make()) }
-        if exists || isLayout {
+        let status = stat.of(name, followingLinks: true)
+        if status?.isDirectory == false { return try LayoutStore(archive: name, into: try scratch.make()) }
+        if status != nil || isLayout {
             let layout = try ImageLayout(name)
             return LayoutStore(directory: layout.directory, root: layout.digest)
         }

@@ -11,17 +11,14 @@ struct ReplayFlags: ParsableArguments {
     var verify = false
     @Option(help: "Select the platform of the image, such as linux/arm64") var platform: String?
     @Option(help: "Local directory that was the build context") var context: String?
-    @Option(
-        name: [.customShort("f"), .customLong("file")], help: "Use this Dockerfile instead of the recorded one")
-    var file: String?
+    @Option(name: .shortAndLong, help: "Use this Dockerfile instead of the recorded one") var file: String?
     @Option(
         name: .customLong("build-context"),
         help: "Supply a local build context: NAME=DIR or NAME=oci-layout://DIR[:TAG|@DIGEST]")
     var buildContexts: [String] = []
     @Option(name: .customLong("secret"), help: "Secret to expose to the build (format: id=ID[,src=FILE|,env=NAME])")
     var secrets: [String] = []
-    @Option(name: .customLong("ssh"), help: "SSH agent to expose to the build (format: default|ID[=SOCKET])") var ssh:
-        [String] = []
+    @Option(help: "SSH agent to expose to the build (format: default|ID[=SOCKET])") var ssh: [String] = []
     @Option(
         name: .customLong("allow"),
         help: "Allow an extra privileged entitlement: network.host, security.insecure or device") var allowed:
@@ -34,8 +31,7 @@ struct ReplayFlags: ParsableArguments {
     var outputs: [String] = []
     @Flag(help: "Shorthand for --output type=registry") var push = false
     @Flag(help: "Shorthand for --output type=docker") var load = false
-    @Option(name: .customLong("metadata-file"), help: "Write the result's metadata to this file as JSON")
-    var metadataFile: String?
+    @Option(help: "Write the result's metadata to this file as JSON") var metadataFile: String?
     @Option(help: "Set the type of progress output") var progress: ProgressMode?
     @Option(help: "Read registry settings from this node configuration file") var config: String?
 

@@ -19,10 +19,7 @@ struct BuildFlags: ParsableArguments {
     @Argument(help: "Build context: a directory, the URL of a Git repository or archive, or - for standard input")
     var context: String
 
-    @Option(
-        name: [.customShort("f"), .customLong("file")],
-        help: "Path or URL of the Dockerfile (default: CONTEXT/Dockerfile)")
-    var file: String?
+    @Option(name: .shortAndLong, help: "Path or URL of the Dockerfile (default: CONTEXT/Dockerfile)") var file: String?
     @Option(name: [.customShort("t"), .customLong("tag")], help: "Name and optionally tag the image (repeatable)")
     var tags: [String] = []
     @Option(help: "Set the target build stage") var target: String?
@@ -39,16 +36,13 @@ struct BuildFlags: ParsableArguments {
     var annotations: [String] = []
     @Option(name: .customLong("platform"), help: "Set the target platforms, such as linux/amd64,linux/arm64")
     var platforms: [String] = []
-    @Flag(name: .customLong("no-cache"), help: "Do not use the cache") var noCache = false
-    @Option(name: .customLong("no-cache-filter"), help: "Do not use the cache for these stages") var noCacheFilter:
-        [String] = []
+    @Flag(help: "Do not use the cache") var noCache = false
+    @Option(help: "Do not use the cache for these stages") var noCacheFilter: [String] = []
     @Flag(help: "Always attempt to pull newer base images") var pull = false
     @Option(name: .customLong("secret"), help: "Secret to expose to the build (format: id=ID[,src=FILE|,env=NAME])")
     var secrets: [String] = []
-    @Option(
-        name: .customLong("ssh"),
-        help: "SSH agent or keys to expose to the build (format: default|ID[=SOCKET|=KEY[,KEY]])") var ssh: [String] =
-            []
+    @Option(help: "SSH agent or keys to expose to the build (format: default|ID[=SOCKET|=KEY[,KEY]])")
+    var ssh: [String] = []
     @Option(help: "Set the network mode of RUN steps: default, none or host") var network: String?
     @Option(name: .customLong("add-host"), help: "Add a host-to-IP mapping to RUN steps (format: HOST:IP)")
     var addedHosts: [String] = []
@@ -83,24 +77,19 @@ struct BuildFlags: ParsableArguments {
     @Option(help: "Shorthand for --attest type=provenance: true, false or mode=min|max") var provenance: String?
     @Option(help: "Shorthand for --attest type=sbom: true, false or generator=IMAGE") var sbom: String?
     @Option(name: .customLong("iidfile"), help: "Write the image ID to this file") var imageIDFile: String?
-    @Option(name: .customLong("metadata-file"), help: "Write the result's metadata to this file as JSON")
-    var metadataFile: String?
+    @Option(help: "Write the result's metadata to this file as JSON") var metadataFile: String?
     @Option(
         help: "Set the type of progress output: auto, tty, plain, quiet, none or rawjson (default: auto)",
         transform: { try ProgressMode.parse($0) })
     var progress: ProgressMode?
-    @Option(
-        name: .customLong("cache-from"), help: "Import a remote cache: an image name, or type=registry|local|gha|s3,..."
-    )
+    @Option(help: "Import a remote cache: an image name, or type=registry|local|gha|s3,...")
     var cacheFrom: [String] = []
-    @Option(name: .customLong("cache-to"), help: "Export the build cache: type=registry|local|inline|gha|s3,...")
-    var cacheTo: [String] = []
+    @Option(help: "Export the build cache: type=registry|local|inline|gha|s3,...") var cacheTo: [String] = []
     @Option(
         name: .customLong("allow"),
         help: "Allow an extra privileged entitlement: network.host, security.insecure or device") var allowed:
         [String] = []
-    @Flag(name: [.customShort("q"), .customLong("quiet")], help: "Suppress the progress output and print the image ID")
-    var quiet = false
+    @Flag(name: .shortAndLong, help: "Suppress the progress output and print the image ID") var quiet = false
     @Flag(help: "Shorthand for --call check") var check = false
     @Option(
         name: [.long, .customLong("print")],

@@ -1,4 +1,5 @@
 internal import Client
+internal import Files
 internal import Foundation
 internal import GoFormats
 internal import Interfaces
@@ -268,8 +269,7 @@ struct BuildPlan {
         guard let socket = pair.count == 2 ? pair[1] : system.environment["SSH_AUTH_SOCK"], let id = pair.first else {
             throw CommandError("--ssh \(text): no SSH agent; start one with ssh-agent or use ID=SOCKET")
         }
-        var status = stat()
-        let isSocket = stat(socket, &status) == 0 && status.st_mode & S_IFMT == S_IFSOCK
+        let isSocket = stat.of(socket, followingLinks: true)?.fileType == S_IFSOCK
         guard isSocket || pair.count == 2 else {
             throw CommandError("--ssh \(text): SSH_AUTH_SOCK=\(socket) is not a socket; start ssh-agent")
         }
@@ -358,11 +358,10 @@ struct BuildPlan {
     }
 
     private static func checkDirectory(_ path: String, _ what: String) throws(CommandError) {
-        var isDirectory: ObjCBool = false
-        guard FileManager.default.fileExists(atPath: path, isDirectory: &isDirectory) else {
+        guard let status = stat.of(path, followingLinks: true) else {
             throw CommandError("\(what) \(path) does not exist; specify a directory, such as . for the current one")
         }
-        guard isDirectory.boolValue else {
+        guard status.isDirectory else {
             throw CommandError("\(what) \(path) is not a directory; specify a directory, and the Dockerfile with -f")
         }
     }

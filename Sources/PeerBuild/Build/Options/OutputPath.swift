@@ -1,4 +1,4 @@
-internal import Foundation
+internal import Files
 internal import Glibc
 
 /// Checks and writes output paths on the client.
@@ -34,26 +34,17 @@ enum OutputPath {
     }
 
     static func write(_ bytes: some Collection<UInt8>, to path: String, flag: String) throws(CommandError) {
-        let file = open(path, O_WRONLY | O_CREAT | O_TRUNC | O_CLOEXEC, 0o666)
-        guard file >= 0 else { throw writeError(path, flag, errno) }
-        defer { close(file) }
-        var rest = Array(bytes)[...]
-        while !rest.isEmpty {
-            let count = rest.withUnsafeBytes { Glibc.write(file, $0.baseAddress, $0.count) }
-            if count < 0, errno == EINTR { continue }
-            guard count > 0 else { throw writeError(path, flag, errno) }
-            rest = rest.dropFirst(count)
+        do throws(SystemError) {
+            try FileDescriptor.open(path, O_WRONLY | O_CREAT | O_TRUNC, mode: 0o666).writeAll(bytes, name: path)
+        } catch {
+            throw writeError(path, flag, error.code)
         }
     }
 
     /// Returns whether the path is a directory, following symlinks.
     ///
     /// Returns nil with `errno` set if it does not exist.
-    private static func isDirectory(_ path: String) -> Bool? {
-        guard access(path, F_OK) == 0 else { return nil }
-        var isDirectory: ObjCBool = false
-        return FileManager.default.fileExists(atPath: path, isDirectory: &isDirectory) && isDirectory.boolValue
-    }
+    private static func isDirectory(_ path: String) -> Bool? { stat.of(path, followingLinks: true)?.isDirectory }
 
     private static func parent(of path: String) -> String {
         var trimmed = path[...]
