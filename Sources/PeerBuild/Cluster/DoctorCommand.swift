@@ -30,8 +30,7 @@ struct DoctorCommand: AsyncParsableCommand {
         do {
             findings += try await diagnoseCluster(environment)
         } catch let error as UnreachableError {
-            guard try !node.choice(environment: environment).isExplicit, !error.isDenied
-            else { throw error }
+            guard try !node.choice(environment: environment).isExplicit, !error.isDenied else { throw error }
             findings += await diagnoseMachine(environment)
         } catch let error as CallError {
             findings.append(Finding(.error, .node, describing: error.description))

@@ -18,8 +18,8 @@ extension Peerbuild_V1_StatusResponse {
         let links = links.map {
             JSONValue([
                 "peer": $0.peer, "address": $0.address, "dialed": $0.dialed, "cipher": $0.cipher,
-                "ageSeconds": $0.ageSeconds.roundedToThousandths, "openStreams": $0.openStreams, "bytesOut": $0.bytesOut,
-                "bytesIn": $0.bytesIn,
+                "ageSeconds": $0.ageSeconds.roundedToThousandths, "openStreams": $0.openStreams,
+                "bytesOut": $0.bytesOut, "bytesIn": $0.bytesIn,
             ])
         }
         return JSONValue([
@@ -43,8 +43,8 @@ extension Peerbuild_V1_StatusResponse {
         guard !builds.isEmpty else { return text }
         let buildRows = builds.map { build in
             [
-                build.ref, build.coordinator, "\(build.completed)/\(build.vertices)", "\(build.cached)", "\(build.running)",
-                build.started,
+                build.ref, build.coordinator, "\(build.completed)/\(build.vertices)", "\(build.cached)",
+                "\(build.running)", build.started,
             ]
         }
         let header = ["BUILD", "COORDINATOR", "DONE", "CACHED", "RUNNING", "STARTED"]
@@ -60,8 +60,9 @@ extension Peerbuild_V1_Member {
             "name": name, "address": address, "state": state, "incarnation": incarnation, "slots": slots,
             "running": running, "queued": queued, "labels": JSONValue(sorting: labels), "platforms": platforms,
             "cacheKeys": cacheKeys, "cacheBytes": cacheBytes, "version": version,
-            "loadAgeSeconds": loadAgeSeconds.roundedToThousandths, "alternatives": alternatives, "conditions": conditions,
-            "cpuBusy": cpuBusy.roundedToThousandths, "memoryFree": memoryFree, "diskFree": diskFree,
+            "loadAgeSeconds": loadAgeSeconds.roundedToThousandths, "alternatives": alternatives,
+            "conditions": conditions, "cpuBusy": cpuBusy.roundedToThousandths, "memoryFree": memoryFree,
+            "diskFree": diskFree,
         ])
     }
 

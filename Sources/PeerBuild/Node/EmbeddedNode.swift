@@ -42,8 +42,8 @@ struct EmbeddedNode {
                 let isCommand = [name, ""].contains(last.trimmingCharacters(in: .whitespacesAndNewlines))
                 guard start.duration(to: .now) < (isCommand ? lockTimeout : nameFileTimeout) else {
                     throw CommandError(
-                        "another \(isCommand ? "build still" : "node") uses \(root); stop it, select a node with --addr, "
-                            + "or set XDG_STATE_HOME to another directory")
+                        "another \(isCommand ? "build still" : "node") uses \(root); stop it, "
+                            + "select a node with --addr, or set XDG_STATE_HOME to another directory")
                 }
                 if isCommand, !hasWarned {
                     hasWarned = true

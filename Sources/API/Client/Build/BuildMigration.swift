@@ -51,7 +51,9 @@ struct BuildMigration: Sendable {
         while true {
             try await Task.sleep(for: Self.pollInterval)
             let answer: Peerbuild_V1_HandOverResponse
-            do { answer = try await coordinator.builds.handOver(request, options: options) } catch let error as RPCError {
+            do {
+                answer = try await coordinator.builds.handOver(request, options: options)
+            } catch let error as RPCError {
                 // buildkitd does not have this call.
                 if error.code == .unimplemented { return }
                 continue

@@ -58,7 +58,8 @@ package struct BuildSummary: Sendable {
         }
         add("critical path", Self.describe(Self.criticalPath(runs), columns: available))
         let moved = [
-            (sent.values.reduce(0, &+), "from this client"), (Int64(clamping: report?.bytesPulled ?? 0), "between nodes"),
+            (sent.values.reduce(0, &+), "from this client"),
+            (Int64(clamping: report?.bytesPulled ?? 0), "between nodes"),
             (Int64(clamping: report?.registryBytes ?? 0), "from registries"),
         ].filter { $0.0 > 0 }.map { "\(ProgressText.bytes($0.0)) \($0.1)" }
         add("moved", ScreenText.wrapped(moved.isEmpty ? "nothing" : moved.joined(separator: ", "), to: available))
@@ -139,7 +140,7 @@ package struct BuildSummary: Sendable {
         }
         let estimate = max(0, seconds - Double(busy) / 1e9) + (slots.max() ?? 0)
         let ratio = String(format: "%.1f", estimate / max(seconds, 0.001))
-        return
-            "about \(time(estimate)) at \(report.coordinator) with \(count(Int(report.coordinatorSlots), "slot")), \(ratio) times as long"
+        let capacity = count(Int(report.coordinatorSlots), "slot")
+        return "about \(time(estimate)) at \(report.coordinator) with \(capacity), \(ratio) times as long"
     }
 }
