@@ -1,3 +1,4 @@
+internal import CacheMap
 internal import CacheRecords
 internal import Cluster
 internal import ClusterCache
@@ -71,11 +72,9 @@ package final class Node: Sendable {
             logger: logger)
         steps = try Self.stepExecutor(settings, root.stores, logger)
         executing = try ExecutionParts(
-            ExecutionParts.Settings(
-                slots: settings.worker.slots, spareSlots: settings.worker.spareSlots,
-                leaseRenewalInterval: settings.process.leaseRenewalInterval,
-                hasClusterKey: hasClusterKey, trees: settings.process.treeSender, disk: settings.disk,
-                mounts: settings.mounts),
+            slotCount: settings.worker.slots, spareSlots: settings.worker.spareSlots,
+            leaseRenewalInterval: settings.process.leaseRenewalInterval, hasClusterKey: hasClusterKey,
+            trees: settings.process.treeSender, diskLimits: settings.disk, mountSettings: settings.mounts,
             stores: root.stores, steps: steps, capabilities: settings.capabilities(of: root.selfID, steps: steps),
             registry: registry, cluster: peers.cluster, digests: peers.digests, jobs: jobs, logger: logger)
 
@@ -179,7 +178,7 @@ package final class Node: Sendable {
         dashboard.show(self)
         if let damage = root.recordsDamage { executing.integrity.recordCorruption(.records, damage) }
         builds.observer.fulfil(dashboard)
-        await startGarbageCollector()
+        await executing.disk.start(self)
         await blockPorts()
         jobs.start { [weak self, listeners] in await listeners.forEach { [weak self] in await self?.blockPorts() } }
     }
@@ -211,7 +210,7 @@ package final class Node: Sendable {
         await discover()
         let addresses = await peers.seeds.lookUp()
         await withTaskGroup(of: Void.self) { group in
-            group.addTask { await self.peers.cluster.run(seeds: addresses, listener: self.listener()) }
+            group.addTask { await self.peers.cluster.run(seeds: addresses) { await self.handle($0) } }
             group.addTask { await self.watchLoad() }
             group.addTask { await self.coordinator.rebalancer.run() }
             group.addTask { await self.maintainLayerMetadata() }
@@ -232,7 +231,7 @@ package final class Node: Sendable {
     /// With `leaving`, the node first announces that it leaves the cluster.
     package func stop(leaving isLeaving: Bool) async {
         let reason = "node \(settings.name) is stopping; submit the build again to another node"
-        executing.executor.detachableStreams.begin()
+        executing.executor.remote.beginShutdown()
         await builds.stop(reason: reason)
         if isLeaving { await peers.cluster.leave() }
         await peers.discovery?.stop()
@@ -254,7 +253,7 @@ package final class Node: Sendable {
         jobs.start { [seeds = peers.seeds, cluster = peers.cluster] in
             await found.forEach { addresses in
                 await seeds.setDiscovered(addresses)
-                await cluster.seedsResolved(seeds.lookUp())
+                await cluster.handle(.seedsResolved(seeds.lookUp()))
             }
         }
         await discovery.start { found.put($0) }
@@ -262,16 +261,14 @@ package final class Node: Sendable {
 
     func finishLeaving() { leaving.withLock(\.self)?.finish() }
 
-    private func listener() -> ClusterShell.Listener {
-        let (digests, snapshotFile) = (peers.digests, peers.snapshotFile)
-        return ClusterShell.Listener(
-            changed: { [weak self] in await self?.memberChanged($0) },
-            delivered: { await digests.received($0, from: $1) },
-            deliveredDirect: { [doctor = server.doctor] in
-                if !doctor.receiveProbe($0, from: $1) { await digests.receivedDirect($0, from: $1) }
-            },
-            mapRootDiffers: { await digests.rootDiffers($0) },
-            persist: { snapshotFile.save($0) })
+    private func handle(_ event: ClusterShell.Event) async {
+        switch event {
+        case .changed(let change): await memberChanged(change)
+        case .delivered(let bytes, let peer): await peers.digests.handle(.delivered(bytes, from: peer))
+        case .deliveredDirect(let bytes, let peer):
+            if !server.doctor.receiveProbe(bytes, from: peer) { await peers.digests.handle(.direct(bytes, from: peer)) }
+        case .mapRootDiffers(let peer): await peers.digests.handle(.rootDiffers(peer))
+        }
     }
 
     private func memberChanged(_ change: MemberChange) async {
