@@ -15,8 +15,8 @@ internal import Testing
     ) -> ProgressUpdate.Vertex {
         var vertex = ProgressUpdate.Vertex()
         (vertex.digest, vertex.name, vertex.cached) = (digest, name, cached)
-        if let started { vertex.started = .init(timeIntervalSince1970: started) }
-        if let completed { vertex.completed = .init(timeIntervalSince1970: completed) }
+        if let started { vertex.started = .init(roundingTimeIntervalSince1970: started) }
+        if let completed { vertex.completed = .init(roundingTimeIntervalSince1970: completed) }
         vertex.error = error
         return vertex
     }
@@ -32,7 +32,7 @@ internal import Testing
         update.logs = logs.map { vertex, time, text in
             .with {
                 ($0.vertex, $0.stream, $0.msg) = (vertex, 1, Data(text.utf8))
-                $0.timestamp = .init(timeIntervalSince1970: time)
+                $0.timestamp = .init(roundingTimeIntervalSince1970: time)
             }
         }
         update.warnings = warnings

@@ -1,5 +1,5 @@
 internal import GRPCCore
-package import Protos
+internal import Protos
 internal import SwiftProtobuf
 internal import Synchronization
 

@@ -1,6 +1,6 @@
 internal import GRPCCore
 internal import GRPCTransport
-package import Protos
+internal import Protos
 internal import Synchronization
 
 extension ClientBuild {

@@ -3,7 +3,7 @@ internal import GRPCCore
 internal import Interfaces
 internal import LLB
 internal import OCI
-package import Protos
+internal import Protos
 internal import SwiftProtobuf
 
 /// Runs one build on a node through BuildKit's gateway API, as `buildctl` and `buildx` do.

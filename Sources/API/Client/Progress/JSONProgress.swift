@@ -1,6 +1,6 @@
 internal import Foundation
 internal import GoFormats
-package import Protos
+internal import Protos
 internal import SwiftProtobuf
 
 /// `--progress rawjson`: one BuildKit `SolveStatus` per line.

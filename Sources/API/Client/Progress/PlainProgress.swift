@@ -1,6 +1,6 @@
 internal import Foundation
 internal import LLB
-package import Protos
+internal import Protos
 
 /// `--progress plain`: numbered vertices, one block at a time, for logs.
 package struct PlainProgress: ProgressPrinter {

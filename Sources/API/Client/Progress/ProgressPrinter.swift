@@ -1,5 +1,3 @@
-package import Protos
-
 /// Formats progress for a terminal or a log.
 package protocol ProgressPrinter: Sendable {
     /// Returns the text to print for an update, which may be empty.

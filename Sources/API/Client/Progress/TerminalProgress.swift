@@ -1,5 +1,5 @@
 internal import Foundation
-package import Protos
+internal import Protos
 
 /// `--progress tty`: a block that is redrawn in place, with the last log lines of the running steps.
 package struct TerminalProgress: ProgressPrinter {
