@@ -8,6 +8,7 @@ internal import GarbageCollection
 internal import GoFormats
 internal import HTTP
 internal import History
+internal import Interfaces
 internal import OCI
 internal import Protos
 internal import Registry

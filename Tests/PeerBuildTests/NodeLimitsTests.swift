@@ -1,5 +1,6 @@
 internal import ArgumentParser
 internal import Daemon
+internal import Interfaces
 internal import Protos
 internal import Testing
 

@@ -1,4 +1,5 @@
 internal import Client
+internal import Interfaces
 internal import Protos
 internal import SwiftProtobuf
 internal import Testing

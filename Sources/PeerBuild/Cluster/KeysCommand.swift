@@ -2,6 +2,7 @@ internal import ArgumentParser
 internal import Client
 internal import Foundation
 internal import GoFormats
+internal import Interfaces
 internal import Protos
 internal import SwiftProtobuf
 

@@ -1,5 +1,6 @@
 internal import Foundation
 internal import GoFormats
+internal import Interfaces
 internal import Protos
 
 /// The output of `peerbuild status`.

@@ -9,8 +9,6 @@ internal import Synchronization
 ///
 /// Blocks its thread.
 struct TreeCopier {
-    private typealias DirectoryEntry = FileCopy.DirectoryEntry
-
     struct Options {
         /// The owner of the copies; nil keeps each entry's owner.
         var owner: (uid: UInt32, gid: UInt32)?
@@ -21,6 +19,32 @@ struct TreeCopier {
         var filter: CopyFilter?
         /// Replaces an entry of another type instead of failing.
         var replacesExisting = false
+    }
+
+    /// An entry of an open directory.
+    private struct DirectoryEntry {
+        let directory: FileDescriptor
+        let name: [CChar]
+        /// The path from the tree's root, without a leading slash.
+        let path: [UInt8]
+
+        /// The entry at a resolved location.
+        init(_ location: RootedTree.Location, in tree: RootedTree) throws(SystemError) {
+            (directory, name) = try tree.openParent(of: location)
+            path = Array(location.components.joined(separator: [UInt8(ascii: "/")]))
+        }
+
+        /// The entry `name` of `parent`, which is open as `directory`.
+        init(_ name: [UInt8], in directory: FileDescriptor, of parent: DirectoryEntry) {
+            self.directory = directory
+            self.name = name.cString
+            path = parent.path.isEmpty ? name : parent.path + [UInt8(ascii: "/")] + name
+        }
+
+        /// The path for error messages.
+        var shown: String { "/" + String(decoding: path, as: UTF8.self) }
+
+        var status: stat? { directory.status(of: name) }
     }
 
     private struct Inode: Hashable {
@@ -51,6 +75,8 @@ struct TreeCopier {
     private static let runBytes: off_t = 4 << 20
     /// Creating a file takes about as long as writing this many bytes.
     private static let fileBytes: off_t = 32 << 10
+    /// Files up to this size are copied with one read and write, which costs no more than seeking holes or cloning.
+    private static let smallBytes = 32 << 10
 
     /// The regular files that were created, in order.
     private(set) var copies: [CopiedContents.Copy] = []
@@ -118,12 +144,13 @@ struct TreeCopier {
         if try linked(status, target) { return }
         switch status.fileType {
         case S_IFREG: waiting.append(entry)
-        case S_IFLNK: try copyLink(source, target)
+        case S_IFLNK:
+            let destination = try source.directory.readLink(source.name, shown: source.shown).cString
+            try SystemError.check(symlinkat(destination, target.directory.number, target.name), "symlink", target.shown)
         case S_IFSOCK: return
         default:
-            guard mknodat(target.directory.number, target.name, status.st_mode, status.st_rdev) == 0 else {
-                throw SystemError("mknod", target.shown, code: errno)
-            }
+            try SystemError.check(
+                mknodat(target.directory.number, target.name, status.st_mode, status.st_rdev), "mknod", target.shown)
         }
         if status.fileType != S_IFREG { try copyMetadata(entry) }
         if status.st_nlink > 1 {
@@ -152,9 +179,7 @@ struct TreeCopier {
         let flags = O_RDONLY | O_DIRECTORY | O_NOFOLLOW
         let inside = try source.directory.open(entry: source.name, flags, shown: source.shown)
         let isNew = try isFree || clear(target, isDirectory: true)
-        if isNew, mkdirat(target.directory.number, target.name, 0o700) != 0 {
-            throw SystemError("mkdir", target.shown, code: errno)
-        }
+        if isNew { try SystemError.check(mkdirat(target.directory.number, target.name, 0o700), "mkdir", target.shown) }
         let result = try target.directory.open(entry: target.name, flags, shown: target.shown)
         for name in try DirectoryListing.names(in: inside, shown: source.shown) {
             let text = String(decoding: name, as: UTF8.self)
@@ -206,17 +231,9 @@ struct TreeCopier {
             return false
         }
         try finishWaiting()
-        guard linkat(AT_FDCWD, first.directory + first.name, target.directory.number, target.name, 0) == 0 else {
-            throw SystemError("link", target.shown, code: errno)
-        }
+        let path = first.directory + first.name
+        try SystemError.check(linkat(AT_FDCWD, path, target.directory.number, target.name, 0), "link", target.shown)
         return true
-    }
-
-    private func copyLink(_ source: DirectoryEntry, _ target: DirectoryEntry) throws(SystemError) {
-        let destination = try source.directory.readLink(source.name, shown: source.shown)
-        guard symlinkat(destination.cString, target.directory.number, target.name) == 0 else {
-            throw SystemError("symlink", target.shown, code: errno)
-        }
     }
 
     /// Copies the queued files, in parallel if there are enough, and finishes their directories.
@@ -255,21 +272,29 @@ struct TreeCopier {
         return runs
     }
 
+    /// Copies a regular file, as a reflink if possible and otherwise without its holes.
+    ///
+    /// Hard links are never used: steps can see the link count, and programs such as gzip reject a file with two links.
     private func copyFile(_ file: Entry) throws(SystemError) {
         try quota?.charge(Int64(file.status.st_blocks) * 512, for: file.target.shown)
-        let (source, target) = try FileCopy.make(of: file.source, file.status, at: file.target)
+        let target = try file.target.directory.open(
+            entry: file.target.name, O_WRONLY | O_CREAT | O_EXCL, mode: 0o600, shown: file.target.shown)
+        let source = try file.source.directory.open(
+            entry: file.source.name, O_RDONLY | O_NOFOLLOW, shown: file.source.shown)
+        if file.status.st_size > Self.smallBytes {
+            try source.copy(to: target, size: Int64(file.status.st_size), name: file.target.shown)
+        } else if file.status.st_size > 0 {
+            try source.copyBuffered(0..<Int64(file.status.st_size), to: target, name: file.target.shown)
+        }
         writes?.add(Int64(file.status.st_blocks) * 512)
         guard ExtendedAttributes.exist(on: source) != true else { return try copyMetadata(file) }
         // Like `RootedTree.setMetadata`, but avoids three more name lookups.
         let owner = options.owner ?? (file.status.st_uid, file.status.st_gid)
         let mode = options.mode.apply(to: file.status.st_mode, isDirectory: false)
         let time = options.time ?? file.status.st_mtim
-        func check(_ result: Int32, _ call: String) throws(SystemError) {
-            guard result == 0 else { throw SystemError(call, file.target.shown, code: errno) }
-        }
-        try check(fchown(target.number, owner.uid, owner.gid), "chown")
-        try check(fchmod(target.number, mode_t(mode & 0o7777)), "chmod")
-        try check(futimens(target.number, [time, time]), "utimensat")
+        try SystemError.check(fchown(target.number, owner.uid, owner.gid), "chown", file.target.shown)
+        try SystemError.check(fchmod(target.number, mode_t(mode & 0o7777)), "chmod", file.target.shown)
+        try SystemError.check(futimens(target.number, [time, time]), "utimensat", file.target.shown)
         withExtendedLifetime((source, target)) {}
     }
 
