@@ -33,7 +33,7 @@ extension Dispatcher {
 
     /// Runs `body` once the work is admitted; throws `CancellationError` if the task is cancelled before.
     func admitting<T: Sendable>(_ work: Work, _ body: @Sendable () async -> T) async throws -> T {
-        var request = SlotRequest(build: work.parallelism.build, priority: work.build.priority)
+        var request = SlotRequest(build: work.parallelism.build, priority: work.step.build.priority)
         // Only `RUN` steps count against the build's limit.
         if case .exec = work.vertex.operation.op {
             request.stepsMax = work.parallelism.stepsMax

@@ -23,11 +23,10 @@ package final class Dispatcher: Sendable {
     struct Work: Sendable {
         var assignment: Assignment
         var vertex: Vertex
-        /// The first build that requested it, with the highest priority of all builds that share it.
-        var build: BuildIdentity
+        /// The request that its node gets.
+        var step: StepRequest
         /// The build whose `max-parallelism` the step counts against, and that limit.
         var parallelism: (build: BuildID, stepsMax: Int?)
-        var session: (any StepSession)?
         var broadcaster: ProgressBroadcaster
         /// The names of the segment's vertices from this one on.
         var segment: [String]
@@ -35,26 +34,12 @@ package final class Dispatcher: Sendable {
         var prefetch: @Sendable () async -> [SnapshotSelection]
         /// The alternatives to running the step that were considered, for the report.
         var alternatives: [BuildReport.Candidate] = []
-        /// Whether a client may inspect the snapshots of a failure.
-        var isDebuggable = false
         /// The names of nodes that get the step only if no other node can.
         var antiAffinity: Set<String> = []
-        /// As in `StepRequest`.
-        var excludedNodes: [PeerID]?
-        /// As in `StepRequest`.
-        var constraints = PlacementConstraints()
         /// The label constraints of each build that shares it.
         var buildLabels: [[LabelConstraint]] = []
-        /// As in `StepRequest`.
-        var link: RequesterConnection?
-        var keyInBuild: CacheKey?
-        var generation: Int64 = 0
-        /// As in `StepRequest`.
-        var resetMounts: Set<String> = []
         /// Replicates the step's result if it runs on this node.
         var checkpoints: CheckpointReplicator?
-        /// Nil for operations other than `RUN` steps.
-        var estimate: DurationEstimate?
         /// The crash counters of all builds that share it.
         var crashes: [StepCrashes] = []
         /// Receives its duration in seconds.
@@ -111,7 +96,7 @@ package final class Dispatcher: Sendable {
     func run(_ work: Work) async -> SolverEvent {
         var activity = StepActivity()
         (activity.build, activity.key, activity.queued) = (
-            work.build.id.rawValue, work.assignment.key.digest, clock.unixNanoseconds
+            work.step.build.id.rawValue, work.assignment.key.digest, clock.unixNanoseconds
         )
         activity.expectedSeconds = await scheduler.expectedSeconds(of: work.vertex.name)
         work.broadcaster.updateActivity { $0 = activity }
@@ -142,7 +127,8 @@ package final class Dispatcher: Sendable {
     /// Places the vertex, and places it again whenever a node requeues or rejects it.
     private func run(_ work: Work, within constraints: PlacementConstraints) async -> SolverEvent {
         var request = PlacementRequest(assignment: work.assignment, constraints: constraints, segment: work.segment)
-        request.step = SlotRequest(build: work.build.id, priority: work.build.priority, estimate: work.estimate)
+        let build = work.step.build
+        request.step = SlotRequest(build: build.id, priority: build.priority, estimate: work.step.estimate)
         request.sharedMounts = work.vertex.operation.sharedCacheMounts
         let nodes = work.antiAffinity.isEmpty ? [] : [dialer.selfID] + dialer.livePeers.map(\.id)
         var antiAffinity = nodes.filter { work.antiAffinity.contains(dialer.name(of: $0)) }
@@ -152,9 +138,9 @@ package final class Dispatcher: Sendable {
         while let decision = await place(moves.request, avoiding: antiAffinity, reported) {
             await work.placed(decision.node)
             report(decision, of: work)
-            work.excludedNodes = moves.placed(on: decision.node)
-            if decision.isPinned { work.excludedNodes = nil }
-            work.constraints = decision.constraints
+            work.step.excludedNodes = moves.placed(on: decision.node)
+            if decision.isPinned { work.step.excludedNodes = nil }
+            work.step.constraints = decision.constraints
             let attempt = await execute(work, on: decision.node)
             if !request.sharedMounts.isEmpty { await scheduler.releaseMounts(of: work.id) }
             await scheduler.ended(on: decision.node)
@@ -204,7 +190,7 @@ package final class Dispatcher: Sendable {
         guard let image = operation.imageReference else { return operation.usesSecrets }
         // Without peers the answer makes no difference, so the client is not asked.
         if dialer.livePeers.isEmpty { return true }
-        return await executor.runner.hasCredentials(for: image, session: work.session)
+        return await executor.runner.hasCredentials(for: image, session: work.step.session)
     }
 
     /// Asks a node that runs a step to prefetch the input of a later step.
@@ -236,22 +222,7 @@ package final class Dispatcher: Sendable {
 
     private func execute(_ work: Work, on node: PeerID) async -> Attempt {
         // Computed as late as possible; later results are announced to the node as they appear.
-        let prefetch = await work.prefetch()
-        var execution = StepRequest(
-            requester: .vertex(work.id), build: work.build,
-            coordinator: dialer.selfID, operation: work.vertex.operation,
-            resources: work.vertex.metadata.hasLinuxResources ? work.vertex.metadata.linuxResources : nil,
-            name: work.vertex.name, key: work.assignment.key, aliases: work.assignment.aliases,
-            inputs: work.assignment.inputs, session: work.session,
-            ignoresCache: work.assignment.ignoresCache, prefetch: prefetch,
-            isDebuggable: work.isDebuggable)
-        (execution.refreshes, execution.generation) = (work.vertex.metadata.ignoreCache, work.generation)
-        (execution.lineage, execution.reads) = (work.assignment.lineage, work.assignment.reads)
-        execution.excludedNodes = work.excludedNodes
-        execution.constraints = work.constraints
-        execution.estimate = work.estimate
-        execution.resetMounts = work.resetMounts
-        (execution.link, execution.keyInBuild) = (work.link, work.keyInBuild)
+        let execution = work.step.attempt(prefetching: await work.prefetch())
         var lost: PeerID?
         defer { for crashes in work.crashes { crashes.ended(work.assignment.key, lost: lost) } }
         do {
@@ -279,7 +250,7 @@ package final class Dispatcher: Sendable {
             return try await executor.executeInSpan(execution, observer(of: work))
         }
         let mountIDs = work.vertex.operation.cacheMounts.map(\.id)
-        return try await checkpoints.running(work.keyInBuild ?? work.assignment.key, mountIDs: mountIDs) {
+        return try await checkpoints.running(work.step.keyInBuild ?? work.assignment.key, mountIDs: mountIDs) {
             try await executor.executeInSpan(execution, observer(of: work))
         }
     }
@@ -372,7 +343,7 @@ extension Dispatcher {
         let requiresOptionalDevices =
             work.assignment.requiresOptionalDevices && !hasSecrets && !dialer.livePeers.isEmpty
         var own = try PlacementConstraints(
-            of: operation, granted: work.build.entitlements, requiresOptionalDevices: requiresOptionalDevices)
+            of: operation, granted: work.step.build.entitlements, requiresOptionalDevices: requiresOptionalDevices)
         // Builds that share a vertex share its result, so the constraints of any one of them will do.
         func withBuildLabels(_ base: PlacementConstraints) -> [PlacementConstraints] {
             var seen: Set<[LabelConstraint]> = []
@@ -418,8 +389,8 @@ extension Dispatcher {
         _ outcome: SolverEvent, of work: Work, wanted: PlacementConstraints, _ reported: [PeerID: NodeCapabilities]
     ) async -> SolverEvent {
         guard case .failed(_, var failure) = outcome, case .exec = work.vertex.operation.op else { return outcome }
-        let lackedPlatform = wanted.platform?.os == "linux" && work.constraints.platform == nil
-        let lackedNetwork = wanted.needsNetwork && !work.constraints.needsNetwork && failure.exitCode != nil
+        let lackedPlatform = wanted.platform?.os == "linux" && work.step.constraints.platform == nil
+        let lackedNetwork = wanted.needsNetwork && !work.step.constraints.needsNetwork && failure.exitCode != nil
         guard lackedPlatform || lackedNetwork, let reason = await scheduler.explain(wanted, reported: reported) else {
             return outcome
         }

@@ -23,10 +23,15 @@ extension SolverShell {
         var build = client.identity
         build.priority = sharers.map(\.identity.priority).max() ?? .normal
         let widest = sharers.max { $0.limits.stepsMax ?? .max < $1.limits.stepsMax ?? .max } ?? client
+        var step = StepRequest(
+            requester: .vertex(id), build: build, coordinator: dialer.selfID, operation: pinned.operation,
+            resources: vertex.metadata.hasLinuxResources ? vertex.metadata.linuxResources : nil, name: pinned.name,
+            key: assignment.key, aliases: assignment.aliases, inputs: assignment.inputs, session: session(of: id),
+            ignoresCache: assignment.ignoresCache, isDebuggable: sharers.contains { $0.debugSnapshots.isOpen })
+        (step.lineage, step.reads) = (assignment.lineage, assignment.reads)
         var work = Dispatcher.Work(
-            assignment: assignment, vertex: pinned, build: build,
-            parallelism: (widest.identity.id, widest.limits.stepsMax), session: session(of: id),
-            broadcaster: broadcaster(of: id),
+            assignment: assignment, vertex: pinned, step: step,
+            parallelism: (widest.identity.id, widest.limits.stepsMax), broadcaster: broadcaster(of: id),
             segment: assignment.rest.compactMap { solver.vertex($0)?.name },
             prefetch: { await self.secondaryReads(of: assignment.rest.dropFirst()) })
         work.buildLabels = sharers.map(\.limits.labels)
@@ -35,19 +40,19 @@ extension SolverShell {
             guard !Task.isCancelled else { return }
             return handle(.failed(id, failure))
         }
-        work.estimate = solver.estimate(of: id)
-        work.resetMounts = client.resetMounts.intersection(vertex.operation.cacheMounts.map(\.id))
+        work.step.estimate = solver.estimate(of: id)
+        work.step.resetMounts = client.resetMounts.intersection(vertex.operation.cacheMounts.map(\.id))
         work.timed = { await self.handle(.timed(id, seconds: $0)) }
         work.alternatives = offers[id]?.candidates ?? []
-        work.isDebuggable = owners(of: id).contains { $0.1.debugSnapshots.isOpen }
         if case .exec(let exec) = vertex.operation.op {
             work.antiAffinity = client.antiAffinity.nodes(of: exec.meta.args)
         }
         let refreshes = vertex.metadata.ignoreCache
+        work.step.refreshes = refreshes
         let known = records.invalidations.table[assignment.key]
         // Only a revocation can be newer than the build and still apply to its own results.
         let generationMin = refreshes && known?.holder != nil ? 0 : known?.generation ?? 0
-        work.generation = max(generationMin, refreshes ? client.generation : 0)
+        work.step.generation = max(generationMin, refreshes ? client.generation : 0)
         work.placed = { await self.placed(id, on: $0) }
         var outcome: SolverEvent =
             if let record = await prepareForFailover(&work, client) {
@@ -90,13 +95,13 @@ extension SolverShell {
     ///
     /// Returns the result of a `--no-cache` step that ran for an earlier coordinator.
     func prepareForFailover(_ work: inout Dispatcher.Work, _ client: Client) async -> FoundRecord? {
-        work.link = client.link
+        work.step.link = client.link
         guard case .exec = work.vertex.operation.op else { return nil }
         work.checkpoints = client.checkpoints
         guard client.traits.keepsReference, client.traits.hasFailedOver || !dialer.livePeers.isEmpty,
-            let key = CacheKeyDerivation.key(of: work.assignment.vertex, inBuild: work.build.id, solver)
+            let key = CacheKeyDerivation.key(of: work.assignment.vertex, inBuild: work.step.build.id, solver)
         else { return nil }
-        work.keyInBuild = key
+        work.step.keyInBuild = key
         guard client.traits.hasFailedOver else { return nil }
         return await records.find(key, queriesAll: true) { [inputs = work.assignment.lineage] in
             $0.result.lineage.agrees(with: inputs)

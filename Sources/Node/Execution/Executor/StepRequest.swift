@@ -20,7 +20,7 @@ package struct StepRequest: Sendable {
     package var key: CacheKey
     var aliases: [CacheKey]
     package var inputs: [Assignment.Input]
-    var session: (any StepSession)?
+    package var session: (any StepSession)?
     /// Tracks whether the requester has disconnected or the build has failed over.
     package var link: RequesterConnection?
     /// Whether to run even if a record exists: for `--no-cache`, or because the records are unusable.
@@ -74,6 +74,14 @@ package struct StepRequest: Sendable {
         self.ignoresCache = ignoresCache
         self.prefetch = prefetch
         failedMounts = isDebuggable ? FailedStepMounts() : nil
+    }
+
+    /// Returns the request for one placement, which shares no failed mounts with earlier ones.
+    package func attempt(prefetching prefetch: [SnapshotSelection]) -> StepRequest {
+        var attempt = self
+        attempt.prefetch = prefetch
+        if failedMounts != nil { attempt.failedMounts = FailedStepMounts() }
+        return attempt
     }
 
     /// Receives a step's events as they happen.
