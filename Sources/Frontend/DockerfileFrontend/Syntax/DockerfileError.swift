@@ -1,3 +1,5 @@
+package import LLB
+
 /// An error in a Dockerfile or its build options, with the lines that caused it.
 ///
 /// Messages match BuildKit's where it has one. Programs should use `code`.
@@ -61,5 +63,15 @@ package struct LineRange: Hashable, Sendable {
     package init(_ start: Int, _ end: Int) {
         self.start = start
         self.end = end
+    }
+
+    /// One range per line, as BuildKit's clients expect.
+    package var ranges: [Pb_Range] {
+        (start...max(start, end)).map { line in
+            var range = Pb_Range()
+            range.start.line = Int32(clamping: line)
+            range.end.line = Int32(clamping: line)
+            return range
+        }
     }
 }

@@ -1,3 +1,4 @@
+internal import FoundationEssentials
 package import LLB
 
 /// The name and content of a Dockerfile.
@@ -11,5 +12,15 @@ package struct DockerfileSource: Hashable, Sendable {
         self.filename = filename
         self.bytes = bytes
         self.definition = definition
+    }
+
+    /// The file as graphs, errors and warnings describe it.
+    package var info: Pb_SourceInfo {
+        var info = Pb_SourceInfo()
+        info.filename = filename
+        info.data = Data(bytes)
+        info.definition = definition
+        info.language = "Dockerfile"
+        return info
     }
 }

@@ -140,13 +140,7 @@ final class Build: BuildHandle {
         _ body: @escaping @Sendable () async throws -> Value
     ) async throws -> Value {
         do {
-            return try await withThrowingTaskGroup(of: Value.self) { group in
-                group.addTask(operation: body)
-                group.addTask { throw BuildError(try await self.stopReason.value) }
-                defer { group.cancelAll() }
-                guard let value = try await group.next() else { throw CancellationError() }
-                return value
-            }
+            return try await firstToEnd(body) { throw BuildError(try await self.stopReason.value) }
         } catch {
             // `body` may have failed first, as a consequence of the stop.
             guard let reason = try? stopReason.outcome?.get() else { throw error }

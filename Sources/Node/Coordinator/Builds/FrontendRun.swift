@@ -1,5 +1,4 @@
 internal import DockerfileFrontend
-internal import Foundation
 internal import Interfaces
 internal import LLB
 internal import OCI
@@ -79,9 +78,7 @@ struct FrontendRun: Sendable {
         default: break
         }
         if let source = error.source, !error.lines.isEmpty {
-            failure.sources = [
-                BuildError.SourceLocation(info: sourceInfo(source), ranges: error.lines.flatMap(ranges))
-            ]
+            failure.sources = [BuildError.SourceLocation(info: source.info, ranges: error.lines.flatMap(\.ranges))]
         }
         return failure
     }
@@ -90,28 +87,9 @@ struct FrontendRun: Sendable {
         var result = BuildWarning(vertex: warning.vertex, short: warning.short)
         result.detail = [warning.detail]
         result.url = warning.url
-        result.source = sourceInfo(warning.source)
-        result.ranges = warning.lines.flatMap(ranges)
+        result.source = warning.source.info
+        result.ranges = warning.lines.flatMap(\.ranges)
         return result
-    }
-
-    private static func sourceInfo(_ source: DockerfileSource) -> Pb_SourceInfo {
-        .with {
-            $0.filename = source.filename
-            $0.data = Data(source.bytes)
-            $0.definition = source.definition
-            $0.language = "Dockerfile"
-        }
-    }
-
-    /// One range per line, as BuildKit's clients expect.
-    private static func ranges(_ lines: LineRange) -> [Pb_Range] {
-        (lines.start...max(lines.start, lines.end)).map { line in
-            .with {
-                $0.start.line = Int32(clamping: line)
-                $0.end.line = Int32(clamping: line)
-            }
-        }
     }
 }
 
