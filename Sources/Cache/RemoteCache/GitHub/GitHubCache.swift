@@ -1,6 +1,5 @@
 internal import HTTP
 internal import OCI
-internal import Registry
 
 /// The `gha` backend: one entry per blob, and a numbered entry per version of the config.
 struct GitHubCache: CacheReader, CacheWriter {
@@ -31,8 +30,7 @@ struct GitHubCache: CacheReader, CacheWriter {
                 continue
             }
             let response = try await service.requests.send { HTTPRequest(url: entry.url) }
-            guard response.status == 200 else { throw await service.requests.responseError(response) }
-            let json = try await service.requests.body(of: response, bytesMax: CacheConfig.bytesMax)
+            let json = try await service.requests.document(response, bytesMax: CacheConfig.bytesMax)
             found.append(try AnnotatedCache.read(json, backend: "\(name), \(entry.key),"))
         }
         return found
@@ -41,8 +39,7 @@ struct GitHubCache: CacheReader, CacheWriter {
     func document(_ descriptor: Descriptor, bytesMax: Int) async throws -> [UInt8] {
         let url = try await address(of: descriptor)
         let response = try await service.requests.send { HTTPRequest(url: url) }
-        guard response.status == 200 else { throw await service.requests.responseError(response) }
-        return try await service.requests.body(of: response, bytesMax: bytesMax)
+        return try await service.requests.document(response, bytesMax: bytesMax)
     }
 
     func read(_ descriptor: Descriptor, _ piece: @escaping @Sendable ([UInt8]) async throws -> Void) async throws {
@@ -65,7 +62,7 @@ struct GitHubCache: CacheReader, CacheWriter {
 
     func has(_ blob: Descriptor) async throws -> Bool { try await service.entry(Self.key(of: blob)) != nil }
 
-    func write(_ blob: Descriptor, from source: @escaping @Sendable () async throws -> BlobSource) async throws {
+    func write(_ blob: Descriptor, from source: @escaping @Sendable () async throws -> HTTPBody) async throws {
         guard try await !has(blob) else { return }
         // Open the source first: a key that is reserved without an upload stays reserved.
         let bytes = try await source()
@@ -82,7 +79,7 @@ struct GitHubCache: CacheReader, CacheWriter {
             if let newest = try await service.entry(key) {
                 number = max(number, Int(newest.key.dropFirst(key.count)) ?? 0)
             }
-            if try await service.save("\(key)\(number + 1)", { BlobSource(text) }) { return [:] }
+            if try await service.save("\(key)\(number + 1)", { HTTPBody(text) }) { return [:] }
             if ContinuousClock.now < deadline {
                 try await Task.sleep(for: Self.writerPollInterval)
             } else {
