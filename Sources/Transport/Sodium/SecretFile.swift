@@ -38,16 +38,27 @@ package enum SecretFile {
         unlink(temporary)
         let descriptor = open(temporary, O_WRONLY | O_CREAT | O_EXCL | O_CLOEXEC, 0o600)
         guard descriptor >= 0 else { throw failure("open", temporary) }
-        let written = content.withUnsafeBytes { Glibc.write(descriptor, $0.baseAddress, $0.count) }
-        let complete = written == content.count && fsync(descriptor) == 0
-        let code = errno
+        let code = writeDurably(content, to: descriptor)
         close(descriptor)
-        guard complete else {
+        guard code == 0 else {
             unlink(temporary)
             throw failure("write", temporary, code: code)
         }
         guard rename(temporary, path) == 0 else { throw failure("rename", path) }
         try syncParent(of: path)
+    }
+
+    /// Writes and syncs all of `content`; returns 0, or the error code of the call that failed.
+    private static func writeDurably(_ content: [UInt8], to descriptor: Int32) -> Int32 {
+        var rest = content[...]
+        // A short write sets no error code; the next write reports the cause.
+        while !rest.isEmpty {
+            let written = rest.withUnsafeBytes { Glibc.write(descriptor, $0.baseAddress, $0.count) }
+            if written < 0, errno == EINTR { continue }
+            guard written > 0 else { return written < 0 ? errno : EIO }
+            rest = rest.dropFirst(written)
+        }
+        return fsync(descriptor) == 0 ? 0 : errno
     }
 
     private static func syncParent(of path: String) throws(SodiumError) {
