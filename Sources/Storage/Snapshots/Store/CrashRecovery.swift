@@ -15,20 +15,16 @@ struct CrashRecovery {
     /// Creates the store's directories and removes stale content; returns the number of layers dropped for their
     /// format.
     func run() throws(SnapshotError) -> Int {
-        for mount in try OverlayMount.mounts(below: root) { try OverlayMount.unmount(mount) }
+        for mount in try MountTable.mounts(below: root) { try SnapshotError.converting(MountTable.unmount(mount)) }
         for name in ["layers", "work", "staging", "trash", "pulls"] { try makeDirectory(root + "/" + name) }
         let dropped = try dropOtherFormats()
         for name in ["work", "staging", "trash"] { try empty(name) }
         // Remove entries that are not named by a digest. A partly deleted layer is replaced when it is rebuilt.
         let layers = root + "/layers"
-        for child in try FileDescriptor.directory(layers).names(layers) {
-            let name = String(decoding: child, as: UTF8.self)
-            if Digest(hex: name) == nil { FileTree.remove(layers + "/" + name) }
-        }
+        for name in try listDirectory(layers) where Digest(hex: name) == nil { FileTree.remove(layers + "/" + name) }
         // A resumed pull verifies its data again, so only the age matters here.
-        let pulls = root + "/pulls"
-        for child in try FileDescriptor.directory(pulls).names(pulls) {
-            let path = pulls + "/" + String(decoding: child, as: UTF8.self)
+        for name in try listDirectory(root + "/pulls") {
+            let path = root + "/pulls/" + name
             var status = stat()
             let isFresh = stat(path, &status) == 0 && status.st_mtim.tv_sec > time(nil) - Self.partialPullMaxAgeSeconds
             if !isFresh || access(path + "/layer/manifest", F_OK) != 0 { FileTree.remove(path) }
@@ -53,11 +49,17 @@ struct CrashRecovery {
     @discardableResult
     private func empty(_ name: String) throws(SnapshotError) -> Int {
         let path = root + "/" + name
-        let children = try FileDescriptor.directory(path).names(path)
+        let children = try listDirectory(path)
         for child in children {
-            let failure = FileTree.remove(path + "/" + String(decoding: child, as: UTF8.self))
-            if let failure { throw SnapshotError(failure) }
+            if let failure = FileTree.remove(path + "/" + child) { throw SnapshotError(failure) }
         }
         return children.count
+    }
+}
+
+extension MountTable {
+    /// Lists the mount points below `root` in this mount namespace, newest first.
+    static func mounts(below root: String) throws(SnapshotError) -> [String] {
+        try SnapshotError.converting(entries()).map(\.mountPoint).filter { $0.hasPrefix(root + "/") }.reversed()
     }
 }
