@@ -1,6 +1,6 @@
 import Foundation
+import HTTP
 import OCI
-import Registry
 import RegistryFixtures
 import Synchronization
 import Testing
@@ -45,8 +45,8 @@ import Testing
         var service = GitHubService(try options(http.host))
         service.partBytes = 10
         let bytes = Array("a blob of more than two blocks".utf8)
-        #expect(try await service.save("key") { BlobSource(bytes + [0]) })
-        #expect(try await !service.save("key") { BlobSource(bytes) })
+        #expect(try await service.save("key") { HTTPBody(bytes + [0]) })
+        #expect(try await !service.save("key") { HTTPBody(bytes) })
         #expect(server.stored.map(\.bytes) == [bytes + [0]])
         #expect(http.requests.filter { $0.target.contains("comp=block&") }.map(\.body.count) == [10, 10, 10, 1])
         try await http.stop()
@@ -54,7 +54,8 @@ import Testing
 
     @Test func `the branch scopes are read from the token`() throws {
         let token = try GitHubToken(GitHubCacheServer.token)
-        #expect(token.scopes == [GitHubToken.Scope(name: "refs/heads/main", isWritable: true)])
+        #expect(token.scopes.map(\.name) == ["refs/heads/main"])
+        #expect(token.scopes.map(\.isWritable) == [true])
         #expect(token.writableScope == "refs/heads/main")
         for wrong in ["", "a.b.c", "e30.e30.e30"] {
             #expect(throws: CacheOptionError.self) { try GitHubToken(wrong) }
