@@ -2,6 +2,7 @@ internal import ArgumentParser
 internal import Client
 internal import Foundation
 internal import OCI
+internal import Protos
 internal import Provenance
 internal import Testing
 
@@ -63,8 +64,10 @@ internal import Testing
                     "attest:provenance": "mode=max",
                 ])
             let image = "docker-image://docker.io/library/busybox:latest"
-            #expect(
-                request.replacements == [.init(identifier: image, replacement: "\(image)@\(Digest.of([1]))")])
+            var rule = Moby_Buildkit_V1_Sourcepolicy_Rule()
+            (rule.action, rule.selector.identifier, rule.selector.matchType) = (.convert, image, .exact)
+            rule.updates.identifier = "\(image)@\(Digest.of([1]))"
+            #expect(request.replacements == [rule])
         }
     }
 
@@ -81,7 +84,7 @@ internal import Testing
     @Test func `a provenance cannot make a local path the context`() throws {
         for place in ["/etc", "-", "--file=/etc/passwd", "file:///etc"] {
             let recorded = try Self.recorded(source: "git://x/y", configSource: #"{"uri":"\#(place)"}"#)
-            #expect(throws: BuildPlanError.self, "\(place)") { try Self.plan(recorded, []) }
+            #expect(throws: CommandError.self, "\(place)") { try Self.plan(recorded, []) }
         }
         let address = "https://host/x.git#main"
         let other = try Self.recorded(source: "git://x/y", configSource: #"{"uri":"\#(address)"}"#)

@@ -96,12 +96,16 @@ package final class Node: Sendable {
 
         history = try Self.history(
             settings, root.stores, executing, hasClusterKey: hasClusterKey, cluster: peers.cluster, jobs: jobs, logger)
-        server = PeerServer(
+        let drain = NodeDrain(settings, stores: root.stores, peers: peers, executing: executing, builds: builds)
+        var server = PeerServer(
             stores: root.stores, peers: peers, executing: executing, coordinator: coordinator, history: history.server,
-            dashboard: peers.dashboardService(root.stores, jobs),
-            drain: NodeDrain(settings, stores: root.stores, peers: peers, executing: executing, builds: builds),
+            dashboard: DashboardService(
+                root: root.path, records: root.stores.records, digests: peers.digests, dialer: peers.cluster, jobs: jobs
+            ), drains: DrainService(cluster: peers.cluster, own: drain),
             doctor: Doctor(settings, peers: peers, executing: executing, steps: steps),
             spans: settings.process.spans, logger: logger)
+        server.services = server.registry()
+        self.server = server
         machine = MachineSampler(root: root.path)
         joinDeadline = Mutex(settings.cluster.join.isEmpty ? nil : .now + settings.cluster.seedTimeout)
         addressAnnouncer = Mutex(AddressAnnouncer(peers.announcedAddresses))
@@ -167,7 +171,7 @@ package final class Node: Sendable {
 
     /// Connects the components to each other and to the node, which is now fully initialized.
     private func connectComponents() async {
-        await peers.loadSignal.set { [weak self] in await self?.reportLoad() }
+        peers.reportLoad.fulfil { [weak self] in await self?.reportLoad() }
         await peers.digests.start { [server] in server.answer($0) }
         await executing.records.invalidations.start { [weak solver = coordinator.solver] in
             await solver?.invalidated($0)
