@@ -63,6 +63,22 @@ internal import Transfer
         }
     }
 
+    @Test func `a hard link to a symbolic link that replaces an opaque directory is kept as a parent`() throws {
+        let members: [(name: String, kind: TarEntry.Kind, target: String)] = [
+            ("real", .directory, ""), ("link", .symlink, "real"), ("old/.wh..wh..opq", .fifo, ""),
+            ("old", .hardlink, "link"), ("old/pipe", .fifo, ""),
+        ]
+        var layout = ArchiveLayout(over: MergedTree())
+        for (name, kind, target) in members {
+            var member = TarEntry(name: Array(name.utf8), kind: kind)
+            member.linkName = Array(target.utf8)
+            try layout.add(member, content: nil)
+        }
+        let layer = try layout.finish()
+        #expect(layer.entries.map(\.displayPath) == ["/link", "/old", "/real", "/real/pipe"])
+        #expect(layer.entry(at: Array("old".utf8))?.kind == .symlink(target: Array("real".utf8)))
+    }
+
     @Test func `all sample archive formats are imported`() throws {
         let layers = try ArchiveSamples.all().map { try SnapshotDecoding.layer(ofArchive: $0) }
         let holes = layers.flatMap(\.entries).filter { $0.path == Array("holes".utf8) }

@@ -29,6 +29,8 @@ package struct ArchiveLayout {
         var inode: Inode?
         var isWhiteout = false
         var isOpaque = false
+        /// Whether the node is a symbolic link of a lower layer that was found while resolving a path.
+        var isInherited = false
         var children: [[UInt8]: Node] = [:]
     }
 
@@ -313,14 +315,6 @@ package struct ArchiveLayout {
             for index in sorted.dropFirst() { entries[index].kind = .hardlink(target: entries[sorted[0]].path) }
         }
         return try layerManifest(ExplicitWhiteouts.of(entries, over: lower))
-    }
-}
-
-extension ArchiveLayout.Node {
-    /// Whether the node is a symbolic link of a lower layer that was found while resolving a path.
-    fileprivate var isInherited: Bool {
-        get { isOpaque && inode?.entry.isDirectory == false }
-        set { isOpaque = newValue }
     }
 }
 
