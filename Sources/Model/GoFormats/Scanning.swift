@@ -8,6 +8,11 @@ extension Substring {
     }
 }
 
+extension Collection {
+    /// The collection, or nil if it is empty.
+    package var nonEmpty: Self? { isEmpty ? nil : self }
+}
+
 extension Character {
     var isASCIIDigit: Bool { isASCII && isNumber }
 }

@@ -1,6 +1,6 @@
 /// An image manifest: config and layers, lowest first (OCI image-spec, "Image Manifest").
 package struct ImageManifest: Hashable, Sendable, Codable {
-    package var schemaVersion: Int
+    package var schemaVersion = 2
     package var mediaType: String?
     package var config: Descriptor
     package var layers: [Descriptor]
@@ -10,7 +10,6 @@ package struct ImageManifest: Hashable, Sendable, Codable {
         mediaType: String = MediaType.ociManifest, config: Descriptor, layers: [Descriptor],
         annotations: [String: String]? = nil
     ) {
-        schemaVersion = 2
         self.mediaType = mediaType
         self.config = config
         self.layers = layers
@@ -20,7 +19,7 @@ package struct ImageManifest: Hashable, Sendable, Codable {
 
 /// An image index or manifest list, with one manifest per platform (OCI image-spec, "Image Index").
 package struct ImageIndex: Hashable, Sendable, Codable {
-    package var schemaVersion: Int
+    package var schemaVersion = 2
     package var mediaType: String?
     package var manifests: [Descriptor]
     package var annotations: [String: String]?
@@ -28,7 +27,6 @@ package struct ImageIndex: Hashable, Sendable, Codable {
     package init(
         mediaType: String = MediaType.ociIndex, manifests: [Descriptor], annotations: [String: String]? = nil
     ) {
-        schemaVersion = 2
         self.mediaType = mediaType
         self.manifests = manifests
         self.annotations = annotations

@@ -27,7 +27,7 @@ package struct Reference: Hashable, Sendable {
         var rest = Substring(text)
         if let at = rest.lastIndex(of: "@") {
             guard let parsed = Digest(String(rest[rest.index(after: at)...])) else {
-                throw .invalid(text, "the part after @ is not a sha256 digest")
+                throw ReferenceError(text, "the part after @ is not a sha256 digest")
             }
             digest = parsed
             rest = rest[..<at]
@@ -36,7 +36,7 @@ package struct Reference: Hashable, Sendable {
         let lastSlash = rest.lastIndex(of: "/") ?? rest.startIndex
         if let colon = rest[lastSlash...].lastIndex(of: ":") {
             let tagText = String(rest[rest.index(after: colon)...])
-            guard Self.isTag(tagText) else { throw .invalid(text, "\"\(tagText)\" is not a valid tag") }
+            guard Self.isTag(tagText) else { throw ReferenceError(text, "\"\(tagText)\" is not a valid tag") }
             tag = tagText
             rest = rest[..<colon]
         }
@@ -56,7 +56,7 @@ package struct Reference: Hashable, Sendable {
             repository = "library/" + repository
         }
         guard Self.isRepository(repository) else {
-            throw .invalid(text, "repository names are lower-case letters and digits, separated by . _ - or /")
+            throw ReferenceError(text, "repository names are lower-case letters and digits, separated by . _ - or /")
         }
         if tag == nil && digest == nil { tag = "latest" }
     }
@@ -112,12 +112,8 @@ extension Reference: CustomStringConvertible {
 }
 
 /// An invalid image reference.
-package enum ReferenceError: Error, Hashable, CustomStringConvertible {
-    case invalid(String, String)
+package struct ReferenceError: Error, Hashable, CustomStringConvertible {
+    package let description: String
 
-    package var description: String {
-        switch self {
-        case .invalid(let text, let reason): "invalid reference format: \"\(text)\": \(reason)"
-        }
-    }
+    init(_ text: String, _ reason: String) { description = "invalid reference format: \"\(text)\": \(reason)" }
 }

@@ -26,7 +26,7 @@ package struct GoPattern: Sendable, Hashable {
             case "?": tokens.append(.anyByte)
             case "[": tokens.append(try Self.parseClass(&rest, in: pattern))
             case "\\":
-                guard let escaped = rest.popFirst() else { throw .malformed(pattern, "it ends with \\") }
+                guard let escaped = rest.popFirst() else { throw PatternError(pattern, "it ends with \\") }
                 tokens += String(escaped).utf8.map(Token.literal)
             default: tokens += String(scalar).utf8.map(Token.literal)
             }
@@ -41,7 +41,7 @@ package struct GoPattern: Sendable, Hashable {
         let isNegated = rest.first == "^"
         if isNegated { rest.removeFirst() }
         while true {
-            guard let first = rest.first else { throw .malformed(pattern, "a [ is not closed by ]") }
+            guard let first = rest.first else { throw PatternError(pattern, "a [ is not closed by ]") }
             if first == "]", !ranges.isEmpty {
                 rest.removeFirst()
                 return .oneOf(ranges: ranges, isNegated: isNegated)
@@ -52,7 +52,7 @@ package struct GoPattern: Sendable, Hashable {
                 rest.removeFirst()
                 high = try parseClassCharacter(&rest, in: pattern)
             }
-            guard low <= high else { throw .malformed(pattern, "a range in [ ] is reversed") }
+            guard low <= high else { throw PatternError(pattern, "a range in [ ] is reversed") }
             ranges.append(low...high)
         }
     }
@@ -61,10 +61,10 @@ package struct GoPattern: Sendable, Hashable {
         _ rest: inout Substring.UnicodeScalarView, in pattern: String
     ) throws(PatternError) -> UInt32 {
         guard let scalar = rest.popFirst(), scalar != "-", scalar != "]" else {
-            throw .malformed(pattern, "a [ is not closed by ]")
+            throw PatternError(pattern, "a [ is not closed by ]")
         }
         guard scalar == "\\" else { return scalar.value }
-        guard let escaped = rest.popFirst() else { throw .malformed(pattern, "it ends with \\") }
+        guard let escaped = rest.popFirst() else { throw PatternError(pattern, "it ends with \\") }
         return escaped.value
     }
 
@@ -125,12 +125,8 @@ package struct GoPattern: Sendable, Hashable {
 }
 
 /// An invalid pattern.
-package enum PatternError: Error, Hashable, CustomStringConvertible {
-    case malformed(String, String)
+package struct PatternError: Error, Hashable, CustomStringConvertible {
+    package let description: String
 
-    package var description: String {
-        switch self {
-        case .malformed(let pattern, let reason): "syntax error in pattern \"\(pattern)\": \(reason)"
-        }
-    }
+    init(_ pattern: String, _ reason: String) { description = "syntax error in pattern \"\(pattern)\": \(reason)" }
 }

@@ -27,7 +27,7 @@ package struct PatternMatcher: Sendable {
             let isNegated = text.hasPrefix("!")
             if isNegated { text = Self.trimmed(String(text.dropFirst())) }
             guard !text.isEmpty else {
-                if isNegated { throw .malformed(line, "nothing follows the !") }
+                if isNegated { throw PatternError(line, "nothing follows the !") }
                 continue
             }
             var parts: [Part] = []

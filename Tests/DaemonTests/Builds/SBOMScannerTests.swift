@@ -31,7 +31,7 @@ struct SBOMScannerTests {
             let digest = Digest.of([UInt8](bytes)).description
             return (op, definition.metadata[digest]?.description_p["llb.customname"] ?? "")
         }
-        throw DefinitionBuilderError.undecodable("no step")
+        throw DefinitionError("no step")
     }
 
     @Test func `the scanner step mounts the snapshots to scan and an output directory`() throws {

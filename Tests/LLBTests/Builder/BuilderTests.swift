@@ -66,11 +66,11 @@ struct BuilderTests {
         #expect(try other.add(Pb_Definition()) == nil)
         var broken = original
         broken.def[1] = original.def[0]
-        #expect(throws: DefinitionBuilderError.self) { try other.add(broken) }
+        #expect(throws: DefinitionError.self) { try other.add(broken) }
         broken.def = [Data([0xFF])]
-        #expect(throws: DefinitionBuilderError.self) { try other.add(broken) }
+        #expect(throws: DefinitionError.self) { try other.add(broken) }
         broken.def = [original.def[1]]
-        #expect(throws: DefinitionBuilderError.self) { try other.add(broken) }
+        #expect(throws: DefinitionError.self) { try other.add(broken) }
     }
 
     @Test func `the definition includes capabilities and source locations`() throws {

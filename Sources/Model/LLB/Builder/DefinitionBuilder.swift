@@ -67,7 +67,7 @@ package struct DefinitionBuilder: Sendable {
     /// Imports a marshalled definition without re-encoding it.
     ///
     /// Returns nil for scratch.
-    package mutating func add(_ definition: Pb_Definition) throws(DefinitionBuilderError) -> Edge? {
+    package mutating func add(_ definition: Pb_Definition) throws(DefinitionError) -> Edge? {
         guard let last = definition.def.last else { return nil }
         var edges: [String: Int] = [:]
         for bytes in definition.def.dropLast() {
@@ -83,26 +83,33 @@ package struct DefinitionBuilder: Sendable {
             edges[digest] = vertices.count - 1
         }
         let terminal = try Self.decode([UInt8](last))
-        guard terminal.op == nil, terminal.inputs.count == 1 else { throw .malformedTerminal(terminal.inputs.count) }
+        guard terminal.op == nil, terminal.inputs.count == 1 else {
+            throw DefinitionError(
+                "the last op of a definition must have 1 input and no body, it has \(terminal.inputs.count) inputs")
+        }
         return try Self.edge(of: terminal.inputs[0], in: edges)
     }
 
     private static func edge(
         of input: Pb_Input, in edges: [String: Int]
-    ) throws(DefinitionBuilderError) -> Edge {
-        guard let vertex = edges[input.digest], input.index >= 0 else { throw .unknownInput(input.digest) }
+    ) throws(DefinitionError) -> Edge {
+        guard let vertex = edges[input.digest], input.index >= 0 else {
+            throw DefinitionError("an op refers to input \(input.digest), which does not precede it")
+        }
         return Edge(vertex: vertex, output: input.index)
     }
 
     /// Decodes one element of a definition's `def`.
-    package static func decode(_ bytes: [UInt8]) throws(DefinitionBuilderError) -> Pb_Op {
-        do { return try Pb_Op(serializedBytes: bytes) } catch { throw .undecodable("\(error)") }
+    package static func decode(_ bytes: [UInt8]) throws(DefinitionError) -> Pb_Op {
+        do { return try Pb_Op(serializedBytes: bytes) } catch {
+            throw DefinitionError("an op of the definition cannot be decoded: \(error)")
+        }
     }
 
     /// Marshals `edge` and its dependencies in topological order, followed by a terminal op.
     ///
     /// A nil edge is scratch, which is the empty definition.
-    package func definition(of edge: Edge?) throws(DefinitionBuilderError) -> Pb_Definition {
+    package func definition(of edge: Edge?) throws(DefinitionError) -> Pb_Definition {
         var result = Pb_Definition()
         guard let edge else { return result }
         let needed = reachable(from: edge)
@@ -122,17 +129,16 @@ package struct DefinitionBuilder: Sendable {
             // BuildKit's clients list the latest location first.
             source.locations[digest, default: Pb_Locations()].locations.insert(contentsOf: vertex.locations, at: 0)
         }
-        let terminal = try encodeTerminal(edge, digests: digests)
+        let terminal = try Self.serialize(.with { $0.inputs = [input(edge, digests: digests)] })
         result.def.append(Data(terminal))
-        var metadata = Pb_OpMetadata()
-        metadata.caps = [LLBCapability.constraints: true, LLBCapability.platform: true]
-        result.metadata[Digest.of(terminal).description] = metadata
+        let caps = [LLBCapability.constraints: true, LLBCapability.platform: true]
+        result.metadata[Digest.of(terminal).description] = .with { $0.caps = caps }
         result.source = source
         return result
     }
 
     /// Returns the digest that the vertex of `edge` has in a definition.
-    package func digest(of edge: Edge) throws(DefinitionBuilderError) -> Digest {
+    package func digest(of edge: Edge) throws(DefinitionError) -> Digest {
         let needed = reachable(from: edge)
         var digests: [Int: String] = [:]
         var last = Digest.of([])
@@ -161,7 +167,7 @@ package struct DefinitionBuilder: Sendable {
         return metadata
     }
 
-    private func encode(_ vertex: Vertex, digests: [Int: String]) throws(DefinitionBuilderError) -> [UInt8] {
+    private func encode(_ vertex: Vertex, digests: [Int: String]) throws(DefinitionError) -> [UInt8] {
         switch vertex.body {
         case .encoded(let bytes): return bytes
         case .op(let body, let platform):
@@ -175,18 +181,12 @@ package struct DefinitionBuilder: Sendable {
     }
 
     /// Marshals an op exactly as BuildKit's Go clients do, so that equal ops have equal digests.
-    static func encode(_ op: Pb_Op) throws(DefinitionBuilderError) -> [UInt8] {
+    static func encode(_ op: Pb_Op) throws(DefinitionError) -> [UInt8] {
         // Go's deterministic encoder writes members of a oneof after all other fields.
         var (frame, core) = (op, Pb_Op())
         core.op = op.op
         frame.op = nil
         return try serialize(frame) + serialize(core)
-    }
-
-    private func encodeTerminal(_ edge: Edge, digests: [Int: String]) throws(DefinitionBuilderError) -> [UInt8] {
-        var terminal = Pb_Op()
-        terminal.inputs = [input(edge, digests: digests)]
-        return try Self.serialize(terminal)
     }
 
     private func input(_ edge: Edge, digests: [Int: String]) -> Pb_Input {
@@ -206,27 +206,11 @@ package struct DefinitionBuilder: Sendable {
         return message
     }
 
-    private static func serialize(_ op: Pb_Op) throws(DefinitionBuilderError) -> [UInt8] {
+    private static func serialize(_ op: Pb_Op) throws(DefinitionError) -> [UInt8] {
         var options = BinaryEncodingOptions()
         options.useDeterministicOrdering = true
-        do { return try op.serializedBytes(options: options) } catch { throw .unencodable("\(error)") }
-    }
-}
-
-/// A failure to import or marshal a definition.
-package enum DefinitionBuilderError: Error, Hashable, CustomStringConvertible {
-    case undecodable(String)
-    case unencodable(String)
-    case unknownInput(String)
-    case malformedTerminal(Int)
-
-    package var description: String {
-        switch self {
-        case .undecodable(let reason): "an op of the definition cannot be decoded: \(reason)"
-        case .unencodable(let reason): "an op cannot be encoded: \(reason)"
-        case .unknownInput(let digest): "an op refers to input \(digest), which does not precede it"
-        case .malformedTerminal(let count):
-            "the last op of a definition must have 1 input and no body, it has \(count) inputs"
+        do { return try op.serializedBytes(options: options) } catch {
+            throw DefinitionError("an op cannot be encoded: \(error)")
         }
     }
 }

@@ -7,13 +7,13 @@ package struct DefinitionGraph: Sendable {
     package static let verticesMax = 100_000
 
     /// The vertices in the order received, with inputs before their users.
-    package let vertices: [Vertex]
+    package private(set) var vertices: [Vertex] = []
     /// The result; nil for the empty definition, which is scratch.
-    package let target: Edge?
+    package private(set) var target: Edge?
     /// The source file locations of the vertices.
     package let source: Pb_Source
 
-    private let positions: [Digest: Int]
+    private var positions: [Digest: Int] = [:]
 
     /// Returns the vertex with this digest, or nil if it is not in the graph.
     package func vertex(_ digest: Digest) -> Vertex? { positions[digest].map { vertices[$0] } }
@@ -23,37 +23,29 @@ package struct DefinitionGraph: Sendable {
     /// Digests are computed over the received bytes.
     package init(_ definition: Pb_Definition) throws(DefinitionError) {
         source = definition.source
-        guard !definition.def.isEmpty else {
-            vertices = []
-            positions = [:]
-            target = nil
-            return
+        guard let last = definition.def.last else { return }
+        let count = definition.def.count
+        guard count >= 2 else { throw DefinitionError("invalid LLB with \(count) vertexes") }
+        guard count <= Self.verticesMax else {
+            throw DefinitionError("invalid LLB with \(count) vertexes: at most \(Self.verticesMax) are allowed")
         }
-        guard definition.def.count >= 2 else { throw .invalid("invalid LLB with \(definition.def.count) vertexes") }
-        guard definition.def.count <= Self.verticesMax else {
-            throw .invalid("invalid LLB with \(definition.def.count) vertexes: at most \(Self.verticesMax) are allowed")
-        }
-        var vertices: [Vertex] = []
-        var positions: [Digest: Int] = [:]
         for bytes in definition.def.dropLast() {
             let vertex = try Self.decode([UInt8](bytes), metadata: definition.metadata)
             for input in vertex.inputs where positions[input.vertex] == nil {
-                throw .invalid("invalid LLB: op \(vertex.digest) has the unknown input \(input.vertex)")
+                throw DefinitionError("invalid LLB: op \(vertex.digest) has the unknown input \(input.vertex)")
             }
             guard positions[vertex.digest] == nil else { continue }
-            try OperationValidator.check(vertex)
+            try OperationValidator.check(vertex.operation, inputs: vertex.inputs.count, name: "\(vertex.digest)")
             positions[vertex.digest] = vertices.count
             vertices.append(vertex)
         }
-        let terminal = try Self.decode([UInt8](definition.def[definition.def.count - 1]), metadata: [:])
+        let terminal = try Self.decode([UInt8](last), metadata: [:])
         guard terminal.operation.op == nil, terminal.inputs.count == 1, let target = terminal.inputs.first else {
-            throw .invalid("invalid LLB: the last op must have one input and no operation")
+            throw DefinitionError("invalid LLB: the last op must have one input and no operation")
         }
         guard positions[target.vertex] != nil else {
-            throw .invalid("invalid LLB: the result \(target.vertex) is not among the ops")
+            throw DefinitionError("invalid LLB: the result \(target.vertex) is not among the ops")
         }
-        self.vertices = vertices
-        self.positions = positions
         self.target = target
     }
 
@@ -65,16 +57,16 @@ package struct DefinitionGraph: Sendable {
         do {
             operation = try Pb_Op(serializedBytes: bytes)
         } catch {
-            throw .invalid("invalid LLB: op \(digest) cannot be decoded: \(error)")
+            throw DefinitionError("invalid LLB: op \(digest) cannot be decoded: \(error)")
         }
         var inputs: [Edge] = []
         for input in operation.inputs {
             guard let from = Digest(input.digest) else {
-                throw .invalid(
+                throw DefinitionError(
                     "invalid LLB: op \(digest) has the input \"\(input.digest)\", which is not a sha256 digest")
             }
             guard input.index >= 0, let index = Int(exactly: input.index) else {
-                throw .invalid("invalid LLB: op \(digest) takes output \(input.index) of \(from)")
+                throw DefinitionError("invalid LLB: op \(digest) takes output \(input.index) of \(from)")
             }
             inputs.append(Edge(vertex: from, output: index))
         }
@@ -94,13 +86,9 @@ package struct DefinitionGraph: Sendable {
     }
 }
 
-/// An invalid definition.
-package enum DefinitionError: Error, Hashable, CustomStringConvertible {
-    case invalid(String)
+/// A definition that is invalid, or cannot be imported or marshalled.
+package struct DefinitionError: Error, Hashable, CustomStringConvertible {
+    package let description: String
 
-    package var description: String {
-        switch self {
-        case .invalid(let reason): reason
-        }
-    }
+    package init(_ description: String) { self.description = description }
 }

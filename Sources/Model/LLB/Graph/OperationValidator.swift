@@ -1,9 +1,5 @@
 /// Validates an op from a client or a peer, so that later code can rely on its indexes.
 package enum OperationValidator {
-    static func check(_ vertex: Vertex) throws(DefinitionError) {
-        try check(vertex.operation, inputs: vertex.inputs.count, name: "\(vertex.digest)")
-    }
-
     /// Throws if an op is incomplete or refers to more than `inputs` inputs.
     ///
     /// `name` identifies the op in the error.
@@ -63,6 +59,6 @@ package enum OperationValidator {
     }
 
     private static func invalid(_ name: String, _ reason: String) -> DefinitionError {
-        .invalid("invalid LLB: op \(name): \(reason)")
+        DefinitionError("invalid LLB: op \(name): \(reason)")
     }
 }

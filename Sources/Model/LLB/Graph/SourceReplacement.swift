@@ -7,18 +7,15 @@ extension Pb_Definition {
     ///
     /// `sources` is keyed by the digests of the ops to replace. Dependent ops get new digests too, and keep their
     /// metadata and source locations.
-    package func replacing(_ sources: [Digest: Pb_SourceOp]) throws(DefinitionBuilderError) -> Pb_Definition {
+    package func replacing(_ sources: [Digest: Pb_SourceOp]) throws(DefinitionError) -> Pb_Definition {
         guard !sources.isEmpty else { return self }
         var result = self
         var renamed: [String: String] = [:]
         for (index, bytes) in def.enumerated() {
             let digest = Digest.of([UInt8](bytes))
             var op = try DefinitionBuilder.decode([UInt8](bytes))
-            var isChanged = false
-            if let source = sources[digest] {
-                op.source = source
-                isChanged = true
-            }
+            var isChanged = sources[digest] != nil
+            if let source = sources[digest] { op.source = source }
             for input in op.inputs.indices {
                 guard let name = renamed[op.inputs[input].digest] else { continue }
                 op.inputs[input].digest = name
