@@ -90,7 +90,7 @@ struct StatusTests {
 
     @Test func `a request's policies reach the build, and a rule without a selector is rejected`() async throws {
         try await Harness.run { harness in
-            let policy = Moby_Buildkit_V1_Sourcepolicy_Policy.with {
+            let policy = SourcePolicy.with {
                 $0.rules = [
                     .with {
                         $0.action = .convert
@@ -114,11 +114,7 @@ struct StatusTests {
                     $0.sourcePolicySession = "judge"
                 })
             let request = harness.backend.builds[0].request
-            let selector = SourcePolicy.Selector("docker-image://a:*", constraints: [.init("k", .notEqual, "v")])
-            #expect(
-                request.sourcePolicies == [
-                    SourcePolicy(rules: [.init(.convert, selector, update: .init(identifier: "docker-image://b:$1"))])
-                ])
+            #expect(request.sourcePolicies == [policy])
             #expect(request.policySession == "judge")
             let error = await #expect(throws: RPCError.self) {
                 try await harness.control.solve(

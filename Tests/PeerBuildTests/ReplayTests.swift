@@ -2,8 +2,10 @@ internal import ArgumentParser
 internal import Client
 internal import Foundation
 internal import ImageDiff
+internal import LLB
 internal import OCI
 internal import Provenance
+internal import SourcePolicies
 internal import Testing
 
 @testable internal import PeerBuild
@@ -63,8 +65,8 @@ internal import Testing
                     "attest:provenance": "mode=max",
                 ])
             let image = "docker-image://docker.io/library/busybox:latest"
-            #expect(
-                request.replacements == [.init(identifier: image, replacement: "\(image)@\(Digest.of([1]))")])
+            let pin = SourcePolicy.Rule(.convert, image, match: .exact, replacement: "\(image)@\(Digest.of([1]))")
+            #expect(request.replacements == [pin])
         }
     }
 

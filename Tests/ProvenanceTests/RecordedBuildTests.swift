@@ -1,6 +1,7 @@
 import Foundation
 import LLB
 import OCI
+import SourcePolicies
 import SwiftProtobuf
 import Testing
 
@@ -131,18 +132,18 @@ import Testing
         let (image, place) = ("docker-image://docker.io/library/busybox:latest", "git://host/x.git#")
         #expect(
             Set(pins) == [
-                SourcePin(identifier: image, replacement: "\(image)@\(Self.image)"),
-                SourcePin(identifier: place + "main", replacement: place + Self.commit),
-                SourcePin(
-                    identifier: place + "main:*", isPattern: true, replacement: place + Self.commit + ":${1}"),
+                SourcePolicy.Rule(.convert, image, match: .exact, replacement: "\(image)@\(Self.image)"),
+                SourcePolicy.Rule(.convert, place + "main", match: .exact, replacement: place + Self.commit),
+                SourcePolicy.Rule(.convert, place + "main:*", replacement: place + Self.commit + ":${1}"),
             ])
         let named = SourcePin.pins(for: Material(uri: "https://Host/X.git#v1", commit: Self.commit))
-        #expect(named.first?.identifier == "git://Host/X.git#v1")
+        #expect(named.first?.selector.identifier == "git://Host/X.git#v1")
         let file = Material(uri: "https://host/file", digest: ["sha256": Self.image.hex])
         #expect(
             SourcePin.pins(for: file) == [
-                SourcePin(
-                    identifier: file.uri, replacement: file.uri, attributes: ["http.checksum": "\(Self.image)"])
+                SourcePolicy.Rule(
+                    .convert, file.uri, match: .exact, replacement: file.uri,
+                    attributes: ["http.checksum": "\(Self.image)"])
             ])
         for uri in [
             "pkg:oci/x@1", "pkg:docker/", "pkg:docker/@", "pkg:docker/@1", "pkg:docker/%zz%", "https://host/unknown",

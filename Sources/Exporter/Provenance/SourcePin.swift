@@ -1,16 +1,11 @@
+package import LLB
 internal import OCI
+package import SourcePolicies
 
-/// A source policy rule that pins a source to the version that an earlier build used.
-package struct SourcePin: Sendable, Hashable {
-    /// The source identifier; with `isPattern`, `*` matches any text.
-    package var identifier: String
-    package var isPattern = false
-    /// The identifier to use instead; `${1}` is the text that the first `*` matched.
-    package var replacement: String
-    package var attributes: [String: String] = [:]
-
+/// Creates the source policy rules that pin sources to the versions that an earlier build used.
+package enum SourcePin {
     /// Returns the rules for a material; none if it has no digest or came from the client.
-    package static func pins(for material: Material) -> [SourcePin] {
+    package static func pins(for material: Material) -> [SourcePolicy.Rule] {
         if let image = PackageURL.image(named: material.uri) {
             guard let digest = image.digest ?? material.digest?["sha256"].flatMap({ Digest(hex: $0) }), image.tag != nil
             else { return [] }
@@ -18,16 +13,13 @@ package struct SourcePin: Sendable, Hashable {
             var (tagged, pinned) = (image, image)
             tagged.digest = nil
             pinned.digest = digest
-            return [SourcePin(identifier: scheme + tagged.description, replacement: scheme + pinned.description)]
+            return [.init(.convert, "\(scheme)\(tagged)", match: .exact, replacement: "\(scheme)\(pinned)")]
         }
         guard !material.uri.hasPrefix("pkg:") else { return [] }
         if let commit = commit(of: material) { return pins(repository: material.uri, commit: commit) }
         guard let digest = material.digest?["sha256"].flatMap({ Digest(hex: $0) }) else { return [] }
-        return [
-            SourcePin(
-                identifier: material.uri, replacement: material.uri,
-                attributes: ["http.checksum": digest.description])
-        ]
+        let attributes = ["http.checksum": digest.description]
+        return [.init(.convert, material.uri, match: .exact, replacement: material.uri, attributes: attributes)]
     }
 
     /// Returns the commit of a Git material.
@@ -40,7 +32,7 @@ package struct SourcePin: Sendable, Hashable {
     }
 
     /// Returns one rule for the whole repository and one for its subdirectories.
-    private static func pins(repository address: String, commit: String) -> [SourcePin] {
+    private static func pins(repository address: String, commit: String) -> [SourcePolicy.Rule] {
         let parts = address.split(separator: "#", maxSplits: 1, omittingEmptySubsequences: false)
         var location = parts[0]
         if let scheme = location.firstRange(of: "://") {
@@ -52,12 +44,11 @@ package struct SourcePin: Sendable, Hashable {
             location = location[location.index(after: at)...]
         }
         let (name, ref) = ("git://" + location, parts.count > 1 ? String(parts[1]) : "")
-        let whole = SourcePin(identifier: name + (ref.isEmpty ? "" : "#" + ref), replacement: name + "#" + commit)
+        let pinned = name + "#" + commit
+        let whole = SourcePolicy.Rule(.convert, ref.isEmpty ? name : "\(name)#\(ref)", match: .exact, replacement: pinned)
         // Patterns and templates cannot escape these characters.
         guard !(name + ref).contains(where: { "*$".contains($0) }) else { return [whole] }
-        let part = SourcePin(
-            identifier: name + "#" + ref + ":*", isPattern: true, replacement: name + "#" + commit + ":${1}")
-        return [whole, part]
+        return [whole, SourcePolicy.Rule(.convert, "\(name)#\(ref):*", replacement: pinned + ":${1}")]
     }
 
     /// Removes the redacted credentials from a URL.

@@ -20,21 +20,22 @@ package struct SourcePolicyEngine: Sendable {
         init(_ rule: SourcePolicy.Rule) {
             self.rule = rule
             pattern =
-                switch rule.selector.match {
+                switch rule.selector.matchType {
                 case .wildcard: Self.compile(wildcard: rule.selector.identifier)
                 case .regex: Self.compile(rule.selector.identifier)
-                case .exact, .unknown: nil
+                case .exact: nil
+                case .UNRECOGNIZED(let match): .failure(.matching("unknown match type: \(match)"))
                 }
             constraints = rule.selector.constraints.map { $0.condition == .matches ? Self.compile($0.value) : nil }
         }
 
         private static func compile(_ pattern: String) -> Pattern {
-            do { return .success(try GoRegexp(pattern)) } catch { return .failure(.badPattern("\(error)")) }
+            do { return .success(try GoRegexp(pattern)) } catch { return .failure(.matching("\(error)")) }
         }
 
         /// Each `*` matches any text and is a capture group.
         private static func compile(wildcard: String) -> Pattern {
-            guard !wildcard.contains("**") else { return .failure(.badPattern("invalid wildcard: \"**\"")) }
+            guard !wildcard.contains("**") else { return .failure(.matching("invalid wildcard: \"**\"")) }
             let literals = wildcard.unicodeScalars.split(separator: "*", omittingEmptySubsequences: false)
             return compile("^" + literals.map { GoRegexp.quote(String($0)) }.joined(separator: "(.*)") + "$")
         }
@@ -56,7 +57,9 @@ package struct SourcePolicyEngine: Sendable {
             guard let converted = try convertOnce(current) else { return current }
             current = converted
         }
-        throw .convertedTooOften(source.identifier)
+        throw SourcePolicyError(
+            "too many mutations on a single source: too many operations: "
+                + "the rules convert \(source.identifier) in a cycle")
     }
 
     private func convertOnce(_ source: Pb_SourceOp) throws(SourcePolicyError) -> Pb_SourceOp? {
@@ -74,11 +77,15 @@ package struct SourcePolicyEngine: Sendable {
             case .allow: isDenied = false
             case .deny: isDenied = true
             case .convert: if let converted = try convert(source, by: rule) { return converted }
-            case .unknown(let action):
-                throw .unknownAction(action, selector: rule.rule.selector.identifier, source: source.identifier)
+            case .UNRECOGNIZED(let action):
+                throw SourcePolicyError(
+                    "source policy: rule \(action) \(rule.rule.selector.identifier): "
+                        + "unknown type \"\(source.identifier)\"")
             }
         }
-        if isDenied { throw .denied(source.identifier) }
+        if isDenied {
+            throw SourcePolicyError("source \"\(source.identifier)\" denied by policy: source denied by policy")
+        }
         return nil
     }
 
@@ -89,35 +96,36 @@ package struct SourcePolicyEngine: Sendable {
             let holds =
                 switch constraint.condition {
                 case .equal: value == constraint.value
-                case .notEqual: value != constraint.value
+                case .notequal: value != constraint.value
                 case .matches: try pattern?.get().matches(value) ?? false
-                case .unknown(let condition): throw .unknownCondition(condition)
+                case .UNRECOGNIZED(let condition): throw .matching("unknown attr condition: \(condition)")
                 }
             guard holds else { return false }
         }
         if selector.identifier == source.identifier { return true }
-        if case .unknown(let match) = selector.match { throw .unknownMatch(match) }
         return try rule.pattern?.get().matches(source.identifier) ?? false
     }
 
     /// Returns nil if the conversion changes nothing.
     private static func convert(_ source: Pb_SourceOp, by rule: Rule) throws(SourcePolicyError) -> Pb_SourceOp? {
-        guard let update = rule.rule.update else { throw .withoutDestination }
+        guard rule.rule.hasUpdates else {
+            throw SourcePolicyError("error mutating source policy: missing destination for convert rule")
+        }
+        let update = rule.rule.updates
         let template = update.identifier.isEmpty ? rule.rule.selector.identifier : update.identifier
         let pattern = try rule.pattern?.get()
-        if case .unknown(let match) = rule.rule.selector.match { throw .unknownMatch(match) }
         let destination: String
         do {
             destination =
-                rule.rule.selector.match == .wildcard
+                rule.rule.selector.matchType == .wildcard
                 ? try pattern?.expanding(template, for: source.identifier) ?? source.identifier
                 : try pattern?.replacingAll(in: source.identifier, with: template) ?? template
         } catch {
-            throw .badPattern("\(error)")
+            throw .matching("\(error)")
         }
         var result = source
         if !destination.isEmpty { result.identifier = destination }
-        result.attrs.merge(update.attributes) { _, new in new }
+        result.attrs.merge(update.attrs) { _, new in new }
         return result == source ? nil : result
     }
 }

@@ -31,11 +31,7 @@ struct ReplayPlan {
         request.frontend = recorded.frontend
         request.compatibilityVersion = recorded.compatibilityVersion
         request.attributes.merge(recorded.options) { own, _ in own }
-        request.replacements = recorded.materials.flatMap(SourcePin.pins).map {
-            .init(
-                identifier: $0.identifier, isPattern: $0.isPattern, replacement: $0.replacement,
-                attributes: $0.attributes)
-        }
+        request.replacements = recorded.materials.flatMap(SourcePin.pins)
         try addDockerfile(recorded, system)
         guard let archive else {
             // Record provenance so that the new image can be replayed too. Other outputs must not get an extra file.

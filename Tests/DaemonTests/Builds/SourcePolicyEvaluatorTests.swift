@@ -18,7 +18,7 @@ struct SourcePolicyEvaluatorTests {
         _ rules: [SourcePolicy.Rule] = [], _ decide: DirectorySession.Policy? = nil
     ) -> SourcePolicyEvaluator {
         var request = BuildRequest(reference: "one")
-        if !rules.isEmpty { request.sourcePolicies = [SourcePolicy(rules: rules)] }
+        if !rules.isEmpty { request.sourcePolicies = [.with { $0.rules = rules }] }
         if let decide {
             request.policySession = "judge"
             let session = DirectorySession(id: "judge", directory: "/", policy: decide)
@@ -50,13 +50,14 @@ struct SourcePolicyEvaluatorTests {
     @Test func `images are checked by their full names, and a build without policies checks nothing`() async throws {
         let short = SourceQuery(Self.source("docker-image://alpine"))
         #expect(try await Self.policy().evaluate(short, []).identifier == "docker-image://alpine")
-        let convert = SourcePolicy.Rule(.convert, .init(Self.alpine), update: .init(identifier: Self.busybox))
+        let convert = SourcePolicy.Rule(.convert, Self.alpine, replacement: Self.busybox)
         #expect(try await Self.policy([convert]).evaluate(short, []).identifier == Self.busybox)
-        #expect(try await Self.policy().evaluate(short, [SourcePolicy(rules: [convert])]).identifier == Self.busybox)
+        let more = SourcePolicy.with { $0.rules = [convert] }
+        #expect(try await Self.policy().evaluate(short, [more]).identifier == Self.busybox)
     }
 
     @Test func `a Git source is checked by its real URL and its normalized subdirectory`() async throws {
-        let deny = SourcePolicy.Rule(.deny, .init("git://h/a.git#main:absolute/path", match: .exact))
+        let deny = SourcePolicy.Rule(.deny, "git://h/a.git#main:absolute/path", match: .exact)
         let sources = [
             Self.source("git://h/a.git#main:../absolute/path"),
             Pb_SourceOp.with {
@@ -68,7 +69,7 @@ struct SourcePolicyEvaluatorTests {
             let refusal = await Self.failure { try await Self.policy([deny]).evaluate(SourceQuery(source), []) }
             #expect(refusal?.message.contains("denied by policy") == true)
         }
-        let other = SourcePolicy.Rule(.deny, .init("git://other/*"))
+        let other = SourcePolicy.Rule(.deny, "git://other/*")
         let admitted = try await Self.policy([other]).evaluate(
             SourceQuery(Self.source("git://ssh://git@h/a.git#v1")), [])
         #expect(admitted.identifier == "git://h/a.git#v1" && admitted.attrs == ["git.fullurl": "ssh://git@h/a.git"])
@@ -78,13 +79,13 @@ struct SourcePolicyEvaluatorTests {
     func `a rule matches a repository however the rule or the client spells the host`(name: String) async throws {
         // A lowercase rule without the HTTPS port matches all spellings; others match only what the client wrote.
         for rule in Set([name, "git://git.corp/x.git"]) {
-            let deny = SourcePolicy.Rule(.deny, .init(rule + "*"))
+            let deny = SourcePolicy.Rule(.deny, rule + "*")
             let refusal = await Self.failure {
                 try await Self.policy([deny]).evaluate(SourceQuery(Self.source(name + "#main")), [])
             }
             #expect(refusal?.message.contains("denied by policy") == true)
             let pin = SourcePolicy.Rule(
-                .convert, .init(rule + "#main", match: .exact), update: .init(identifier: rule + "#v1"))
+                .convert, rule + "#main", match: .exact, replacement: rule + "#v1")
             let pinned = try await Self.policy([pin]).evaluate(SourceQuery(Self.source(name + "#main")), [])
             #expect(pinned.identifier == "git://git.corp/x.git#v1")
         }
@@ -127,7 +128,7 @@ struct SourcePolicyEvaluatorTests {
         }
         #expect(denied?.message.contains("source \"\(Self.alpine)\" not allowed by policy: action DENY") == true)
         #expect(denied?.denyMessages == ["too old"])
-        let rules = [SourcePolicy.Rule(.deny, .init("docker-image://*"))]
+        let rules = [SourcePolicy.Rule(.deny, "docker-image://*")]
         let inGraph = await Self.failure { try await Self.policy(rules).evaluate(try Self.definition(), []) }
         #expect(inGraph?.message.hasPrefix("error evaluating the source policy: source \"docker-image://") == true)
     }

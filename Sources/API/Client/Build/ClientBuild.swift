@@ -166,23 +166,13 @@ package struct ClientBuild: Sendable {
             entry.attrs = exporter.attributes
             return entry
         }
-        if !request.replacements.isEmpty { message.sourcePolicy.rules = request.replacements.map(Self.rule) }
+        if !request.replacements.isEmpty { message.sourcePolicy.rules = request.replacements }
         message.cache.exports = request.cacheExports.map(Self.entry)
         message.cache.imports = request.cacheImports.map(Self.entry)
         var metadata = request.trace?.metadata ?? [:]
         for trait in traits { metadata.addString(trait, forKey: Self.traitsKey) }
         return try await connection.control.solve(message, metadata: metadata, options: NodeConnection.options)
             .exporterResponse
-    }
-
-    private static func rule(_ replacement: SolveOptions.SourceReplacement) -> Moby_Buildkit_V1_Sourcepolicy_Rule {
-        var rule = Moby_Buildkit_V1_Sourcepolicy_Rule()
-        rule.action = .convert
-        rule.selector.identifier = replacement.identifier
-        rule.selector.matchType = replacement.isPattern ? .wildcard : .exact
-        rule.updates.identifier = replacement.replacement
-        rule.updates.attrs = replacement.attributes
-        return rule
     }
 
     private static func entry(_ option: SolveOptions.CacheOption) -> Moby_Buildkit_V1_CacheOptionsEntry {

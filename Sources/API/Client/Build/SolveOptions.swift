@@ -1,4 +1,5 @@
 internal import Foundation
+package import LLB
 
 /// The options of a build that a client submits, like BuildKit's `SolveOpt`.
 package struct SolveOptions: Sendable {
@@ -23,7 +24,7 @@ package struct SolveOptions: Sendable {
     package var sharedKey = ""
     package var credentials = DockerConfig()
     /// Source policy rules that replace sources.
-    package var replacements: [SourceReplacement] = []
+    package var replacements: [Moby_Buildkit_V1_Sourcepolicy_Rule] = []
     /// BuildKit's compatibility version for the build, or 0 for the node's default.
     package var compatibilityVersion = 0
     /// Whether the build is left out of the history.
@@ -72,26 +73,6 @@ package struct SolveOptions: Sendable {
 
         package init(type: String, attributes: [String: String]) {
             self.type = type
-            self.attributes = attributes
-        }
-    }
-
-    /// A rule that replaces a source, or changes its attributes.
-    package struct SourceReplacement: Sendable, Hashable {
-        /// The source's identifier.
-        ///
-        /// If `isPattern` is set, `*` is a wildcard.
-        package var identifier: String
-        package var isPattern: Bool
-        package var replacement: String
-        package var attributes: [String: String]
-
-        package init(
-            identifier: String, isPattern: Bool = false, replacement: String, attributes: [String: String] = [:]
-        ) {
-            self.identifier = identifier
-            self.isPattern = isPattern
-            self.replacement = replacement
             self.attributes = attributes
         }
     }
