@@ -1,3 +1,4 @@
+import ClusterModel
 import Foundation
 import GoFormats
 import LLB
@@ -54,10 +55,11 @@ import Testing
         run.placements[graph.vertices[1].digest] = BuildInvocation.StepPlacement(node: "n2", outcome: "executed")
         let blob = Descriptor(mediaType: MediaType.ociLayerGzip, digest: Digest.of([7]), size: 9)
         let layers = [
-            BuildInvocation.Layer(name: Digest.of([3]), blob: blob),
-            BuildInvocation.Layer(name: Digest.of([4]), blob: nil),
+            LayerDescriptor(id: Digest.of([3]), bytes: 1, blob: blob), LayerDescriptor(id: Digest.of([4]), bytes: 1),
         ]
-        run.outputs = [graph.vertices[0].digest: [[layers[0]]], graph.vertices[1].digest: [layers]]
+        run.outputs = [
+            graph.vertices[0].digest: [LayerChain([layers[0]])], graph.vertices[1].digest: [LayerChain(layers)],
+        ]
         facts.add(graph, pins: [:])
         facts.sources.addDirectory("context")
         facts.request = RequestDescription(
@@ -76,15 +78,21 @@ import Testing
         return try ProvenancePredicate(facts, of: definition, in: run, as: options)
     }
 
+    private func json(_ predicate: ProvenancePredicate, _ version: ProvenanceOptions.Version) throws -> JSONValue {
+        try JSONDecoder().decode(JSONValue.self, from: Data(try predicate.json(version)))
+    }
+
     @Test func `the request records the compatibility version`() throws {
         var other = self
         other.run.compatibilityVersion = 10
-        #expect(try other.predicate().buildDefinition.externalParameters.request.compatibilityVersion == 10)
-        #expect(try ProvenancePredicateV02(other.predicate()).invocation.parameters.compatibilityVersion == 10)
+        let new = try json(other.predicate(), .v1)["buildDefinition"]?["externalParameters"]?["request"]
+        #expect(new?["compatibilityVersion"] == .integer(10))
+        let old = try json(other.predicate(), .v02)["invocation"]?["parameters"]
+        #expect(old?["compatibilityVersion"] == .integer(10))
     }
 
     @Test func `the request records its options, except machine-specific ones`() throws {
-        let requested = try predicate().buildDefinition.externalParameters
+        let requested = try predicate().parameters
         #expect(requested.configSource == .init(uri: nil, digest: nil, path: "Dockerfile"))
         #expect(requested.request.frontend == "dockerfile.v0")
         #expect(
@@ -93,23 +101,23 @@ import Testing
             ])
         #expect(requested.request.secrets == [.init(id: "key", isOptional: true)])
         #expect(requested.request.locals?.map(\.name) == ["context"])
-        let details = try predicate().runDetails.metadata.details
+        let details = try predicate().details
         #expect(details.vcs == ["source": "https://xxxxx:xxxxx@host/x.git", "revision": "12"])
     }
 
     @Test func `min mode omits arguments, labels, secrets and steps, and is marked incomplete`() throws {
         let small = try predicate { $0.mode = .min }
-        let requested = small.buildDefinition.externalParameters.request
+        let requested = small.parameters.request
         #expect(requested.args == ["target": "all", "context:more": "https://xxxxx:xxxxx@host/y"])
         #expect(requested.secrets == nil)
-        #expect(small.buildDefinition.internalParameters.buildConfig == nil)
-        #expect(small.runDetails.metadata.details.source == nil && small.runDetails.metadata.details.layers == nil)
-        #expect(!small.runDetails.metadata.completeness.request)
-        #expect(try predicate().runDetails.metadata.completeness.request)
+        #expect(small.steps == nil)
+        #expect(small.details.source == nil && small.details.layers == nil)
+        #expect(!small.isRequestComplete)
+        #expect(try predicate().isRequestComplete)
     }
 
     @Test func `steps are numbered after their inputs and name the node that produced their result`() throws {
-        let steps = try #require(try predicate().buildDefinition.internalParameters.buildConfig)
+        let steps = try #require(try predicate().steps)
         #expect(steps.llbDefinition.map(\.id) == ["step0", "step1", "step2"])
         #expect(steps.llbDefinition.map(\.inputs) == [[], ["step0:0"], ["step1:0"]])
         #expect(steps.llbDefinition.map(\.node) == [nil, "n2", nil])
@@ -120,7 +128,7 @@ import Testing
     }
 
     @Test func `the source file is included with the lines of each step`() throws {
-        let source = try #require(try predicate().runDetails.metadata.details.source)
+        let source = try #require(try predicate().details.source)
         #expect(source.infos.map(\.filename) == ["Dockerfile"])
         #expect(Data(base64Encoded: source.infos[0].data) == Data("FROM busybox".utf8))
         #expect(source.locations.keys.sorted() == ["step0", "step1"])
@@ -129,14 +137,15 @@ import Testing
     }
 
     @Test func `outputs are recorded by layer ID, and by blob where one exists`() throws {
-        let details = try predicate().runDetails.metadata.details
+        let details = try predicate().details
         #expect(details.layerNames == ["step0:0": [Digest.of([3])], "step1:0": [Digest.of([3]), Digest.of([4])]])
         #expect(details.layers?.mapValues { $0.map { $0.map(\.digest) } } == ["step0:0": [[Digest.of([7])]]])
     }
 
     @Test func `a local directory makes the materials incomplete`() throws {
-        let run = try predicate().runDetails.metadata
-        #expect(!run.completeness.resolvedDependencies && run.isHermetic == nil)
+        let run = try json(predicate(), .v1)["runDetails"]?["metadata"]
+        #expect(run?["buildkit_completeness"]?["resolvedDependencies"] == .boolean(false))
+        #expect(run?["buildkit_hermetic"] == nil && run?["buildkit_reproducible"] == nil)
         let error = #expect(throws: ProvenanceError.self) { try predicate { $0.requiresCompleteMaterials = true } }
         #expect(error == .incomplete(["context"]))
         #expect(error?.description.hasPrefix("provenance materials are incomplete") == true)
@@ -157,13 +166,15 @@ import Testing
         var quiet = ProvenanceCapture()
         quiet.add(try DefinitionGraph(try builder.definition(of: step)), pins: [:])
         let predicate = try ProvenancePredicate(quiet, of: definition, in: run, as: ProvenanceOptions())
-        #expect(predicate.runDetails.metadata.isHermetic == true)
-        #expect(predicate.runDetails.metadata.completeness == .init(request: false, resolvedDependencies: true))
+        let metadata = try json(predicate, .v1)["runDetails"]?["metadata"]
+        let completeness = JSONValue(["request": false, "resolvedDependencies": true])
+        #expect(metadata?["buildkit_hermetic"] == .boolean(true))
+        #expect(metadata?["buildkit_completeness"] == completeness)
     }
 
     @Test func `both versions use SLSA's field names and nanosecond timestamps`() throws {
         let predicate = try predicate { $0.builderID = "ci" }
-        let new = try JSONDecoder().decode(JSONValue.self, from: Data(try predicate.json(.v1)))
+        let new = try json(predicate, .v1)
         let run = new["runDetails"]
         #expect(run?["builder"] == JSONValue(["id": "ci"]))
         #expect(run?["metadata"]?["invocationId"] == .string("build1"))
@@ -171,7 +182,7 @@ import Testing
         #expect(run?["metadata"]?["buildkit_completeness"]?["request"] == .boolean(true))
         #expect(new["buildDefinition"]?["internalParameters"]?["builderPlatform"] == .string("linux/amd64"))
         #expect(new["buildDefinition"]?["internalParameters"]?["dockerfileVersion"] == .string("1.0"))
-        let old = try JSONDecoder().decode(JSONValue.self, from: Data(try predicate.json(.v02)))
+        let old = try json(predicate, .v02)
         #expect(old["buildType"] == .string("https://mobyproject.org/buildkit@v1"))
         #expect(old["invocation"]?["configSource"]?["entryPoint"] == .string("Dockerfile"))
         #expect(old["invocation"]?["environment"]?["platform"] == .string("linux/amd64"))
@@ -185,12 +196,12 @@ import Testing
         try run.customFields.add(Array(#"{"site": "a", "n": [1, 2.5]}"#.utf8), from: "a.json")
         try run.customFields.add(Array(#"{"site": "b"}"#.utf8), from: "b.json")
         let predicate = try ProvenancePredicate(facts, of: definition, in: run, as: ProvenanceOptions())
-        let new = try JSONDecoder().decode(JSONValue.self, from: Data(try predicate.json(.v1)))
+        let new = try json(predicate, .v1)
         let internals = new["buildDefinition"]?["internalParameters"]
         #expect(internals?["site"] == .string("b"))
         #expect(internals?["n"] == .array([.integer(1), .number(2.5)]))
         #expect(internals?["buildConfig"] != nil && internals?["builderPlatform"] != nil)
-        let old = try JSONDecoder().decode(JSONValue.self, from: Data(try predicate.json(.v02)))
+        let old = try json(predicate, .v02)
         #expect(old["invocation"]?["environment"]?["site"] == .string("b"))
         for (text, reason) in [("[]", "it is not a JSON object"), (#"{"platform": 1}"#, "platform is a reserved")] {
             let error = #expect(throws: ProvenanceError.self) {

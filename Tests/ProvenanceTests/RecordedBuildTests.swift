@@ -1,3 +1,4 @@
+import ClusterModel
 import Foundation
 import LLB
 import OCI
@@ -51,17 +52,16 @@ import Testing
             id: "b", started: 0, finished: 0, platform: Platform(os: "linux", architecture: "amd64"),
             dockerfileVersion: "1")
         var facts = ProvenanceCapture()
+        let layers = [LayerDescriptor(id: Digest.of([3]), bytes: 1), LayerDescriptor(id: Digest.of([4]), bytes: 1)]
         var pins: [Digest: ProvenanceCapture.Pin] = [:]
         for vertex in graph.vertices {
             switch vertex.operation.op {
             case .exec:
                 run.placements[vertex.digest] = .init(node: "n1", outcome: "executed")
-                run.outputs[vertex.digest] = [
-                    [.init(name: Digest.of([3]), blob: nil), .init(name: Digest.of([4]), blob: nil)]
-                ]
+                run.outputs[vertex.digest] = [LayerChain(layers)]
             case .source(let source) where source.identifier.hasPrefix("git:"): pins[vertex.digest] = .commit(commit)
             case .source(let source) where source.identifier.hasPrefix("docker"):
-                run.outputs[vertex.digest] = [[.init(name: Digest.of([3]), blob: nil)]]
+                run.outputs[vertex.digest] = [LayerChain([layers[0]])]
             default: continue
             }
         }

@@ -1,3 +1,4 @@
+package import ClusterModel
 package import OCI
 
 /// The details of one build invocation that a predicate records.
@@ -15,18 +16,6 @@ package struct BuildInvocation: Sendable {
         }
     }
 
-    package struct Layer: Sendable, Hashable {
-        /// The layer's ID in the cluster.
-        package var name: Digest
-        /// The compressed blob that the layer was imported from or exported as, if any.
-        package var blob: Descriptor?
-
-        package init(name: Digest, blob: Descriptor?) {
-            self.name = name
-            self.blob = blob
-        }
-    }
-
     package var id: String
     /// Nanoseconds since 1970.
     package var started: Int64
@@ -40,8 +29,8 @@ package struct BuildInvocation: Sendable {
     package var compatibilityVersion: Int?
     /// The known placements by vertex digest.
     package var placements: [Digest: StepPlacement] = [:]
-    /// The layers of each vertex's outputs, lowest first; nil for an output that does not exist.
-    package var outputs: [Digest: [[Layer]?]] = [:]
+    /// The outputs of each vertex; nil for an output that does not exist.
+    package var outputs: [Digest: [LayerChain?]] = [:]
 
     package init(id: String, started: Int64, finished: Int64, platform: Platform, dockerfileVersion: String) {
         self.id = id

@@ -1,33 +1,33 @@
 internal import FoundationEssentials
-package import GoFormats
-package import LLB
-package import OCI
+internal import GoFormats
+internal import LLB
+internal import OCI
 internal import SwiftProtobuf
 
 /// The LLB graph in a predicate: numbered steps in topological order.
-package struct BuildSteps: Sendable, Encodable {
-    package struct Step: Sendable, Encodable {
-        package var id: String
-        package var op: JSONValue
+struct BuildSteps: Sendable, Encodable {
+    struct Step: Sendable, Encodable {
+        var id: String
+        var op: JSONValue
         /// The inputs as `STEP:OUTPUT`, in the order of the op.
-        package var inputs: [String]
+        var inputs: [String]
         /// The node that provided the result.
         ///
         /// Like `outcome`, this is a PeerBuild extension that other readers ignore.
-        package var node: String?
-        package var outcome: String?
+        var node: String?
+        var outcome: String?
     }
 
-    package var llbDefinition: [Step] = []
-    package var digestMapping: [String: String] = [:]
+    var llbDefinition: [Step] = []
+    var digestMapping: [String: String] = [:]
 
     /// Returns the step ID of a vertex.
-    package func step(of vertex: Digest) -> String? { digestMapping[vertex.description] }
+    func step(of vertex: Digest) -> String? { digestMapping[vertex.description] }
 
     /// Numbers the steps of a definition.
     ///
     /// Throws `ProvenanceError.unreadable` for an invalid graph.
-    package init(
+    init(
         _ definition: Pb_Definition, placements: [Digest: BuildInvocation.StepPlacement] = [:]
     ) throws(ProvenanceError) {
         guard let last = definition.def.last else { return }
@@ -36,10 +36,7 @@ package struct BuildSteps: Sendable, Encodable {
         guard let target = graph.target else { return }
         let order = Self.order(from: target.vertex, in: graph)
         for (index, vertex) in order.enumerated() { digestMapping[vertex.digest.description] = "step\(index)" }
-        for vertex in order {
-            let placement = placements[vertex.digest]
-            try add(vertex.operation, vertex.inputs, placement)
-        }
+        for vertex in order { try add(vertex.operation, vertex.inputs, placements[vertex.digest]) }
         // The terminal op, which only points to the result.
         digestMapping[Digest.of(last).description] = "step\(order.count)"
         try add(Pb_Op(), [target], nil)
@@ -49,14 +46,11 @@ package struct BuildSteps: Sendable, Encodable {
         _ operation: Pb_Op, _ inputs: [Edge], _ placement: BuildInvocation.StepPlacement?
     ) throws(ProvenanceError) {
         let names = inputs.map { "\(digestMapping[$0.vertex.description] ?? ""):\($0.output)" }
-        do {
-            llbDefinition.append(
-                Step(
-                    id: "step\(llbDefinition.count)", op: try OperationJSON.node(operation), inputs: names,
-                    node: placement?.node, outcome: placement?.outcome))
-        } catch {
-            throw .unreadable("\(error)")
-        }
+        let op = try OperationJSON.node(operation)
+        llbDefinition.append(
+            Step(
+                id: "step\(llbDefinition.count)", op: op, inputs: names, node: placement?.node,
+                outcome: placement?.outcome))
     }
 
     /// Returns the target and its dependencies in topological order.
@@ -81,35 +75,33 @@ package struct BuildSteps: Sendable, Encodable {
 }
 
 /// The source files of a graph, and the locations in them that produced each step.
-package struct SourceMap: Sendable, Encodable {
-    package struct File: Sendable, Encodable {
-        package var filename: String
-        package var language: String?
+struct SourceMap: Sendable, Encodable {
+    struct File: Sendable, Encodable {
+        var filename: String
+        var language: String?
         /// The file's content in base64.
-        package var data: String
+        var data: String
         /// The steps that loaded the file itself.
-        package var llbDefinition: [BuildSteps.Step]?
-        package var digestMapping: [String: String]?
+        var llbDefinition: [BuildSteps.Step]?
+        var digestMapping: [String: String]?
     }
 
-    package var infos: [File] = []
-    package var locations: [String: JSONValue] = [:]
+    var infos: [File] = []
+    var locations: [String: JSONValue] = [:]
 
     /// Returns nil if the graph has no source files.
-    package init?(_ definition: Pb_Definition, steps: BuildSteps) throws(ProvenanceError) {
+    init?(_ definition: Pb_Definition, steps: BuildSteps) throws(ProvenanceError) {
         guard !definition.source.infos.isEmpty else { return nil }
         for info in definition.source.infos {
             let origin = try BuildSteps(info.definition)
             infos.append(
                 File(
-                    filename: info.filename, language: info.language.isEmpty ? nil : info.language,
-                    data: info.data.base64EncodedString(),
-                    llbDefinition: origin.llbDefinition.isEmpty ? nil : origin.llbDefinition,
-                    digestMapping: origin.digestMapping.isEmpty ? nil : origin.digestMapping))
+                    filename: info.filename, language: info.language.nonEmpty, data: info.data.base64EncodedString(),
+                    llbDefinition: origin.llbDefinition.nonEmpty, digestMapping: origin.digestMapping.nonEmpty))
         }
         for (vertex, placements) in definition.source.locations {
             guard let step = steps.digestMapping[vertex] else { continue }
-            do { locations[step] = try OperationJSON.node(of: placements) } catch { throw .unreadable("\(error)") }
+            locations[step] = try OperationJSON.node(of: placements)
         }
     }
 }

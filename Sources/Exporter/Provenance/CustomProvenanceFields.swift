@@ -27,13 +27,3 @@ package struct CustomProvenanceFields: Sendable, Hashable {
         members.merge(object) { $1 }
     }
 }
-
-/// A coding key for an arbitrary member name.
-struct FieldName: CodingKey {
-    var stringValue: String
-    var intValue: Int? { nil }
-
-    init(_ name: String) { stringValue = name }
-    init(stringValue: String) { self.init(stringValue) }
-    init?(intValue: Int) { nil }
-}

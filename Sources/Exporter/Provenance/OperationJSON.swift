@@ -13,7 +13,7 @@ enum OperationJSON {
     private static let actions: Set<String> = ["copy", "mkfile", "mkdir", "rm", "symlink"]
 
     /// Converts an op without its inputs, which the step lists separately.
-    static func node(_ operation: Pb_Op) throws -> JSONValue {
+    static func node(_ operation: Pb_Op) throws(ProvenanceError) -> JSONValue {
         var operation = operation
         operation.inputs = []
         if case .source(var source)? = operation.op {
@@ -34,13 +34,14 @@ enum OperationJSON {
     }
 
     /// Converts a message to protobuf's JSON, with numbers for enums and 64-bit integers.
-    static func node(of message: some Message) throws -> JSONValue {
+    static func node(of message: some Message) throws(ProvenanceError) -> JSONValue {
         var options = JSONEncodingOptions()
         options.alwaysPrintEnumsAsInts = true
         options.alwaysPrintInt64sAsNumbers = true
         options.preserveProtoFieldNames = true
-        let text: [UInt8] = try message.jsonUTF8Bytes(options: options)
-        guard let value = JSONValue(parsing: text) else { throw ProvenanceError.unreadable("invalid protobuf JSON") }
+        let text: [UInt8]
+        do { text = try message.jsonUTF8Bytes(options: options) } catch { throw .unreadable("\(error)") }
+        guard let value = JSONValue(parsing: text) else { throw .unreadable("invalid protobuf JSON") }
         return value
     }
 

@@ -51,7 +51,8 @@ package struct ProvenanceCapture: Sendable {
                     isLocal: scheme == "oci-layout"))
         case "docker-image+blob", "oci-layout+blob":
             guard let reference = try? Reference(parsing: name) else { return hasUnknownSources = true }
-            sources.add(ProvenanceSources.Blob(reference: reference, isLocal: scheme == "oci-layout+blob"))
+            let isLocal = scheme == "oci-layout+blob"
+            sources.add(blob: .init(reference: reference, platform: nil, digest: reference.digest, isLocal: isLocal))
         case "http", "https":
             // A context that the client uploaded counts as a local directory.
             if name.hasPrefix("buildkit-session/") { return sources.addDirectory("context") }
@@ -69,7 +70,7 @@ package struct ProvenanceCapture: Sendable {
         let revision = parts.count > 1 ? parts[1].prefix { $0 != ":" } : ""
         let location = address + (revision.isEmpty ? "" : "#" + revision)
         sources.addRepository(location, commit: commit)
-        if let text = source.attrs["git.bundle"], !text.isEmpty { addBundle(text, of: location) }
+        if let text = source.attrs["git.bundle"], !text.isEmpty { addBundle(text, of: Redaction.address(location)) }
         for (key, standard) in [("git.authtokensecret", "GIT_AUTH_TOKEN"), ("git.authheadersecret", "GIT_AUTH_HEADER")]
         {
             if let id = source.attrs[key] { Self.record(id.isEmpty ? standard : id, isOptional: true, in: &secrets) }

@@ -1,78 +1,20 @@
+internal import ClusterModel
 internal import FoundationEssentials
 internal import GoFormats
 package import LLB
-package import OCI
+internal import OCI
 
-/// The SLSA v1 provenance of one platform's result, with BuildKit's extensions.
-package struct ProvenancePredicate: Sendable, Encodable {
-    package struct BuildDefinition: Sendable, Encodable {
-        /// The URI that defines the BuildKit-specific fields.
-        package var buildType = "https://github.com/moby/buildkit/blob/master/docs/attestations/slsa-definitions.md"
-        package var externalParameters: RequestDescription
-        package var internalParameters: InternalParameters
-        package var resolvedDependencies: [Material]?
-    }
-
-    package struct InternalParameters: Sendable, Encodable {
-        package var buildConfig: BuildSteps?
-        package var builderPlatform: String
-        package var dockerfileVersion: String?
-        /// Encoded at the same level as the other fields.
-        package var customFields = CustomProvenanceFields()
-
-        package func encode(to encoder: any Encoder) throws {
-            var fields = encoder.container(keyedBy: FieldName.self)
-            for (name, value) in customFields.members { try fields.encode(value, forKey: FieldName(name)) }
-            try fields.encodeIfPresent(buildConfig, forKey: FieldName("buildConfig"))
-            try fields.encode(builderPlatform, forKey: FieldName("builderPlatform"))
-            try fields.encodeIfPresent(dockerfileVersion, forKey: FieldName("dockerfileVersion"))
-        }
-    }
-
-    package struct RunDetails: Sendable, Encodable {
-        package var builder: Builder
-        package var metadata: Metadata
-    }
-
-    package struct Builder: Sendable, Hashable, Encodable {
-        package var id: String
-    }
-
-    package struct Metadata: Sendable, Encodable {
-        package var invocationId: String
-        package var startedOn: String
-        package var finishedOn: String
-        package var details: Details
-        /// Whether the build could run without network access.
-        ///
-        /// Like `isReproducible`, omitted unless true.
-        package var isHermetic: Bool?
-        package var completeness: Completeness
-        package var isReproducible: Bool?
-
-        private enum CodingKeys: String, CodingKey {
-            case invocationId, startedOn, finishedOn
-            case details = "buildkit_metadata"
-            case isHermetic = "buildkit_hermetic"
-            case completeness = "buildkit_completeness"
-            case isReproducible = "buildkit_reproducible"
-        }
-    }
-
-    package struct Completeness: Sendable, Hashable, Encodable {
-        package var request: Bool
-        package var resolvedDependencies: Bool
-    }
-
+/// The SLSA provenance of one platform's result, with BuildKit's extensions.
+package struct ProvenancePredicate: Sendable {
     /// BuildKit's metadata about the result.
-    package struct Details: Sendable, Encodable {
+    struct Details: Sendable, Encodable {
         /// Version control information, as supplied by the client.
-        package var vcs: [String: String]?
-        package var source: SourceMap?
+        var vcs: [String: String]?
+        var source: SourceMap?
         /// The layer blobs of each `STEP:OUTPUT`, with one list per compression variant.
-        package var layers: [String: [[Descriptor]]]?
+        var layers: [String: [[Descriptor]]]?
         /// The cluster's IDs of the same layers, which do not depend on compression.
-        package var layerNames: [String: [Digest]]?
+        var layerNames: [String: [Digest]]?
 
         private enum CodingKeys: String, CodingKey {
             case vcs, source, layers
@@ -80,80 +22,117 @@ package struct ProvenancePredicate: Sendable, Encodable {
         }
     }
 
-    package var buildDefinition: BuildDefinition
-    package var runDetails: RunDetails
-
     /// The built-in frontend, whose version is recorded.
     private static let dockerfileFrontend = "dockerfile.v0"
 
+    private let facts: ProvenanceCapture
+    private let run: BuildInvocation
+    private let options: ProvenanceOptions
+    private(set) var parameters: RequestDescription
+    /// Whether `parameters` has the frontend and all its options.
+    private(set) var isRequestComplete: Bool
+    private(set) var steps: BuildSteps?
+    private(set) var details = Details()
+
     /// Creates the predicate of a result; `definition` is included only with `mode=max`.
     ///
-    /// - Throws: `ProvenanceError.incomplete` if complete materials are required and a source cannot be identified.
+    /// - Throws: `ProvenanceError` if complete materials are required and a source cannot be identified.
     package init(
         _ facts: ProvenanceCapture, of definition: Pb_Definition, in run: BuildInvocation, as options: ProvenanceOptions
     ) throws(ProvenanceError) {
         guard facts.hasCompleteMaterials || !options.requiresCompleteMaterials else {
             throw .incomplete(facts.sources.directories.sorted() + (facts.hasUnknownSources ? ["others"] : []))
         }
-        var request = facts.fullRequest
-        let labels = request.removeVCSLabels()
-        var details = Details(vcs: labels.isEmpty ? nil : labels)
-        var steps: BuildSteps?
-        var isComplete = request.request.frontend != nil
+        self.facts = facts
+        self.run = run
+        self.options = options
+        parameters = facts.fullRequest
+        isRequestComplete = parameters.request.frontend != nil
+        parameters.request.compatibilityVersion = run.compatibilityVersion
+        details.vcs = parameters.removeVCSLabels().nonEmpty
         switch options.mode {
-        case .min: if request.reduce() { isComplete = false }
+        case .min: if parameters.reduce() { isRequestComplete = false }
         case .max:
             let all = try BuildSteps(definition, placements: run.placements)
             steps = all.llbDefinition.isEmpty ? nil : all
             details.source = try SourceMap(definition, steps: all)
+            addLayers(of: all)
         }
-        request.request.compatibilityVersion = run.compatibilityVersion
-        let materials = facts.sources.materials
-        let isDockerfile = request.request.frontend == Self.dockerfileFrontend && !run.dockerfileVersion.isEmpty
-        buildDefinition = BuildDefinition(
-            externalParameters: request,
-            internalParameters: InternalParameters(
-                buildConfig: steps, builderPlatform: run.platform.description,
-                dockerfileVersion: isDockerfile ? run.dockerfileVersion : nil, customFields: run.customFields),
-            resolvedDependencies: materials.isEmpty ? nil : materials)
-        runDetails = RunDetails(
-            builder: Builder(id: options.builderID),
-            metadata: Metadata(
-                invocationId: run.id, startedOn: Timestamp(unixNanoseconds: run.started).rfc3339FixedWidth,
-                finishedOn: Timestamp(unixNanoseconds: run.finished).rfc3339FixedWidth,
-                details: details, isHermetic: facts.hasCompleteMaterials && !facts.usesNetwork ? true : nil,
-                completeness: Completeness(request: isComplete, resolvedDependencies: facts.hasCompleteMaterials),
-                isReproducible: options.isReproducible ? true : nil))
-        if let steps { addLayers(run, steps) }
     }
 
-    private mutating func addLayers(_ run: BuildInvocation, _ steps: BuildSteps) {
+    private mutating func addLayers(of steps: BuildSteps) {
         var names: [String: [Digest]] = [:]
         var blobs: [String: [[Descriptor]]] = [:]
         for (vertex, outputs) in run.outputs {
             guard let step = steps.step(of: vertex) else { continue }
-            for (output, layers) in outputs.enumerated() {
-                guard let layers, !layers.isEmpty else { continue }
-                names["\(step):\(output)"] = layers.map(\.name)
+            for (output, chain) in outputs.enumerated() {
+                guard let layers = chain?.layers, !layers.isEmpty else { continue }
+                names["\(step):\(output)"] = layers.map(\.id)
                 let known = layers.compactMap(\.blob)
                 if known.count == layers.count { blobs["\(step):\(output)"] = [known] }
             }
         }
-        runDetails.metadata.details.layers = blobs.isEmpty ? nil : blobs
-        runDetails.metadata.details.layerNames = names.isEmpty ? nil : names
+        details.layers = blobs.nonEmpty
+        details.layerNames = names.nonEmpty
     }
 
     /// Encodes the predicate in the given SLSA version.
     package func json(_ version: ProvenanceOptions.Version) throws(ProvenanceError) -> [UInt8] {
         let encoder = JSONEncoder()
         encoder.outputFormatting = [.prettyPrinted, .sortedKeys, .withoutEscapingSlashes]
-        do {
-            switch version {
-            case .v1: return [UInt8](try encoder.encode(self))
-            case .v02: return [UInt8](try encoder.encode(ProvenancePredicateV02(self)))
-            }
-        } catch {
-            throw .unreadable("\(error)")
-        }
+        do { return [UInt8](try encoder.encode(version == .v1 ? v1 : v02)) } catch { throw .unreadable("\(error)") }
+    }
+
+    /// Whether the build could run without network access; omitted unless true.
+    private var isHermetic: Bool? { facts.hasCompleteMaterials && !facts.usesNetwork ? true : nil }
+
+    private var dockerfileVersion: String? {
+        parameters.request.frontend == Self.dockerfileFrontend ? run.dockerfileVersion.nonEmpty : nil
+    }
+
+    private var started: String { Timestamp(unixNanoseconds: run.started).rfc3339FixedWidth }
+    private var finished: String { Timestamp(unixNanoseconds: run.finished).rfc3339FixedWidth }
+
+    private var v1: NamedFields {
+        let isReproducible: Bool? = options.isReproducible ? true : nil
+        let internalParameters = NamedFields(
+            ["buildConfig": steps, "builderPlatform": run.platform.description, "dockerfileVersion": dockerfileVersion],
+            custom: run.customFields)
+        let definition = NamedFields([
+            "buildType": "https://github.com/moby/buildkit/blob/master/docs/attestations/slsa-definitions.md",
+            "externalParameters": parameters, "internalParameters": internalParameters,
+            "resolvedDependencies": facts.sources.materials.nonEmpty,
+        ])
+        let completeness = ["request": isRequestComplete, "resolvedDependencies": facts.hasCompleteMaterials]
+        let metadata = NamedFields([
+            "invocationId": run.id, "startedOn": started, "finishedOn": finished, "buildkit_metadata": details,
+            "buildkit_hermetic": isHermetic, "buildkit_completeness": completeness,
+            "buildkit_reproducible": isReproducible,
+        ])
+        let runDetails = NamedFields(["builder": NamedFields(["id": options.builderID]), "metadata": metadata])
+        return NamedFields(["buildDefinition": definition, "runDetails": runDetails])
+    }
+
+    /// SLSA provenance v0.2 for older verifiers: the same data as v1 in a different structure.
+    private var v02: NamedFields {
+        let source = parameters.configSource
+        let environment = NamedFields(
+            ["platform": run.platform.description, "dockerfileVersion": dockerfileVersion], custom: run.customFields)
+        let invocation = NamedFields([
+            "configSource": NamedFields(["uri": source.uri, "digest": source.digest, "entryPoint": source.path]),
+            "parameters": parameters.request, "environment": environment,
+        ])
+        let completeness = ["parameters": isRequestComplete, "environment": true, "materials": facts.hasCompleteMaterials]
+        let metadata = NamedFields([
+            "buildInvocationID": run.id, "buildStartedOn": started, "buildFinishedOn": finished,
+            "completeness": completeness, "reproducible": options.isReproducible,
+            "https://mobyproject.org/buildkit@v1#metadata": details,
+            "https://mobyproject.org/buildkit@v1#hermetic": isHermetic,
+        ])
+        return NamedFields([
+            "builder": NamedFields(["id": options.builderID]), "buildType": "https://mobyproject.org/buildkit@v1",
+            "invocation": invocation, "buildConfig": steps, "metadata": metadata,
+            "materials": facts.sources.materials.nonEmpty,
+        ])
     }
 }

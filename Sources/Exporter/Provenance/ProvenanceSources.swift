@@ -18,28 +18,17 @@ package struct ProvenanceSources: Sendable, Hashable {
         }
     }
 
-    /// One blob of an image, used as a file.
-    struct Blob: Sendable, Hashable {
-        var reference: Reference
-        var isLocal: Bool
-    }
-
     /// A Git bundle that was read instead of a repository.
     struct Bundle: Sendable, Hashable {
         var reference: Reference
         var isLocal: Bool
-        /// The repository's URL with `#REF`.
+        /// The repository's redacted URL with `#REF`.
         var address: String
-
-        init(reference: Reference, isLocal: Bool, address: String) {
-            self.reference = reference
-            self.isLocal = isLocal
-            self.address = Redaction.address(address)
-        }
     }
 
     package private(set) var images: [Image] = []
-    private(set) var blobs: [Blob] = []
+    /// Single blobs of images, used as files.
+    private(set) var blobs: [Image] = []
     /// Commits by URL with `#REF`.
     package private(set) var repositories: [String: String] = [:]
     private(set) var bundles: Set<Bundle> = []
@@ -57,7 +46,7 @@ package struct ProvenanceSources: Sendable, Hashable {
         if !isKnown { images.append(image) }
     }
 
-    mutating func add(_ blob: Blob) {
+    mutating func add(blob: Image) {
         if !blobs.contains(blob) { blobs.append(blob) }
     }
 
@@ -73,7 +62,7 @@ package struct ProvenanceSources: Sendable, Hashable {
 
     package mutating func merge(_ other: ProvenanceSources) {
         for image in other.images { add(image) }
-        for blob in other.blobs { add(blob) }
+        for blob in other.blobs { add(blob: blob) }
         repositories.merge(other.repositories) { own, _ in own }
         bundles.formUnion(other.bundles)
         files.merge(other.files) { own, _ in own }
@@ -106,6 +95,11 @@ package struct ProvenanceSources: Sendable, Hashable {
         (image.reference.description, image.platform?.description ?? "")
     }
 
+    private static func material(_ image: Image, file: PackageURL.File? = nil) -> Material {
+        let url = PackageURL(of: image.reference, platform: image.platform, isLayout: image.isLocal, file: file)
+        return Material(uri: url.description, sha256: image.digest)
+    }
+
     /// Returns the material for a bundle, which names the repository that it replaces.
     private static func material(_ bundle: Bundle) -> Material {
         // The digest is listed separately; it is not part of a name that others could resolve.
@@ -113,26 +107,17 @@ package struct ProvenanceSources: Sendable, Hashable {
         reference.digest = nil
         return Material(
             uri: PackageURL(of: reference, isLayout: bundle.isLocal, file: .bundle(of: bundle.address)).description,
-            digest: bundle.reference.digest.map { ["sha256": $0.hex] })
+            sha256: bundle.reference.digest)
     }
 
     /// The sources that others can fetch and verify, in a stable order: images, blobs, repositories, bundles, files.
     var materials: [Material] {
-        func digests(_ digest: Digest?) -> [String: String]? { digest.map { ["sha256": $0.hex] } }
-        return images.sorted { Self.sortKey($0) < Self.sortKey($1) }
-            .map {
-                Material(
-                    uri: PackageURL(of: $0.reference, platform: $0.platform, isLayout: $0.isLocal).description,
-                    digest: digests($0.digest))
-            }
-            + blobs.sorted { $0.reference.description < $1.reference.description }.map {
-                Material(
-                    uri: PackageURL(of: $0.reference, isLayout: $0.isLocal, file: .blob).description,
-                    digest: digests($0.reference.digest))
-            }
-            + repositories.sorted { $0.key < $1.key }.map { Material(uri: $0.key, commit: $0.value) }
-            + bundles.map(Self.material).sorted { $0.uri < $1.uri }
-            + files.sorted { $0.key < $1.key }.map { Material(uri: $0.key, digest: digests($0.value)) }
+        let images = images.sorted { Self.sortKey($0) < Self.sortKey($1) }.map { Self.material($0) }
+        let blobs = blobs.sorted { Self.sortKey($0) < Self.sortKey($1) }.map { Self.material($0, file: .blob) }
+        let repositories = repositories.sorted { $0.key < $1.key }.map { Material(uri: $0.key, commit: $0.value) }
+        let bundles = bundles.map { Self.material($0) }.sorted { $0.uri < $1.uri }
+        let files = files.sorted { $0.key < $1.key }.map { Material(uri: $0.key, sha256: $0.value) }
+        return images + blobs + repositories + bundles + files
     }
 }
 
@@ -140,11 +125,10 @@ package struct ProvenanceSources: Sendable, Hashable {
 package struct Material: Sendable, Hashable, Codable {
     package var uri: String
     package var digest: [String: String]?
+}
 
-    init(uri: String, digest: [String: String]?) {
-        self.uri = uri
-        self.digest = digest
-    }
+extension Material {
+    init(uri: String, sha256: Digest?) { self.init(uri: uri, digest: sha256.map { ["sha256": $0.hex] }) }
 
     /// Creates the material for a SHA-1 or SHA-256 commit.
     init(uri: String, commit: String) {

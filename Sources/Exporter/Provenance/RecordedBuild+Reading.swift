@@ -2,68 +2,37 @@ internal import FoundationEssentials
 internal import GoFormats
 
 extension RecordedBuild {
-    /// The fields that a replay needs, from either predicate version.
-    private struct Parts {
-        var request: RequestDescription
+    /// The fields of a statement that a replay needs, from either predicate version.
+    private struct Parts: Decodable {
+        var request = RequestDescription()
         var steps: [StepJSON]?
         var materials: [Material]?
         var details: Details?
-    }
 
-    private struct Predicate: Decodable {
-        struct Definition: Decodable {
-            var externalParameters: RequestDescription
-            var internalParameters: Parameters?
-            var resolvedDependencies: [Material]?
-        }
-        struct Parameters: Decodable { var buildConfig: Steps? }
-        struct Run: Decodable { var metadata: Metadata? }
-        struct Metadata: Decodable {
-            var details: Details?
-            private enum CodingKeys: String, CodingKey { case details = "buildkit_metadata" }
-        }
-        var buildDefinition: Definition
-        var runDetails: Run?
-
-        var parts: Parts {
-            Parts(
-                request: buildDefinition.externalParameters,
-                steps: buildDefinition.internalParameters?.buildConfig?.llbDefinition,
-                materials: buildDefinition.resolvedDependencies, details: runDetails?.metadata?.details)
-        }
-    }
-
-    private struct OldPredicate: Decodable {
-        struct Invocation: Decodable {
-            var configSource: Source?
-            var parameters: RequestDescription.Parameters
-        }
-        struct Source: Decodable {
-            var uri: String?
-            var entryPoint: String?
-        }
-        struct Metadata: Decodable {
-            var details: Details?
-            private enum CodingKeys: String, CodingKey {
-                case details = "https://mobyproject.org/buildkit@v1#metadata"
+        init(from decoder: any Decoder) throws {
+            let statement = try decoder.container(keyedBy: FieldName.self)
+            switch try statement.decode(String.self, forKey: FieldName("predicateType")) {
+            case ProvenanceOptions.Version.v1.predicateType:
+                let predicate = try statement.object("predicate")
+                let definition = try predicate.object("buildDefinition")
+                request = try definition.decode(RequestDescription.self, forKey: FieldName("externalParameters"))
+                steps = try definition.value(at: "internalParameters", "buildConfig", "llbDefinition")
+                materials = try definition.value(at: "resolvedDependencies")
+                details = try predicate.value(at: "runDetails", "metadata", "buildkit_metadata")
+            case ProvenanceOptions.Version.v02.predicateType:
+                let predicate = try statement.object("predicate")
+                let invocation = try predicate.object("invocation")
+                request.request = try invocation.decode(
+                    RequestDescription.Parameters.self, forKey: FieldName("parameters"))
+                request.configSource.uri = try invocation.value(at: "configSource", "uri")
+                request.configSource.path = try invocation.value(at: "configSource", "entryPoint")
+                steps = try predicate.value(at: "buildConfig", "llbDefinition")
+                materials = try predicate.value(at: "materials")
+                details = try predicate.value(at: "metadata", "https://mobyproject.org/buildkit@v1#metadata")
+            case let type: throw RecordedBuildError.unknownType(type)
             }
         }
-        var invocation: Invocation
-        var buildConfig: Steps?
-        var metadata: Metadata?
-        var materials: [Material]?
-
-        var parts: Parts {
-            var request = RequestDescription()
-            request.configSource.uri = invocation.configSource?.uri
-            request.configSource.path = invocation.configSource?.entryPoint
-            request.request = invocation.parameters
-            return Parts(
-                request: request, steps: buildConfig?.llbDefinition, materials: materials, details: metadata?.details)
-        }
     }
-
-    private struct Steps: Decodable { var llbDefinition: [StepJSON]? }
 
     private struct StepJSON: Decodable {
         var id: String
@@ -84,27 +53,13 @@ extension RecordedBuild {
         }
     }
 
-    private struct Head: Decodable { var predicateType: String }
-    private struct Statement<Body: Decodable>: Decodable { var predicate: Body }
-
     /// Parses an in-toto statement with a v1 or v0.2 predicate.
     ///
     /// - Throws: `RecordedBuildError` if the statement is not sufficient for a replay.
     package init(statement text: [UInt8]) throws(RecordedBuildError) {
         let parts: Parts
-        do {
-            let (data, decoder) = (Data(text), JSONDecoder())
-            switch try decoder.decode(Head.self, from: data).predicateType {
-            case "https://slsa.dev/provenance/v1":
-                parts = try decoder.decode(Statement<Predicate>.self, from: data).predicate.parts
-            case "https://slsa.dev/provenance/v0.2":
-                parts = try decoder.decode(Statement<OldPredicate>.self, from: data).predicate.parts
-            case let type: throw RecordedBuildError.unknownType(type)
-            }
-        } catch let error as RecordedBuildError {
-            throw error
-        } catch {
-            throw .malformed("\(error)")
+        do { parts = try JSONDecoder().decode(Parts.self, from: Data(text)) } catch {
+            throw error as? RecordedBuildError ?? .malformed("\(error)")
         }
         try self.init(parts)
     }

@@ -188,7 +188,7 @@ struct ProvenanceWriter: Sendable {
     /// provenance too, and must not cost a round trip per step.
     private func outputs(
         _ outcomes: [Digest: (key: CacheKey?, result: VertexResult?)]
-    ) async -> [Digest: [[BuildInvocation.Layer]?]] {
+    ) async -> [Digest: [LayerChain?]] {
         guard outcomes.count <= Self.stepsMax else { return [:] }
         var results = outcomes.compactMapValues { $0.result ?? $0.key.flatMap(node.solver.recorded) }
         let missing = isRequested ? outcomes.filter { results[$0.key] == nil }.compactMapValues(\.key) : [:]
@@ -201,9 +201,7 @@ struct ProvenanceWriter: Sendable {
             }
             for await (done, result) in group { results[done] = result }
         }
-        return results.mapValues { result in
-            result.outputs.map { $0?.layers.map { BuildInvocation.Layer(name: $0.id, blob: $0.blob) } }
-        }
+        return results.mapValues(\.outputs)
     }
 
     /// The digest or commit that a source resolved to, from the session's cache; nil if it needs no pin or has none.
