@@ -13,6 +13,14 @@ extension Collection {
     package var nonEmpty: Self? { isEmpty ? nil : self }
 }
 
+extension StringProtocol {
+    /// Splits at the first separator, like Go's `strings.Cut`; `after` is nil if there is none.
+    package func cut(at separator: Character) -> (before: String, after: String?) {
+        guard let position = firstIndex(of: separator) else { return (String(self), nil) }
+        return (String(self[..<position]), String(self[index(after: position)...]))
+    }
+}
+
 extension Character {
     var isASCIIDigit: Bool { isASCII && isNumber }
 }

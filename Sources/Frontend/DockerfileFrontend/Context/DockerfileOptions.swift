@@ -5,29 +5,29 @@ internal import OCI
 /// The validated frontend attributes of a build.
 struct DockerfileOptions: Sendable {
     var attributes: [String: String]
-    var filename: String
-    var target: String
+    var filename: String { attributes["filename"]?.nonEmpty ?? "Dockerfile" }
+    var target: String { attributes["target"] ?? "" }
     var platforms: [Platform]
     var isMultiPlatform: Bool
     var buildArguments: [String: String]
     var labels: [String: String]
     /// The URL of the build context; empty for a local context.
-    var contextAddress: String
-    var dockerfileName: String
+    var contextAddress: String { attributes[attributes["contextkey"] ?? "context"] ?? "" }
+    var dockerfileName: String { attributes["dockerfilekey"] ?? "dockerfile" }
     /// The stages that ignore the cache.
     ///
     /// Empty means all stages; nil means none.
-    var noCacheStages: [String]?
-    var extraHosts: [(host: String, address: String)]
+    var noCacheStages: [String]? { attributes["no-cache"].map { Self.list($0) } }
+    var extraHosts: [Pb_HostIP]
     /// The size of /dev/shm; 0 selects the runtime's default.
     var shmBytes: Int64
     var ulimits: [Pb_Ulimit]
     var resources: Pb_LinuxResources?
-    var cgroupParent: String
-    var hostname: String
+    var cgroupParent: String { attributes["cgroup-parent"] ?? "" }
+    var hostname: String { buildArguments["BUILDKIT_SANDBOX_HOSTNAME"]?.nonEmpty ?? attributes["hostname"] ?? "" }
     var network: Pb_NetMode
     var resolveMode: String
-    var cacheNamespace: String
+    var cacheNamespace: String { buildArguments["BUILDKIT_CACHE_MOUNT_NS"] ?? "" }
 
     private static let knownCapabilities: Set<String> = [
         "moby.buildkit.frontend.inputs", "moby.buildkit.frontend.subrequests", "moby.buildkit.frontend.contexts",
@@ -37,17 +37,8 @@ struct DockerfileOptions: Sendable {
     init(_ attributes: [String: String]) throws(DockerfileError) {
         self.attributes = attributes
         try Self.checkCapabilities(attributes, includingForwarded: false)
-        filename = attributes["filename"].flatMap { $0.isEmpty ? nil : $0 } ?? "Dockerfile"
-        target = attributes["target"] ?? ""
         buildArguments = Self.entries(attributes, prefix: "build-arg:")
         labels = Self.entries(attributes, prefix: "label:")
-        contextAddress = attributes[attributes["contextkey"] ?? "context"] ?? ""
-        dockerfileName = attributes["dockerfilekey"] ?? "dockerfile"
-        noCacheStages = attributes["no-cache"].map { Self.list($0) }
-        cgroupParent = attributes["cgroup-parent"] ?? ""
-        let sandboxName = buildArguments["BUILDKIT_SANDBOX_HOSTNAME"] ?? ""
-        hostname = sandboxName.isEmpty ? attributes["hostname"] ?? "" : sandboxName
-        cacheNamespace = buildArguments["BUILDKIT_CACHE_MOUNT_NS"] ?? ""
         platforms = try Self.platforms(attributes["platform"] ?? "")
         let multi = attributes["multi-platform"] ?? buildArguments["BUILDKIT_MULTI_PLATFORM"] ?? ""
         guard let requestsMultiPlatform = multi.isEmpty ? false : GoBool.parse(multi) else {
@@ -67,7 +58,7 @@ struct DockerfileOptions: Sendable {
         case "none": network = .none
         case let other: throw Self.failure("invalid network mode \(other): use host, none or sandbox")
         }
-        resolveMode = attributes["image-resolve-mode"].flatMap { $0.isEmpty ? nil : $0 } ?? "default"
+        resolveMode = attributes["image-resolve-mode"]?.nonEmpty ?? "default"
         guard ["default", "pull", "local"].contains(resolveMode) else {
             throw Self.failure("invalid image-resolve-mode: \(resolveMode)")
         }
@@ -99,8 +90,7 @@ struct DockerfileOptions: Sendable {
     /// The proxy variables from the build arguments; nil if none is set.
     var proxy: Pb_ProxyEnv? {
         var proxy = Pb_ProxyEnv()
-        for key in buildArguments.keys.sorted() {
-            let value = buildArguments[key] ?? ""
+        for (key, value) in buildArguments.sorted(by: { $0.key < $1.key }) {
             switch key.lowercased() {
             case "http_proxy": proxy.httpProxy = value
             case "https_proxy": proxy.httpsProxy = value
@@ -148,7 +138,7 @@ struct DockerfileOptions: Sendable {
         return result
     }
 
-    private static func hosts(_ text: String) throws(DockerfileError) -> [(host: String, address: String)] {
+    private static func hosts(_ text: String) throws(DockerfileError) -> [Pb_HostIP] {
         try list(text).map { (entry) throws(DockerfileError) in
             let parts = entry.split(separator: "=", maxSplits: 1).map(String.init)
             guard parts.count == 2 else {
@@ -160,7 +150,10 @@ struct DockerfileOptions: Sendable {
             guard
                 isAddress || (parts[1].contains(":") && parts[1].allSatisfy { $0.isHexDigit || $0 == ":" || $0 == "." })
             else { throw failure("failed to parse additional hosts: failed to parse IP \(parts[1])") }
-            return (parts[0].lowercased(), parts[1])
+            var host = Pb_HostIP()
+            host.host = parts[0].lowercased()
+            host.ip = parts[1]
+            return host
         }
     }
 

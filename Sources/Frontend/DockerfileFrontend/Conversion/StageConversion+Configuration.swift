@@ -8,19 +8,18 @@ extension StageConversion {
         switch instruction.body {
         case .user(let name):
             let user = try expand(name, instruction)
-            stage.user = user
-            stage.image.config.user = user.isEmpty ? nil : user
+            stage.image.config.user = user.nonEmpty
             text = "USER " + user
         case .cmd(let command):
             lintOnce("CMD", instruction)
             let words = containerCommand(command, instruction)
-            stage.image.config.cmd = words.isEmpty ? nil : words
+            stage.image.config.cmd = words.nonEmpty
             stage.image.config.argsEscaped = true
             text = "CMD " + GoText.quoted(words)
         case .entrypoint(let command):
             lintOnce("ENTRYPOINT", instruction)
             let words = containerCommand(command, instruction)
-            stage.image.config.entrypoint = words.isEmpty ? nil : words
+            stage.image.config.entrypoint = words.nonEmpty
             // The base image's CMD belongs to the entrypoint that is being replaced.
             if stage.lastOccurrences["CMD"] == nil { stage.image.config.cmd = nil }
             text = "ENTRYPOINT " + GoText.quoted(words)
@@ -55,7 +54,7 @@ extension StageConversion {
             text = "STOPSIGNAL " + signal
         case .healthcheck(let health):
             lintOnce("HEALTHCHECK", instruction)
-            stage.image.config.healthcheck = health.imageConfig
+            stage.image.config.healthcheck = health
             text = "HEALTHCHECK " + health.historyText
         case .shell(let words):
             stage.image.config.shell = words
@@ -91,27 +90,14 @@ extension StageConversion {
     }
 }
 
-extension Instruction.Healthcheck {
-    /// The health check of the image config.
-    ///
-    /// Zero values select the runtime's default and are omitted.
-    fileprivate var imageConfig: ImageConfig.Healthcheck {
-        var config = ImageConfig.Healthcheck(test: test)
-        config.interval = interval == 0 ? nil : interval
-        config.timeout = timeout == 0 ? nil : timeout
-        config.startPeriod = startPeriod == 0 ? nil : startPeriod
-        config.startInterval = startInterval == 0 ? nil : startInterval
-        config.retries = retries == 0 ? nil : retries
-        return config
-    }
-
+extension ImageConfig.Healthcheck {
     fileprivate var historyText: String {
         let durations = [
             ("Interval", interval), ("Timeout", timeout), ("StartPeriod", startPeriod),
             ("StartInterval", startInterval),
         ]
-        let texts = durations.map { "\($0):\(GoDuration.format(nanoseconds: $1))" }.joined(separator: " ")
-        return "{Test:\(GoText.listed(test)) \(texts) Retries:\(retries)}"
+        let texts = durations.map { "\($0):\(GoDuration.format(nanoseconds: $1 ?? 0))" }.joined(separator: " ")
+        return "{Test:\(GoText.listed(test ?? [])) \(texts) Retries:\(retries ?? 0)}"
     }
 }
 
@@ -121,10 +107,10 @@ enum PortRange {
     ///
     /// A host part is ignored.
     static func expand(_ text: String) throws(DockerfileError) -> [String] {
-        let parts = text.split(separator: "/", maxSplits: 1, omittingEmptySubsequences: false).map(String.init)
-        let name = parts.count == 2 && !parts[1].isEmpty ? parts[1].lowercased() : "tcp"
+        let (ports, transport) = text.cut(at: "/")
+        let name = transport?.nonEmpty?.lowercased() ?? "tcp"
         guard ["tcp", "udp", "sctp"].contains(name) else { throw failure(text, "invalid proto: \(name)") }
-        let container = String(parts[0].split(separator: ":", omittingEmptySubsequences: false).last ?? "")
+        let container = String(ports.split(separator: ":", omittingEmptySubsequences: false).last ?? "")
         let ends = container.split(separator: "-", omittingEmptySubsequences: false).map { Int($0) }
         guard (1...2).contains(ends.count), let low = ends[0], let high = ends[ends.count - 1], low <= high,
             (0...65_535).contains(low), high <= 65_535

@@ -22,12 +22,14 @@ extension StageConversion {
             try add(mount, source, &execOp)
         }
         if options.shmBytes > 0 {
-            execOp.mounts.append(ExecOpBuilder.Mount(target: "/dev/shm", kind: .tmpfs(options.shmBytes)))
+            var sharedMemory = Pb_Mount(.tmpfs, at: "/dev/shm")
+            sharedMemory.tmpfsOpt.size = options.shmBytes
+            execOp.addMount(sharedMemory)
         }
-        execOp.meta.args = words
-        execOp.meta.env = stage.variables.environment.texts
-        execOp.meta.cwd = stage.directory
-        execOp.meta.user = stage.user
+        execOp.op.meta.args = words
+        execOp.op.meta.env = stage.variables.environment.texts
+        execOp.op.meta.cwd = stage.directory
+        execOp.op.meta.user = stage.image.config.user ?? ""
         execOp.set(run, options)
         let secrets = mounts.compactMap { $0.kind == .secret ? $0.env : nil }
         let name = stepName(stage.variables.displayText(title, asShell: true, masking: secrets))
@@ -57,8 +59,9 @@ extension StageConversion {
         guard stage.image.os != "windows", first.text.hasPrefix("#!") else { return ([first.text], title) }
         let directory = "/dev/pipes/"
         let script = draft.builder.addInlineFile("/" + first.name, mode: 0o755, text: first.text)
-        execOp.mounts.append(
-            ExecOpBuilder.Mount(target: directory, kind: .bind, source: script, selector: "/", isReadOnly: true))
+        var mount = Pb_Mount(.bind, at: directory, isReadOnly: true)
+        mount.selector = "/"
+        execOp.addMount(mount, from: script)
         return ([directory + first.name], title)
     }
 
@@ -94,21 +97,27 @@ extension StageConversion {
         guard target != "/" else {
             throw DockerfileError(.invalidInstruction, "invalid mount target \(GoText.quoted(target))")
         }
-        var exec = ExecOpBuilder.Mount(target: target, kind: .bind, isReadOnly: mount.isReadOnly)
+        var message = Pb_Mount(.bind, at: target, isReadOnly: mount.isReadOnly)
+        if mount.kind == .tmpfs {
+            message.mountType = .tmpfs
+            message.tmpfsOpt.size = mount.size
+            return execOp.addMount(message)
+        }
+        if mount.kind == .cache {
+            message.mountType = .cache
+            message.cacheOpt.id = options.cacheNamespace + "/" + (mount.id.nonEmpty ?? GoPath.clean(mount.target))
+            message.cacheOpt.sharing = mount.sharing ?? .shared
+        }
         let path = GoPath.rooted(mount.source)
-        switch mount.kind {
-        case .tmpfs:
-            exec.kind = .tmpfs(mount.size)
-            execOp.mounts.append(exec)
-            return
-        case .cache:
-            let id = mount.id.isEmpty ? GoPath.clean(mount.target) : mount.id
-            exec.kind = .cache(options.cacheNamespace + "/" + id, mount.sharing ?? .shared)
-            if !mount.from.isEmpty { exec.source = try edge(of: source, mount, path) }
-        default: exec.source = try edge(of: source, mount, path)
+        var input: DefinitionBuilder.Edge?
+        if mount.kind == .bind || !mount.from.isEmpty {
+            input = try edge(
+                of: source, reading: path,
+                failure: "cannot mount from stage \(GoText.quoted(mount.from)) to \(GoText.quoted(mount.target)), "
+                    + "stage needs to be defined before current command")
         }
         if path != "/" {
-            exec.selector = path
+            message.selector = path
         } else if mount.uid != nil || mount.gid != nil || mount.mode != nil {
             var directory = Pb_FileActionMkDir()
             directory.path = "/cache"
@@ -116,20 +125,11 @@ extension StageConversion {
             directory.timestamp = -1
             directory.owner.user.byID = mount.uid ?? 0
             directory.owner.group.byID = mount.gid ?? 0
-            exec.source = draft.builder.addFile(
-                [.makeDirectory(directory)], over: exec.source,
+            input = draft.builder.addFile(
+                [.makeDirectory(directory)], over: input,
                 metadata: .named("[internal] setting cache mount permissions"))
-            exec.selector = "/cache"
+            message.selector = "/cache"
         }
-        execOp.mounts.append(exec)
-    }
-
-    private mutating func edge(
-        of source: StagePlan.StepSource, _ mount: RunMount, _ path: String
-    ) throws(DockerfileError) -> DefinitionBuilder.Edge? {
-        try edge(
-            of: source, reading: path,
-            failure: "cannot mount from stage \(GoText.quoted(mount.from)) to \(GoText.quoted(mount.target)), "
-                + "stage needs to be defined before current command")
+        execOp.addMount(message, from: input)
     }
 }

@@ -42,12 +42,12 @@ struct StageOutline: Hashable, Sendable {
             if arguments[name] == nil { arguments[name] = argument }
             pending += globals[name]?.needs ?? []
         }
-        for secret in other.secrets where !secrets.contains(where: { $0.name == secret.name }) {
-            secrets.append(secret)
-        }
-        for agent in other.sshAgents where !sshAgents.contains(where: { $0.name == agent.name }) {
-            sshAgents.append(agent)
-        }
+        Self.add(other.secrets, to: &secrets)
+        Self.add(other.sshAgents, to: &sshAgents)
+    }
+
+    private static func add(_ more: [Credential], to list: inout [Credential]) {
+        for credential in more where !list.contains(where: { $0.name == credential.name }) { list.append(credential) }
     }
 
     /// Records an ARG instruction with its effective `value`.
@@ -69,14 +69,10 @@ struct StageOutline: Hashable, Sendable {
     mutating func record(_ mount: RunMount, _ lines: LineRange) {
         switch mount.kind {
         case .secret:
-            let base = mount.source.isEmpty ? mount.id : mount.source
-            let name = base.isEmpty ? GoPath.base(mount.target) : base
-            guard !secrets.contains(where: { $0.name == name }) else { return }
-            secrets.append(Credential(name: name, isRequired: mount.isRequired, lines: lines))
+            Self.add([Credential(name: mount.secretID, isRequired: mount.isRequired, lines: lines)], to: &secrets)
         case .ssh:
-            let name = mount.id.isEmpty ? "default" : mount.id
-            guard !sshAgents.contains(where: { $0.name == name }) else { return }
-            sshAgents.append(Credential(name: name, isRequired: mount.isRequired, lines: lines))
+            let agent = Credential(name: mount.id.nonEmpty ?? "default", isRequired: mount.isRequired, lines: lines)
+            Self.add([agent], to: &sshAgents)
         default: break
         }
     }

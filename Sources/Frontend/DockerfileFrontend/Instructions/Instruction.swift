@@ -1,3 +1,6 @@
+internal import LLB
+internal import OCI
+
 /// One parsed Dockerfile instruction, before variable expansion.
 struct Instruction: Hashable, Sendable {
     var body: Body
@@ -20,7 +23,7 @@ struct Instruction: Hashable, Sendable {
         case expose([String])
         case volume([String])
         case stopSignal(String)
-        case healthcheck(Healthcheck)
+        case healthcheck(ImageConfig.Healthcheck)
         case shell([String])
         case onBuild(String)
         case maintainer(String)
@@ -53,21 +56,10 @@ struct Instruction: Hashable, Sendable {
         ///
         /// They may contain variables, so they are parsed during conversion.
         var mountTexts: [String]
-        var network: Network
-        var isInsecure: Bool
-        var devices: [Device]
-    }
-
-    /// A device of RUN --device.
-    struct Device: Hashable, Sendable {
-        var name: String
-        var isRequired: Bool
-    }
-
-    enum Network: String, Hashable, Sendable {
-        case standard = "default"
-        case none
-        case host
+        /// `unset` selects the build's network.
+        var network: Pb_NetMode
+        var security: Pb_SecurityMode
+        var devices: [Pb_CDIDevice]
     }
 
     /// A COPY or ADD instruction.
@@ -92,17 +84,6 @@ struct Instruction: Hashable, Sendable {
         var name: String
         var data: String
         var expands: Bool
-    }
-
-    /// A HEALTHCHECK instruction; durations are in nanoseconds.
-    struct Healthcheck: Hashable, Sendable {
-        /// `NONE`, `CMD …` or `CMD-SHELL …`.
-        var test: [String]
-        var interval: Int64 = 0
-        var timeout: Int64 = 0
-        var startPeriod: Int64 = 0
-        var startInterval: Int64 = 0
-        var retries = 0
     }
 
     /// Whether it is a RUN with mounts.

@@ -1,3 +1,5 @@
+internal import GoFormats
+
 /// The validated `--name[=value]` flags of one instruction.
 struct InstructionFlags {
     enum Kind {
@@ -9,17 +11,14 @@ struct InstructionFlags {
     private var texts: [String: [String]] = [:]
 
     /// Throws for a flag that is unknown, repeated or has an invalid value.
-    init(_ words: [String], allowed: [(String, Kind)]) throws(DockerfileError) {
+    init(_ words: [String], allowed: KeyValuePairs<String, Kind>) throws(DockerfileError) {
         for word in words {
-            let parts = word.dropFirst(2).split(separator: "=", maxSplits: 1, omittingEmptySubsequences: false)
-            let name = String(parts.first ?? "")
-            let value = parts.count == 2 ? String(parts[1]) : nil
-            guard let kind = allowed.first(where: { $0.0 == name })?.1 else {
+            let (name, value) = word.dropFirst(2).cut(at: "=")
+            guard let kind = allowed.first(where: { $0.key == name })?.value else {
                 throw DockerfileError(
-                    .syntax, "unknown flag: --\(name)" + GoText.hint(for: name, among: allowed.map(\.0)))
+                    .syntax, "unknown flag: --\(name)" + GoText.hint(for: name, among: allowed.map(\.key)))
             }
-            if case .list = kind {
-            } else if texts[name] != nil {
+            guard kind == .list || texts[name] == nil else {
                 throw DockerfileError(.syntax, "duplicate flag specified: --\(name)")
             }
             switch kind {
@@ -37,8 +36,7 @@ struct InstructionFlags {
         }
     }
 
-    func isGiven(_ name: String) -> Bool { texts[name] != nil }
-    func text(_ name: String) -> String { texts[name]?.last ?? "" }
+    func text(_ name: String, default fallback: String = "") -> String { texts[name]?.last ?? fallback }
     func list(_ name: String) -> [String] { texts[name] ?? [] }
     /// Returns nil if the flag is absent.
     func boolean(_ name: String) -> Bool? { texts[name].map { $0.last == "true" } }

@@ -1,4 +1,6 @@
 internal import GoFormats
+internal import LLB
+internal import OCI
 
 /// Parses raw instructions.
 ///
@@ -10,6 +12,8 @@ struct InstructionParser {
         "ADD", "ARG", "CMD", "COPY", "ENTRYPOINT", "ENV", "EXPOSE", "FROM", "HEALTHCHECK", "LABEL", "MAINTAINER",
         "ONBUILD", "RUN", "SHELL", "STOPSIGNAL", "USER", "VOLUME", "WORKDIR",
     ]
+    private static let namesWithFlags = ["ADD", "COPY", "FROM", "HEALTHCHECK", "RUN"]
+    private static let networks: [String: Pb_NetMode] = ["default": .unset, "none": .none, "host": .host]
 
     func failure(_ message: String) -> DockerfileError { DockerfileError(.syntax, message) }
 
@@ -19,34 +23,27 @@ struct InstructionParser {
     }
 
     private func body(_ raw: RawInstruction) throws(DockerfileError) -> Instruction.Body {
+        if Self.names.contains(raw.name), !Self.namesWithFlags.contains(raw.name) {
+            _ = try InstructionFlags(raw.flags, allowed: [:])
+        }
         switch raw.name {
         case "ARG": return .arg(try arguments(raw))
-        case "ENV":
+        case "ENV", "LABEL":
             let (pairs, isLegacy) = try self.pairs(raw)
-            return .env(pairs, isLegacy: isLegacy)
-        case "LABEL":
-            let (pairs, isLegacy) = try self.pairs(raw)
-            return .label(pairs, isLegacy: isLegacy)
+            return raw.name == "ENV" ? .env(pairs, isLegacy: isLegacy) : .label(pairs, isLegacy: isLegacy)
         case "RUN": return .run(try run(raw))
-        case "COPY": return .copy(try copy(raw))
-        case "ADD": return .copy(try add(raw))
+        case "COPY", "ADD": return .copy(try copy(raw))
         case "WORKDIR": return .workdir(try oneArgument(raw))
         case "USER": return .user(try oneArgument(raw))
         case "STOPSIGNAL": return .stopSignal(try oneArgument(raw))
         case "MAINTAINER": return .maintainer(try oneArgument(raw))
-        case "CMD":
-            try noFlags(raw)
-            return .cmd(try command(raw.arguments))
-        case "ENTRYPOINT":
-            try noFlags(raw)
-            return .entrypoint(try command(raw.arguments))
+        case "CMD": return .cmd(try command(raw.arguments))
+        case "ENTRYPOINT": return .entrypoint(try command(raw.arguments))
         case "EXPOSE":
-            try noFlags(raw)
             let ports = Self.words(raw.arguments)
             guard !ports.isEmpty else { throw atLeastOne(raw) }
             return .expose(ports)
         case "VOLUME":
-            try noFlags(raw)
             let volumes = try execForm(raw.arguments) ?? Self.words(raw.arguments)
             guard !volumes.isEmpty else { throw atLeastOne(raw) }
             guard !volumes.contains(where: \.trimmed.isEmpty) else {
@@ -54,7 +51,6 @@ struct InstructionParser {
             }
             return .volume(volumes.map { String($0.trimmed) })
         case "SHELL":
-            try noFlags(raw)
             guard case .strings(let words) = ExecForm.parse(raw.arguments) else {
                 throw failure("SHELL requires the arguments to be in JSON form")
             }
@@ -70,32 +66,23 @@ struct InstructionParser {
     }
 
     func stage(_ raw: RawInstruction) throws(DockerfileError) -> Stage {
-        let flags = try InstructionFlags(raw.flags, allowed: [("platform", .text)])
+        let flags = try InstructionFlags(raw.flags, allowed: ["platform": .text])
         let words = Self.words(raw.arguments)
         guard words.count == 1 || (words.count == 3 && words[1].lowercased() == "as") else {
             throw failure("FROM requires either one or three arguments")
         }
         let name = words.count == 3 ? words[2].lowercased() : ""
-        if words.count == 3 {
-            let isValid =
-                (name.utf8.first.map { (UInt8(ascii: "a")...UInt8(ascii: "z")).contains($0) } ?? false)
-                && name.utf8.allSatisfy {
-                    (UInt8(ascii: "a")...UInt8(ascii: "z")).contains($0)
-                        || (UInt8(ascii: "0")...UInt8(ascii: "9")).contains($0) || "-_.".utf8.contains($0)
-                }
-            guard isValid else {
-                throw failure(
-                    "invalid name for build stage: \(GoText.quoted(words[2])), "
-                        + "name can't start with a number or contain symbols")
-            }
+        let letters = "abcdefghijklmnopqrstuvwxyz"
+        guard name.utf8.prefix(1).allSatisfy(letters.utf8.contains),
+            name.utf8.allSatisfy((letters + "0123456789-_.").utf8.contains)
+        else {
+            throw failure(
+                "invalid name for build stage: \(GoText.quoted(words[2])), "
+                    + "name can't start with a number or contain symbols")
         }
         return Stage(
             name: name, baseName: words[0], platform: flags.text("platform"), original: raw.original,
             fromKeyword: raw.keyword, lines: raw.lines, comments: raw.comments)
-    }
-
-    func noFlags(_ raw: RawInstruction) throws(DockerfileError) {
-        _ = try InstructionFlags(raw.flags, allowed: [])
     }
 
     private func atLeastOne(_ raw: RawInstruction) -> DockerfileError {
@@ -103,24 +90,21 @@ struct InstructionParser {
     }
 
     private func oneArgument(_ raw: RawInstruction) throws(DockerfileError) -> String {
-        try noFlags(raw)
         guard !raw.arguments.isEmpty else { throw failure("\(raw.name) requires exactly one argument") }
         return raw.arguments
     }
 
     private func arguments(_ raw: RawInstruction) throws(DockerfileError) -> [Instruction.Argument] {
-        try noFlags(raw)
         let words = ShellWords.split(raw.arguments, escape: escape)
         guard !words.isEmpty else { throw atLeastOne(raw) }
         return try words.map { (word) throws(DockerfileError) in
-            let parts = word.split(separator: "=", maxSplits: 1, omittingEmptySubsequences: false).map(String.init)
-            guard !parts[0].isEmpty else { throw failure("ARG names can not be blank") }
-            return Instruction.Argument(name: parts[0], value: parts.count == 2 ? parts[1] : nil)
+            let (name, value) = word.cut(at: "=")
+            guard !name.isEmpty else { throw failure("ARG names can not be blank") }
+            return Instruction.Argument(name: name, value: value)
         }
     }
 
     private func pairs(_ raw: RawInstruction) throws(DockerfileError) -> ([Instruction.Pair], Bool) {
-        try noFlags(raw)
         let words = ShellWords.split(raw.arguments, escape: escape)
         guard let first = words.first else { throw atLeastOne(raw) }
         guard first.contains("=") else {
@@ -130,13 +114,12 @@ struct InstructionParser {
             return ([Instruction.Pair(key: String(key), value: String(value))], true)
         }
         let pairs = try words.map { (word) throws(DockerfileError) in
-            let parts = word.split(separator: "=", maxSplits: 1, omittingEmptySubsequences: false).map(String.init)
-            guard parts.count == 2 else {
+            guard case (let key, let value?) = word.cut(at: "=") else {
                 throw failure(
                     "Syntax error - can't find = in \(GoText.quoted(word)). Must be of the form: name=value")
             }
-            guard !parts[0].isEmpty else { throw failure("\(raw.name) names can not be blank") }
-            return Instruction.Pair(key: parts[0], value: parts[1])
+            guard !key.isEmpty else { throw failure("\(raw.name) names can not be blank") }
+            return Instruction.Pair(key: key, value: value)
         }
         return (pairs, false)
     }
@@ -158,14 +141,14 @@ struct InstructionParser {
 
     private func run(_ raw: RawInstruction) throws(DockerfileError) -> Instruction.Run {
         let flags = try InstructionFlags(
-            raw.flags, allowed: [("mount", .list), ("network", .text), ("security", .text), ("device", .list)])
+            raw.flags, allowed: ["mount": .list, "network": .text, "security": .text, "device": .list])
         let command = try command(raw.arguments)
         guard !command.words.isEmpty else { throw atLeastOne(raw) }
-        let networkName = flags.isGiven("network") ? flags.text("network") : "default"
-        guard let network = Instruction.Network(rawValue: networkName) else {
+        let networkName = flags.text("network", default: "default")
+        guard let network = Self.networks[networkName] else {
             throw failure("invalid network mode \(GoText.quoted(networkName))")
         }
-        let security = flags.isGiven("security") ? flags.text("security") : "sandbox"
+        let security = flags.text("security", default: "sandbox")
         guard ["sandbox", "insecure"].contains(security) else {
             throw failure("security \(GoText.quoted(security)) is not valid")
         }
@@ -173,27 +156,28 @@ struct InstructionParser {
         for text in flags.list("mount") { _ = try RunMount.sourceName(in: text) }
         return Instruction.Run(
             command: command, heredocs: raw.heredocs, mountTexts: flags.list("mount"), network: network,
-            isInsecure: security == "insecure",
+            security: security == "insecure" ? .insecure : .sandbox,
             devices: try flags.list("device").map { (text) throws(DockerfileError) in try device(text) })
     }
 
     /// Parses `vendor/class=device[,required]`.
     ///
     /// The device name itself contains an equals sign.
-    private func device(_ text: String) throws(DockerfileError) -> Instruction.Device {
-        var device = Instruction.Device(name: "", isRequired: false)
+    private func device(_ text: String) throws(DockerfileError) -> Pb_CDIDevice {
+        var device = Pb_CDIDevice()
+        device.optional = true
         for field in try RunMount.fields(of: text) {
-            let parts = field.split(separator: "=", maxSplits: 1, omittingEmptySubsequences: false).map(String.init)
-            let key = parts[0].lowercased()
-            switch key {
-            case "required":
-                guard let value = GoBool.parse(parts.count == 2 ? parts[1] : "true") else {
-                    throw failure("invalid value for \(key): \(parts[1])")
+            let (name, value) = field.cut(at: "=")
+            let key = name.lowercased()
+            switch (key, value) {
+            case ("required", _):
+                guard let isRequired = GoBool.parse(value ?? "true") else {
+                    throw failure("invalid value for \(key): \(value ?? "")")
                 }
-                device.isRequired = value
-            case "name" where parts.count == 2:
+                device.optional = !isRequired
+            case ("name", let value?):
                 guard device.name.isEmpty else { throw failure("device name already set to \(device.name)") }
-                device.name = parts[1]
+                device.name = value
             default:
                 guard device.name.isEmpty else {
                     throw failure(
@@ -207,7 +191,6 @@ struct InstructionParser {
     }
 
     private func onBuild(_ raw: RawInstruction) throws(DockerfileError) -> String {
-        try noFlags(raw)
         guard !raw.arguments.isEmpty else { throw atLeastOne(raw) }
         let trigger = raw.arguments.prefix { !$0.isWhitespace }.uppercased()
         if trigger == "ONBUILD" { throw failure("Chaining ONBUILD via `ONBUILD ONBUILD` isn't allowed") }
@@ -231,40 +214,28 @@ struct InstructionParser {
         text.split(whereSeparator: \.isWhitespace).map(String.init)
     }
 
-    func copy(_ raw: RawInstruction) throws(DockerfileError) -> Instruction.Copy {
-        let flags = try InstructionFlags(
-            raw.flags,
-            allowed: [
-                ("chown", .text), ("from", .text), ("chmod", .text), ("link", .boolean), ("parents", .boolean),
-                ("exclude", .list),
-            ])
-        var copy = try sources(raw, isAdd: false)
+    private static let copyFlags: KeyValuePairs<String, InstructionFlags.Kind> = [
+        "chown": .text, "from": .text, "chmod": .text, "link": .boolean, "parents": .boolean, "exclude": .list,
+    ]
+    private static let addFlags: KeyValuePairs<String, InstructionFlags.Kind> = [
+        "chown": .text, "chmod": .text, "link": .boolean, "keep-git-dir": .boolean, "checksum": .text,
+        "unpack": .boolean, "exclude": .list,
+    ]
+
+    private func copy(_ raw: RawInstruction) throws(DockerfileError) -> Instruction.Copy {
+        let isAdd = raw.name == "ADD"
+        let flags = try InstructionFlags(raw.flags, allowed: isAdd ? Self.addFlags : Self.copyFlags)
+        var copy = try sources(raw, isAdd: isAdd)
         copy.from = flags.text("from")
-        copy.keepsParents = flags.boolean("parents") ?? false
-        common(flags, &copy)
-        return copy
-    }
-
-    func add(_ raw: RawInstruction) throws(DockerfileError) -> Instruction.Copy {
-        let flags = try InstructionFlags(
-            raw.flags,
-            allowed: [
-                ("chown", .text), ("chmod", .text), ("link", .boolean), ("keep-git-dir", .boolean), ("checksum", .text),
-                ("unpack", .boolean), ("exclude", .list),
-            ])
-        var copy = try sources(raw, isAdd: true)
-        copy.checksum = flags.text("checksum")
-        copy.keepsGitDirectory = flags.boolean("keep-git-dir")
-        copy.unpacks = flags.boolean("unpack")
-        common(flags, &copy)
-        return copy
-    }
-
-    private func common(_ flags: InstructionFlags, _ copy: inout Instruction.Copy) {
         copy.owner = flags.text("chown")
         copy.mode = flags.text("chmod")
         copy.isLinked = flags.boolean("link") ?? false
+        copy.keepsParents = flags.boolean("parents") ?? false
         copy.excludes = flags.list("exclude")
+        copy.checksum = flags.text("checksum")
+        copy.keepsGitDirectory = flags.boolean("keep-git-dir")
+        copy.unpacks = flags.boolean("unpack")
+        return copy
     }
 
     private func sources(_ raw: RawInstruction, isAdd: Bool) throws(DockerfileError) -> Instruction.Copy {
@@ -296,24 +267,22 @@ struct InstructionParser {
     /// The shortest health check interval that Docker Engine accepts, in nanoseconds.
     private static let intervalMin: Int64 = 1_000_000
 
-    func healthcheck(_ raw: RawInstruction) throws(DockerfileError) -> Instruction.Healthcheck {
+    /// Zero values select the runtime's default and are omitted.
+    private func healthcheck(_ raw: RawInstruction) throws(DockerfileError) -> ImageConfig.Healthcheck {
         let flags = try InstructionFlags(
             raw.flags,
-            allowed: [
-                ("interval", .text), ("timeout", .text), ("start-period", .text), ("start-interval", .text),
-                ("retries", .text),
-            ])
+            allowed: ["interval": .text, "timeout": .text, "start-period": .text, "start-interval": .text, "retries": .text])
         let kind = raw.arguments.prefix { !$0.isWhitespace }
         let rest = String(raw.arguments.dropFirst(kind.count).trimmed)
         switch kind.uppercased() {
         case "": throw failure("HEALTHCHECK requires at least one argument")
         case "NONE":
             guard rest.isEmpty else { throw failure("HEALTHCHECK NONE takes no arguments") }
-            return Instruction.Healthcheck(test: ["NONE"])
+            return ImageConfig.Healthcheck(test: ["NONE"])
         case "CMD":
             let command = try command(rest)
             guard !command.words.isEmpty else { throw failure("Missing command after HEALTHCHECK CMD") }
-            var health = Instruction.Healthcheck(test: [command.isShellForm ? "CMD-SHELL" : "CMD"] + command.words)
+            var health = ImageConfig.Healthcheck(test: [command.isShellForm ? "CMD-SHELL" : "CMD"] + command.words)
             health.interval = try duration(flags, "interval")
             health.timeout = try duration(flags, "timeout")
             health.startPeriod = try duration(flags, "start-period")
@@ -323,20 +292,20 @@ struct InstructionParser {
                 guard let count = Int(retries), count >= 0 else {
                     throw failure("--retries must be a whole number and not negative (got \(retries))")
                 }
-                health.retries = count
+                health.retries = count == 0 ? nil : count
             }
             return health
         default: throw failure("Unknown type \(GoText.quoted(kind.uppercased())) in HEALTHCHECK (try CMD)")
         }
     }
 
-    private func duration(_ flags: InstructionFlags, _ name: String) throws(DockerfileError) -> Int64 {
+    private func duration(_ flags: InstructionFlags, _ name: String) throws(DockerfileError) -> Int64? {
         let text = flags.text(name)
-        guard !text.isEmpty else { return 0 }
+        guard !text.isEmpty else { return nil }
         guard let value = GoDuration.nanoseconds(text) else { throw failure("invalid duration \(GoText.quoted(text))") }
         guard value >= 0, value == 0 || value >= Self.intervalMin else {
             throw failure("Interval \(GoText.quoted(name)) cannot be less than 1ms")
         }
-        return value
+        return value == 0 ? nil : value
     }
 }

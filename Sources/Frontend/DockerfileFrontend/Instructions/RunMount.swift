@@ -1,13 +1,10 @@
 internal import GoFormats
+internal import LLB
 
 /// One `--mount` of RUN.
 struct RunMount: Hashable, Sendable {
     enum Kind: String, CaseIterable, Hashable, Sendable {
         case bind, cache, tmpfs, secret, ssh
-    }
-
-    enum Sharing: String, CaseIterable, Hashable, Sendable {
-        case shared, `private`, locked
     }
 
     var kind = Kind.bind
@@ -16,7 +13,7 @@ struct RunMount: Hashable, Sendable {
     var target = ""
     var isReadOnly = true
     var id = ""
-    var sharing: Sharing?
+    var sharing: Pb_CacheSharingOpt?
     var isRequired = false
     /// The size of a tmpfs in bytes; 0 means unlimited.
     var size: Int64 = 0
@@ -26,6 +23,12 @@ struct RunMount: Hashable, Sendable {
     /// The environment variable that receives a secret.
     var env: String?
 
+    /// The name of a secret: its source, else its ID, else the name of its target.
+    var secretID: String { source.nonEmpty ?? id.nonEmpty ?? GoPath.base(target) }
+
+    private static let sharingModes: KeyValuePairs<String, Pb_CacheSharingOpt> = [
+        "shared": .shared, "private": .private, "locked": .locked,
+    ]
     private static let keys = [
         "type", "from", "source", "src", "target", "dst", "destination", "readonly", "ro", "readwrite", "rw",
         "required",
@@ -38,24 +41,18 @@ struct RunMount: Hashable, Sendable {
     init(_ text: String, expand: (String) throws(DockerfileError) -> String) throws(DockerfileError) {
         var explicitReadOnly: Bool?
         for field in try Self.fields(of: text) {
-            let parts = field.split(separator: "=", maxSplits: 1, omittingEmptySubsequences: false).map(String.init)
-            let key = parts[0].lowercased()
-            guard parts.count == 2 else {
-                switch key {
-                case "readonly", "ro": explicitReadOnly = true
-                case "readwrite", "rw": explicitReadOnly = false
-                case "required": try require(true)
-                default:
-                    throw Self.failure("invalid field '\(field)' must be a key=value pair")
-                }
-                continue
-            }
-            let value = try expand(parts[1])
+            let (name, written) = field.cut(at: "=")
+            let key = name.lowercased()
+            let value = try written.map(expand)
             switch key {
-            case "readonly", "ro": explicitReadOnly = try Self.boolean(value, key)
-            case "readwrite", "rw": explicitReadOnly = try !Self.boolean(value, key)
-            case "required": try require(try Self.boolean(value, key))
-            default: try set(key, value, field: field)
+            case "readonly", "ro": explicitReadOnly = try Self.boolean(value ?? "true", key)
+            case "readwrite", "rw": explicitReadOnly = try !Self.boolean(value ?? "true", key)
+            case "required":
+                isRequired = try Self.boolean(value ?? "true", key)
+                guard kind == .secret || kind == .ssh else { throw unexpected(key) }
+            default:
+                guard let value else { throw Self.failure("invalid field '\(field)' must be a key=value pair") }
+                try set(key, value, field: field)
             }
         }
         isReadOnly = explicitReadOnly ?? !(kind == .cache || kind == .tmpfs)
@@ -72,11 +69,6 @@ struct RunMount: Hashable, Sendable {
             }
         }
         return name
-    }
-
-    private mutating func require(_ value: Bool) throws(DockerfileError) {
-        guard kind == .secret || kind == .ssh else { throw unexpected("required") }
-        isRequired = value
     }
 
     private func unexpected(_ key: String) -> DockerfileError {
@@ -97,10 +89,10 @@ struct RunMount: Hashable, Sendable {
         case "target", "dst", "destination": target = value
         case "id": id = value
         case "sharing":
-            guard let parsed = Sharing(rawValue: value.lowercased()) else {
+            guard let parsed = Self.sharingModes.first(where: { $0.key == value.lowercased() })?.value else {
                 throw Self.failure(
                     "unsupported sharing value \(GoText.quoted(value))"
-                        + GoText.hint(for: value, among: Sharing.allCases.map(\.rawValue)))
+                        + GoText.hint(for: value, among: Self.sharingModes.map(\.key)))
             }
             sharing = parsed
         case "mode":
