@@ -6,9 +6,10 @@ package struct DockerfileBuild {
     /// The supported release of `docker/dockerfile`, as reported to clients and in provenance.
     package static let version = "1.26"
 
-    private let options: DockerfileOptions
-    private let environment: any FrontendEnvironment
-    private let inputs: [String: Pb_Definition]
+    private let loader: ContextLoader
+    private let loaded: ContextLoader.Loaded
+
+    private var options: DockerfileOptions { loader.options }
 
     /// Creates an LLB definition for each requested platform, without running any step.
     ///
@@ -21,9 +22,8 @@ package struct DockerfileBuild {
     package static func run(
         attributes: [String: String], environment: any FrontendEnvironment, inputs: [String: Pb_Definition]
     ) async throws -> FrontendOutput {
-        let build = DockerfileBuild(
-            options: try DockerfileOptions(attributes), environment: environment, inputs: inputs)
-        return try await build.run()
+        let loader = ContextLoader(options: try DockerfileOptions(attributes), environment: environment, inputs: inputs)
+        return try await DockerfileBuild(loader: loader, loaded: try await loader.load()).run()
     }
 
     /// Validates the attributes of a request without its Dockerfile.
@@ -35,32 +35,28 @@ package struct DockerfileBuild {
     }
 
     private func run() async throws -> FrontendOutput {
-        let loader = ContextLoader(options: options, environment: environment, inputs: inputs)
-        let loaded = try await loader.load()
         do {
             try await rejectPolicy(beside: loaded.dockerfile)
             // Check this first: another frontend may support subrequests and capabilities that this one lacks.
             try checkSyntax(loaded.dockerfile.bytes)
             try DockerfileOptions.checkCapabilities(options.attributes, includingForwarded: true)
             let request = try Subrequest.of(options)
-            return request == .describe ? try Subrequest.description() : try await answer(request, loader, loaded)
+            return request == .describe ? try Subrequest.description() : try await answer(request)
         } catch var error as DockerfileError {
             error.source = loaded.dockerfile
             throw error
         }
     }
 
-    private func answer(
-        _ request: Subrequest?, _ loader: ContextLoader, _ loaded: ContextLoader.Loaded
-    ) async throws -> FrontendOutput {
+    private func answer(_ request: Subrequest?) async throws -> FrontendOutput {
         guard request != .targets else {
             return try Subrequest.targets(try ParsedDockerfile(loaded.dockerfile.bytes), loaded.dockerfile)
         }
         // A check covers all stages unless a target is set.
         let isCheck = request == .lint
-        var linter = try linter(loaded, coversAllStages: isCheck && options.target.isEmpty)
+        var linter = try linter(coversAllStages: isCheck && options.target.isEmpty)
         do {
-            let (output, last) = try await convert(loader, loaded, request == nil ? options.platforms : [], &linter)
+            let (output, last) = try await convert(request == nil ? options.platforms : [], &linter)
             switch request {
             case .outline:
                 let target = last.stages.plans[last.stages.target]
@@ -73,7 +69,7 @@ package struct DockerfileBuild {
             guard !isCheck else {
                 return try Subrequest.lint(linter.violations, failure: error, source: loaded.dockerfile)
             }
-            error.warnings = linter.violations.map { warning($0, loaded) }
+            error.warnings = linter.violations.map { warning($0) }
             throw error
         }
     }
@@ -82,7 +78,7 @@ package struct DockerfileBuild {
     private func rejectPolicy(beside source: DockerfileSource) async throws {
         let name = source.filename + ".rego"
         guard options.attributes["peerbuild.refuse-policy"] != nil,
-            try await environment.readFile(name, in: source.definition) != nil
+            try await loader.environment.readFile(name, in: source.definition) != nil
         else { return }
         throw DockerfileError(
             .invalidAttribute,
@@ -106,9 +102,7 @@ package struct DockerfileBuild {
         }
     }
 
-    private func linter(
-        _ loaded: ContextLoader.Loaded, coversAllStages: Bool
-    ) throws(DockerfileError) -> Linter {
+    private func linter(coversAllStages: Bool) throws(DockerfileError) -> Linter {
         let given = options.buildArguments["BUILDKIT_DOCKERFILE_CHECK"]
         let written = try LineReader.directives(loaded.dockerfile.bytes)
         do throws(DockerfileError) {
@@ -123,14 +117,14 @@ package struct DockerfileBuild {
     ///
     /// `linter` keeps its violations even if this throws.
     private func convert(
-        _ loader: ContextLoader, _ loaded: ContextLoader.Loaded, _ wanted: [Platform], _ linter: inout Linter
+        _ wanted: [Platform], _ linter: inout Linter
     ) async throws -> (output: FrontendOutput, last: PlatformConversion) {
         let read = try LineReader.read(loaded.dockerfile.bytes)
         let file = try ParsedDockerfile(read, &linter)
-        let platforms = wanted.isEmpty ? [environment.buildPlatforms.first ?? .host] : wanted
+        let platforms = wanted.isEmpty ? [loader.environment.buildPlatforms.first ?? .host] : wanted
         var output = FrontendOutput(results: [], isMultiPlatform: options.isMultiPlatform, metadata: [:], warnings: [])
         var conversion = PlatformConversion(
-            file: file, options: options, loader: loader, loaded: loaded, target: platforms[0],
+            file: file, loader: loader, loaded: loaded, target: platforms[0],
             isImplicitTarget: wanted.isEmpty, linter: linter, images: ResolvedImages())
         defer { linter = conversion.draft.linter }
         output.results.append(try await conversion.convert())
@@ -138,13 +132,13 @@ package struct DockerfileBuild {
             var silent = conversion.draft.linter
             silent.isSilent = true
             var other = PlatformConversion(
-                file: file, options: options, loader: loader, loaded: loaded, target: platform,
+                file: file, loader: loader, loaded: loaded, target: platform,
                 isImplicitTarget: false, linter: silent, images: conversion.images)
             output.results.append(try await other.convert())
             conversion.images = other.images
         }
-        output.metadata = ResultMetadata.of(output.results, isMultiPlatform: options.isMultiPlatform)
-        output.warnings = conversion.draft.linter.violations.map { warning($0, loaded) }
+        output.describeResults()
+        output.warnings = conversion.draft.linter.violations.map { warning($0) }
         output.warnings += unknownNoCacheStages(of: file).map { name in
             FrontendWarning(
                 vertex: loaded.vertex,
@@ -161,7 +155,7 @@ package struct DockerfileBuild {
         return (options.noCacheStages ?? []).filter { !names.contains($0.lowercased()) }
     }
 
-    private func warning(_ violation: Linter.Violation, _ loaded: ContextLoader.Loaded) -> FrontendWarning {
+    private func warning(_ violation: Linter.Violation) -> FrontendWarning {
         let line = violation.lines.first?.start ?? 0
         return FrontendWarning(
             vertex: loaded.vertex, short: "\(violation.rule.rawValue): \(violation.message) (line \(line))",

@@ -127,21 +127,22 @@ struct ContextLoader {
         _ context: ContextSource
     ) async throws -> (DockerfileSource, Digest, ignore: [UInt8]?) {
         var builder = DefinitionBuilder()
-        let edge: DefinitionBuilder.Edge?
         var names = [options.filename]
         let label = "[internal] load build definition from \(GoPath.base(options.filename))"
         let isLocal = options.attributes["dockerfilekey"] != nil
+        var origin: ContextSource?
         if let named = options.attributes["context:dockerfile"] {
-            edge = try await source(named, name: "dockerfile").add(
-                to: &builder, name: label, hint: "dockerfile", excludes: [], sessionID: environment.sessionID)
+            origin = try await source(named, name: "dockerfile")
         } else if !isLocal, let input = inputs["dockerfile"], options.contextAddress.isEmpty {
-            edge = try ContextSource.definition(try Self.checked(input)).add(
-                to: &builder, name: label, hint: "dockerfile", excludes: [], sessionID: environment.sessionID)
-        } else if case .file = context, !isLocal {
-            names = [ContextSource.fileName]
-            edge = try add(context, to: &builder, label)
+            origin = .definition(try Self.checked(input))
         } else if !isLocal, context.isRemote {
-            edge = try add(context, to: &builder, label)
+            origin = context
+            if case .file = context { names = [ContextSource.fileName] }
+        }
+        let edge: DefinitionBuilder.Edge?
+        if let origin {
+            edge = try origin.add(
+                to: &builder, name: label, hint: "dockerfile", excludes: [], sessionID: environment.sessionID)
         } else {
             var follow = [options.filename, options.filename + ".dockerignore"]
             if options.filename == "Dockerfile" { follow.append("dockerfile") }
@@ -150,7 +151,7 @@ struct ContextLoader {
                 sessionID: sessionID(for: options.dockerfileName),
                 attributes: ["local.followpaths": follow.json.text, "local.differ": "none"])
         }
-        if options.filename == "Dockerfile", names == ["Dockerfile"] { names.append("dockerfile") }
+        if names == ["Dockerfile"] { names.append("dockerfile") }
         guard let edge else { throw missing() }
         let definition = try builder.definition(of: edge)
         let vertex = try builder.digest(of: edge)
@@ -161,12 +162,6 @@ struct ContextLoader {
             return (DockerfileSource(filename: displayText, bytes: bytes, definition: definition), vertex, ignore)
         }
         throw missing()
-    }
-
-    private func add(
-        _ context: ContextSource, to builder: inout DefinitionBuilder, _ label: String
-    ) throws(DockerfileError) -> DefinitionBuilder.Edge? {
-        try context.add(to: &builder, name: label, hint: "dockerfile", excludes: [], sessionID: environment.sessionID)
     }
 
     private func missing() -> DockerfileError {

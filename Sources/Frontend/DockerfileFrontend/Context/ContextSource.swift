@@ -29,8 +29,7 @@ enum ContextSource: Sendable {
             return builder.addLocal(
                 directory, name: name, hint: hint, sessionID: sessionID,
                 attributes: excludes.isEmpty ? [:] : ["local.excludepatterns": excludes.json.text])
-        case .git(let reference):
-            return builder.addSource(reference.identifier, reference.attributes(keepsGitDirectory: false), name: name)
+        case .git(let reference): return builder.add(.source(reference.source()), metadata: .named(name))
         case .file(let url): return Self.addFile(url, to: &builder)
         case .archive(let url):
             return builder.addUnpacked(Self.fileName, of: Self.addFile(url, to: &builder), name: name)

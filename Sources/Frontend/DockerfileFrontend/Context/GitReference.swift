@@ -1,4 +1,5 @@
 internal import GoFormats
+internal import LLB
 
 /// A Git repository URL with the options from its fragment and query.
 struct GitReference: Hashable, Sendable {
@@ -19,23 +20,17 @@ struct GitReference: Hashable, Sendable {
     ///
     /// Throws for an invalid query, so that a mistyped repository URL is not downloaded as a file.
     init?(_ text: String) throws(DockerfileError) {
-        var rest = text[...]
-        let isShort = rest.hasPrefix("github.com/")
-        if isShort { rest = "https://" + rest }
-        let fragment = Self.cut(&rest, at: "#")
-        let query = Self.cut(&rest, at: "?")
-        guard isShort || Self.isRemote(String(rest)) else { return nil }
-        remote = String(rest)
-        if let fragment {
-            let parts = fragment.split(separator: ":", maxSplits: 1, omittingEmptySubsequences: false)
-            ref = String(parts[0])
-            if parts.count == 2 { directory = String(parts[1]) }
-        }
+        let isShort = text.hasPrefix("github.com/")
+        let (address, fragment) = (isShort ? "https://" + text : text).cut(at: "#")
+        let (remote, query) = address.cut(at: "?")
+        guard isShort || Self.isRemote(remote) else { return nil }
+        self.remote = remote
+        if let parts = fragment?.cut(at: ":") { (ref, directory) = (parts.before, parts.after ?? "") }
         var values: [String: String] = [:]
         for item in query?.split(separator: "&") ?? [] {
-            let parts = item.split(separator: "=", maxSplits: 1, omittingEmptySubsequences: false).map(String.init)
-            guard values.updateValue(parts.count == 2 ? parts[1] : "", forKey: parts[0]) == nil else {
-                throw Self.failure("query \(GoText.quoted(parts[0])) has multiple values")
+            let (key, value) = item.cut(at: "=")
+            guard values.updateValue(value ?? "", forKey: key) == nil else {
+                throw Self.failure("query \(GoText.quoted(key)) has multiple values")
             }
         }
         for key in values.keys.sorted() { try read(key, values[key] ?? "") }
@@ -49,6 +44,12 @@ struct GitReference: Hashable, Sendable {
         guard !value.isEmpty || flags.contains(key) else {
             throw Self.failure("query \(GoText.quoted(key)) has no value")
         }
+        func flag() throws(DockerfileError) -> Bool {
+            guard let flag = value.isEmpty ? true : GoBool.parse(value) else {
+                throw Self.failure("invalid \(key) value: \(GoText.quoted(value))")
+            }
+            return flag
+        }
         switch key {
         case "ref": try Self.set(&ref, value, "ref")
         // Use the full ref, because a name can be both a branch and a tag.
@@ -57,15 +58,9 @@ struct GitReference: Hashable, Sendable {
         case "subdir": try Self.set(&directory, value, "subdir")
         case "checksum", "commit": checksum = value
         case "mtime" where ["checkout", "commit"].contains(value): fileTimes = value
-        case _ where flags.contains(key):
-            guard let flag = value.isEmpty ? true : GoBool.parse(value) else {
-                throw Self.failure("invalid \(key) value: \(GoText.quoted(value))")
-            }
-            switch key {
-            case "keep-git-dir": keepsGitDirectory = flag
-            case "submodules": includesSubmodules = flag
-            default: fetchesByCommit = flag
-            }
+        case "keep-git-dir": keepsGitDirectory = try flag()
+        case "submodules": includesSubmodules = try flag()
+        case "fetch-by-commit": fetchesByCommit = try flag()
         case "mtime": throw Self.failure("invalid \(key) value: \(GoText.quoted(value))")
         default:
             let known = flags + ["ref", "branch", "tag", "subdir", "checksum", "commit", "mtime"]
@@ -78,12 +73,6 @@ struct GitReference: Hashable, Sendable {
             throw Self.failure("\(name) conflicts: \(GoText.quoted(location)) vs \(GoText.quoted(value))")
         }
         location = value
-    }
-
-    private static func cut(_ text: inout Substring, at mark: Character) -> Substring? {
-        guard let index = text.firstIndex(of: mark) else { return nil }
-        defer { text = text[..<index] }
-        return text[text.index(after: index)...]
     }
 
     private static func isRemote(_ text: String) -> Bool {
@@ -115,8 +104,8 @@ struct GitReference: Hashable, Sendable {
         return text
     }
 
-    /// The attributes of the source op.
-    func attributes(keepsGitDirectory: Bool) -> [String: String] {
+    /// Returns the source op; the URL's own `keep-git-dir` overrides the argument.
+    func source(keepsGitDirectory: Bool = false) -> Pb_SourceOp {
         var result = ["git.fullurl": remote]
         if self.keepsGitDirectory ?? keepsGitDirectory { result["git.keepgitdir"] = "true" }
         if includesSubmodules == false { result["git.skipsubmodules"] = "true" }
@@ -129,6 +118,6 @@ struct GitReference: Hashable, Sendable {
             result["git.authtokensecret"] = "GIT_AUTH_TOKEN"
             result["git.authheadersecret"] = "GIT_AUTH_HEADER"
         }
-        return result
+        return Pb_SourceOp(identifier, result)
     }
 }

@@ -18,13 +18,12 @@ package struct SBOMRequest: Hashable, Sendable {
         guard let text = Self.names.lazy.compactMap({ attributes[$0] }).first else { return nil }
         var generator = Self.standardGenerator
         for field in text.isEmpty ? [] : try RunMount.fields(of: text) {
-            let pair = field.split(separator: "=", maxSplits: 1, omittingEmptySubsequences: false).map(String.init)
-            let value = pair.count == 2 ? pair[1] : ""
-            switch pair[0] {
-            case "generator": generator = value
+            let (key, value) = field.cut(at: "=")
+            switch key {
+            case "generator": generator = value ?? ""
             case "type": continue  // Clients repeat the type.
-            case "disabled" where GoBool.parse(value) == true: return nil
-            default: parameters[pair[0]] = value
+            case "disabled" where value.flatMap(GoBool.parse) == true: return nil
+            default: parameters[key] = value ?? ""
             }
         }
         guard !generator.isEmpty else {

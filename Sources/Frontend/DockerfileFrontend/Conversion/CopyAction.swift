@@ -7,23 +7,20 @@ extension Instruction.Copy {
     ///
     /// `directory` is the working directory.
     func action(in directory: String) throws(DockerfileError) -> Pb_FileActionCopy {
-        var action = Pb_FileActionCopy()
-        action.dest = GoPath.resolve(destination, in: directory)
+        var action = Pb_FileActionCopy(from: "", to: GoPath.resolve(destination, in: directory))
         let isDirectory = destination.isEmpty || destination == "." || destination.hasSuffix("/")
         if isDirectory, action.dest != "/" { action.dest += "/" }
-        action.mode = -1
         if !mode.isEmpty {
             if let number = Int32(mode, radix: 8) {
                 guard (0...0o7777).contains(number) else { throw invalidMode }
                 action.mode = number
             } else {
-                guard SymbolicMode.isValid(mode) else { throw invalidMode }
+                guard Self.isSymbolicMode(mode) else { throw invalidMode }
                 action.mode = 0
                 action.modeStr = mode
             }
         }
         action.createDestPath = true
-        action.timestamp = -1
         action.excludePatterns = excludes
         return action
     }
@@ -104,11 +101,9 @@ extension Instruction.Copy {
         for content in contents { text += " <<" + content.name }
         return text + " " + destination
     }
-}
 
-/// Symbolic modes of `--chmod`, such as `u=rwX,go-w`.
-enum SymbolicMode {
-    static func isValid(_ text: String) -> Bool {
+    /// Returns whether the text is a symbolic mode of `--chmod`, such as `u=rwX,go-w`.
+    private static func isSymbolicMode(_ text: String) -> Bool {
         let clauses = text.split(separator: ",", omittingEmptySubsequences: false)
         return clauses.allSatisfy { clause in
             let rest = clause.drop { "ugoa".contains($0) }

@@ -1,4 +1,5 @@
 internal import FoundationEssentials
+internal import GoFormats
 internal import LLB
 internal import OCI
 
@@ -28,6 +29,17 @@ extension Pb_SourceOp {
     }
 }
 
+extension Pb_FileActionCopy {
+    /// Creates a copy that keeps modes and timestamps.
+    init(from source: String, to destination: String) {
+        self.init()
+        src = source
+        dest = destination
+        mode = -1
+        timestamp = -1
+    }
+}
+
 extension DefinitionBuilder {
     mutating func addSource(
         _ identifier: String, _ attributes: [String: String], name: String, platform: Platform? = nil,
@@ -51,11 +63,7 @@ extension DefinitionBuilder {
     ///
     /// A file that is not an archive is copied unchanged.
     mutating func addUnpacked(_ archive: String, of source: Edge, name: String) -> Edge {
-        var copy = Pb_FileActionCopy()
-        copy.src = "/" + archive
-        copy.dest = "/"
-        copy.mode = -1
-        copy.timestamp = -1
+        var copy = Pb_FileActionCopy(from: "/" + archive, to: "/")
         copy.attemptUnpackDockerCompatibility = true
         copy.createDestPath = true
         return addFile([.copy(copy, source: source)], over: nil, metadata: .named(name))
@@ -83,23 +91,22 @@ extension DefinitionBuilder {
         }
         var op = Pb_FileOp()
         // User and group names are looked up in the base.
-        let accounts: Int64 = base == nil ? -1 : 0
+        let baseInput: Int64 = base == nil ? -1 : 0
         for (index, step) in steps.enumerated() {
             var action = Pb_FileAction()
-            let baseInput = index > 0 ? Int64(inputs.count + index - 1) : base == nil ? -1 : 0
-            action.input = baseInput
+            action.input = index > 0 ? Int64(inputs.count + index - 1) : baseInput
             action.secondaryInput = -1
             action.output = index == steps.count - 1 ? 0 : -1
             switch step {
             case .copy(var copy, let source):
                 action.secondaryInput = source.flatMap { inputs.firstIndex(of: $0) }.map(Int64.init) ?? -1
-                if copy.hasOwner { copy.owner.setNameInput(accounts) }
+                if copy.hasOwner { copy.owner.setNameInput(baseInput) }
                 action.action = .copy(copy)
             case .makeFile(var file):
-                if file.hasOwner { file.owner.setNameInput(accounts) }
+                if file.hasOwner { file.owner.setNameInput(baseInput) }
                 action.action = .mkfile(file)
             case .makeDirectory(var directory):
-                if directory.hasOwner { directory.owner.setNameInput(accounts) }
+                if directory.hasOwner { directory.owner.setNameInput(baseInput) }
                 action.action = .mkdir(directory)
             }
             op.actions.append(action)
@@ -114,9 +121,9 @@ extension Pb_ChownOpt {
     /// Numbers are IDs, `root` is 0, and other names are looked up in the destination.
     init(_ text: String) {
         self.init()
-        let parts = text.split(separator: ":", maxSplits: 1, omittingEmptySubsequences: false).map(String.init)
-        user = Self.option(parts[0])
-        if parts.count == 2 { group = Self.option(parts[1]) }
+        let (userName, groupName) = text.cut(at: ":")
+        user = Self.option(userName)
+        if let groupName { group = Self.option(groupName) }
     }
 
     private static func option(_ name: String) -> Pb_UserOpt {

@@ -16,8 +16,8 @@ struct FromResolver {
         }
         var plan = StagePlan(
             baseName: base.text, name: stage.name, displayName: stage.name.isEmpty ? "stage-\(number)" : stage.name,
-            isStage: true, original: stage.original, lines: stage.lines, escape: globals.escape)
-        plan.comments = stage.comments
+            isStage: true, original: stage.original, lines: stage.lines, comments: stage.comments,
+            variables: StageVariables(escape: globals.escape))
         plan.ignoresCache = options.ignoresCache(stage: [stage.name, plan.displayName])
         plan.outline.used = Set(base.used)
         if !stage.platform.isEmpty { plan.platform = try platform(of: stage, &plan.outline.used, &linter) }

@@ -5,30 +5,29 @@ internal import OCI
 
 /// Converts a parsed Dockerfile to the LLB of one target platform.
 ///
-/// First `BaseLoader` resolves the images of the required stages. Then `StageConversion` converts the instructions,
+/// First `loadBases` resolves the images of the required stages. Then `StageConversion` converts the instructions,
 /// without I/O.
 struct PlatformConversion {
     private let file: ParsedDockerfile
-    private let options: DockerfileOptions
-    private let loader: ContextLoader
+    let options: DockerfileOptions
+    let loader: ContextLoader
     private let loaded: ContextLoader.Loaded
-    private let target: Platform
+    let target: Platform
     /// Whether the client set no platform, so that a base image may determine it.
-    private let isImplicitTarget: Bool
+    let isImplicitTarget: Bool
 
     /// Shared by all platforms of a build, so that a tag is resolved consistently.
     var images: ResolvedImages
-    private(set) var draft: LLBDraft
-    private(set) var stages: StageGraph
+    var draft: LLBDraft
+    var stages: StageGraph
     private var globals: GlobalArguments
-    private var contextEdge: DefinitionBuilder.Edge?
 
     init(
-        file: ParsedDockerfile, options: DockerfileOptions, loader: ContextLoader, loaded: ContextLoader.Loaded,
-        target: Platform, isImplicitTarget: Bool, linter: Linter, images: ResolvedImages
+        file: ParsedDockerfile, loader: ContextLoader, loaded: ContextLoader.Loaded, target: Platform,
+        isImplicitTarget: Bool, linter: Linter, images: ResolvedImages
     ) {
         self.file = file
-        self.options = options
+        options = loader.options
         self.loader = loader
         self.loaded = loaded
         self.target = target
@@ -42,17 +41,16 @@ struct PlatformConversion {
 
     mutating func convert() async throws -> FrontendOutput.PlatformResult {
         let context = try addContext()
-        contextEdge = context.edge
         try globals.read(file, &draft.linter)
         let epoch = try await SourceDateEpoch(
-            file: file, options: options, loader: loader, context: loaded.context, globals: globals, target: target
+            file: file, loader: loader, context: loaded.context, globals: globals, target: target
         ).seconds()
         globals.date(to: epoch)
         try stages.add(file.stages, FromResolver(globals: globals, options: options), &draft.linter)
         try stages.findTarget(options.target)
         try await loadBases()
         try convertStages(context, epoch)
-        return try result(epoch)
+        return try result(context, epoch)
     }
 
     /// Returns the parameters of the target and of the stages that it depends on.
@@ -69,11 +67,7 @@ struct PlatformConversion {
             to: &draft.builder, name: "[internal] load build context", hint: "context", excludes: loaded.excludes,
             sessionID: loaded.context.isLocal ? loader.sessionID(for: "context") : loader.environment.sessionID)
         if !loaded.context.isLocal, let directory = options.attributes["contextsubdir"], !directory.isEmpty {
-            var copy = Pb_FileActionCopy()
-            copy.src = GoPath.rooted(directory)
-            copy.dest = "/"
-            copy.mode = -1
-            copy.timestamp = -1
+            var copy = Pb_FileActionCopy(from: GoPath.rooted(directory), to: "/")
             copy.dirCopyContents = true
             edge = draft.builder.addFile(
                 [.copy(copy, source: edge)], over: nil, metadata: .named("[internal] load build context"))
@@ -82,30 +76,20 @@ struct PlatformConversion {
             edge: edge, isLocal: loaded.context.isLocal, excludes: loaded.excludes, failure: loaded.ignoreFileError)
     }
 
-    private mutating func loadBases() async throws {
-        var bases = BaseLoader(
-            options: options, loader: loader, target: target, isImplicitTarget: isImplicitTarget, images: images,
-            stages: stages, draft: draft)
-        defer { (images, stages, draft) = (bases.images, bases.stages, bases.draft) }
-        try await bases.load()
-    }
-
     private mutating func convertStages(_ context: BuildContext, _ epoch: Int64?) throws(DockerfileError) {
         let needed = try stages.reachable()
         var conversion = StageConversion(
             options: options, globals: globals, target: target, epoch: epoch, context: context, stages: stages,
-            draft: draft)
+            draft: draft, stage: stages.plans[stages.target], number: stages.target)
         defer { (stages, draft) = (conversion.stages, conversion.draft) }
         for index in 0..<stages.stageCount where needed.contains(index) { try conversion.convert(index) }
         conversion.followUsedPaths()
     }
 
-    private func result(_ epoch: Int64?) throws -> FrontendOutput.PlatformResult {
+    private func result(_ context: BuildContext, _ epoch: Int64?) throws -> FrontendOutput.PlatformResult {
         let plan = stages.plans[stages.target]
         var image = plan.image
-        for (key, value) in options.labels {
-            image.config.labels = (image.config.labels ?? [:]).merging([key: value]) { $1 }
-        }
+        if !options.labels.isEmpty { image.config.labels = (image.config.labels ?? [:]).merging(options.labels) { $1 } }
         if !isImplicitTarget {
             // With the same OS and architecture, keep the image's values for what the request does not specify.
             let isSame = (image.os, image.architecture) == (target.os, target.architecture)
@@ -121,23 +105,20 @@ struct PlatformConversion {
         image.rootfs = ImageConfig.RootFilesystem(diffIDs: image.rootfs.diffIDs)
         let encoder = JSONEncoder()
         encoder.outputFormatting = [.sortedKeys, .withoutEscapingSlashes]
-        let id = (isImplicitTarget ? plan.platform ?? target : target).description
         var platform = isImplicitTarget ? plan.platform ?? target : target
+        let id = platform.description
         // Windows images depend on their OS version, so take it from the base image.
         if platform.os == "windows", platform.osVersion == nil { platform.osVersion = image.osVersion }
         return FrontendOutput.PlatformResult(
             id: id, platform: platform, definition: try draft.builder.definition(of: plan.root),
             config: [UInt8](try encoder.encode(image)), baseConfig: plan.baseConfig, epoch: epoch,
-            scanTargets: try ScanTargets(of: stages, globals, context: contextEdge, in: draft.builder))
+            scanTargets: try ScanTargets(of: stages, globals, context: context.edge, in: draft.builder))
     }
 }
 
-/// Builds BuildKit's result metadata.
-enum ResultMetadata {
-    static func of(
-        _ results: [FrontendOutput.PlatformResult], isMultiPlatform: Bool
-    ) -> [String: [UInt8]] {
-        var metadata: [String: [UInt8]] = [:]
+extension FrontendOutput {
+    /// Sets BuildKit's result metadata from the results.
+    mutating func describeResults() {
         for result in results {
             let suffix = isMultiPlatform ? "/" + result.id : ""
             metadata["containerimage.config" + suffix] = result.config
@@ -150,6 +131,5 @@ enum ResultMetadata {
             return JSONValue(["ID": result.id, "Platform": platform])
         }
         metadata["refs.platforms"] = JSONValue(["Platforms": platforms]).compact
-        return metadata
     }
 }

@@ -11,21 +11,18 @@ struct ResolvedImages {
         /// The reference as written, for error messages.
         var written: String
         var lines: LineRange
+
+        fileprivate var key: Key { Key(reference: reference.description, platform: platform) }
     }
 
-    private struct Key: Hashable, Sendable {
+    fileprivate struct Key: Hashable, Sendable {
         var reference: String
         var platform: Platform
-
-        init(_ request: Request) {
-            reference = request.reference.description
-            platform = request.platform
-        }
     }
 
     private var images: [Key: BaseImage] = [:]
 
-    subscript(request: Request) -> BaseImage? { images[Key(request)] }
+    subscript(request: Request) -> BaseImage? { images[request.key] }
 
     /// Resolves the distinct images concurrently.
     ///
@@ -34,7 +31,7 @@ struct ResolvedImages {
         _ requests: [Request], resolveMode: String, _ environment: any FrontendEnvironment
     ) async throws {
         var keys: Set<Key> = []
-        let pending = requests.filter { keys.insert(Key($0)).inserted }
+        let pending = requests.filter { keys.insert($0.key).inserted }
         let results = await withTaskGroup(of: (Key, Result<BaseImage, any Error>).self) { group in
             for request in pending {
                 group.addTask {
@@ -42,14 +39,12 @@ struct ResolvedImages {
                         let image = try await environment.resolveImage(
                             request.reference, platform: request.platform, resolveMode: resolveMode,
                             logName: request.logName)
-                        return (Key(request), .success(image))
+                        return (request.key, .success(image))
                     } catch let error where error is CancellationError || error is SourceReplacedError {
-                        return (Key(request), .failure(error))
+                        return (request.key, .failure(error))
                     } catch {
                         let text = "\(request.written): \(error)"
-                        return (
-                            Key(request), .failure(DockerfileError(.imageNotResolved, text, lines: [request.lines]))
-                        )
+                        return (request.key, .failure(DockerfileError(.imageNotResolved, text, lines: [request.lines])))
                     }
                 }
             }
@@ -57,6 +52,6 @@ struct ResolvedImages {
             for await (key, result) in group { results[key] = result }
             return results
         }
-        for request in pending { images[Key(request)] = try results[Key(request)]?.get() }
+        for request in pending { images[request.key] = try results[request.key]?.get() }
     }
 }

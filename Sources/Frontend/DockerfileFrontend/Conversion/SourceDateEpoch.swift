@@ -9,7 +9,6 @@ struct SourceDateEpoch {
     private static let secondsMax: Int64 = 9_223_372_036
 
     let file: ParsedDockerfile
-    let options: DockerfileOptions
     let loader: ContextLoader
     /// The main build context.
     let context: ContextSource
@@ -34,7 +33,7 @@ struct SourceDateEpoch {
         if name == "context" {
             return try await time(of: context, "[internal] resolve main build context metadata")
         }
-        if let value = options.context(named: name, target) {
+        if let value = loader.options.context(named: name, target) {
             guard !value.hasPrefix("docker-image:"), !value.hasPrefix("oci-layout:") else { return nil }
             return try await time(
                 of: try await loader.source(value, name: name),
@@ -43,14 +42,15 @@ struct SourceDateEpoch {
         guard let stage = file.stages.first(where: { !$0.name.isEmpty && $0.name == name.lowercased() }) else {
             throw DockerfileError(.invalidAttribute, "invalid \(Self.argument): \(name)")
         }
-        return try await time(
-            of: try download(of: stage), "[internal] resolve \(Self.argument) source stage \(stage.name)")
+        let source: Pb_SourceOp
+        do { source = try download(of: stage) } catch { throw error.located(at: [stage.lines]) }
+        return try await time(of: source, "[internal] resolve \(Self.argument) source stage \(stage.name)")
     }
 
     private func time(of context: ContextSource, _ label: String) async throws -> Int64? {
         switch context {
         case .local: return nil
-        case .git(let reference): return try await time(of: Self.source(of: reference, keepsGitDirectory: false), label)
+        case .git(let reference): return try await time(of: reference.source(), label)
         case .archive(let url), .file(let url):
             return try await time(of: Pb_SourceOp(url, ["http.filename": ContextSource.fileName]), label)
         case .definition(let definition):
@@ -86,20 +86,10 @@ struct SourceDateEpoch {
         return try await loader.environment.newestFileTime(in: tree)
     }
 
-    private static func source(of repository: GitReference, keepsGitDirectory: Bool) -> Pb_SourceOp {
-        Pb_SourceOp(repository.identifier, repository.attributes(keepsGitDirectory: keepsGitDirectory))
-    }
-
     /// Returns the file or repository that a stage downloads.
     ///
     /// The stage must do nothing else.
     private func download(of stage: Stage) throws(DockerfileError) -> Pb_SourceOp {
-        do throws(DockerfileError) { return try singleDownload(of: stage) } catch {
-            throw error.located(at: [stage.lines])
-        }
-    }
-
-    private func singleDownload(of stage: Stage) throws(DockerfileError) -> Pb_SourceOp {
         var values = globals.variables
         values.remove(Self.argument)
         guard try globals.expand(stage.baseName, values).text == "scratch" else {
@@ -141,8 +131,7 @@ struct SourceDateEpoch {
         var copy = copy
         copy.checksum = try globals.expand(copy.checksum, values).text
         if let repository = try RemoteSource.repository(text) {
-            return Self.source(
-                of: try copy.checked(repository), keepsGitDirectory: copy.keepsGitDirectory ?? false)
+            return try copy.checked(repository).source(keepsGitDirectory: copy.keepsGitDirectory ?? false)
         }
         guard ContextLoader.isURL(text) else {
             throw DockerfileError(

@@ -2,6 +2,7 @@ internal import FoundationEssentials
 internal import GoFormats
 internal import LLB
 internal import OCI
+internal import SwiftProtobuf
 
 extension StageConversion {
     /// Adds the file op of COPY or ADD.
@@ -43,20 +44,13 @@ extension StageConversion {
         _ locations: [Pb_Location]
     ) -> DefinitionBuilder.Edge {
         var metadata = metadata
-        var group = Pb_ProgressGroup()
         // Derive the ID from the step, so that the same Dockerfile gives the same definition.
-        group.id = "link:\(number):\(stage.stepIndex):" + target.description
-        group.name = metadata.description_p["llb.customname"] ?? ""
+        metadata.progressGroup.id = "link:\(number):\(stage.stepIndex):" + target.description
+        metadata.progressGroup.name = metadata.description_p["llb.customname"] ?? ""
         // A weak member is shown within the group, but only the merge op makes the group appear.
-        group.weak = true
-        metadata.progressGroup = group
+        metadata.progressGroup.weak = true
         let layer = draft.builder.addFile(steps, over: nil, metadata: metadata, locations: locations)
-        var merge = Pb_MergeOp()
-        merge.inputs = [0, 1].map {
-            var input = Pb_MergeInput()
-            input.input = Int64($0)
-            return input
-        }
+        let merge = Pb_MergeOp.with { $0.inputs = [.with { $0.input = 0 }, .with { $0.input = 1 }] }
         metadata.progressGroup.weak = false
         metadata.description_p["llb.customname"] = name
         return draft.builder.add(.merge(merge), inputs: [root, layer], metadata: metadata, locations: locations)
@@ -86,11 +80,11 @@ extension StageConversion {
         let instruction = step.instruction
         var action = template
         if let repository = try RemoteSource.repository(source) {
-            let reference = try copy.checked(repository)
+            let remote = try copy.checked(repository).source(keepsGitDirectory: copy.keepsGitDirectory ?? false)
             action.src = "/"
             let edge = draft.builder.addSource(
-                reference.identifier, reference.attributes(keepsGitDirectory: copy.keepsGitDirectory ?? false),
-                name: title, command: instruction.original, locations: draft.locations(instruction.lines))
+                remote.identifier, remote.attrs, name: title, command: instruction.original,
+                locations: draft.locations(instruction.lines))
             return .copy(action, source: edge)
         }
         if ContextLoader.isURL(source) {

@@ -19,22 +19,7 @@ struct StageConversion {
     var draft: LLBDraft
     /// A working copy of the stage that is being converted; `number` is its index in `stages`.
     var stage: StagePlan
-    private(set) var number: Int
-
-    init(
-        options: DockerfileOptions, globals: GlobalArguments, target: Platform, epoch: Int64?, context: BuildContext,
-        stages: StageGraph, draft: LLBDraft
-    ) {
-        self.options = options
-        self.globals = globals
-        self.target = target
-        self.epoch = epoch
-        self.context = context
-        self.stages = stages
-        self.draft = draft
-        number = stages.target
-        stage = stages.plans[stages.target]
-    }
+    var number: Int
 
     /// Converts a stage whose dependencies are already converted.
     mutating func convert(_ number: Int) throws(DockerfileError) {
@@ -64,12 +49,11 @@ struct StageConversion {
             stage.image.config.env = variables
         }
         for text in variables {
-            let parts = text.split(separator: "=", maxSplits: 1, omittingEmptySubsequences: false).map(String.init)
-            stage.variables.set(parts[0], parts.count == 2 ? parts[1] : "")
+            let (name, value) = text.cut(at: "=")
+            stage.variables.set(name, value ?? "")
         }
         let directory = image.config.workingDir ?? "/"
         stage.directory = directory.hasPrefix("/") ? directory : GoPath.rooted(directory)
-        stage.user = image.config.user ?? ""
     }
 
     private mutating func convert(_ step: StagePlan.Step) throws(DockerfileError) {

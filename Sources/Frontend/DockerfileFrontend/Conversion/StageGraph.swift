@@ -77,7 +77,7 @@ struct StageGraph {
         if let index = numbers[name.lowercased()] { return .plan(index) }
         let plan = StagePlan(
             baseName: name, name: "", displayName: "", isStage: false, original: instruction.original,
-            lines: instruction.lines, escape: escape)
+            lines: instruction.lines, variables: StageVariables(escape: escape))
         plans.append(plan)
         numbers[name.lowercased()] = plans.count - 1
         return .plan(plans.count - 1)

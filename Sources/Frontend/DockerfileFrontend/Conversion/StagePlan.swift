@@ -35,7 +35,7 @@ struct StagePlan {
     var lines: LineRange
     var comments: [String] = []
 
-    var image: ImageConfig
+    var image = ImageConfig(platform: .host)
     var baseConfig: [UInt8]?
     /// The ONBUILD triggers of the base image or stage.
     var triggers: [String] = []
@@ -43,7 +43,6 @@ struct StagePlan {
     var root: DefinitionBuilder.Edge?
     var variables: StageVariables
     var directory = "/"
-    var user = ""
     var isLoaded = false
     var isDispatched = false
     var ignoresCache = false
@@ -61,20 +60,6 @@ struct StagePlan {
     ///
     /// Its `followpaths` are set at the end.
     var localSource: DefinitionBuilder.Edge?
-
-    init(
-        baseName: String, name: String, displayName: String, isStage: Bool, original: String, lines: LineRange,
-        escape: Unicode.Scalar
-    ) {
-        self.baseName = baseName
-        self.name = name
-        self.displayName = displayName
-        self.isStage = isStage
-        self.original = original
-        self.lines = lines
-        image = ImageConfig(platform: .host)
-        variables = StageVariables(escape: escape)
-    }
 
     /// Triggers that a stage built on this one runs first.
     var onBuildTriggers: [String] {
@@ -117,7 +102,6 @@ struct StagePlan {
         baseConfig = parent.baseConfig
         variables = parent.variables
         directory = parent.directory
-        user = parent.user
         hasWorkdir = parent.hasWorkdir
     }
 

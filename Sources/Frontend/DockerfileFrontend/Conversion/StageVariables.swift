@@ -3,9 +3,7 @@ struct StageVariables {
     private(set) var environment = EnvironmentList()
     /// ARG instructions so far, in the order of their first declarations.
     private(set) var arguments: [Instruction.Argument] = []
-    private let escape: Unicode.Scalar
-
-    init(escape: Unicode.Scalar) { self.escape = escape }
+    let escape: Unicode.Scalar
 
     /// Sets an environment variable.
     mutating func set(_ name: String, _ value: String) { environment.set(name, value) }

@@ -13,11 +13,11 @@ struct LintConfiguration: Hashable, Sendable {
         guard !text.trimmed.isEmpty else { return }
         // Only three options exist, so any further text makes the third one invalid.
         for part in text.trimmed.split(separator: ";", maxSplits: 2, omittingEmptySubsequences: false) {
-            let pieces = part.split(separator: "=", maxSplits: 1, omittingEmptySubsequences: false)
-            guard pieces.count == 2 else { throw Self.failure("invalid check option \(GoText.quoted(String(part)))") }
-            let value = String(pieces[1].trimmed)
+            let (key, written) = part.cut(at: "=")
+            guard let written else { throw Self.failure("invalid check option \(GoText.quoted(String(part)))") }
+            let value = String(written.trimmed)
             let names = value.split(separator: ",", omittingEmptySubsequences: false).map { String($0.trimmed) }
-            switch pieces[0].trimmed {
+            switch key.trimmed {
             case "skip": if value == "all" { skipsAll = true } else { skipped = Set(names) }
             case "experimental": if value == "all" { hasAllExperimental = true } else { experimental = Set(names) }
             case "error":
@@ -26,7 +26,7 @@ struct LintConfiguration: Hashable, Sendable {
                         "failed to parse check option \(GoText.quoted(String(part))): \(value) is not a boolean")
                 }
                 isError = flag
-            default: throw Self.failure("invalid check option \(GoText.quoted(String(pieces[0].trimmed)))")
+            default: throw Self.failure("invalid check option \(GoText.quoted(String(key.trimmed)))")
             }
         }
     }
@@ -38,10 +38,9 @@ struct LintConfiguration: Hashable, Sendable {
     /// An invalid comment is ignored.
     func merged(with comments: [String]) -> LintConfiguration {
         for comment in comments {
-            let parts = comment.split(separator: "=", maxSplits: 1, omittingEmptySubsequences: false)
-            guard parts.count == 2, parts[0].trimmed.lowercased() == "check" else { continue }
+            guard case (let key, let value?) = comment.cut(at: "="), key.trimmed.lowercased() == "check" else { continue }
             // Text after a space is an explanation.
-            let options = parts[1].trimmed.prefix { $0 != " " }
+            let options = value.trimmed.prefix { $0 != " " }
             guard let other = try? LintConfiguration(String(options)) else { return self }
             var result = self
             result.skipsAll = skipsAll || other.skipsAll

@@ -98,11 +98,8 @@ struct Linter: Sendable {
     }
 
     private mutating func lintCasing(_ keywords: [(String, LineRange)]) {
-        var upper = 0
-        var lower = 0
-        for (word, _) in keywords {
-            if word == word.lowercased() { lower += 1 } else if word == word.uppercased() { upper += 1 }
-        }
+        let lower = keywords.count { word, _ in word == word.lowercased() }
+        let upper = keywords.count { word, _ in word == word.uppercased() }
         let prefersLower = lower > upper
         for (word, lines) in keywords {
             let wanted = prefersLower ? word.lowercased() : word.uppercased()

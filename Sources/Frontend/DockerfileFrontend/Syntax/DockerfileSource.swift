@@ -6,10 +6,4 @@ package struct DockerfileSource: Hashable, Sendable {
     package var bytes: [UInt8]
     /// The definition that loads the file.
     package var definition: Pb_Definition
-
-    package init(filename: String, bytes: [UInt8], definition: Pb_Definition = Pb_Definition()) {
-        self.filename = filename
-        self.bytes = bytes
-        self.definition = definition
-    }
 }

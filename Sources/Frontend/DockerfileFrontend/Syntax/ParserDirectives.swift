@@ -8,7 +8,6 @@ struct ParserDirectives: Hashable, Sendable {
 
     /// Parses the directives at the top of `text`, up to the first line that is not one.
     init(_ text: [Substring]) throws(DockerfileError) {
-        var seen: Set<String> = []
         for (index, line) in text.enumerated() {
             let trimmed = line.trimmed
             // Skip a shebang, which makes a Dockerfile executable.
@@ -16,10 +15,9 @@ struct ParserDirectives: Hashable, Sendable {
             guard let (name, value) = Self.directive(trimmed) else { return }
             let here = [LineRange(index + 1, index + 1)]
             guard ["escape", "syntax", "check"].contains(name) else { return }
-            guard seen.insert(name).inserted else {
+            guard lines.updateValue(index + 1, forKey: name) == nil else {
                 throw .syntax("only one \(name) parser directive can be used", line: index + 1, lines: here)
             }
-            lines[name] = index + 1
             switch name {
             case "syntax": break  // `SyntaxDirective` has read it.
             case "check": check = value

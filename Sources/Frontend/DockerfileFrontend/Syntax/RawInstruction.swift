@@ -3,13 +3,13 @@ struct RawInstruction: Hashable, Sendable {
     /// The keyword as written.
     var keyword: String
     /// `--name[=value]` words before the arguments.
-    var flags: [String]
+    var flags: [String] = []
     /// Everything after keyword and flags, trimmed.
     var arguments: String
     /// The whole joined line.
     var original: String
     var lines: LineRange
-    var heredocs: [Heredoc]
+    var heredocs: [Heredoc] = []
     /// Comment lines directly above it, without `#`.
     var comments: [String]
 
@@ -23,7 +23,6 @@ struct RawInstruction: Hashable, Sendable {
         let trimmed = line.trimmed
         keyword = String(trimmed.prefix { !$0.isWhitespace })
         var rest = trimmed.dropFirst(keyword.count)
-        flags = []
         while true {
             rest = rest.drop(while: \.isWhitespace)
             guard rest.hasPrefix("--") else { break }
@@ -36,7 +35,6 @@ struct RawInstruction: Hashable, Sendable {
         original = String(trimmed)
         self.lines = lines
         self.comments = comments
-        heredocs = []
     }
 
     /// Returns the next word without its quotes and escapes.

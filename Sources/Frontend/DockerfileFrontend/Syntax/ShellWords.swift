@@ -3,7 +3,6 @@ enum ShellWords {
     static func split(_ line: String, escape: Unicode.Scalar) -> [String] {
         var words: [String] = []
         var word = String.UnicodeScalarView()
-        var isInWord = false
         var quote: Unicode.Scalar?
         var rest = line.unicodeScalars[...]
         while let scalar = rest.popFirst() {
@@ -17,12 +16,10 @@ enum ShellWords {
                 continue
             }
             if scalar.properties.isWhitespace {
-                if isInWord { words.append(String(word)) }
+                if !word.isEmpty { words.append(String(word)) }
                 word = String.UnicodeScalarView()
-                isInWord = false
                 continue
             }
-            isInWord = true
             word.append(scalar)
             if scalar == "\"" || scalar == "'" {
                 quote = scalar
@@ -30,7 +27,7 @@ enum ShellWords {
                 word.append(next)
             }
         }
-        if isInWord { words.append(String(word)) }
+        if !word.isEmpty { words.append(String(word)) }
         return words
     }
 }

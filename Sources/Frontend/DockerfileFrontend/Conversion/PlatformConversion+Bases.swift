@@ -2,22 +2,13 @@ internal import FoundationEssentials
 internal import LLB
 internal import OCI
 
-/// Resolves the bases of stages: images, and the named contexts that replace images or stages.
-struct BaseLoader {
+// Resolves the bases of stages: images, and the named contexts that replace images or stages.
+extension PlatformConversion {
     /// The maximum number of times that source policies may replace one context.
     private static let replacementsMax = 10
 
-    let options: DockerfileOptions
-    let loader: ContextLoader
-    let target: Platform
-    /// Whether the client set no platform, so that a base image may determine it.
-    let isImplicitTarget: Bool
-    var images: ResolvedImages
-    var stages: StageGraph
-    var draft: LLBDraft
-
     /// Loads the bases of all stages that the target needs, and inserts their ONBUILD triggers.
-    mutating func load() async throws {
+    mutating func loadBases() async throws {
         // A base can add triggers, which can refer to more images.
         while true {
             let pending = try stages.reachable().sorted().filter { !stages.plans[$0].isLoaded }
@@ -32,7 +23,6 @@ struct BaseLoader {
     /// Loads the pending plans, resolving their images concurrently.
     private mutating func load(_ pending: [Int]) async throws {
         var wanted: [(index: Int, request: ResolvedImages.Request)] = []
-        var unknown: [ResolvedImages.Request] = []
         for index in pending {
             if try await loadNamedContext(index) { continue }
             let plan = stages.plans[index]
@@ -43,11 +33,10 @@ struct BaseLoader {
                 stages.plans[index].beginEmpty(on: plan.platform ?? target)
                 stages.plans[index].image.config.workingDir = "/"
             } else {
-                let request = try request(plan)
-                wanted.append((index, request))
-                if images[request] == nil { unknown.append(request) }
+                wanted.append((index, try request(plan)))
             }
         }
+        let unknown = wanted.map(\.request).filter { images[$0] == nil }
         do {
             try await images.resolve(unknown, resolveMode: options.resolveMode, loader.environment)
         } catch let error as SourceReplacedError {
@@ -218,26 +207,23 @@ struct BaseLoader {
         stages.plans[index].root = edge
         if source.isLocal { stages.plans[index].localSource = edge }
         if let key = value.cutPrefix("input:") {
-            let config = try InputMetadata.config(options.attributes["input-metadata:" + key], platform: platform)
+            let config = try Self.inputConfig(options.attributes["input-metadata:" + key], platform: platform)
             if !config.isEmpty { _ = try stages.plans[index].readConfig(config, platform: platform) }
         }
     }
-}
 
-extension String {
-    fileprivate var withoutSlashes: String { cutPrefix("//") ?? self }
-}
-
-/// The metadata of a frontend input that another build produced.
-enum InputMetadata {
-    /// Extracts the image config from a JSON object of base64 values.
+    /// Extracts the image config from the metadata of a frontend input, a JSON object of base64 values.
     ///
     /// Returns no bytes if there is none.
-    static func config(_ text: String?, platform: Platform) throws(DockerfileError) -> [UInt8] {
+    private static func inputConfig(_ text: String?, platform: Platform) throws(DockerfileError) -> [UInt8] {
         guard let text, !text.isEmpty else { return [] }
         guard let map = try? JSONDecoder().decode([String: Data].self, from: Data(text.utf8)) else {
             throw DockerfileError(.invalidAttribute, "input metadata must be a JSON object of base64 strings")
         }
         return [UInt8](map["containerimage.config/\(platform)"] ?? map["containerimage.config"] ?? Data())
     }
+}
+
+extension String {
+    fileprivate var withoutSlashes: String { cutPrefix("//") ?? self }
 }
