@@ -38,10 +38,10 @@ import Testing
                     compression: LayerCompression(.gzip), isForced: false, usesOCITypes: usesOCITypes,
                     keepsForeignLayers: keepsForeignLayers)
                 let packed = try #require(try await packer.pack(LayerChain([layer]), epoch: nil, base: []).first)
-                #expect(packed.blob.mediaType == (keepsForeignLayers ? foreign : plain))
-                #expect(packed.blob.urls == (keepsForeignLayers ? ["https://vendor.example/layer"] : nil))
-                #expect(packed.blob.annotations == nil)
-                #expect(ForeignLayer.isType(packed.blob.mediaType) == keepsForeignLayers)
+                #expect(packed.descriptor.mediaType == (keepsForeignLayers ? foreign : plain))
+                #expect(packed.descriptor.urls == (keepsForeignLayers ? ["https://vendor.example/layer"] : nil))
+                #expect(packed.descriptor.annotations == nil)
+                #expect(ForeignLayer.isType(packed.descriptor.mediaType) == keepsForeignLayers)
                 // In both cases the blob can be fetched on demand.
                 #expect(packed.origins.map(\.urls) == [["https://vendor.example/layer"]])
             }

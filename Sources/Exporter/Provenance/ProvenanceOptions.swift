@@ -44,8 +44,8 @@ package struct ProvenanceOptions: Sendable, Hashable {
         guard let text = names.lazy.compactMap({ attributes[$0] }).first else { return nil }
         var options = ProvenanceOptions()
         for field in CSVRecord.fields(of: text) ?? [text] where !field.isEmpty {
-            let parts = field.split(separator: "=", maxSplits: 1, omittingEmptySubsequences: false).map(String.init)
-            let (key, value) = (parts[0], parts.count > 1 ? parts[1] : "")
+            let (key, written) = field.cut(at: "=")
+            let value = written ?? ""
             if key == "disabled" {
                 if try flag(key, value) { return nil }
             } else {

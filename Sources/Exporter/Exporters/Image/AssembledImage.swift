@@ -58,41 +58,30 @@ package struct AssembledImage: Sendable {
     package var response: [String: String] {
         var result = [
             "containerimage.digest": root.digest.description,
-            "containerimage.descriptor": Data(rootDescriptor.compact).base64EncodedString(),
+            "containerimage.descriptor": Data(rootDescriptor().compact).base64EncodedString(),
         ]
         if !isIndex, let part = parts.first { result["containerimage.config.digest"] = part.config.digest.description }
         if !names.isEmpty { result["image.name"] = names.map(\.description).joined(separator: ",") }
         return result
     }
 
-    /// The root descriptor, with the creation time added to the requested annotations.
-    private var rootDescriptor: JSONValue {
-        var descriptor = root
+    /// Returns the root descriptor, annotated with a name and, unless the build has set one, the creation time.
+    private func rootDescriptor(named name: Reference? = nil) -> JSONValue {
         var annotations = root.annotations ?? [:]
-        addCreated(to: &annotations)
-        descriptor.annotations = annotations.isEmpty ? nil : annotations
-        return descriptor.json
-    }
-
-    /// Adds the creation time unless the build has set that annotation.
-    private func addCreated(to annotations: inout [String: String]) {
+        if let name {
+            annotations["io.containerd.image.name"] = name.description
+            annotations["org.opencontainers.image.ref.name"] = name.tag
+        }
         let key = "org.opencontainers.image.created"
         annotations[key] = annotations[key] ?? created
+        var descriptor = root
+        descriptor.annotations = annotations.nonEmpty
+        return descriptor.json
     }
 
     /// The `index.json` of an OCI layout with this image: one entry per name, or one unnamed entry.
     var layoutIndex: JSONValue {
-        let entries: [JSONValue] = (names.isEmpty ? [nil] : names.map { Optional($0) }).map { name in
-            var descriptor = root
-            var annotations = root.annotations ?? [:]
-            if let name {
-                annotations["io.containerd.image.name"] = name.description
-                annotations["org.opencontainers.image.ref.name"] = name.tag
-            }
-            addCreated(to: &annotations)
-            descriptor.annotations = annotations.isEmpty ? nil : annotations
-            return descriptor.json
-        }
+        let entries = names.isEmpty ? [rootDescriptor()] : names.map { rootDescriptor(named: $0) }
         return JSONValue(["schemaVersion": 2, "mediaType": MediaType.ociIndex, "manifests": entries])
     }
 }

@@ -113,14 +113,10 @@ struct ConfigPatch: Sendable {
             if history[index].created == nil, layer < layers.count { history[index].created = layers[layer].created }
             layer += 1
         }
-        let last = history.compactMap(\.created).last
-        var next: String?
+        var next = history.compactMap(\.created).last
         for index in history.indices.reversed() {
-            if let created = history[index].created {
-                next = created
-            } else {
-                history[index].created = next ?? last
-            }
+            next = history[index].created ?? next
+            history[index].created = next
         }
     }
 

@@ -11,9 +11,9 @@ extension ImageWriter {
         package let descriptor: Descriptor
         /// Digest of the uncompressed bytes.
         package let diffID: Digest
+        let origins: [BlobOrigin]
         /// The layer's creation time in RFC 3339 format.
         package let created: String
-        fileprivate let origins: [BlobOrigin]
     }
 
     /// Returns the blobs of a chain, lowest first.
@@ -23,12 +23,8 @@ extension ImageWriter {
     package func blobs(
         of chain: LayerChain, compression: LayerCompression, isForced: Bool
     ) async throws -> [Blob] {
-        let packer = LayerPacker(
-            loader: loader, compression: compression, isForced: isForced,
-            usesOCITypes: true)
-        return try await packer.pack(chain, epoch: nil, base: []).map {
-            Blob(descriptor: $0.blob, diffID: $0.diffID, created: $0.created, origins: $0.origins)
-        }
+        let packer = LayerPacker(loader: loader, compression: compression, isForced: isForced, usesOCITypes: true)
+        return try await packer.pack(chain, epoch: nil, base: [])
     }
 
     /// Opens a blob, and fetches it first if it is missing.

@@ -81,13 +81,13 @@ package struct ImageWriter: Sendable {
             parts.append(made.part)
             created = created ?? made.created
         }
-        if !hasIndex {
-            var root = parts[0].manifest
-            root.annotations = Self.nonEmpty(annotations.annotations(.manifestDescriptor, for: input.items[0].platform))
-            return AssembledImage(root: root, parts: parts, isIndex: false, names: names, created: created)
+        var root = parts[0].manifest
+        if hasIndex {
+            root = try writeIndex(parts, usesOCITypes: usesOCITypes, annotations: annotations)
+        } else {
+            root.annotations = annotations.annotations(.manifestDescriptor, for: root.platform).nonEmpty
         }
-        let root = try writeIndex(parts, usesOCITypes: packer.usesOCITypes, annotations: annotations)
-        return AssembledImage(root: root, parts: parts, isIndex: true, names: names, created: created)
+        return AssembledImage(root: root, parts: parts, isIndex: hasIndex, names: names, created: created)
     }
 
     private func part(
@@ -111,18 +111,17 @@ package struct ImageWriter: Sendable {
         let config = try store(
             patched.bytes, mediaType: oci ? MediaType.ociConfig : MediaType.dockerConfig, label: "exporting config")
         let manifestType = oci ? MediaType.ociManifest : MediaType.dockerManifest
+        let blobs = layers.map(\.descriptor)
         let wanted = annotations.annotations(.manifest, for: item.platform)
         let document = JSONValue([
-            "schemaVersion": 2, "mediaType": manifestType, "config": config, "layers": layers.map(\.blob),
+            "schemaVersion": 2, "mediaType": manifestType, "config": config, "layers": blobs,
             "annotations": wanted.isEmpty ? nil : JSONValue(sorting: wanted),
         ])
         var manifest = try store(document.indented, mediaType: manifestType, label: "exporting manifest")
         manifest.platform = item.platform
-        let origins = Dictionary(layers.map { ($0.blob.digest, $0.origins) }) { first, _ in first }
-        return (
-            AssembledImage.Part(manifest: manifest, config: config, layers: layers.map(\.blob), origins: origins),
-            patched.created
-        )
+        let origins = Dictionary(layers.map { ($0.descriptor.digest, $0.origins) }) { first, _ in first }
+        let part = AssembledImage.Part(manifest: manifest, config: config, layers: blobs, origins: origins)
+        return (part, patched.created)
     }
 
     private func writeIndex(
@@ -131,9 +130,7 @@ package struct ImageWriter: Sendable {
         let type = usesOCITypes ? MediaType.ociIndex : MediaType.dockerIndex
         let manifests = parts.map { part in
             var descriptor = part.manifest
-            if let platform = descriptor.platform {
-                descriptor.annotations = Self.nonEmpty(annotations.annotations(.manifestDescriptor, for: platform))
-            }
+            descriptor.annotations = annotations.annotations(.manifestDescriptor, for: descriptor.platform).nonEmpty
             return descriptor.json
         }
         let attestations = parts.compactMap(\.attestation?.manifest.json)
@@ -143,7 +140,7 @@ package struct ImageWriter: Sendable {
             "annotations": wanted.isEmpty ? nil : JSONValue(sorting: wanted),
         ])
         var root = try store(document.indented, mediaType: type, label: "exporting manifest list")
-        root.annotations = Self.nonEmpty(annotations.annotations(.indexDescriptor))
+        root.annotations = annotations.annotations(.indexDescriptor).nonEmpty
         return root
     }
 
@@ -152,8 +149,6 @@ package struct ImageWriter: Sendable {
         progress(.done("\(label) \(digest)"))
         return Descriptor(mediaType: mediaType, digest: digest, size: Int64(bytes.count))
     }
-
-    private static func nonEmpty(_ values: [String: String]) -> [String: String]? { values.isEmpty ? nil : values }
 
     /// Ensures that the content store has a verified copy of a blob, fetching it from a peer or one of its `origins`.
     func require(_ blob: Descriptor, origins: [BlobOrigin]) async throws {

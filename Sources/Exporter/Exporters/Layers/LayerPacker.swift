@@ -9,16 +9,6 @@ internal import Transfer
 
 /// Converts layers to blobs: the original blob of a pulled layer, or a deterministic archive.
 struct LayerPacker: Sendable {
-    /// A layer as an image manifest refers to it.
-    struct Packed: Sendable {
-        var blob: Descriptor
-        var diffID: Digest
-        /// The registries that already have the blob.
-        var origins: [BlobOrigin]
-        /// The creation time in RFC 3339 format.
-        var created: String
-    }
-
     /// The annotation of layers whose timestamps were clamped to an epoch (util/converter in BuildKit v0.33).
     static let epochAnnotation = "buildkit/rewritten-timestamp"
 
@@ -34,7 +24,7 @@ struct LayerPacker: Sendable {
     ///
     /// `epoch`, in Unix seconds, clamps the file timestamps of all other layers. `base` lists the diff ids of the base
     /// image.
-    func pack(_ chain: LayerChain, epoch: Int64?, base: [Digest]) async throws -> [Packed] {
+    func pack(_ chain: LayerChain, epoch: Int64?, base: [Digest]) async throws -> [ImageWriter.Blob] {
         let baseCount = zip(chain.layers, base).prefix { $0.diffID == $1 }.count
         let packed = try await ImageLoader.parallel(Array(chain.layers.indices)) { index in
             try Task.checkCancellation()
@@ -43,13 +33,13 @@ struct LayerPacker: Sendable {
         return packed.sorted { $0.index < $1.index }.map(\.layer)
     }
 
-    private func pack(_ layer: LayerDescriptor, epoch: Int64?) async throws -> Packed {
+    private func pack(_ layer: LayerDescriptor, epoch: Int64?) async throws -> ImageWriter.Blob {
         if epoch == nil, let blob = layer.blob, let diffID = layer.diffID, isKept(blob),
             // A blob from a remote cache without a registry may have been evicted.
             loader.content.contains(blob.digest) || !BlobOrigin.all(of: blob).isEmpty
         {
-            return Packed(
-                blob: normalized(blob), diffID: diffID, origins: BlobOrigin.all(of: blob),
+            return ImageWriter.Blob(
+                descriptor: normalized(blob), diffID: diffID, origins: BlobOrigin.all(of: blob),
                 created: try created(layer))
         }
         var made: LayerBlobIndex.Packed
@@ -65,7 +55,7 @@ struct LayerPacker: Sendable {
         if let epoch {
             made.blob.annotations = (made.blob.annotations ?? [:]).merging([Self.epochAnnotation: "\(epoch)"]) { $1 }
         }
-        return Packed(blob: made.blob, diffID: made.diffID, origins: [], created: try created(layer))
+        return ImageWriter.Blob(descriptor: made.blob, diffID: made.diffID, origins: [], created: try created(layer))
     }
 
     private func isKept(_ blob: Descriptor) -> Bool {
@@ -100,22 +90,16 @@ struct LayerPacker: Sendable {
 
     /// Removes internal annotations and converts the media type to the image's family, OCI or Docker.
     private func normalized(_ blob: Descriptor) -> Descriptor {
-        let type: String
-        switch LayerCompression.algorithm(ofMediaType: blob.mediaType) {
-        case nil: type = blob.mediaType
-        case let algorithm?:
-            let compression = LayerCompression(algorithm)
-            let urls = keepsForeignLayers ? ForeignLayer.urls(of: blob) : []
-            if !urls.isEmpty, let foreign = compression.foreignMediaType(oci: usesOCITypes) {
-                var descriptor = Descriptor(mediaType: foreign, digest: blob.digest, size: blob.size)
-                descriptor.urls = urls
-                return descriptor
-            }
-            type = compression.mediaType(oci: usesOCITypes)
+        let compression = LayerCompression.algorithm(ofMediaType: blob.mediaType).map { LayerCompression($0) }
+        let urls = keepsForeignLayers ? ForeignLayer.urls(of: blob) : []
+        if !urls.isEmpty, let foreign = compression?.foreignMediaType(oci: usesOCITypes) {
+            var descriptor = Descriptor(mediaType: foreign, digest: blob.digest, size: blob.size)
+            descriptor.urls = urls
+            return descriptor
         }
+        let type = compression?.mediaType(oci: usesOCITypes) ?? blob.mediaType
         let annotations = usesOCITypes ? EStargz.annotations(of: blob) : [:]
-        return Descriptor(
-            mediaType: type, digest: blob.digest, size: blob.size, annotations: annotations.isEmpty ? nil : annotations)
+        return Descriptor(mediaType: type, digest: blob.digest, size: blob.size, annotations: annotations.nonEmpty)
     }
 
     /// Returns a layer's creation time, which is the same on every node.

@@ -15,13 +15,9 @@ struct StreamCompressor: ~Copyable {
     }
 
     private let state: State
-    private var buffer: [UInt8]
+    private var buffer = [UInt8](repeating: 0, count: StreamCompressor.outBytes)
 
-    init(_ compression: LayerCompression) throws(ExportError) {
-        buffer = []
-        state = try Self.open(compression)
-        buffer = [UInt8](repeating: 0, count: Self.outBytes)
-    }
+    init(_ compression: LayerCompression) throws(ExportError) { state = try Self.open(compression) }
 
     deinit {
         if case .zstd(let context) = state { ZSTD_freeCCtx(context) }
@@ -32,12 +28,20 @@ struct StreamCompressor: ~Copyable {
         _ bytes: UnsafeRawBufferPointer, _ output: (UnsafeRawBufferPointer) throws -> Void
     ) throws {
         guard !bytes.isEmpty else { return }
-        try run(bytes, finishing: false, output)
+        switch state {
+        case .none: try output(bytes)
+        case .gzip(let writer): try writer.write(bytes, output)
+        case .zstd(let context): try compressAll(context, bytes, finishing: false, output)
+        }
     }
 
     /// Ends the stream.
     mutating func finish(_ output: (UnsafeRawBufferPointer) throws -> Void) throws {
-        try run(UnsafeRawBufferPointer(start: nil, count: 0), finishing: true, output)
+        switch state {
+        case .none: break
+        case .gzip(let writer): try writer.finish(output)
+        case .zstd(let context): try compressAll(context, .init(start: nil, count: 0), finishing: true, output)
+        }
     }
 
     private static func open(_ compression: LayerCompression) throws(ExportError) -> State {
@@ -49,18 +53,6 @@ struct StreamCompressor: ~Copyable {
             guard let context = ZSTD_createCCtx() else { throw .compression("zstd is out of memory") }
             ZSTD_CCtx_setParameter(context, ZSTD_c_compressionLevel, CInt(compression.level))
             return .zstd(context)
-        }
-    }
-
-    private mutating func run(
-        _ input: UnsafeRawBufferPointer, finishing: Bool, _ output: (UnsafeRawBufferPointer) throws -> Void
-    ) throws {
-        switch state {
-        case .none:
-            if !input.isEmpty { try output(input) }
-        case .gzip(let writer):
-            if finishing { try writer.finish(output) } else { try writer.write(input, output) }
-        case .zstd(let context): try compressAll(context, input, finishing: finishing, output)
         }
     }
 
