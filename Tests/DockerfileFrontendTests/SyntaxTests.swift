@@ -3,7 +3,7 @@ internal import Testing
 @testable internal import DockerfileFrontend
 
 struct SyntaxTests {
-    private func read(_ text: String) throws -> [RawInstruction] { try LineReader.read(Array(text.utf8)).instructions }
+    private func read(_ text: String) throws -> [RawInstruction] { try LineReader(Array(text.utf8)).instructions }
 
     @Test func `continuation lines are joined and comments between them are dropped`() throws {
         let raw = try read("RUN a \\\n  # note\n\n  b \\\n  c\nCMD x\n")
@@ -20,9 +20,9 @@ struct SyntaxTests {
     }
 
     @Test func `directives end at the first line that is not a directive`() throws {
-        let result = try LineReader.read(Array("# note\n# escape=`\nRUN a \\\n b".utf8))
+        let result = try LineReader(Array("# note\n# escape=`\nRUN a \\\n b".utf8))
         #expect(result.directives.escape == "\\")
-        #expect(throws: DockerfileError.self) { try LineReader.read(Array("# escape=\\\n# escape=`\nRUN a".utf8)) }
+        #expect(throws: DockerfileError.self) { try LineReader(Array("# escape=\\\n# escape=`\nRUN a".utf8)) }
     }
 
     @Test func `heredocs are read in full`() throws {
@@ -85,7 +85,7 @@ struct SyntaxTests {
 
     @Test func `a file over the size limit is rejected`() {
         let bytes = [UInt8](repeating: UInt8(ascii: "x"), count: DockerfileLimits.dockerfileBytesMax + 1)
-        #expect(throws: DockerfileError.self) { try LineReader.read(bytes) }
+        #expect(throws: DockerfileError.self) { try LineReader(bytes) }
     }
 
     @Test(arguments: UInt64(0)..<64)

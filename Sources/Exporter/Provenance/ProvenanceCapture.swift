@@ -1,3 +1,4 @@
+internal import GoFormats
 package import LLB
 package import OCI
 
@@ -42,17 +43,14 @@ package struct ProvenanceCapture: Sendable {
         let digest: Digest? = if case .digest(let digest)? = pin { digest } else { nil }
         switch scheme {
         case "local": sources.addDirectory(name)
-        case "docker-image", "oci-layout":
+        case "docker-image", "oci-layout", "docker-image+blob", "oci-layout+blob":
             guard let reference = try? Reference(parsing: name) else { return hasUnknownSources = true }
-            let platform = vertex.operation.hasPlatform ? Platform(vertex.operation.platform) : nil
-            sources.add(
-                ProvenanceSources.Image(
-                    reference: reference, platform: platform, digest: digest ?? reference.digest,
-                    isLocal: scheme == "oci-layout"))
-        case "docker-image+blob", "oci-layout+blob":
-            guard let reference = try? Reference(parsing: name) else { return hasUnknownSources = true }
-            let isLocal = scheme == "oci-layout+blob"
-            sources.add(blob: .init(reference: reference, platform: nil, digest: reference.digest, isLocal: isLocal))
+            var image = ProvenanceSources.Image(
+                reference: reference, platform: nil, digest: reference.digest, isLocal: scheme.hasPrefix("oci-layout"))
+            guard !scheme.hasSuffix("+blob") else { return sources.add(blob: image) }
+            if vertex.operation.hasPlatform { image.platform = Platform(vertex.operation.platform) }
+            image.digest = digest ?? reference.digest
+            sources.add(image)
         case "http", "https":
             // A context that the client uploaded counts as a local directory.
             if name.hasPrefix("buildkit-session/") { return sources.addDirectory("context") }
@@ -65,9 +63,9 @@ package struct ProvenanceCapture: Sendable {
 
     private mutating func add(repository source: Pb_SourceOp, _ name: String, _ pin: Pin?) {
         guard case .commit(let commit)? = pin else { return hasUnknownSources = true }
-        let parts = name.split(separator: "#", maxSplits: 1, omittingEmptySubsequences: false)
-        let address = source.attrs["git.fullurl"] ?? "https://" + parts[0]
-        let revision = parts.count > 1 ? parts[1].prefix { $0 != ":" } : ""
+        let (repository, fragment) = name.cut(at: "#")
+        let address = source.attrs["git.fullurl"] ?? "https://" + repository
+        let revision = fragment?.cut(at: ":").before ?? ""
         let location = address + (revision.isEmpty ? "" : "#" + revision)
         sources.addRepository(location, commit: commit)
         if let text = source.attrs["git.bundle"], !text.isEmpty { addBundle(text, of: Redaction.address(location)) }
@@ -121,14 +119,12 @@ package struct ProvenanceCapture: Sendable {
     /// The request, completed with the secrets, SSH agents and local directories that the graph uses.
     var fullRequest: RequestDescription {
         func list(_ credentials: [String: Bool]) -> [RequestDescription.Credential]? {
-            guard !credentials.isEmpty else { return nil }
-            return credentials.sorted { $0.key < $1.key }.map { .init(id: $0.key, isOptional: $0.value) }
+            credentials.nonEmpty?.sorted { $0.key < $1.key }.map { .init(id: $0.key, isOptional: $0.value) }
         }
         var request = request
         request.request.secrets = list(secrets)
         request.request.ssh = list(sshAgents)
-        let directories = sources.directories.sorted().map { RequestDescription.Directory(name: $0) }
-        request.request.locals = directories.isEmpty ? nil : directories
+        request.request.locals = sources.directories.nonEmpty?.sorted().map { RequestDescription.Directory(name: $0) }
         return request
     }
 

@@ -119,7 +119,7 @@ package struct DockerfileBuild {
     private func convert(
         _ wanted: [Platform], _ linter: inout Linter
     ) async throws -> (output: FrontendOutput, last: PlatformConversion) {
-        let read = try LineReader.read(loaded.dockerfile.bytes)
+        let read = try LineReader(loaded.dockerfile.bytes)
         let file = try ParsedDockerfile(read, &linter)
         let platforms = wanted.isEmpty ? [loader.environment.buildPlatforms.first ?? .host] : wanted
         var output = FrontendOutput(results: [], isMultiPlatform: options.isMultiPlatform, metadata: [:], warnings: [])

@@ -7,8 +7,8 @@ package struct ImageConfig: Hashable, Sendable, Codable {
     package var os: String
     package var osVersion: String?
     package var osFeatures: [String]?
-    package var config: RunConfig
-    package var rootfs: RootFilesystem
+    package var config = RunConfig()
+    package var rootfs = RootFilesystem(diffIDs: [])
     package var history: [History]?
 
     private enum CodingKeys: String, CodingKey {
@@ -23,8 +23,6 @@ package struct ImageConfig: Hashable, Sendable, Codable {
         os = platform.os
         osVersion = platform.osVersion
         osFeatures = platform.osFeatures
-        config = RunConfig()
-        rootfs = RootFilesystem(diffIDs: [])
     }
 
     package init(from decoder: any Decoder) throws {
@@ -110,7 +108,7 @@ package struct ImageConfig: Hashable, Sendable, Codable {
 
     /// The uncompressed digests of the layers, lowest first.
     package struct RootFilesystem: Hashable, Sendable, Codable {
-        package var type: String
+        package var type = "layers"
         package var diffIDs: [Digest]
 
         private enum CodingKeys: String, CodingKey {
@@ -118,10 +116,7 @@ package struct ImageConfig: Hashable, Sendable, Codable {
             case diffIDs = "diff_ids"
         }
 
-        package init(diffIDs: [Digest]) {
-            type = "layers"
-            self.diffIDs = diffIDs
-        }
+        package init(diffIDs: [Digest]) { self.diffIDs = diffIDs }
 
         package init(from decoder: any Decoder) throws {
             let values = try decoder.container(keyedBy: CodingKeys.self)

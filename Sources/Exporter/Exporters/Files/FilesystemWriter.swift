@@ -72,7 +72,7 @@ package struct FilesystemWriter: Sendable {
             if isSplit {
                 for view in views { try stage.show(view.all, as: view.directory) }
             } else {
-                try stage.join(views.flatMap(\.all))
+                try stage.join(views.flatMap(\.all), at: stage.path)
             }
             return try await body(SentDirectory(path: stage.path, times: times))
         }
@@ -170,10 +170,8 @@ private final class StagingDirectory: Sendable {
         try mount(trees[0], at: target, type: nil, MS_BIND, options: nil)
     }
 
-    /// Mounts the merged `trees` on this directory.
-    func join(_ trees: [String]) throws { try join(trees, at: path) }
-
-    private func join(_ trees: [String], at target: String) throws {
+    /// Mounts the merged `trees` on `target`, which is this directory or one in it.
+    func join(_ trees: [String], at target: String) throws {
         let lower = trees.map { $0.replacing("\\", with: "\\\\").replacing(":", with: "\\:") }.joined(separator: ":")
         try mount("overlay", at: target, type: "overlay", MS_RDONLY, options: "lowerdir=" + lower)
     }

@@ -33,13 +33,9 @@ struct ImageAnnotations: Sendable {
 
     /// Returns the annotations of one target; platform-specific values override general ones.
     func annotations(_ place: Place, for platform: Platform? = nil) -> [String: String] {
-        var result: [String: String] = [:]
-        for entry in entries where entry.place == place && entry.platform == nil { result[entry.key] = entry.value }
-        guard let platform else { return result }
-        for entry in entries where entry.place == place && entry.platform == platform.description {
-            result[entry.key] = entry.value
-        }
-        return result
+        let general = entries.filter { $0.place == place && $0.platform == nil }
+        let specific = entries.filter { $0.place == place && $0.platform == platform?.description }
+        return Dictionary((general + specific).map { ($0.key, $0.value) }) { $1 }
     }
 
     /// Throws if an annotation's target does not exist in the image.

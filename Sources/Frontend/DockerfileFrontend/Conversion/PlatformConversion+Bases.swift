@@ -79,8 +79,7 @@ extension PlatformConversion {
         if label == nil { lintPlatform(index, image) }
         // Expand the triggers first, because the step name includes the total number of steps.
         if stages.plans[index].isStage { try stages.expandTriggers(index) }
-        var attributes: [String: String] = [:]
-        if options.resolveMode != "default" { attributes["image.resolvemode"] = options.resolveMode }
+        let attributes = options.resolveMode == "default" ? [:] : ["image.resolvemode": options.resolveMode]
         let name =
             label.map { "\($0) \(pinned)" }
             ?? stages.plans[index].nextStepName("FROM \(pinned)", showsPlatform: options.isMultiPlatform)
@@ -96,12 +95,10 @@ extension PlatformConversion {
         guard let wanted = plan.platform, (image.os, image.architecture) != (wanted.os, wanted.architecture) else {
             return
         }
-        draft.linter.comments = plan.comments
-        defer { draft.linter.comments = [] }
         draft.linter.report(
             .invalidBaseImagePlatform,
             "Base image \(plan.baseName) was pulled with platform \(GoText.quoted(image.platform.description)), expected "
-                + "\(GoText.quoted(wanted.description)) for current build", plan.lines)
+                + "\(GoText.quoted(wanted.description)) for current build", plan.lines, comments: plan.comments)
     }
 
     /// Returns the image's platform if the cluster supports it, and otherwise `wanted`.

@@ -4,7 +4,7 @@ internal import OCI
 extension StageConversion {
     /// Applies an instruction that changes only the image config.
     mutating func configure(_ instruction: Instruction) throws(DockerfileError) {
-        var text = ""
+        let text: String
         switch instruction.body {
         case .user(let name):
             let user = try expand(name, instruction)
@@ -70,9 +70,14 @@ extension StageConversion {
         history(text, makesLayer: false)
     }
 
-    /// Warns if this instruction overrides an earlier one of the same kind.
+    /// Warns about an earlier instruction of the same kind, which this one overrides.
     private mutating func lintOnce(_ name: String, _ instruction: Instruction) {
-        if let earlier = stage.lastOccurrences[name] { draft.linter.lintRepeated(instruction.keyword, earlier) }
+        if let earlier = stage.lastOccurrences[name] {
+            draft.linter.report(
+                .multipleInstructionsDisallowed,
+                "Multiple \(instruction.keyword) instructions should not be used in the same stage because only the "
+                    + "last one will be used", earlier)
+        }
         stage.lastOccurrences[name] = instruction.lines
     }
 
@@ -84,7 +89,10 @@ extension StageConversion {
     ) -> [String] {
         guard command.isShellForm else { return command.words }
         if (stage.image.config.shell ?? []).isEmpty {
-            draft.linter.lintShellForm(instruction.keyword, instruction.lines)
+            draft.linter.report(
+                .jsonArgsRecommended,
+                "JSON arguments recommended for \(instruction.keyword) to prevent unintended behavior related to OS signals",
+                instruction.lines)
         }
         return stage.shell + [command.words.joined(separator: " ")]
     }

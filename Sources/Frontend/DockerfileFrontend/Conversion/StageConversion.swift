@@ -50,7 +50,7 @@ struct StageConversion {
         }
         for text in variables {
             let (name, value) = text.cut(at: "=")
-            stage.variables.set(name, value ?? "")
+            stage.variables.environment.set(name, value ?? "")
         }
         let directory = image.config.workingDir ?? "/"
         stage.directory = directory.hasPrefix("/") ? directory : GoPath.rooted(directory)
@@ -61,26 +61,15 @@ struct StageConversion {
         switch instruction.body {
         case .arg(let arguments): try setArguments(arguments, instruction)
         case .env(let pairs, let isLegacy):
-            var text = "ENV"
-            if isLegacy { draft.linter.lintLegacy("ENV", instruction.lines) }
-            // All values see the variables as they were before the instruction.
-            let expanded = try expand(pairs, instruction)
-            for pair in expanded {
+            for pair in try record("ENV", pairs, isLegacy: isLegacy, instruction) {
                 draft.linter.lintSecret("ENV", pair.key, instruction.lines)
-                text += " " + pair.key + "=" + pair.value
-                stage.variables.set(pair.key, pair.value)
+                stage.variables.environment.set(pair.key, pair.value)
                 stage.setImageVariable(pair)
             }
-            history(text, makesLayer: false)
         case .label(let pairs, let isLegacy):
-            var text = "LABEL"
-            if isLegacy { draft.linter.lintLegacy("LABEL", instruction.lines) }
-            for pair in try expand(pairs, instruction) {
-                text += " " + pair.key + "=" + pair.value
-                stage.image.config.labels = (stage.image.config.labels ?? [:])
-                    .merging([pair.key: pair.value]) { $1 }
+            for pair in try record("LABEL", pairs, isLegacy: isLegacy, instruction) {
+                stage.image.config.labels = (stage.image.config.labels ?? [:]).merging([pair.key: pair.value]) { $1 }
             }
-            history(text, makesLayer: false)
         case .run(let run): try convertRun(run, step)
         case .copy(let copy): try convertCopy(copy, step)
         case .workdir(let path): try setDirectory(path, instruction)
@@ -131,8 +120,7 @@ struct StageConversion {
             action.makeParents = true
             // With an epoch, the directory and its layer are reproducible.
             action.timestamp = epoch.map { $0 * 1_000_000_000 } ?? -1
-            let user = stage.image.config.user ?? ""
-            if !user.isEmpty { action.owner = owner(user) }
+            if let user = stage.image.config.user?.nonEmpty { action.owner = owner(user) }
             let name = stepName(stage.variables.displayText(instruction.original))
             stage.root = draft.builder.addFile(
                 [.makeDirectory(action)], over: stage.root,
@@ -150,15 +138,18 @@ struct StageConversion {
         return outcome.text
     }
 
-    private mutating func expand(
-        _ pairs: [Instruction.Pair], _ instruction: Instruction
+    /// Expands the pairs of ENV or LABEL, and adds the instruction to the history.
+    ///
+    /// All values see the variables as they were before the instruction.
+    private mutating func record(
+        _ keyword: String, _ pairs: [Instruction.Pair], isLegacy: Bool, _ instruction: Instruction
     ) throws(DockerfileError) -> [Instruction.Pair] {
-        var result: [Instruction.Pair] = []
-        for pair in pairs {
-            result.append(
-                Instruction.Pair(key: try expand(pair.key, instruction), value: try expand(pair.value, instruction)))
+        if isLegacy { draft.linter.lintLegacy(keyword, instruction.lines) }
+        let expanded = try pairs.map { (pair) throws(DockerfileError) in
+            Instruction.Pair(key: try expand(pair.key, instruction), value: try expand(pair.value, instruction))
         }
-        return result
+        history(keyword + expanded.map { " \($0.key)=\($0.value)" }.joined(), makesLayer: false)
+        return expanded
     }
 
     mutating func stepName(_ text: String) -> String {
@@ -166,10 +157,9 @@ struct StageConversion {
     }
 
     mutating func history(_ text: String, makesLayer: Bool, isBuildKitStep: Bool = false) {
-        var entry = ImageConfig.History(
-            createdBy: text + (isBuildKitStep ? " # buildkit" : ""), comment: "buildkit.dockerfile.v0",
-            emptyLayer: makesLayer ? nil : true)
-        entry.created = epoch.map { Timestamp(seconds: $0).rfc3339 }
+        let entry = ImageConfig.History(
+            created: epoch.map { Timestamp(seconds: $0).rfc3339 }, createdBy: text + (isBuildKitStep ? " # buildkit" : ""),
+            comment: "buildkit.dockerfile.v0", emptyLayer: makesLayer ? nil : true)
         stage.image.history = (stage.image.history ?? []) + [entry]
     }
 

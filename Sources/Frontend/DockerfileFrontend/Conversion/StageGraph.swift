@@ -25,7 +25,7 @@ struct StageGraph {
         for (number, stage) in stages.enumerated() {
             do throws(DockerfileError) {
                 var plan = try reader.plan(stage, number: number, &linter)
-                if let base = numbers[plan.baseName.lowercased()] { plan.base = base }
+                plan.base = numbers[plan.baseName.lowercased()]
                 plans.append(plan)
                 if !stage.name.isEmpty { numbers[stage.name] = number }
             } catch { throw error.located(at: [stage.lines]) }
@@ -149,7 +149,7 @@ struct StageGraph {
 
     private func triggered(_ text: String, _ plan: StagePlan) throws(DockerfileError) -> Instruction {
         do throws(DockerfileError) {
-            let read = try LineReader.read(Array(text.utf8))
+            let read = try LineReader(Array(text.utf8))
             guard read.instructions.count == 1, let raw = read.instructions.first else {
                 throw DockerfileError(.syntax, "onbuild trigger should be a single expression")
             }

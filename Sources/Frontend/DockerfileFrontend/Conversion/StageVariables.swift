@@ -1,12 +1,9 @@
 /// The variables that a stage's instructions see, and their expansion.
 struct StageVariables {
-    private(set) var environment = EnvironmentList()
+    var environment = EnvironmentList()
     /// ARG instructions so far, in the order of their first declarations.
     private(set) var arguments: [Instruction.Argument] = []
     let escape: Unicode.Scalar
-
-    /// Sets an environment variable.
-    mutating func set(_ name: String, _ value: String) { environment.set(name, value) }
 
     /// Declares a build argument, with or without a value.
     mutating func declare(_ argument: Instruction.Argument) {
@@ -33,18 +30,14 @@ struct StageVariables {
 
     /// Expands a heredoc, in which quotes have no meaning.
     func expandDocument(_ text: String) throws(DockerfileError) -> WordExpander.Outcome {
-        var options = WordExpander.Options(escape: "\\")
-        options.ignoresQuotes = true
-        return try WordExpander.expand(text, options: options) { environment[$0] }
+        try WordExpander.expand(text, options: .init(escape: "\\", ignoresQuotes: true)) { environment[$0] }
     }
 
     /// Expands text for a step name, as far as possible.
     func displayText(_ text: String, asShell: Bool = false, masking: [String] = []) -> String {
         var variables = environment
         for name in masking { variables.set(name, "****") }
-        var options = WordExpander.Options(escape: escape)
-        options.keepsQuotes = asShell
-        options.keepsUnknown = asShell
+        let options = WordExpander.Options(escape: escape, keepsQuotes: asShell, keepsUnknown: asShell)
         let expanded = (try? WordExpander.expand(text, options: options) { variables[$0] })?.text ?? text
         let keyword = expanded.prefix { !$0.isWhitespace }
         return keyword.uppercased() + expanded.dropFirst(keyword.count)

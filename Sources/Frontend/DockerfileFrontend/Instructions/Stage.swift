@@ -24,13 +24,13 @@ struct ParsedDockerfile: Sendable {
     init(_ bytes: [UInt8]) throws(DockerfileError) {
         var linter = Linter(try LintConfiguration(""))
         linter.isSilent = true
-        try self.init(try LineReader.read(bytes), &linter)
+        try self.init(try LineReader(bytes), &linter)
     }
 
     /// Parses the raw instructions.
     ///
     /// `linter` keeps its violations even if this throws.
-    init(_ file: LineReader.Result, _ linter: inout Linter) throws(DockerfileError) {
+    init(_ file: LineReader, _ linter: inout Linter) throws(DockerfileError) {
         directives = file.directives
         for lines in file.emptyContinuations {
             linter.report(.noEmptyContinuation, "Empty continuation line", lines)

@@ -22,8 +22,9 @@ struct Linter: Sendable {
         self.coversAllStages = coversAllStages
     }
 
-    mutating func report(_ rule: LintRule, _ message: String, _ lines: LineRange) {
-        guard !isSilent, configuration.merged(with: comments).allows(rule) else { return }
+    /// Records a violation; `comments` replaces the comments of the current instruction.
+    mutating func report(_ rule: LintRule, _ message: String, _ lines: LineRange, comments: [String]? = nil) {
+        guard !isSilent, configuration.merged(with: comments ?? self.comments).allows(rule) else { return }
         violations.append(Violation(rule: rule, message: message, lines: [lines]))
     }
 
@@ -42,12 +43,10 @@ struct Linter: Sendable {
     mutating func lint(_ raw: RawInstruction) {
         comments = raw.comments
         defer { comments = [] }
-        switch raw.name {
-        case "MAINTAINER":
+        if raw.name == "MAINTAINER" {
             report(.maintainerDeprecated, "Maintainer instruction is deprecated in favor of using label", raw.lines)
-        case "FROM": lintStageName(raw)
-        default: break
         }
+        if raw.name == "FROM" { lintStageName(raw) }
     }
 
     private mutating func lintStageName(_ raw: RawInstruction) {
@@ -67,12 +66,10 @@ struct Linter: Sendable {
     mutating func lintDescription(_ keyword: String, _ names: [String], _ comments: [String], _ lines: LineRange) {
         guard let comment = comments.last, let first = names.first else { return }
         guard !names.contains(String(comment.prefix { $0 != " " })) else { return }
-        self.comments = comments
-        defer { self.comments = [] }
         let name = names.count > 1 ? "<arg_key>" : first
         report(
             .invalidDefinitionDescription,
-            "Comment for \(keyword) should follow the format: `# \(name) <description>`", lines)
+            "Comment for \(keyword) should follow the format: `# \(name) <description>`", lines, comments: comments)
     }
 
     /// Checks the rules that concern the whole file.
@@ -130,20 +127,6 @@ struct Linter: Sendable {
         report(
             .secretsUsedInArgOrEnv,
             "Do not use ARG or ENV instructions for sensitive data (\(name) \(GoText.quoted(variable)))", lines)
-    }
-
-    mutating func lintShellForm(_ name: String, _ lines: LineRange) {
-        report(
-            .jsonArgsRecommended,
-            "JSON arguments recommended for \(name) to prevent unintended behavior related to OS signals", lines)
-    }
-
-    /// Reports the earlier instruction, which is the one without effect.
-    mutating func lintRepeated(_ name: String, _ earlier: LineRange) {
-        report(
-            .multipleInstructionsDisallowed,
-            "Multiple \(name) instructions should not be used in the same stage because only the last one "
-                + "will be used", earlier)
     }
 
     mutating func lintPort(_ port: String, _ lines: LineRange) {

@@ -32,10 +32,7 @@ struct Heredoc: Hashable, Sendable {
     private static func quoteCount(_ text: String) -> Int { text.utf8.count { $0 == 0x22 || $0 == 0x27 } }
 
     private static func words(of text: some StringProtocol, keepsQuotes: Bool, keepsEscapes: Bool = false) -> [String] {
-        var options = WordExpander.Options()
-        options.keepsQuotes = keepsQuotes
-        options.keepsEscapes = keepsEscapes
-        options.keepsUnknown = true
+        let options = WordExpander.Options(keepsQuotes: keepsQuotes, keepsEscapes: keepsEscapes, keepsUnknown: true)
         return (try? WordExpander.expand(String(text), options: options) { _ in nil })?.words ?? []
     }
 

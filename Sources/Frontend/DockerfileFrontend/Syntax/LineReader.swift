@@ -1,28 +1,19 @@
 /// Splits a Dockerfile into raw instructions, handling directives, comments, continuation lines and heredocs.
 struct LineReader {
-    /// The raw instructions, with the layout details that the linter needs.
-    struct Result: Sendable {
-        var directives: ParserDirectives
-        var instructions: [RawInstruction]
-        /// Last lines of the instructions that have empty lines among their continuation lines.
-        var emptyContinuations: [LineRange]
-    }
-
+    let directives: ParserDirectives
+    private(set) var instructions: [RawInstruction] = []
+    /// Last lines of the instructions that have empty lines among their continuation lines, which the linter reports.
+    private(set) var emptyContinuations: [LineRange] = []
     private let lines: [Substring]
-    private let directives: ParserDirectives
     private var next = 0
-
-    private init(lines: [Substring]) throws(DockerfileError) {
-        self.lines = lines
-        directives = try ParserDirectives(lines)
-    }
 
     /// Reads a whole file.
     ///
     /// Throws if it is too large or has no instructions.
-    static func read(_ bytes: [UInt8]) throws(DockerfileError) -> Result {
-        var reader = try LineReader(lines: try lines(of: bytes))
-        return try reader.readAll()
+    init(_ bytes: [UInt8]) throws(DockerfileError) {
+        lines = try Self.lines(of: bytes)
+        directives = try ParserDirectives(lines)
+        try readAll()
     }
 
     /// Reads only the parser directives.
@@ -49,8 +40,7 @@ struct LineReader {
         return lines
     }
 
-    private mutating func readAll() throws(DockerfileError) -> Result {
-        var result = Result(directives: directives, instructions: [], emptyContinuations: [])
+    private mutating func readAll() throws(DockerfileError) {
         var comments: [String] = []
         while let line = pop() {
             let start = next
@@ -81,17 +71,17 @@ struct LineReader {
             }
             guard !joined.trimmed.isEmpty else { continue }
             let range = LineRange(start, next)
-            if hasEmptyLine { result.emptyContinuations.append(LineRange(next, next)) }
-            result.instructions.append(try instruction(joined, range, comments))
+            if hasEmptyLine { emptyContinuations.append(LineRange(next, next)) }
+            let raw = try instruction(joined, range, comments)
+            instructions.append(raw)
             comments = []
-            guard result.instructions.count <= DockerfileLimits.instructionsMax else {
+            guard instructions.count <= DockerfileLimits.instructionsMax else {
                 throw DockerfileError(
                     .limitExceeded,
                     "the Dockerfile has more than \(DockerfileLimits.instructionsMax) instructions", lines: [range])
             }
         }
-        guard !result.instructions.isEmpty else { throw DockerfileError(.syntax, "file with no instructions") }
-        return result
+        guard !instructions.isEmpty else { throw DockerfileError(.syntax, "file with no instructions") }
     }
 
     private mutating func instruction(
