@@ -122,7 +122,9 @@ package struct ProvenancePredicate: Sendable {
             "configSource": NamedFields(["uri": source.uri, "digest": source.digest, "entryPoint": source.path]),
             "parameters": parameters.request, "environment": environment,
         ])
-        let completeness = ["parameters": isRequestComplete, "environment": true, "materials": facts.hasCompleteMaterials]
+        let completeness = [
+            "parameters": isRequestComplete, "environment": true, "materials": facts.hasCompleteMaterials,
+        ]
         let metadata = NamedFields([
             "buildInvocationID": run.id, "buildStartedOn": started, "buildFinishedOn": finished,
             "completeness": completeness, "reproducible": options.isReproducible,

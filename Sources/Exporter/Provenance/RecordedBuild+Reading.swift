@@ -53,6 +53,13 @@ extension RecordedBuild {
         }
     }
 
+    /// Returns whether the user who replays chooses this option, such as whether to use caches and which ones.
+    ///
+    /// The provenance is untrusted. A remote cache that it names could poison the cluster's cache.
+    private static func isChosenByCaller(_ option: String) -> Bool {
+        ["no-cache", "cache-from"].contains(option) || RequestDescription.omits(option)
+    }
+
     /// Parses an in-toto statement with a v1 or v0.2 predicate.
     ///
     /// - Throws: `RecordedBuildError` if the statement is not sufficient for a replay.
@@ -61,17 +68,6 @@ extension RecordedBuild {
         do { parts = try JSONDecoder().decode(Parts.self, from: Data(text)) } catch {
             throw error as? RecordedBuildError ?? .malformed("\(error)")
         }
-        try self.init(parts)
-    }
-
-    /// Returns whether the user who replays chooses this option, such as whether to use caches and which ones.
-    ///
-    /// The provenance is untrusted. A remote cache that it names could poison the cluster's cache.
-    private static func isChosenByCaller(_ option: String) -> Bool {
-        ["no-cache", "cache-from"].contains(option) || RequestDescription.omits(option)
-    }
-
-    private init(_ parts: Parts) throws(RecordedBuildError) {
         guard let steps = parts.steps, !steps.isEmpty else { throw .minMode }
         var request = parts.request
         // If one frontend forwarded the request to another, use the client's original request.

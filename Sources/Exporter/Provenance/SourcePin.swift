@@ -45,7 +45,8 @@ package enum SourcePin {
         }
         let (name, ref) = ("git://" + location, parts.count > 1 ? String(parts[1]) : "")
         let pinned = name + "#" + commit
-        let whole = SourcePolicy.Rule(.convert, ref.isEmpty ? name : "\(name)#\(ref)", match: .exact, replacement: pinned)
+        let identifier = ref.isEmpty ? name : name + "#" + ref
+        let whole = SourcePolicy.Rule(.convert, identifier, match: .exact, replacement: pinned)
         // Patterns and templates cannot escape these characters.
         guard !(name + ref).contains(where: { "*$".contains($0) }) else { return [whole] }
         return [whole, SourcePolicy.Rule(.convert, "\(name)#\(ref):*", replacement: pinned + ":${1}")]

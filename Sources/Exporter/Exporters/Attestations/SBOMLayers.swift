@@ -6,6 +6,8 @@ internal import Transfer
 
 /// Annotates the files of an SPDX document with the image layer that contains them.
 struct SBOMLayers {
+    private static let unsetComments: [[UInt8]?] = [nil, Array("\"\"".utf8), Array("null".utf8)]
+
     let tree: MergedTree
     let chain: LayerChain
     /// The exported blobs, one per layer of `chain`.
@@ -19,7 +21,7 @@ struct SBOMLayers {
             let files = spdx.members["files"].flatMap(RawJSONObject.elements)
         else { return document }
         let commented = files.map { text -> JSONValue in
-            guard var file = RawJSONObject(text), isUnset(file.members["comment"]),
+            guard var file = RawJSONObject(text), Self.unsetComments.contains(file.members["comment"]),
                 let name = file.members["fileName"].flatMap({ try? JSONDecoder().decode(String.self, from: Data($0)) }),
                 let layer = tree.lookup(name)?.layer, let index = chain.layers.lastIndex(where: { $0.id == layer }),
                 index < blobs.count
@@ -29,9 +31,5 @@ struct SBOMLayers {
         }
         spdx.members["files"] = JSONValue.array(commented).compact
         return spdx.json.compact
-    }
-
-    private func isUnset(_ comment: [UInt8]?) -> Bool {
-        comment == nil || comment == Array("\"\"".utf8) || comment == Array("null".utf8)
     }
 }

@@ -5,12 +5,20 @@ internal import OCI
 /// The validated frontend attributes of a build.
 struct DockerfileOptions: Sendable {
     var attributes: [String: String]
-    var filename: String { attributes["filename"]?.nonEmpty ?? "Dockerfile" }
-    var target: String { attributes["target"] ?? "" }
     var platforms: [Platform]
     var isMultiPlatform: Bool
     var buildArguments: [String: String]
     var labels: [String: String]
+    var extraHosts: [Pb_HostIP]
+    /// The size of /dev/shm; 0 selects the runtime's default.
+    var shmBytes: Int64
+    var ulimits: [Pb_Ulimit]
+    var resources: Pb_LinuxResources?
+    var network: Pb_NetMode
+    var resolveMode: String
+
+    var filename: String { attributes["filename"]?.nonEmpty ?? "Dockerfile" }
+    var target: String { attributes["target"] ?? "" }
     /// The URL of the build context; empty for a local context.
     var contextAddress: String { attributes[attributes["contextkey"] ?? "context"] ?? "" }
     var dockerfileName: String { attributes["dockerfilekey"] ?? "dockerfile" }
@@ -18,15 +26,8 @@ struct DockerfileOptions: Sendable {
     ///
     /// Empty means all stages; nil means none.
     var noCacheStages: [String]? { attributes["no-cache"].map { Self.list($0) } }
-    var extraHosts: [Pb_HostIP]
-    /// The size of /dev/shm; 0 selects the runtime's default.
-    var shmBytes: Int64
-    var ulimits: [Pb_Ulimit]
-    var resources: Pb_LinuxResources?
     var cgroupParent: String { attributes["cgroup-parent"] ?? "" }
     var hostname: String { buildArguments["BUILDKIT_SANDBOX_HOSTNAME"]?.nonEmpty ?? attributes["hostname"] ?? "" }
-    var network: Pb_NetMode
-    var resolveMode: String
     var cacheNamespace: String { buildArguments["BUILDKIT_CACHE_MOUNT_NS"] ?? "" }
 
     private static let knownCapabilities: Set<String> = [

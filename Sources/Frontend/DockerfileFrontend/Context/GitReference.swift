@@ -45,10 +45,10 @@ struct GitReference: Hashable, Sendable {
             throw Self.failure("query \(GoText.quoted(key)) has no value")
         }
         func flag() throws(DockerfileError) -> Bool {
-            guard let flag = value.isEmpty ? true : GoBool.parse(value) else {
+            guard let parsed = value.isEmpty ? true : GoBool.parse(value) else {
                 throw Self.failure("invalid \(key) value: \(GoText.quoted(value))")
             }
-            return flag
+            return parsed
         }
         switch key {
         case "ref": try Self.set(&ref, value, "ref")

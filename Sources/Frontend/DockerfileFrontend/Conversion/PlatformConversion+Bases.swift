@@ -23,6 +23,7 @@ extension PlatformConversion {
     /// Loads the pending plans, resolving their images concurrently.
     private mutating func load(_ pending: [Int]) async throws {
         var wanted: [(index: Int, request: ResolvedImages.Request)] = []
+        var unknown: [ResolvedImages.Request] = []
         for index in pending {
             if try await loadNamedContext(index) { continue }
             let plan = stages.plans[index]
@@ -33,10 +34,11 @@ extension PlatformConversion {
                 stages.plans[index].beginEmpty(on: plan.platform ?? target)
                 stages.plans[index].image.config.workingDir = "/"
             } else {
-                wanted.append((index, try request(plan)))
+                let request = try request(plan)
+                wanted.append((index, request))
+                if images[request] == nil { unknown.append(request) }
             }
         }
-        let unknown = wanted.map(\.request).filter { images[$0] == nil }
         do {
             try await images.resolve(unknown, resolveMode: options.resolveMode, loader.environment)
         } catch let error as SourceReplacedError {
@@ -98,7 +100,8 @@ extension PlatformConversion {
         draft.linter.report(
             .invalidBaseImagePlatform,
             "Base image \(plan.baseName) was pulled with platform \(GoText.quoted(image.platform.description)), expected "
-                + "\(GoText.quoted(wanted.description)) for current build", plan.lines, comments: plan.comments)
+                + "\(GoText.quoted(wanted.description)) for current build",
+            plan.lines, comments: plan.comments)
     }
 
     /// Returns the image's platform if the cluster supports it, and otherwise `wanted`.

@@ -91,8 +91,8 @@ extension StageConversion {
         if (stage.image.config.shell ?? []).isEmpty {
             draft.linter.report(
                 .jsonArgsRecommended,
-                "JSON arguments recommended for \(instruction.keyword) to prevent unintended behavior related to OS signals",
-                instruction.lines)
+                "JSON arguments recommended for \(instruction.keyword) to prevent unintended behavior related to OS "
+                    + "signals", instruction.lines)
         }
         return stage.shell + [command.words.joined(separator: " ")]
     }

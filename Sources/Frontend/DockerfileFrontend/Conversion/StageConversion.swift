@@ -158,8 +158,9 @@ struct StageConversion {
 
     mutating func history(_ text: String, makesLayer: Bool, isBuildKitStep: Bool = false) {
         let entry = ImageConfig.History(
-            created: epoch.map { Timestamp(seconds: $0).rfc3339 }, createdBy: text + (isBuildKitStep ? " # buildkit" : ""),
-            comment: "buildkit.dockerfile.v0", emptyLayer: makesLayer ? nil : true)
+            created: epoch.map { Timestamp(seconds: $0).rfc3339 },
+            createdBy: text + (isBuildKitStep ? " # buildkit" : ""), comment: "buildkit.dockerfile.v0",
+            emptyLayer: makesLayer ? nil : true)
         stage.image.history = (stage.image.history ?? []) + [entry]
     }
 

@@ -271,7 +271,9 @@ struct InstructionParser {
     private func healthcheck(_ raw: RawInstruction) throws(DockerfileError) -> ImageConfig.Healthcheck {
         let flags = try InstructionFlags(
             raw.flags,
-            allowed: ["interval": .text, "timeout": .text, "start-period": .text, "start-interval": .text, "retries": .text])
+            allowed: [
+                "interval": .text, "timeout": .text, "start-period": .text, "start-interval": .text, "retries": .text,
+            ])
         let kind = raw.arguments.prefix { !$0.isWhitespace }
         let rest = String(raw.arguments.dropFirst(kind.count).trimmed)
         switch kind.uppercased() {

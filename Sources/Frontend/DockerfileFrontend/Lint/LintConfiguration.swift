@@ -38,7 +38,8 @@ struct LintConfiguration: Hashable, Sendable {
     /// An invalid comment is ignored.
     func merged(with comments: [String]) -> LintConfiguration {
         for comment in comments {
-            guard case (let key, let value?) = comment.cut(at: "="), key.trimmed.lowercased() == "check" else { continue }
+            let (key, value) = comment.cut(at: "=")
+            guard let value, key.trimmed.lowercased() == "check" else { continue }
             // Text after a space is an explanation.
             let options = value.trimmed.prefix { $0 != " " }
             guard let other = try? LintConfiguration(String(options)) else { return self }

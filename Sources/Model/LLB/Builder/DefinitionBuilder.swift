@@ -139,14 +139,8 @@ package struct DefinitionBuilder: Sendable {
 
     /// Returns the digest that the vertex of `edge` has in a definition.
     package func digest(of edge: Edge) throws(DefinitionError) -> Digest {
-        let needed = reachable(from: edge)
-        var digests: [Int: String] = [:]
-        var last = Digest.of([])
-        for index in vertices.indices where needed[index] {
-            last = Digest.of(try encode(vertices[index], digests: digests))
-            digests[index] = last.description
-        }
-        return last
+        // The vertex comes after all its dependencies, and before the terminal op.
+        Digest.of(try definition(of: edge).def.dropLast().last ?? Data())
     }
 
     private func reachable(from edge: Edge) -> [Bool] {

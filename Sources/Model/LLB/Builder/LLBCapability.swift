@@ -24,6 +24,10 @@ package enum LLBCapability {
         return names.sorted()
     }
 
+    private static let byScheme: [String: String] = [
+        "docker-image": "source.image", "local": "source.local", "git": "source.git", "http": "source.http",
+        "https": "source.http", "oci-layout": "source.ocilayout",
+    ]
     private static let byAttribute: [String: String] = [
         "local.session": "source.local.sessionid", "local.unique": "source.local.unique",
         "local.includepattern": "source.local.includepatterns",
@@ -40,16 +44,7 @@ package enum LLBCapability {
 
     private static func needed(by source: Pb_SourceOp) -> Set<String> {
         var names = Set(source.attrs.keys.compactMap { byAttribute[$0] })
-        if let end = source.identifier.firstRange(of: "://") {
-            switch source.identifier[..<end.lowerBound] {
-            case "docker-image": names.insert("source.image")
-            case "local": names.insert("source.local")
-            case "git": names.insert("source.git")
-            case "http", "https": names.insert("source.http")
-            case "oci-layout": names.insert("source.ocilayout")
-            default: break
-            }
-        }
+        for (scheme, name) in byScheme where source.identifier.hasPrefix(scheme + "://") { names.insert(name) }
         return names
     }
 
