@@ -235,8 +235,8 @@ package nonisolated struct Moby_Buildkit_V1_SolveRequest: @unchecked Sendable {
     set {_uniqueStorage()._internal = newValue}
   }
 
-  package var sourcePolicy: Moby_Buildkit_V1_Sourcepolicy_Policy {
-    get {_storage._sourcePolicy ?? Moby_Buildkit_V1_Sourcepolicy_Policy()}
+  package var sourcePolicy: LLB.Moby_Buildkit_V1_Sourcepolicy_Policy {
+    get {_storage._sourcePolicy ?? LLB.Moby_Buildkit_V1_Sourcepolicy_Policy()}
     set {_uniqueStorage()._sourcePolicy = newValue}
   }
   /// Returns true if `sourcePolicy` has been explicitly set.
@@ -1077,7 +1077,7 @@ nonisolated extension Moby_Buildkit_V1_SolveRequest: SwiftProtobuf.Message, Swif
     var _entitlements: [String] = []
     var _frontendInputs: Dictionary<String,LLB.Pb_Definition> = [:]
     var _internal: Bool = false
-    var _sourcePolicy: Moby_Buildkit_V1_Sourcepolicy_Policy? = nil
+    var _sourcePolicy: LLB.Moby_Buildkit_V1_Sourcepolicy_Policy? = nil
     var _exporters: [Moby_Buildkit_V1_Exporter] = []
     var _enableSessionExporter: Bool = false
     var _sourcePolicySession: String = String()

@@ -349,7 +349,7 @@ package nonisolated struct Moby_Buildkit_V1_Frontend_ResolveImageConfigRequest: 
 
   package var storeID: String = String()
 
-  package var sourcePolicies: [Moby_Buildkit_V1_Sourcepolicy_Policy] = []
+  package var sourcePolicies: [LLB.Moby_Buildkit_V1_Sourcepolicy_Policy] = []
 
   package var unknownFields = SwiftProtobuf.UnknownStorage()
 
@@ -428,7 +428,7 @@ package nonisolated struct Moby_Buildkit_V1_Frontend_ResolveSourceMetaRequest: S
   /// Clears the value of `http`. Subsequent reads from it will return its default value.
   package mutating func clearHTTP() {self._http = nil}
 
-  package var sourcePolicies: [Moby_Buildkit_V1_Sourcepolicy_Policy] = []
+  package var sourcePolicies: [LLB.Moby_Buildkit_V1_Sourcepolicy_Policy] = []
 
   package var unknownFields = SwiftProtobuf.UnknownStorage()
 
@@ -736,7 +736,7 @@ package nonisolated struct Moby_Buildkit_V1_Frontend_SolveRequest: Sendable {
 
   package var evaluate: Bool = false
 
-  package var sourcePolicies: [Moby_Buildkit_V1_Sourcepolicy_Policy] = []
+  package var sourcePolicies: [LLB.Moby_Buildkit_V1_Sourcepolicy_Policy] = []
 
   package var unknownFields = SwiftProtobuf.UnknownStorage()
 

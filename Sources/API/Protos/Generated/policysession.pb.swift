@@ -97,7 +97,7 @@ package nonisolated struct Moby_Buildkit_V1_Sourcepolicy_Policysession_DecisionR
   // `Message` and `Message+*Additions` files in the SwiftProtobuf library for
   // methods supported on all messages.
 
-  package var action: Moby_Buildkit_V1_Sourcepolicy_PolicyAction = .allow
+  package var action: LLB.Moby_Buildkit_V1_Sourcepolicy_PolicyAction = .allow
 
   package var denyMessages: [Moby_Buildkit_V1_Sourcepolicy_Policysession_DenyMessage] = []
 
