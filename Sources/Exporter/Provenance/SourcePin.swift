@@ -1,4 +1,4 @@
-package import LLB
+internal import LLB
 internal import OCI
 package import SourcePolicies
 
