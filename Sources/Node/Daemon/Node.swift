@@ -111,12 +111,13 @@ package final class Node: Sendable {
     private static func stepExecutor(
         _ settings: NodeConfiguration, _ stores: NodeStores, _ logger: Logger
     ) throws -> ContainerExecutor {
-        var configuration = ContainerExecutorConfiguration(
-            root: stores.root, runtimePath: settings.worker.runtimePath,
-            forbidsNewPrivileges: settings.worker.forbidsNewPrivileges,
-            network: StepNetworkSettings(mode: settings.worker.networkMode, range: settings.worker.networkRange) {
-                logger.warning("\($0)")
-            }, devices: settings.devices)
+        var configuration = ContainerExecutorConfiguration(root: stores.root)
+        configuration.runtimePath = settings.worker.runtimePath
+        configuration.forbidsNewPrivileges = settings.worker.forbidsNewPrivileges
+        configuration.devices = settings.devices
+        configuration.network.mode = settings.worker.networkMode
+        configuration.network.range = settings.worker.networkRange
+        configuration.network.notice = { logger.warning("\($0)") }
         configuration.network.dns = settings.dns
         configuration.sharesPIDNamespace = settings.worker.sharesPIDNamespace && ContainerExecutor.isRootless
         if settings.worker.sharesPIDNamespace, !ContainerExecutor.isRootless {
@@ -208,7 +209,7 @@ package final class Node: Sendable {
         await withTaskGroup(of: Void.self) { group in
             group.addTask { await self.peers.cluster.run(seeds: addresses) { await self.handle($0) } }
             group.addTask { await self.watchLoad() }
-            group.addTask { await self.coordinator.rebalancer.run() }
+            group.addTask { await self.coordinator.scheduler.rebalance() }
             group.addTask { await self.maintainLayerMetadata() }
             group.addTask { await self.executing.disk.run() }
             group.addTask { await self.peers.keys.run() }
