@@ -1,5 +1,6 @@
 internal import ArgumentParser
 internal import Client
+internal import Files
 internal import Foundation
 internal import Glibc
 internal import ImageDiff
@@ -26,7 +27,7 @@ struct ReplayCommand: AsyncParsableCommand {
             case is RegistryError: text = "\(options.image) cannot be read: \(error)"
             default: throw error
             }
-            throw BuildPlanError(ReplayReport.line(text))
+            throw CommandError(ReplayReport.line(text))
         }
     }
 
@@ -38,7 +39,7 @@ struct ReplayCommand: AsyncParsableCommand {
         let credentials = try BuildRunner.credentials(environment)
         let wanted = try options.platform.map { text in
             guard let platform = Platform(text) else {
-                throw BuildPlanError(usage: "--platform \(text): no such platform")
+                throw CommandError(usage: "--platform \(text): no such platform")
             }
             return platform
         }
@@ -51,8 +52,8 @@ struct ReplayCommand: AsyncParsableCommand {
         do {
             plan = try ReplayPlan(
                 recorded, options, platform: image.platform.description, archive: archive, system)
-        } catch let error as BuildPlanError {
-            throw BuildPlanError(ReplayReport.line("\(options.image): \(error)"))
+        } catch let error as CommandError {
+            throw CommandError(ReplayReport.line("\(options.image): \(error)"))
         }
         for warning in plan.warnings { Terminal.printError("peerbuild: \(warning)") }
         var request = plan.request
@@ -90,17 +91,16 @@ struct ReplayCommand: AsyncParsableCommand {
         let layout = "oci-layout://"
         let isLayout = name.hasPrefix(layout)
         if isLayout { name.removeFirst(layout.count) }
-        var isDirectory: ObjCBool = false
-        let exists = FileManager.default.fileExists(atPath: name, isDirectory: &isDirectory)
-        if exists, !isDirectory.boolValue { return try LayoutStore(archive: name, into: try scratch.make()) }
-        if exists || isLayout {
+        let status = stat.of(name, followingLinks: true)
+        if status?.isDirectory == false { return try LayoutStore(archive: name, into: try scratch.make()) }
+        if status != nil || isLayout {
             let layout = try ImageLayout(name)
             return LayoutStore(directory: layout.directory, root: layout.digest)
         }
         let registry = "docker-image://"
         if name.hasPrefix(registry) { name.removeFirst(registry.count) }
         let reference: Reference
-        do { reference = try Reference(parsing: name) } catch { throw BuildPlanError(usage: "\(error)") }
+        do { reference = try Reference(parsing: name) } catch { throw CommandError(usage: "\(error)") }
         let client = RegistryClient(
             configuration: RegistryConfiguration(hosts: try hosts()),
             logger: Logger(label: "peerbuild") { _ in SwiftLogNoOpLogHandler() })
@@ -118,7 +118,7 @@ struct ReplayCommand: AsyncParsableCommand {
     private func hosts() throws -> [String: RegistryHostConfiguration] {
         guard let file = options.config else { return [:] }
         guard let text = try? String(contentsOfFile: file, encoding: .utf8) else {
-            throw BuildPlanError("--config \(file) cannot be read")
+            throw CommandError("--config \(file) cannot be read")
         }
         return try ConfigurationFile.parse(text, path: file).registries
     }

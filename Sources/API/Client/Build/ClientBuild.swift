@@ -1,5 +1,6 @@
 internal import Foundation
 internal import GRPCCore
+internal import Interfaces
 internal import LLB
 internal import OCI
 internal import Protos
@@ -48,16 +49,13 @@ package struct ClientBuild: Sendable {
     /// Cancelling the task cancels the build on the node. Throws `SolveError` if the node reports a failure.
     package func run(_ report: @escaping @Sendable (ProgressUpdate) async -> Void) async throws -> Outcome {
         let (sessionEnd, endSession) = AsyncStream<Never>.makeStream()
-        let sessionID = Self.randomID()
-        let contents = SessionServices(request)
-        let tunnel = ClientSessionTunnel(
-            id: sessionID, sharedKey: request.sharedKey, methods: contents.methods, services: contents.services)
+        let tunnel = ClientSessionTunnel(request)
         return try await withThrowingTaskGroup(of: Void.self) { group in
             group.addTask { try? await tunnel.run(over: connection, until: sessionEnd) }
             group.addTask { try? await followStatus(report) }
             defer { endSession.finish() }
             do {
-                let outcome = try await solve(sessionID)
+                let outcome = try await solve(tunnel.id)
                 endSession.finish()
                 await Self.drain(&group)
                 try publishLocalCaches(outcome)
@@ -110,13 +108,12 @@ package struct ClientBuild: Sendable {
     }
 
     private func followStatus(_ report: @Sendable (ProgressUpdate) async -> Void) async throws {
-        var message = Moby_Buildkit_V1_StatusRequest()
-        message.ref = reference
+        let message = Moby_Buildkit_V1_StatusRequest.with { $0.ref = reference }
         try await withoutActuallyEscaping(report) { report in
             try await connection.control.status(message, options: NodeConnection.options) { response in
                 for try await update in response.messages {
                     failover?.record(update)
-                    await report(ProgressUpdate(update))
+                    await report(update.displayed)
                 }
             }
         }
@@ -161,10 +158,7 @@ package struct ClientBuild: Sendable {
         message.internal = request.isInternal
         message.compatibilityVersion = Int64(request.compatibilityVersion)
         message.exporters = request.exporters.map { exporter in
-            var entry = Moby_Buildkit_V1_Exporter()
-            entry.type = exporter.type
-            entry.attrs = exporter.attributes
-            return entry
+            .with { ($0.type, $0.attrs) = (exporter.type, exporter.attributes) }
         }
         if !request.replacements.isEmpty { message.sourcePolicy.rules = request.replacements }
         message.cache.exports = request.cacheExports.map(Self.entry)
@@ -175,11 +169,8 @@ package struct ClientBuild: Sendable {
             .exporterResponse
     }
 
-    private static func entry(_ option: SolveOptions.CacheOption) -> Moby_Buildkit_V1_CacheOptionsEntry {
-        var entry = Moby_Buildkit_V1_CacheOptionsEntry()
-        entry.type = option.type
-        entry.attrs = option.attributes
-        return entry
+    private static func entry(_ option: CacheOption) -> Moby_Buildkit_V1_CacheOptionsEntry {
+        .with { ($0.type, $0.attrs) = (option.type, option.attributes) }
     }
 
     /// Runs the frontend through the gateway, and returns its result or error to the node.
@@ -233,10 +224,7 @@ package struct ClientBuild: Sendable {
         message.allowResultReturn = true
         message.allowResultArrayRef = true
         message.cacheImports = request.cacheImports.map { option in
-            var entry = Moby_Buildkit_V1_Frontend_CacheOptionsEntry()
-            entry.type = option.type
-            entry.attrs = option.attributes
-            return entry
+            .with { ($0.type, $0.attrs) = (option.type, option.attributes) }
         }
         return message
     }

@@ -1,4 +1,4 @@
-internal import Foundation
+package import Interfaces
 package import LLB
 
 /// The options of a build that a client submits, like BuildKit's `SolveOpt`.
@@ -64,17 +64,6 @@ package struct SolveOptions: Sendable {
         case layout(String)
         /// `docker load` of the Docker engine on this machine.
         case dockerEngine
-    }
-
-    /// One `--cache-from` or `--cache-to`.
-    package struct CacheOption: Sendable, Hashable {
-        package var type: String
-        package var attributes: [String: String]
-
-        package init(type: String, attributes: [String: String]) {
-            self.type = type
-            self.attributes = attributes
-        }
     }
 
     package enum SecretSource: Sendable, Hashable {

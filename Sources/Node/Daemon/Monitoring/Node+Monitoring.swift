@@ -1,5 +1,3 @@
-internal import CacheMap
-internal import CacheRecords
 internal import Cluster
 internal import ClusterCache
 internal import ClusterModel
@@ -10,7 +8,6 @@ internal import Execution
 internal import Files
 internal import GarbageCollection
 internal import Interfaces
-internal import OCI
 internal import Snapshots
 internal import Synchronization
 package import Telemetry
@@ -23,13 +20,6 @@ extension Node {
 
     /// The counters since startup.
     package var meters: MetricCounters { executing.counters.meters }
-
-    /// The counts since startup of corrupt items by kind, results revoked because of them, and bytes read by the scrub.
-    package var integrityCounts: (found: [String: UInt64], revoked: UInt64, scrubbedBytes: UInt64) {
-        let counts = executing.integrity.counts
-        let found = StoreIntegrity.Kind.allCases.map { ($0.rawValue, counts.found[$0, default: 0]) }
-        return (Dictionary(uniqueKeysWithValues: found), counts.revoked, counts.scrubbedBytes)
-    }
 
     /// The queue of spans for the collector, or nil without a collector.
     package var spans: SpanQueue? { settings.process.spans }
@@ -62,25 +52,20 @@ extension Node: DashboardSource {
 
     package var pulls: RecentPulls { executing.counters.pulls }
 
-    package func snapshot() async -> NodeSnapshot {
-        var snapshot = NodeSnapshot()
-        snapshot.disk = FileSystem.space(at: root.path)
-        snapshot.cacheBytes = Int64(clamping: root.stores.snapshots.totals.bytes)
-        snapshot.drain = admissionGate.refusal == nil ? nil : server.drains.own.lastProgress
-        snapshot.warnings = await peers.cluster.warnings
-        if let lack = executing.health.missing { snapshot.warnings.insert("cannot run steps: \(lack)", at: 0) }
-        return snapshot
-    }
-}
+    /// Free space is rounded to this, so that a busy disk does not change the line constantly.
+    private static let freeSpaceStep: Int64 = 1 << 20
+    private static let shownWarningsMax = 8
 
-extension ClusterComponents {
-    /// Creates the node's dashboard service.
-    func dashboardService(_ stores: NodeStores, _ jobs: TaskRegistry) -> DashboardService {
-        let costs = StepCosts {
-            (try? stores.records.cost(of: CacheKey($0))) ?? 0
-        } holders: { [digests] keys in
-            await digests.holders(of: keys.map { CacheKey($0) })
-        }
-        return DashboardService(root: stores.root, costs: costs, dialer: cluster, jobs: jobs)
+    package func healthLine() async -> ItemLine {
+        var line = ItemLine("n")
+        let disk = FileSystem.space(at: root.path)
+        line.add("free", number: disk.map { $0.free / Self.freeSpaceStep * Self.freeSpaceStep })
+        line.add("disk", number: disk?.total)
+        line.add("cache", number: Int64(clamping: root.stores.snapshots.totals.bytes))
+        line.add("drain", admissionGate.refusal == nil ? nil : server.drains.own.lastProgress)
+        var warnings = await peers.cluster.warnings
+        if let lack = executing.health.missing { warnings.insert("cannot run steps: \(lack)", at: 0) }
+        line.add("warnings", texts: Array(warnings.prefix(Self.shownWarningsMax)))
+        return line
     }
 }
