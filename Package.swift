@@ -123,7 +123,7 @@ let package = Package(
         // Decision logic: no I/O, clock or tasks.
         target("CacheMap", ["ClusterModel", "OCI"], settings: core),
         target("Gossip", ["ClusterModel"], settings: core),
-        target("Scheduler", ["CacheMap", "ClusterModel", "GoFormats", "LLB", "OCI", "Solver"]),
+        target("Scheduler", ["CacheMap", "ClusterModel", "GoFormats", "LLB", "OCI", "Solver", deque]),
         target("Solver", ["CacheMap", "ClusterModel", "LLB", "OCI", protobuf]),
         target("Transfer", ["ClusterModel", "OCI", "PathPatterns"], settings: core),
 
