@@ -4,13 +4,11 @@ package import OCI
 package enum ExportError: Error, Sendable, CustomStringConvertible {
     /// An invalid attribute: its name, its value and the remedy.
     case attribute(String, String, String)
-    /// An unsupported request; the text includes the remedy.
-    case unsupported(String)
     /// A blob that is neither on any node nor in a registry.
     case missingBlob(Digest)
     /// The frontend's image config is invalid.
     case config(String)
-    /// The frontend's result is inconsistent.
+    /// The frontend's result is inconsistent, or cannot be exported as requested.
     case result(String)
     /// zlib or zstd failed.
     case compression(String)
@@ -22,7 +20,7 @@ package enum ExportError: Error, Sendable, CustomStringConvertible {
     package var description: String {
         switch self {
         case .attribute(let name, let value, let remedy): "invalid exporter attribute \(name)=\(value): \(remedy)"
-        case .unsupported(let what), .result(let what): what
+        case .result(let what): what
         case .missingBlob(let digest):
             "blob \(digest) of a base image was not found on any node or in its registry; rebuild with --pull"
         case .config(let why): "invalid image config: \(why)"

@@ -1,3 +1,4 @@
+internal import GoFormats
 internal import OCI
 
 /// A frontend request as recorded in a predicate: its config source and its options.
@@ -58,9 +59,8 @@ package struct RequestDescription: Sendable, Hashable, Codable {
 
     /// Describes a request; `sources` supplies the digest of the context.
     package init(frontend: String, attributes: [String: String], sources: ProvenanceSources) {
-        let named = attributes["contextkey"].flatMap { $0.isEmpty ? nil : $0 }
         let hasInput = attributes["input:context"]?.isEmpty == false
-        let contextKey = named ?? (hasInput ? "input:context" : "context")
+        let contextKey = attributes["contextkey"]?.nonEmpty ?? (hasInput ? "input:context" : "context")
         var options: [String: String] = [:]
         for (key, value) in attributes where !Self.omits(key) {
             let isAddress = key == contextKey || key.hasPrefix("context:") || key == "vcs:source"
@@ -78,10 +78,9 @@ package struct RequestDescription: Sendable, Hashable, Codable {
 
     private static func source(_ context: String, in sources: ProvenanceSources) -> ConfigSource {
         // A Git URL may name a subdirectory, which `sources` does not record.
-        let parts = context.split(separator: "#", maxSplits: 1, omittingEmptySubsequences: false)
-        let revision = parts.count > 1 ? parts[1].prefix { $0 != ":" } : ""
-        let repository = parts[0] + (revision.isEmpty ? "" : "#" + revision)
-        if let commit = sources.repositories[String(repository)] {
+        let (address, fragment) = context.cut(at: "#")
+        let revision = fragment?.cut(at: ":").before ?? ""
+        if let commit = sources.repositories[revision.isEmpty ? address : address + "#" + revision] {
             return ConfigSource(uri: context, digest: Material(uri: context, commit: commit).digest)
         }
         return ConfigSource(uri: context, digest: sources.files[context].map { ["sha256": $0.hex] })

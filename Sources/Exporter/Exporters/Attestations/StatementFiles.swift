@@ -79,9 +79,7 @@ final class StatementFiles: Sendable {
         var hasher = DigestHasher()
         var offset: Int64 = 0
         while true {
-            let piece = try [UInt8](unsafeUninitializedCapacity: pieceBytes) { buffer, count in
-                count = try file.read(into: UnsafeMutableRawBufferPointer(buffer), at: offset, name: path)
-            }
+            let piece = try file.bytes(at: offset, count: pieceBytes, name: path)
             guard !piece.isEmpty else { return hasher.finish() }
             hasher.update(piece)
             offset += Int64(piece.count)

@@ -106,9 +106,7 @@ struct DirectoryArchiver: Sendable {
         var offset: Int64 = 0
         while offset < size {
             let wanted = Int(min(Int64(Self.pieceBytes), size - offset))
-            let piece = [UInt8](unsafeUninitializedCapacity: wanted) { buffer, count in
-                count = (try? file.read(into: UnsafeMutableRawBufferPointer(buffer), at: offset, name: "")) ?? 0
-            }
+            let piece = (try? file.bytes(at: offset, count: wanted, name: "")) ?? []
             guard !piece.isEmpty else { throw ExportError.file(Self.text(path), "the file is shorter than its size") }
             offset += Int64(piece.count)
             try await sink.write(piece)

@@ -38,7 +38,7 @@ extension ImageWriter {
         let image = try await assemble(input, kind: .image)
         if try input.flag("push", default: false) {
             guard !image.names.isEmpty else {
-                throw ExportError.unsupported(
+                throw ExportError.result(
                     "cannot push an image without a name; add name=REGISTRY/REPOSITORY:TAG to the output")
             }
             let isInsecure = try input.flag("registry.insecure", default: false)

@@ -50,16 +50,16 @@ package struct ImageWriter: Sendable {
     ///
     /// Blobs of base layers may still be missing afterwards; they are fetched when the image is pushed or sent.
     func assemble(_ input: ExportInput, kind: ExporterType) async throws -> AssembledImage {
-        guard !input.items.isEmpty else { throw ExportError.unsupported("there is no result to export as an image") }
+        guard !input.items.isEmpty else { throw ExportError.result("there is no result to export as an image") }
         guard kind != .docker || !input.isMultiPlatform else {
-            throw ExportError.unsupported(
+            throw ExportError.result(
                 "docker exporter does not currently support exporting manifest lists; export one platform, or use type=oci"
             )
         }
         let usesOCITypes = try input.flag("oci-mediatypes", default: true)
         let compression = try LayerCompression(attributes: input.attributes)
         guard usesOCITypes || compression.algorithm != .estargz else {
-            throw ExportError.unsupported(
+            throw ExportError.result(
                 "exporter option \"compression=estargz\" conflicts with \"oci-mediatypes=false\"; remove one of them")
         }
         let packer = LayerPacker(

@@ -93,11 +93,7 @@ struct ContextLoader {
         guard name == "context" else { return .file(text) }
         var builder = DefinitionBuilder()
         let edge = ContextSource.addFile(text, to: &builder)
-        let definition = try builder.definition(of: edge)
-        guard
-            let start = try await environment.readFile(
-                ContextSource.fileName, bytesMax: Self.archiveHeaderBytes, in: definition)
-        else {
+        guard let start = try await header(of: ContextSource.fileName, in: builder.definition(of: edge)) else {
             throw DockerfileError(.fileNotFound, "failed to read the downloaded context \(text)")
         }
         return Self.isArchive(start) ? .archive(text) : .file(text)
@@ -114,7 +110,12 @@ struct ContextLoader {
     static func isURL(_ text: String) -> Bool { text.hasPrefix("http://") || text.hasPrefix("https://") }
 
     /// The number of leading bytes needed to detect an archive.
-    static let archiveHeaderBytes = 1024
+    private static let archiveHeaderBytes = 1024
+
+    /// Reads enough of a file to detect an archive; nil if it does not exist.
+    func header(of path: String, in definition: Pb_Definition) async throws -> [UInt8]? {
+        try await environment.readFile(path, bytesMax: Self.archiveHeaderBytes, in: definition)
+    }
 
     /// Returns whether the bytes start a tar file, plain or compressed with gzip, bzip2, xz or zstd.
     static func isArchive(_ bytes: [UInt8]) -> Bool {

@@ -37,13 +37,8 @@ package struct ScanTargets: Sendable {
 
     private static func isSet(_ name: String, for stage: StagePlan, _ globals: GlobalArguments) -> Bool {
         let declared = stage.variables.arguments.last { $0.name == name }?.value
-        return includes(stage.displayName, value: declared ?? globals.variables[name] ?? "")
-    }
-
-    /// Returns whether a value selects the stage.
-    ///
-    /// The value is a Boolean or a list of stage names.
-    static func includes(_ stage: String, value: String) -> Bool {
-        GoBool.parse(value) ?? value.split(separator: ",").contains { $0 == stage }
+        // The value is a Boolean or a list of stage names.
+        let value = declared ?? globals.variables[name] ?? ""
+        return GoBool.parse(value) ?? value.split(separator: ",").contains { $0 == stage.displayName }
     }
 }

@@ -73,16 +73,13 @@ struct SourceDateEpoch {
         guard let name = source.attrs["http.filename"], !name.isEmpty else { return nil }
         var builder = DefinitionBuilder()
         let file = builder.addSource(source.identifier, source.attrs, name: label)
-        let count = ContextLoader.archiveHeaderBytes
-        guard
-            let start = try await loader.environment.readFile(
-                name, bytesMax: count, in: try builder.definition(of: file)),
+        guard let start = try await loader.header(of: name, in: builder.definition(of: file)),
             ContextLoader.isArchive(start)
         else { return nil }
         let unpacked = builder.addUnpacked(name, of: file, name: label)
         let tree = try builder.definition(of: unpacked)
         // A compressed file that is not a tar archive is copied unchanged.
-        guard try await loader.environment.readFile(name, bytesMax: count, in: tree) != start else { return nil }
+        guard try await loader.header(of: name, in: tree) != start else { return nil }
         return try await loader.environment.newestFileTime(in: tree)
     }
 
