@@ -1,5 +1,6 @@
 import ControlAPI
 import Foundation
+import Interfaces
 import Logging
 import Testing
 

@@ -2,6 +2,7 @@ import ControlAPI
 import Foundation
 import GRPCCore
 import GRPCTransport
+import Interfaces
 import Logging
 import Protos
 import Testing

@@ -3,6 +3,7 @@ internal import ClusterModel
 internal import Daemon
 internal import Foundation
 internal import GarbageCollection
+internal import Interfaces
 internal import Testing
 
 @testable internal import PeerBuild

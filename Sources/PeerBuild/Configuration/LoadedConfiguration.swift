@@ -166,15 +166,6 @@ extension NodeConfiguration {
 }
 
 extension NodeConfiguration.API {
-    var serverAddresses: [APIAddress] {
-        addresses.map { address in
-            switch address {
-            case .unix(let path): .unix(path: path)
-            case .tcp(let address): .tcp(host: address.host, port: address.port)
-            }
-        }
-    }
-
     var tls: APITLS? {
         guard let tlsCertificate, let tlsKey else { return nil }
         return APITLS(authority: tlsCA, certificate: tlsCertificate, key: tlsKey)

@@ -1,9 +1,9 @@
 internal import Client
 internal import ClusterModel
-internal import ControlAPI
 internal import Daemon
 internal import Execution
 internal import Foundation
+internal import Interfaces
 internal import Logging
 
 /// A node that runs inside a command's process, for builds without a daemon.

@@ -4,6 +4,7 @@ internal import Daemon
 internal import Dashboard
 internal import Foundation
 internal import HTTPServing
+internal import Interfaces
 internal import Logging
 
 /// A node's HTTP port.

@@ -5,6 +5,7 @@ internal import Dashboard
 internal import Foundation
 internal import GarbageCollection
 internal import HTTPServing
+internal import Interfaces
 internal import Logging
 internal import Rootless
 
@@ -19,10 +20,10 @@ extension NodeCommand {
         for warning in loaded.warnings { logger.warning("\(warning)") }
         var configuration = try loaded.configuration.prepared()
         let (api, disk) = (configuration.api, configuration.disk)
-        UserDirectories.current?.createSocketDirectory(for: api.serverAddresses)
+        UserDirectories.current?.createSocketDirectory(for: api.addresses)
         do {
             try APIAddress.checkExposure(
-                api.serverAddresses, hasTLS: api.authenticatesClients,
+                api.addresses, hasTLS: api.authenticatesClients,
                 allowsPlaintext: api.isInsecure || loaded.allowsExposedClients)
             let certificates = api.tls.map { CertificateWatcher($0) }
             let port = try HTTPPort(configuration)
@@ -58,7 +59,7 @@ extension NodeCommand {
     /// On failure, the socket keeps the node's user and group.
     private static func setSocketOwners(_ api: NodeConfiguration.API, except: [APIAddress], _ logger: Logger) {
         guard api.socketUID != nil || api.socketGID != nil else { return }
-        for case .unix(let path) in api.serverAddresses.filter({ !except.contains($0) })
+        for case .unix(let path) in api.addresses.filter({ !except.contains($0) })
         where lchown(path, api.socketUID ?? .max, api.socketGID ?? .max) != 0 {
             let reason = String(cString: strerror(errno))
             logger.warning("cannot change the owner of \(path) to grpc.uid and grpc.gid: \(reason)")
@@ -92,7 +93,7 @@ final class RunningNode: Sendable {
         let node = try await Node(configuration, logger: logger)
         do {
             let server = try APIServer(
-                addresses: configuration.api.serverAddresses, inherited: inherited, tls: configuration.api.tls,
+                addresses: configuration.api.addresses, inherited: inherited, tls: configuration.api.tls,
                 backend: node.builds, cache: node,
                 history: node.history, cluster: node, running: node.history, live: node.dashboard.cluster,
                 gate: node.admissionGate,

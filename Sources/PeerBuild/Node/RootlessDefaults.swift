@@ -1,5 +1,5 @@
-internal import ControlAPI
 internal import Foundation
+internal import Interfaces
 internal import Rootless
 
 extension RootlessError: UserFacing {}

@@ -1,6 +1,7 @@
 internal import Foundation
 internal import GRPCTransport
 internal import Glibc
+package import Interfaces
 
 /// A listening socket, to which clients can connect before the server accepts.
 ///

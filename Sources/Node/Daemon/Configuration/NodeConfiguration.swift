@@ -93,7 +93,7 @@ package struct NodeConfiguration: Sendable {
 
     /// The gRPC API for clients.
     package struct API: Sendable {
-        package var addresses: [ListenAddress] = []
+        package var addresses: [APIAddress] = []
         package var socketUID: UInt32?
         package var socketGID: UInt32?
         package var tlsCA: String?
@@ -105,7 +105,9 @@ package struct NodeConfiguration: Sendable {
         package var authenticatesClients: Bool { tlsCA != nil && tlsCertificate != nil && tlsKey != nil }
 
         package var tcpAddresses: [PeerAddress] {
-            addresses.compactMap { if case .tcp(let address) = $0 { address } else { nil } }
+            addresses.compactMap {
+                if case .tcp(let host, let port) = $0 { PeerAddress(host: host, port: port) } else { nil }
+            }
         }
 
         fileprivate static let settings: [NodeSetting] = [
@@ -501,19 +503,6 @@ package struct NodeConfiguration: Sendable {
 
 /// A setting that is stored directly in the configuration of a node.
 package typealias NodeSetting = Setting<NodeConfiguration>
-
-/// An address of the client API.
-package enum ListenAddress: Sendable, Hashable, CustomStringConvertible {
-    case unix(path: String)
-    case tcp(PeerAddress)
-
-    package var description: String {
-        switch self {
-        case .unix(let path): "unix://\(path)"
-        case .tcp(let address): "tcp://\(address)"
-        }
-    }
-}
 
 /// The value of `--http`.
 package enum HTTPListenAddress: Sendable, Hashable {

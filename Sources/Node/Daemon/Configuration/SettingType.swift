@@ -1,6 +1,7 @@
 internal import ClusterModel
 internal import GarbageCollection
 internal import GoFormats
+internal import Interfaces
 internal import OCI
 internal import Worker
 
@@ -199,12 +200,12 @@ extension SettingType<PeerAddress> {
     }
 }
 
-extension SettingType<ListenAddress> {
+extension SettingType<APIAddress> {
     static var listenAddress: Self {
         .scalar("address", "unix:///PATH or tcp://HOST:PORT") { text in
             if text.hasPrefix("unix:///") { return .unix(path: String(text.dropFirst("unix://".count))) }
             guard text.hasPrefix("tcp://") else { return nil }
-            return PeerAddress(String(text.dropFirst("tcp://".count))).map { .tcp($0) }
+            return PeerAddress(String(text.dropFirst("tcp://".count))).map { .tcp(host: $0.host, port: $0.port) }
         }
     }
 }

@@ -1,11 +1,6 @@
-/// An address on which a node serves clients: `unix:///path` or `tcp://host:port`.
-package enum APIAddress: Sendable, Hashable {
-    case unix(path: String)
-    /// `host` is a name or an address, IPv6 without brackets.
-    ///
-    /// Port 0 selects a free port.
-    case tcp(host: String, port: UInt16)
+package import Interfaces
 
+extension APIAddress {
     /// The longest path that fits `sockaddr_un` with its terminating zero.
     static let pathBytesMax = 107
 
@@ -60,14 +55,5 @@ package enum APIAddress: Sendable, Hashable {
     private static func isLoopbackIPv4(_ host: String) -> Bool {
         let parts = host.split(separator: ".", omittingEmptySubsequences: false)
         return parts.count == 4 && parts[0] == "127" && parts.allSatisfy { UInt8($0) != nil }
-    }
-}
-
-extension APIAddress: CustomStringConvertible {
-    package var description: String {
-        switch self {
-        case .unix(let path): "unix://" + path
-        case .tcp(let host, let port): "tcp://" + (host.contains(":") ? "[\(host)]" : host) + ":\(port)"
-        }
     }
 }
