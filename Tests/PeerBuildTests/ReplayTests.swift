@@ -1,9 +1,10 @@
 internal import ArgumentParser
 internal import Client
 internal import Foundation
+internal import LLB
 internal import OCI
-internal import Protos
 internal import Provenance
+internal import SourcePolicies
 internal import Testing
 
 @testable internal import ImageDiff
@@ -64,10 +65,8 @@ internal import Testing
                     "attest:provenance": "mode=max",
                 ])
             let image = "docker-image://docker.io/library/busybox:latest"
-            var rule = Moby_Buildkit_V1_Sourcepolicy_Rule()
-            (rule.action, rule.selector.identifier, rule.selector.matchType) = (.convert, image, .exact)
-            rule.updates.identifier = "\(image)@\(Digest.of([1]))"
-            #expect(request.replacements == [rule])
+            let pin = SourcePolicy.Rule(.convert, image, match: .exact, replacement: "\(image)@\(Digest.of([1]))")
+            #expect(request.replacements == [pin])
         }
     }
 
