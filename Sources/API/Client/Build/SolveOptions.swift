@@ -1,5 +1,5 @@
 package import Interfaces
-package import Protos
+package import LLB
 
 /// The options of a build that a client submits, like BuildKit's `SolveOpt`.
 package struct SolveOptions: Sendable {

@@ -2,22 +2,13 @@ internal import FoundationEssentials
 internal import LLB
 internal import OCI
 
-/// Resolves the bases of stages: images, and the named contexts that replace images or stages.
-struct BaseLoader {
+// Resolves the bases of stages: images, and the named contexts that replace images or stages.
+extension PlatformConversion {
     /// The maximum number of times that source policies may replace one context.
     private static let replacementsMax = 10
 
-    let options: DockerfileOptions
-    let loader: ContextLoader
-    let target: Platform
-    /// Whether the client set no platform, so that a base image may determine it.
-    let isImplicitTarget: Bool
-    var images: ResolvedImages
-    var stages: StageGraph
-    var draft: LLBDraft
-
     /// Loads the bases of all stages that the target needs, and inserts their ONBUILD triggers.
-    mutating func load() async throws {
+    mutating func loadBases() async throws {
         // A base can add triggers, which can refer to more images.
         while true {
             let pending = try stages.reachable().sorted().filter { !stages.plans[$0].isLoaded }
@@ -90,8 +81,7 @@ struct BaseLoader {
         if label == nil { lintPlatform(index, image) }
         // Expand the triggers first, because the step name includes the total number of steps.
         if stages.plans[index].isStage { try stages.expandTriggers(index) }
-        var attributes: [String: String] = [:]
-        if options.resolveMode != "default" { attributes["image.resolvemode"] = options.resolveMode }
+        let attributes = options.resolveMode == "default" ? [:] : ["image.resolvemode": options.resolveMode]
         let name =
             label.map { "\($0) \(pinned)" }
             ?? stages.plans[index].nextStepName("FROM \(pinned)", showsPlatform: options.isMultiPlatform)
@@ -107,12 +97,11 @@ struct BaseLoader {
         guard let wanted = plan.platform, (image.os, image.architecture) != (wanted.os, wanted.architecture) else {
             return
         }
-        draft.linter.comments = plan.comments
-        defer { draft.linter.comments = [] }
         draft.linter.report(
             .invalidBaseImagePlatform,
             "Base image \(plan.baseName) was pulled with platform \(GoText.quoted(image.platform.description)), expected "
-                + "\(GoText.quoted(wanted.description)) for current build", plan.lines)
+                + "\(GoText.quoted(wanted.description)) for current build",
+            plan.lines, comments: plan.comments)
     }
 
     /// Returns the image's platform if the cluster supports it, and otherwise `wanted`.
@@ -218,26 +207,23 @@ struct BaseLoader {
         stages.plans[index].root = edge
         if source.isLocal { stages.plans[index].localSource = edge }
         if let key = value.cutPrefix("input:") {
-            let config = try InputMetadata.config(options.attributes["input-metadata:" + key], platform: platform)
+            let config = try Self.inputConfig(options.attributes["input-metadata:" + key], platform: platform)
             if !config.isEmpty { _ = try stages.plans[index].readConfig(config, platform: platform) }
         }
     }
-}
 
-extension String {
-    fileprivate var withoutSlashes: String { cutPrefix("//") ?? self }
-}
-
-/// The metadata of a frontend input that another build produced.
-enum InputMetadata {
-    /// Extracts the image config from a JSON object of base64 values.
+    /// Extracts the image config from the metadata of a frontend input, a JSON object of base64 values.
     ///
     /// Returns no bytes if there is none.
-    static func config(_ text: String?, platform: Platform) throws(DockerfileError) -> [UInt8] {
+    private static func inputConfig(_ text: String?, platform: Platform) throws(DockerfileError) -> [UInt8] {
         guard let text, !text.isEmpty else { return [] }
         guard let map = try? JSONDecoder().decode([String: Data].self, from: Data(text.utf8)) else {
             throw DockerfileError(.invalidAttribute, "input metadata must be a JSON object of base64 strings")
         }
         return [UInt8](map["containerimage.config/\(platform)"] ?? map["containerimage.config"] ?? Data())
     }
+}
+
+extension String {
+    fileprivate var withoutSlashes: String { cutPrefix("//") ?? self }
 }
