@@ -101,7 +101,7 @@ let package = Package(
         target("Signatures", in: "Sources/System", ["Files", "Processes", "Tasks"]),
         target("Sockets", in: "Sources/System", ["CLinux", "Files"]),
         target("Tasks", in: "Sources/System", []),
-        target("Telemetry", in: "Sources/System", []),
+        target("Telemetry", in: "Sources/System", ["Tasks"]),
         target("UVLoop", in: "Sources/System", ["CLinux", "CUV"]),
 
         // Values and formats.
@@ -123,7 +123,7 @@ let package = Package(
         // Decision logic: no I/O, clock or tasks.
         target("CacheMap", ["ClusterModel", "OCI"], settings: core),
         target("Gossip", ["ClusterModel"], settings: core),
-        target("Scheduler", ["CacheMap", "ClusterModel", "GoFormats", "LLB", "OCI", "Solver"]),
+        target("Scheduler", ["CacheMap", "ClusterModel", "GoFormats", "LLB", "OCI", "Solver", deque]),
         target("Solver", ["CacheMap", "ClusterModel", "LLB", "OCI", protobuf]),
         target("Transfer", ["ClusterModel", "OCI", "PathPatterns"], settings: core),
 

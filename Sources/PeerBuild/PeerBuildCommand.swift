@@ -44,12 +44,7 @@ struct PeerBuildCommand: AsyncParsableCommand {
             if CommandLine.arguments.dropFirst().first == "help", let text = hint.unknownCommand {
                 throw ValidationError(text)
             }
-            var command = try parseAsRoot(arguments)
-            if var command = command as? any AsyncParsableCommand {
-                try await command.run()
-            } else {
-                try command.run()
-            }
+            try await parseAndRun(arguments)
         } catch {
             terminate(with: error)
         }
@@ -91,6 +86,15 @@ struct PeerBuildCommand: AsyncParsableCommand {
     }
 }
 
+extension ParsableCommand {
+    /// Runs the subcommand that the arguments select.
+    static func parseAndRun(_ arguments: [String]) async throws {
+        var command = try parseAsRoot(arguments)
+        guard var asynchronous = command as? any AsyncParsableCommand else { return try command.run() }
+        try await asynchronous.run()
+    }
+}
+
 /// The exit codes, which scripts rely on.
 enum ExitStatus {
     static let failed: Int32 = 1
@@ -110,6 +114,18 @@ protocol UserFacing: Error {
 
 extension UserFacing {
     var isUsage: Bool { false }
+}
+
+/// The failure of a command, with the complete message.
+struct CommandError: Error, Hashable, CustomStringConvertible, UserFacing {
+    let description: String
+    let isUsage: Bool
+
+    /// A failure that depends on files or on the environment.
+    init(_ description: String) { (self.description, isUsage) = (description, false) }
+
+    /// A usage error: an invalid flag value.
+    init(usage description: String) { (self.description, isUsage) = (description, true) }
 }
 
 extension CallError: UserFacing {}

@@ -1,6 +1,8 @@
+import ClusterModel
 import Foundation
 import LLB
 import OCI
+import SourcePolicies
 import SwiftProtobuf
 import Testing
 
@@ -50,17 +52,16 @@ import Testing
             id: "b", started: 0, finished: 0, platform: Platform(os: "linux", architecture: "amd64"),
             dockerfileVersion: "1")
         var facts = ProvenanceCapture()
+        let layers = [LayerDescriptor(id: Digest.of([3]), bytes: 1), LayerDescriptor(id: Digest.of([4]), bytes: 1)]
         var pins: [Digest: ProvenanceCapture.Pin] = [:]
         for vertex in graph.vertices {
             switch vertex.operation.op {
             case .exec:
                 run.placements[vertex.digest] = .init(node: "n1", outcome: "executed")
-                run.outputs[vertex.digest] = [
-                    [.init(name: Digest.of([3]), blob: nil), .init(name: Digest.of([4]), blob: nil)]
-                ]
+                run.outputs[vertex.digest] = [LayerChain(layers)]
             case .source(let source) where source.identifier.hasPrefix("git:"): pins[vertex.digest] = .commit(commit)
             case .source(let source) where source.identifier.hasPrefix("docker"):
-                run.outputs[vertex.digest] = [[.init(name: Digest.of([3]), blob: nil)]]
+                run.outputs[vertex.digest] = [LayerChain([layers[0]])]
             default: continue
             }
         }
@@ -131,18 +132,18 @@ import Testing
         let (image, place) = ("docker-image://docker.io/library/busybox:latest", "git://host/x.git#")
         #expect(
             Set(pins) == [
-                SourcePin(identifier: image, replacement: "\(image)@\(Self.image)"),
-                SourcePin(identifier: place + "main", replacement: place + Self.commit),
-                SourcePin(
-                    identifier: place + "main:*", isPattern: true, replacement: place + Self.commit + ":${1}"),
+                SourcePolicy.Rule(.convert, image, match: .exact, replacement: "\(image)@\(Self.image)"),
+                SourcePolicy.Rule(.convert, place + "main", match: .exact, replacement: place + Self.commit),
+                SourcePolicy.Rule(.convert, place + "main:*", replacement: place + Self.commit + ":${1}"),
             ])
         let named = SourcePin.pins(for: Material(uri: "https://Host/X.git#v1", commit: Self.commit))
-        #expect(named.first?.identifier == "git://Host/X.git#v1")
+        #expect(named.first?.selector.identifier == "git://Host/X.git#v1")
         let file = Material(uri: "https://host/file", digest: ["sha256": Self.image.hex])
         #expect(
             SourcePin.pins(for: file) == [
-                SourcePin(
-                    identifier: file.uri, replacement: file.uri, attributes: ["http.checksum": "\(Self.image)"])
+                SourcePolicy.Rule(
+                    .convert, file.uri, match: .exact, replacement: file.uri,
+                    attributes: ["http.checksum": "\(Self.image)"])
             ])
         for uri in [
             "pkg:oci/x@1", "pkg:docker/", "pkg:docker/@", "pkg:docker/@1", "pkg:docker/%zz%", "https://host/unknown",

@@ -1,7 +1,7 @@
 import Foundation
+import HTTP
 import ImageSource
 import OCI
-import Registry
 import RemoteCache
 import Synchronization
 import Testing
@@ -43,7 +43,7 @@ struct ExchangedCache {
             for _ in 0..<2 {
                 try await writer.write(blob) {
                     reads.withLock { $0 += 1 }
-                    return BlobSource(bytes)
+                    return HTTPBody(bytes)
                 }
             }
             #expect(try await writer.has(blob))

@@ -32,18 +32,18 @@ struct BackendClient: Sendable {
 
     /// Reads the whole body of a response, up to `bytesMax`.
     func body(of response: HTTPResponse, bytesMax: Int = documentBytesMax) async throws -> [UInt8] {
-        var bytes: [UInt8] = []
         do {
-            for try await piece in response.body {
-                bytes += piece
-                guard bytes.count <= bytesMax else {
-                    throw RemoteCacheError.malformed("a response is larger than \(bytesMax) bytes", backend: backend)
-                }
-            }
+            if let bytes = try await response.bytes(upTo: bytesMax) { return bytes }
         } catch let failure as HTTPError {
             throw RemoteCacheError.unreachable(failure.description, backend: backend)
         }
-        return bytes
+        throw RemoteCacheError.malformed("a response is larger than \(bytesMax) bytes", backend: backend)
+    }
+
+    /// Like `body`, but throws unless the status is 200.
+    func document(_ response: HTTPResponse, bytesMax: Int = documentBytesMax) async throws -> [UInt8] {
+        guard response.status == 200 else { throw await responseError(response) }
+        return try await body(of: response, bytesMax: bytesMax)
     }
 
     /// Converts an unsuccessful response to an error.

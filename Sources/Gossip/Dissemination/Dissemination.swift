@@ -20,7 +20,6 @@ struct Dissemination: Sendable {
     static let pushRounds = 4
     /// Four copies miss one member in 50; the layer above detects that and fetches the record.
     static let batchedPushRounds = 2
-    static let batchedPiggybacks = 0
     static let pushDelay: Duration = .milliseconds(15)
     static let pushInterval: Duration = .milliseconds(40)
     /// The time for which records that are not urgent are batched.
@@ -71,9 +70,7 @@ struct Dissemination: Sendable {
         case .suspect: queues[0].put(bytes, as: key, pushes: pushes, isExempt: true)
         case .load: queues[1].put(bytes, as: key, pushes: pushes, isExempt: false)
         case .user:
-            queues[2].put(
-                bytes, as: key, pushes: pushes, isExempt: false,
-                limit: isHurried ? .max : pushes + Self.batchedPiggybacks)
+            queues[2].put(bytes, as: key, pushes: pushes, isExempt: false, limit: isHurried ? .max : pushes)
             return queues[2].trim(to: Self.userItemsMax)
         }
         return 0
@@ -160,45 +157,5 @@ struct GossipBudget: Hashable, Sendable {
         guard available >= bytes else { return false }
         available -= bytes
         return true
-    }
-}
-
-/// Tracks the recent user records of one origin, so that each is delivered and forwarded once.
-struct DeduplicationWindow: Hashable, Sendable {
-    private var highest: UInt32 = 0
-    /// Bit i of word w: `highest` − (64 w + i) has been seen.
-    private var seen: [UInt64] = []
-
-    static let width = 256
-
-    /// Marks `sequence` as seen and returns whether it was new.
-    ///
-    /// Numbers older than the window count as seen.
-    mutating func admit(_ sequence: UInt32) -> Bool {
-        guard sequence > 0 else { return false }
-        if seen.isEmpty { seen = [UInt64](repeating: 0, count: Self.width / 64) }
-        if sequence > highest {
-            shift(by: Int(sequence - highest))
-            highest = sequence
-            seen[0] |= 1
-            return true
-        }
-        let age = Int(highest - sequence)
-        guard age < Self.width, seen[age / 64] & (1 << UInt64(age % 64)) == 0 else { return false }
-        seen[age / 64] |= 1 << UInt64(age % 64)
-        return true
-    }
-
-    private mutating func shift(by distance: Int) {
-        guard distance < Self.width else {
-            seen = [UInt64](repeating: 0, count: Self.width / 64)
-            return
-        }
-        let (words, bits) = (distance / 64, UInt64(distance % 64))
-        for index in stride(from: seen.count - 1, through: 0, by: -1) {
-            let high = index >= words ? seen[index - words] << bits : 0
-            let low = bits > 0 && index > words ? seen[index - words - 1] >> (64 - bits) : 0
-            seen[index] = high | low
-        }
     }
 }

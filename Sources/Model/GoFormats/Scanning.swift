@@ -8,6 +8,19 @@ extension Substring {
     }
 }
 
+extension Collection {
+    /// The collection, or nil if it is empty.
+    package var nonEmpty: Self? { isEmpty ? nil : self }
+}
+
+extension StringProtocol {
+    /// Splits at the first separator, like Go's `strings.Cut`; `after` is nil if there is none.
+    package func cut(at separator: Character) -> (before: String, after: String?) {
+        guard let position = firstIndex(of: separator) else { return (String(self), nil) }
+        return (String(self[..<position]), String(self[index(after: position)...]))
+    }
+}
+
 extension Character {
     var isASCIIDigit: Bool { isASCII && isNumber }
 }

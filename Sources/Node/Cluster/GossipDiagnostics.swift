@@ -2,40 +2,18 @@ package import CacheMap
 package import ClusterModel
 package import Gossip
 package import Interfaces
+internal import SwiftProtobuf
 package import Wire
 
 /// The gossip counters by name, as `status --format json` shows them under `gossip`.
 package struct GossipDiagnostics {
     package private(set) var counters: [String: UInt64] = [:]
 
-    /// The counters that the shells keep, as opposed to the protocols.
-    package struct Shells {
-        package var localHealth = 0
-        package var keyExchanges: (made: UInt64, failed: UInt64) = (0, 0)
-        package var clockJumps: UInt64 = 0
-        /// Cluster events that were dropped because their queue was full.
-        package var eventsDropped: UInt64 = 0
-        package var seedsUnresolved: UInt64 = 0
-        /// Malformed multicast DNS messages; 0 if discovery is off.
-        package var discoveriesMalformed: UInt64 = 0
-        /// Live peers whose digest is ahead of this node's copy.
-        package var digestsBehind = 0
-
-        package init() {}
-    }
-
     /// Gives each counter its name, such as `probes.failed`.
-    package init(gossip: GossipCounters, links: LinkCounters, map: MapCounters, shells: Shells) {
+    package init(gossip: GossipCounters, links: LinkCounters, map: MapCounters) {
         add(links)
-        add("keys", ["ringsExchanged": shells.keyExchanges.made, "ringsFailed": shells.keyExchanges.failed])
-        counters["localHealth"] = UInt64(max(0, shells.localHealth))
-        counters["clockJumps"] = shells.clockJumps
-        counters["newsDropped"] = shells.eventsDropped
-        counters["seedsUnresolved"] = shells.seedsUnresolved
-        counters["mdns.malformed"] = shells.discoveriesMalformed
         add(gossip)
         add(map)
-        counters["cacheMap.digestsBehind"] = UInt64(shells.digestsBehind)
     }
 
     private mutating func add(_ links: LinkCounters) {
@@ -150,10 +128,16 @@ extension LinksView {
         ]
         self.counters.merge(plain) { $1 }
         links = reports.map { report in
-            Link(
-                peer: name(report.peer), address: "\(report.address)", isDialer: report.isDialer, cipher: report.cipher,
-                ageSeconds: report.age.inSeconds, openStreams: report.openStreams, bytesOut: report.sent.bytes,
-                bytesIn: report.received.bytes)
+            .with {
+                $0.peer = name(report.peer)
+                $0.address = "\(report.address)"
+                $0.dialed = report.isDialer
+                $0.cipher = report.cipher
+                $0.ageSeconds = report.age.inSeconds
+                $0.openStreams = UInt32(clamping: report.openStreams)
+                $0.bytesOut = report.sent.bytes
+                $0.bytesIn = report.received.bytes
+            }
         }
     }
 }

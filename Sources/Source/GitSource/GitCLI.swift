@@ -67,6 +67,9 @@ struct GitCLI: Sendable {
             limits = .init(timeout: timeout, idleTimeout: idleTimeout, outputBytesMax: 8 << 20)
         }
 
+        /// Creates the error for work that cannot be completed.
+        func stopped(_ why: String) -> GitError { .stopped(action: action, remote: remote.shownURL, why: why) }
+
         /// Work in a local repository.
         static func local(_ action: String, _ remote: GitRemote) -> Work {
             Work(action, remote, timeout: .seconds(1800), idleTimeout: .seconds(1800))
@@ -95,15 +98,16 @@ struct GitCLI: Sendable {
     /// Runs another program with the same environment and timeouts; `command` starts with its path.
     @discardableResult
     func runTool(_ command: [String], in directory: String, _ work: Work) async throws -> [UInt8] {
-        let program = SupervisedProgram(
-            // A fixed umask gives files the same modes on every node.
-            command: ["/bin/sh", "-c", "umask 022 && exec \"$0\" \"$@\""] + command,
-            environment: variables(for: work.remote), directory: directory, limits: work.limits)
+        // A fixed umask gives files the same modes on every node.
+        let command = ["/bin/sh", "-c", "umask 022 && exec \"$0\" \"$@\""] + command
+        let (environment, limits) = (variables(for: work.remote), work.limits)
         let cancellation = try CancellationSignal()
         let (end, output, stderr) = try await withTaskCancellationHandler {
             try await BlockingThread.run { [onOutput] in
                 var stderr: [UInt8] = []
-                let (end, output) = try program.run(cancellation: cancellation) { piece in
+                let (end, output) = try SupervisedProgram.run(
+                    command, environment: environment, directory: directory, limits: limits, cancellation: cancellation
+                ) { piece in
                     onOutput(piece)
                     stderr = (stderr + piece).suffix(Self.stderrBytesMax)
                 }
@@ -121,15 +125,10 @@ struct GitCLI: Sendable {
         case .cancelled: throw CancellationError()
         case .timedOut, .idleTimedOut:
             let limit = end == .timedOut ? work.limits.timeout : work.limits.idleTimeout
-            throw GitError.stopped(
-                action: work.action, remote: work.remote.shownURL,
-                why:
-                    "git \(end == .timedOut ? "did not finish within" : "printed nothing for") \(limit.components.seconds) s; "
+            throw work.stopped(
+                "git \(end == .timedOut ? "did not finish within" : "printed nothing for") \(limit.components.seconds) s; "
                     + "check the repository's server and the network of the node")
-        case .outputTooLarge:
-            throw GitError.stopped(
-                action: work.action, remote: work.remote.shownURL,
-                why: "git printed more than \(work.limits.outputBytesMax >> 20) MiB")
+        case .outputTooLarge: throw work.stopped("git printed more than \(work.limits.outputBytesMax >> 20) MiB")
         }
     }
 

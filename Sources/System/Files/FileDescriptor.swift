@@ -102,19 +102,12 @@ package final class FileDescriptor: Sendable {
 
     /// Returns the current absolute path of the open file.
     package func currentPath() throws(SystemError) -> String {
-        String(decoding: try currentPathBytes().map { UInt8(bitPattern: $0) }, as: UTF8.self)
+        String(decoding: try readLink(procPath, shown: procPath), as: UTF8.self)
     }
 
     /// Returns the current absolute path of an entry of this directory as a C string, which need not be UTF-8.
     package func currentPath(of name: [CChar]) throws(SystemError) -> [CChar] {
-        try currentPathBytes() + [CChar(bitPattern: UInt8(ascii: "/"))] + name
-    }
-
-    private func currentPathBytes() throws(SystemError) -> [CChar] {
-        var buffer = [CChar](repeating: 0, count: Int(PATH_MAX) + 1)
-        let length = readlink(procPath, &buffer, Int(PATH_MAX))
-        guard length > 0 else { throw SystemError("readlink", procPath, code: errno) }
-        return Array(buffer[..<length])
+        try readLink(procPath, shown: procPath).map { CChar(bitPattern: $0) } + [CChar(UInt8(ascii: "/"))] + name
     }
 
     /// Reads to end of file, or returns nil if there are more than `bytesMax` bytes; `name` is for error messages.
@@ -148,6 +141,18 @@ package final class FileDescriptor: Sendable {
             let count = pread(number, buffer.baseAddress, buffer.count, off_t(offset))
             if count >= 0 { return count }
             guard errno == EINTR else { throw SystemError("read", name(), code: errno) }
+        }
+    }
+
+    /// Reads `count` bytes at `offset` without moving the file position; fewer only at end of file.
+    package func bytes(at offset: Int64, count: Int, name: @autoclosure () -> String) throws(SystemError) -> [UInt8] {
+        try [UInt8](unsafeUninitializedCapacity: count) { buffer, filled throws(SystemError) in
+            while filled < count {
+                let rest = UnsafeMutableRawBufferPointer(UnsafeMutableBufferPointer(rebasing: buffer[filled..<count]))
+                let more = try read(into: rest, at: offset + Int64(filled), name: name())
+                guard more > 0 else { break }
+                filled += more
+            }
         }
     }
 

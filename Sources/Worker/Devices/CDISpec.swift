@@ -1,14 +1,6 @@
 /// A Container Device Interface spec file: the devices of one vendor and class, with their container edits.
 struct CDISpec: Hashable, Sendable {
-    struct Device: Hashable, Sendable {
-        /// `VENDOR/CLASS=NAME`.
-        var name: String
-        /// The device's annotations merged over those of the spec.
-        var annotations: [String: String]
-        var edits: CDIContainerEdits
-    }
-
-    var devices: [Device] = []
+    var devices: [CDIRegistry.Device] = []
     /// Edits that are applied once to a container with any of the devices.
     var edits = CDIContainerEdits()
 
@@ -27,7 +19,7 @@ struct CDISpec: Hashable, Sendable {
             let name = try Self.text(device, "name")
             guard Self.isName(name[...]) else { throw CDISpecError("\"\(name)\" is not a valid device name") }
             devices.append(
-                Device(
+                CDIRegistry.Device(
                     name: "\(kind)=\(name)", annotations: common.merging(try Self.annotations(device)) { $1 },
                     edits: try Self.edits(device["containerEdits"])))
         }
@@ -52,10 +44,11 @@ struct CDISpec: Hashable, Sendable {
         }
         for node in try list(value, "deviceNodes") { edits.nodes.append(try self.node(node)) }
         for mount in try list(value, "mounts") {
+            let source = try path(mount, "hostPath")
             edits.mounts.append(
-                CDIContainerEdits.Mount(
-                    source: try path(mount, "hostPath"), destination: try path(mount, "containerPath"),
-                    type: try optionalText(mount, "type") ?? "", options: try texts(mount, "options")))
+                OCIRuntimeSpec.Mount(
+                    destination: try path(mount, "containerPath"), type: try optionalText(mount, "type") ?? "",
+                    source: source, options: try texts(mount, "options")))
         }
         for hook in try list(value, "hooks") {
             let time = try text(hook, "hookName")
@@ -134,12 +127,10 @@ struct CDISpec: Hashable, Sendable {
     }
 
     private static func texts(_ value: YAMLValue, _ key: String) throws(CDISpecError) -> [String] {
-        var texts: [String] = []
-        for item in try list(value, key) {
+        try list(value, key).map { item throws(CDISpecError) in
             guard case .text(let text) = item else { throw CDISpecError("\(key) must be a list of strings") }
-            texts.append(text)
+            return text
         }
-        return texts
     }
 
     private static func annotations(_ value: YAMLValue) throws(CDISpecError) -> [String: String] {

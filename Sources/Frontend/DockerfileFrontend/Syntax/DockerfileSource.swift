@@ -1,3 +1,4 @@
+internal import FoundationEssentials
 package import LLB
 
 /// The name and content of a Dockerfile.
@@ -7,9 +8,13 @@ package struct DockerfileSource: Hashable, Sendable {
     /// The definition that loads the file.
     package var definition: Pb_Definition
 
-    package init(filename: String, bytes: [UInt8], definition: Pb_Definition = Pb_Definition()) {
-        self.filename = filename
-        self.bytes = bytes
-        self.definition = definition
+    /// The file as graphs, errors and warnings describe it.
+    package var info: Pb_SourceInfo {
+        var info = Pb_SourceInfo()
+        info.filename = filename
+        info.data = Data(bytes)
+        info.definition = definition
+        info.language = "Dockerfile"
+        return info
     }
 }

@@ -45,8 +45,8 @@ extension Doctor {
 
     private func diagnoseSeeds(except joined: Set<PeerAddress>) async -> [Finding] {
         let addresses = await peers.seeds.lookUp().filter { !joined.contains($0) }
-        let unresolved = await peers.seeds.views.compactMap { seed in
-            seed.error.map { Finding(.error, .dns, describing: "seed \(seed.name): \($0)") }
+        let unresolved = await peers.seeds.views.filter { !$0.error.isEmpty }.map { seed in
+            Finding(.error, .dns, describing: "seed \(seed.name): \(seed.error)")
         }
         return await withTaskGroup(of: Finding?.self) { group in
             for address in Set(addresses).prefix(Self.neighboursMax) {
@@ -134,8 +134,8 @@ extension Doctor {
         var arrived: Int?
         for _ in 0..<Self.probeRounds where arrived != large {
             for bytes in [2, large] {
-                await peers.cluster.sendDirect(
-                    [Self.probeTag] + [UInt8](repeating: id, count: bytes - 1), to: member.id)
+                await peers.cluster.handle(
+                    .sendDirect([Self.probeTag] + [UInt8](repeating: id, count: bytes - 1), to: member.id))
             }
             try? await Task.sleep(for: Self.probeInterval)
             guard let response = try? await call(member, Request(probe: id)) else { return nil }

@@ -1,0 +1,103 @@
+package import ClusterModel
+internal import UVLoop
+
+extension PeerLinks {
+    /// The maximum number of concurrent probes.
+    ///
+    /// Further ones return `silent` at once, the weakest evidence.
+    static let probesMax = 64
+
+    /// Probes `address` with a new connection and returns the result within `wait`.
+    package func probeTCP(at address: PeerAddress, within wait: Duration) async -> TCPProbeResult {
+        guard !isStopped, listener != nil, probes.count < Self.probesMax else { return .silent }
+        let number = nextNumber()
+        do {
+            let machine = try LinkMachine(role: .dialer, configuration: handshakeConfiguration(for: address))
+            let connection = try TCPConnection(loop: loop)
+            let timer = try LoopTimer(loop: loop) { [weak self] in
+                self?.assumeIsolated { $0.finishProbe(number, nil) }
+            }
+            let probe = TCPProbe(number: number, machine: machine, connection: connection, timer: timer)
+            probes[number] = probe
+            try probe.dial(address, within: wait, in: self)
+            // The probe's callbacks run on this thread, so none of them precedes this line.
+            return await withCheckedContinuation { probe.waiter = $0 }
+        } catch {
+            probes[number] = nil
+            return .unreachable
+        }
+    }
+
+    /// Ends a probe; a nil outcome means that it timed out.
+    func finishProbe(_ number: UInt64, _ outcome: TCPProbeResult?) {
+        probes.removeValue(forKey: number)?.finish(outcome)
+    }
+}
+
+/// A connection that runs only until the peer's handshake reply.
+///
+/// It is confined to the event loop's thread.
+final class TCPProbe {
+    /// Identifies the probe within the node.
+    private let number: UInt64
+    private var machine: LinkMachine
+    private var connection: TCPConnection?
+    private var timer: LoopTimer?
+    private var isConnected = false
+    var waiter: CheckedContinuation<TCPProbeResult, Never>?
+
+    /// `timer` ends the probe without an outcome.
+    init(number: UInt64, machine: LinkMachine, connection: consuming TCPConnection, timer: consuming LoopTimer) {
+        self.number = number
+        self.machine = machine
+        self.connection = consume connection
+        self.timer = consume timer
+    }
+
+    /// Starts the probe, which ends before `wait` has passed.
+    func dial(_ address: PeerAddress, within wait: Duration, in links: isolated PeerLinks) throws {
+        let number = number
+        // The result must arrive before the requester's timeout, and timers and actor hops take time.
+        try timer?.start(after: wait * 3 / 4)
+        try connection?.connect(to: SocketAddress(address)) { [weak links] error in
+            links?.assumeIsolated { $0.probes[number]?.connected(error, in: $0) }
+        }
+    }
+
+    private func connected(_ error: UVError?, in links: isolated PeerLinks) {
+        if let error { return links.finishProbe(number, error.isConnectionRefused ? .refused : .unreachable) }
+        isConnected = true
+        let number = number
+        do {
+            try connection?.startReading { [weak links] event in
+                links?.assumeIsolated { $0.probes[number]?.read(event, in: $0) }
+            }
+            let hello = machine.takeHandshakeOutput()
+            try connection?.write(hello) { _ in }
+        } catch {
+            links.finishProbe(number, .unreachable)
+        }
+    }
+
+    private func read(_ event: TCPConnection.ReadEvent, in links: isolated PeerLinks) {
+        guard case .bytes(let bytes) = event else {
+            // The peer closed before it identified itself: it is not of this cluster, or has too many links.
+            return links.finishProbe(number, .accepted)
+        }
+        do {
+            for case .established(let peer, let bootID) in try machine.receive(bytes) {
+                return links.finishProbe(number, .answered(peer: peer, bootID: bootID))
+            }
+        } catch {
+            links.finishProbe(number, .accepted)
+        }
+    }
+
+    /// Closes the connection; a nil outcome means that the probe timed out.
+    func finish(_ outcome: TCPProbeResult?) {
+        connection = nil
+        timer = nil
+        waiter?.resume(returning: outcome ?? (isConnected ? .accepted : .silent))
+        waiter = nil
+    }
+}
