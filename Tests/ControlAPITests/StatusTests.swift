@@ -6,6 +6,7 @@ import OCI
 import Protos
 import SourcePolicies
 import SwiftProtobuf
+import Synchronization
 import Testing
 
 @testable import ControlAPI
@@ -67,6 +68,36 @@ struct StatusTests {
                 for try await _ in response.messages {}
                 _ = try await solved
             }
+        }
+    }
+
+    @Test func `Status with a session follows that attempt, not an earlier one`() async throws {
+        let attempts = Mutex<UInt8>(0)
+        let backend = RecordingBackend(
+            .init(finish: { build, _ in
+                let attempt = attempts.withLock { count in
+                    count += 1
+                    return count
+                }
+                build.emit(.log(VertexLog(vertex: Self.vertex, timestamp: 1, stream: 1, bytes: [attempt])))
+                throw BuildError("stopped")
+            }))
+        try await Harness.run(backend) { harness in
+            @Sendable func solve(_ session: String) async {
+                var request = Moby_Buildkit_V1_SolveRequest()
+                (request.ref, request.session, request.definition.def) = ("b1", session, [.init([1])])
+                _ = try? await harness.control.solve(request)
+            }
+            await solve("first")
+            let logs = try await harness.control.status(
+                .with { $0.ref = "b1" }, metadata: ["peerbuild-session": "second"]
+            ) { response in
+                await solve("second")
+                var logs: [Data] = []
+                for try await message in response.messages { logs += message.logs.map(\.msg) }
+                return logs
+            }
+            #expect(logs == [Data([2])])
         }
     }
 

@@ -24,7 +24,7 @@ package struct ClientBuild: Sendable {
     /// The maximum wait in seconds for the last progress events after the build has ended.
     private static let progressTimeoutSeconds = 5.0
     private static let buildIDKey = "buildkit-controlapi-buildid"
-    /// Keeps gateway calls away from an earlier attempt that the same node has not removed yet.
+    /// Keeps gateway and status calls away from an earlier attempt that the same node has not removed yet.
     private static let sessionKey = "peerbuild-session"
     private static let traitsKey = "peerbuild-client"
     private static let idLength = 25
@@ -52,7 +52,7 @@ package struct ClientBuild: Sendable {
         let tunnel = ClientSessionTunnel(request)
         return try await withThrowingTaskGroup(of: Void.self) { group in
             group.addTask { try? await tunnel.run(over: connection, until: sessionEnd) }
-            group.addTask { try? await followStatus(report) }
+            group.addTask { try? await followStatus(sessionID, report) }
             defer { endSession.finish() }
             do {
                 let outcome = try await solve(tunnel.id)
@@ -107,10 +107,11 @@ package struct ClientBuild: Sendable {
         group.cancelAll()
     }
 
-    private func followStatus(_ report: @Sendable (ProgressUpdate) async -> Void) async throws {
+    private func followStatus(_ sessionID: String, _ report: @Sendable (ProgressUpdate) async -> Void) async throws {
         let message = Moby_Buildkit_V1_StatusRequest.with { $0.ref = reference }
+        let metadata: Metadata = [Self.sessionKey: .string(sessionID)]
         try await withoutActuallyEscaping(report) { report in
-            try await connection.control.status(message, options: NodeConnection.options) { response in
+            try await connection.control.status(message, metadata: metadata, options: NodeConnection.options) { response in
                 for try await update in response.messages {
                     failover?.record(update)
                     await report(update.displayed)

@@ -39,6 +39,11 @@ final class BuildRegistry: Sendable {
         _ = attempts.insert(build, named: Self.attempt(build.reference, build.session), replacing: { _ in true })
     }
 
+    /// Returns the session that a call names, as `peerbuild build` does because it keeps its reference on reconnecting.
+    static func session(in metadata: Metadata) -> String? {
+        metadata[stringValues: "peerbuild-session"].first { !$0.isEmpty }
+    }
+
     private static func attempt(_ reference: String, _ session: String) -> String {
         "\(session.utf8.count):\(session)\(reference)"
     }

@@ -76,11 +76,11 @@ extension ControlService {
     func status(
         request: ServerRequest<Moby_Buildkit_V1_StatusRequest>, context: ServerContext
     ) async throws -> StreamingServerResponse<Moby_Buildkit_V1_StatusResponse> {
-        let reference = request.message.ref
+        let (reference, session) = (request.message.ref, BuildRegistry.session(in: request.metadata))
         let metadata: Metadata = ["buildkit-current-timestamp": .string(Date().ISO8601Format())]
         return StreamingServerResponse(metadata: metadata) { writer in
             try await cancelledByClient(context, shutdown) {
-                guard let build = try await build(reference, orReplayTo: writer) else { return }
+                guard let build = try await build(reference, session: session, orReplayTo: writer) else { return }
                 // A build that never started has no events.
                 guard let handle = try? await build.handle else { return }
                 try await StatusStream.write(handle.events(), to: writer)
@@ -91,8 +91,10 @@ extension ControlService {
 
     /// Returns the running build, or replays the log of a finished one from the history and returns nil.
     private func build(
-        _ reference: String, orReplayTo writer: RPCWriter<Moby_Buildkit_V1_StatusResponse>
+        _ reference: String, session: String?, orReplayTo writer: RPCWriter<Moby_Buildkit_V1_StatusResponse>
     ) async throws -> ActiveBuild? {
+        // A client that names its session wants that attempt, not the log of an earlier one.
+        if let session { return try await builds.build(reference, session: session, within: BuildRegistry.statusTimeout) }
         // Clients send `Solve` and `Status` concurrently, so the history is queried only after a short wait.
         if let build = try? await builds.build(reference, within: BuildRegistry.solveDelay) { return build }
         try Task.checkCancellation()

@@ -128,8 +128,7 @@ struct GatewayService: Moby_Buildkit_V1_Frontend_LLBBridge.ServiceProtocol {
                 code: .invalidArgument,
                 message: "no buildid found in context: the header buildkit-controlapi-buildid is missing")
         }
-        // `peerbuild build` keeps its reference when it reconnects, so it also names the session of this attempt.
-        let session = metadata[stringValues: "peerbuild-session"].first { !$0.isEmpty }
+        let session = BuildRegistry.session(in: metadata)
         return try await cancelledByClient(context, shutdown) {
             try await builds.build(reference, session: session, within: BuildRegistry.gatewayTimeout)
         }
