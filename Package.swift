@@ -107,7 +107,7 @@ let package = Package(
         // Values and formats.
         target("ClusterModel", in: "Sources/Model", ["OCI"], settings: core),
         target("GoFormats", in: "Sources/Model", ["CRE2"], settings: core),
-        target("Interfaces", in: "Sources/Model", ["ClusterModel", "LLB", "OCI", "SourcePolicies", "Tasks"]),
+        target("Interfaces", in: "Sources/Model", ["ClusterModel", "LLB", "OCI", "SourcePolicies", "Tasks", protobuf]),
         target("LLB", in: "Sources/Model", ["OCI", protobuf]),
         target("OCI", in: "Sources/Model", ["COpenSSL", "GoFormats"], settings: core),
         target("PathPatterns", in: "Sources/Model", [], settings: core),
@@ -145,7 +145,7 @@ let package = Package(
             ["Archive", "ClusterModel", "ContentStore", "CZstd", "Files", "OCI", "Tasks", "Transfer"]),
 
         // Frontends, sources and exporters.
-        target("DockerfileFrontend", in: "Sources/Frontend", ["GoFormats", "LLB", "OCI", "PathPatterns"]),
+        target("DockerfileFrontend", in: "Sources/Frontend", ["GoFormats", "LLB", "OCI", "PathPatterns", protobuf]),
         target(
             "GitSource", in: "Sources/Source",
             ["ClusterModel", "Files", "HTTP", "Interfaces", "OCI", "Processes", "Signatures", "Snapshots", "Tasks"]),
@@ -158,10 +158,12 @@ let package = Package(
         target(
             "Exporters", in: "Sources/Exporter",
             [
-                "Archive", "CDeflate", "ClusterModel", "ContentStore", "CZlib", "CZstd", "Files", "GoFormats",
+                "Archive", "CDeflate", "ClusterModel", "ContentStore", "CZlib", "CZstd", "Files", "GoFormats", "HTTP",
                 "ImageSource", "Interfaces", "OCI", "Registry", "Snapshots", "Tasks", "Telemetry", "Transfer",
             ]),
-        target("Provenance", in: "Sources/Exporter", ["GoFormats", "LLB", "OCI", protobuf]),
+        target(
+            "Provenance", in: "Sources/Exporter",
+            ["ClusterModel", "GoFormats", "LLB", "OCI", "SourcePolicies", protobuf]),
 
         // Cache.
         target("CacheMiss", in: "Sources/Cache", ["LLB", "OCI", "Transfer", protobuf]),
@@ -170,23 +172,23 @@ let package = Package(
         target(
             "RemoteCache", in: "Sources/Cache",
             [
-                "ContentStore", "Exporters", "GoFormats", "HTTP", "ImageSource", "Interfaces", "LLB", "OCI", "Registry",
-                "Solver",
+                "ContentStore", "Exporters", "GitSource", "GoFormats", "HTTP", "ImageSource", "Interfaces", "LLB",
+                "OCI", "Registry", "Solver",
             ]),
 
         // The node.
         target(
             "Cluster", in: "Sources/Node",
             [
-                "CacheMap", "ClusterKeys", "ClusterModel", "Gossip", "Interfaces", "OCI", "Scheduler", "Sodium",
-                "Solver", "Tasks", "Telemetry", "Transfer", "Wire", logging, protobuf,
+                "CacheMap", "ClusterKeys", "ClusterModel", "GoFormats", "Gossip", "Interfaces", "OCI", "Scheduler",
+                "Sodium", "Solver", "Tasks", "Telemetry", "Transfer", "Wire", logging, protobuf,
             ]),
         target(
             "ClusterCache", in: "Sources/Node",
             [
                 "CacheMap", "CacheRecords", "Cluster", "ClusterModel", "ContentStore", "DashboardModel", "Files",
                 "GarbageCollection", "Gossip", "ImageSource", "Interfaces", "OCI", "PathPatterns", "Registry",
-                "Snapshots", "Solver", "Tasks", "Telemetry", "Transfer", "Worker", logging, protobuf,
+                "Scheduler", "Snapshots", "Solver", "Tasks", "Telemetry", "Transfer", "Worker", logging, protobuf,
             ]),
         target(
             "Coordinator", in: "Sources/Node",
@@ -208,7 +210,10 @@ let package = Package(
             ]),
         target(
             "Dashboard", in: "Sources/Node",
-            ["Cluster", "ClusterModel", "DashboardModel", "Gossip", "Interfaces", "OCI", "Tasks", protobuf]),
+            [
+                "CacheMap", "CacheRecords", "Cluster", "ClusterModel", "DashboardModel", "Gossip", "Interfaces", "OCI",
+                "Tasks", protobuf,
+            ]),
         target("DashboardModel", in: "Sources/Node", ["ClusterModel", "Interfaces", "OCI"]),
         target(
             "Execution", in: "Sources/Node",
@@ -229,8 +234,8 @@ let package = Package(
         target(
             "Client", in: "Sources/API",
             [
-                "FileSync", "GoFormats", "GRPCTransport", "LLB", "OCI", "Protos", "Tasks", "Telemetry", grpcCore,
-                grpcProtobuf, protobuf,
+                "FileSync", "GoFormats", "GRPCTransport", "Interfaces", "LLB", "OCI", "Protos", "Tasks", "Telemetry",
+                grpcCore, grpcProtobuf, protobuf,
             ]),
         target(
             "ControlAPI", in: "Sources/API",
@@ -243,7 +248,7 @@ let package = Package(
         target(
             "GRPCTransport", in: "Sources/API",
             ["Admission", "CNGHTTP2", "COpenSSL", "CZlib", "Files", "Sockets", "Tasks", deque, grpcCore]),
-        target("Protos", in: "Sources/API", ["LLB", grpcCore, grpcProtobuf, protobuf]),
+        target("Protos", in: "Sources/API", ["Interfaces", "LLB", grpcCore, grpcProtobuf, protobuf]),
         target("TraceExport", in: "Sources/API", ["GRPCTransport", "HTTP", "Tasks", "Telemetry", grpcCore, logging]),
 
         // The command line.
@@ -251,9 +256,9 @@ let package = Package(
             name: "PeerBuild",
             dependencies: [
                 "Admission", "Client", "ClusterModel", "ControlAPI", "Daemon", "Dashboard", "DockerfileFrontend",
-                "Execution", "Exporters", "GarbageCollection", "GoFormats", "History", "HTTP", "HTTPServing",
-                "ImageDiff", "Interfaces", "OCI", "Protos", "Provenance", "Registry", "Rootless", "Sodium", "Telemetry",
-                "TOMLKit", "TraceExport", "Worker", argumentParser, logging, protobuf,
+                "Execution", "Exporters", "Files", "GarbageCollection", "GoFormats", "History", "HTTP", "HTTPServing",
+                "ImageDiff", "Interfaces", "LLB", "OCI", "Protos", "Provenance", "Registry", "Rootless", "Sodium",
+                "Telemetry", "TOMLKit", "TraceExport", "Worker", argumentParser, grpcCore, logging, protobuf,
             ],
             swiftSettings: own, linkerSettings: [staticRuntime]),
 
@@ -296,7 +301,7 @@ let package = Package(
         tests("CacheMapTests", ["CacheMap", "ClusterModel", "Gossip", "OCI", "Simulation"]),
         tests("CacheMissTests", ["CacheMiss", "LLB", "OCI", "Transfer", protobuf]),
         tests("CacheRecordsTests", ["CacheMap", "CacheRecords", "ClusterModel", "OCI"]),
-        tests("ClientTests", ["Client", "Protos", grpcCore]),
+        tests("ClientTests", ["Client", "LLB", "Protos", grpcCore, protobuf]),
         tests("ClusterKeysTests", ["ClusterKeys", "ClusterModel"]),
         tests("ClusterModelTests", ["ClusterModel", "OCI"]),
         tests("ContentStoreTests", ["ContentStore", "OCI"]),
@@ -318,7 +323,8 @@ let package = Package(
         tests("DashboardModelTests", ["ClusterModel", "DashboardModel", "Interfaces", "OCI"]),
         tests("DockerfileFrontendTests", ["DockerfileFrontend", "LLB", "OCI"], exclude: ["Golden"]),
         tests(
-            "EndToEndTests", ["Client", "ClusterModel", "OCI", "Protos", "Provenance", "RegistryFixtures", grpcCore]),
+            "EndToEndTests",
+            ["Client", "ClusterModel", "Interfaces", "OCI", "Protos", "Provenance", "RegistryFixtures", grpcCore]),
         tests("FilesTests", ["Files", "Rootless"]),
         tests("FileSyncTests", ["Files", "FileSync", "Protos", protobuf]),
         tests(
@@ -346,18 +352,19 @@ let package = Package(
         tests(
             "PeerBuildTests",
             [
-                "Client", "ClusterModel", "Daemon", "Execution", "GarbageCollection", "History", "HTTP", "ImageDiff",
-                "Interfaces", "OCI", "PeerBuild", "Protos", "Provenance", "Registry", "Worker", argumentParser,
-                protobuf,
+                "Client", "ClusterModel", "Daemon", "Execution", "GarbageCollection", "GoFormats", "History", "HTTP",
+                "ImageDiff", "Interfaces", "LLB", "OCI", "PeerBuild", "Protos", "Provenance", "Registry",
+                "SourcePolicies", "Worker", argumentParser, protobuf,
             ]),
-        tests("ProvenanceTests", ["GoFormats", "LLB", "OCI", "Provenance", protobuf]),
+        tests(
+            "ProvenanceTests", ["ClusterModel", "GoFormats", "LLB", "OCI", "Provenance", "SourcePolicies", protobuf]),
         target("RegistryFixtures", in: "Tests", []),
         tests("RegistryTests", ["HTTP", "Interfaces", "OCI", "Registry", "RegistryFixtures", logging]),
         tests(
             "RemoteCacheTests",
             [
-                "ContentStore", "Exporters", "GoFormats", "HTTP", "ImageSource", "Interfaces", "LLB", "OCI", "Registry",
-                "RegistryFixtures", "RemoteCache", "Solver", logging, protobuf,
+                "ContentStore", "Exporters", "GitSource", "GoFormats", "HTTP", "ImageSource", "Interfaces", "LLB",
+                "OCI", "Registry", "RegistryFixtures", "RemoteCache", "Solver", logging, protobuf,
             ]),
         tests("SchedulerTests", ["CacheMap", "ClusterModel", "LLB", "OCI", "Scheduler", "Solver"]),
         tests(
@@ -365,7 +372,7 @@ let package = Package(
             ["Archive", "ArchiveFixtures", "ClusterModel", "ContentStore", "Files", "OCI", "Snapshots", "Transfer"]),
         tests("SodiumTests", ["ClusterKeys", "Sodium"]),
         tests("SolverTests", ["CacheMap", "ClusterModel", "LLB", "OCI", "Solver", protobuf]),
-        tests("SourcePoliciesTests", ["LLB", "SourcePolicies"]),
+        tests("SourcePoliciesTests", ["LLB", "SourcePolicies", protobuf]),
         tests("TasksTests", ["Tasks"]),
         tests("TelemetryTests", ["Telemetry", "TraceExport"]),
         tests("TransferTests", ["ClusterModel", "OCI", "PathPatterns", "Transfer"]),

@@ -96,7 +96,10 @@ package struct ProvenancePredicate: Sendable {
     private var v1: NamedFields {
         let isReproducible: Bool? = options.isReproducible ? true : nil
         let internalParameters = NamedFields(
-            ["buildConfig": steps, "builderPlatform": run.platform.description, "dockerfileVersion": dockerfileVersion],
+            [
+                "buildConfig": steps, "builderPlatform": run.platform.description,
+                "dockerfileVersion": dockerfileVersion,
+            ],
             custom: run.customFields)
         let definition = NamedFields([
             "buildType": "https://github.com/moby/buildkit/blob/master/docs/attestations/slsa-definitions.md",

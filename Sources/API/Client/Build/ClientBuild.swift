@@ -111,7 +111,8 @@ package struct ClientBuild: Sendable {
         let message = Moby_Buildkit_V1_StatusRequest.with { $0.ref = reference }
         let metadata: Metadata = [Self.sessionKey: .string(sessionID)]
         try await withoutActuallyEscaping(report) { report in
-            try await connection.control.status(message, metadata: metadata, options: NodeConnection.options) { response in
+            try await connection.control.status(message, metadata: metadata, options: NodeConnection.options) {
+                response in
                 for try await update in response.messages {
                     failover?.record(update)
                     await report(update.displayed)

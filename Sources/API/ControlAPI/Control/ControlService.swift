@@ -94,7 +94,9 @@ extension ControlService {
         _ reference: String, session: String?, orReplayTo writer: RPCWriter<Moby_Buildkit_V1_StatusResponse>
     ) async throws -> ActiveBuild? {
         // A client that names its session wants that attempt, not the log of an earlier one.
-        if let session { return try await builds.build(reference, session: session, within: BuildRegistry.statusTimeout) }
+        if let session {
+            return try await builds.build(reference, session: session, within: BuildRegistry.statusTimeout)
+        }
         // Clients send `Solve` and `Status` concurrently, so the history is queried only after a short wait.
         if let build = try? await builds.build(reference, within: BuildRegistry.solveDelay) { return build }
         try Task.checkCancellation()
