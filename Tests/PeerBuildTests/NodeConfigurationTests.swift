@@ -346,8 +346,8 @@ internal import Worker
     }
 
     @Test func `dots in the names of counters separate JSON objects`() throws {
-        let counters = JSONValue(nesting: ["a.b.c": 1, "a.b.d": 2, "a.e": 3, "f": 4])
-        #expect(try counters.jsonLine() == #"{"a":{"b":{"c":1,"d":2},"e":3},"f":4}"#)
+        let counters = JSONValue(nesting: ["a.b.c": 1, "a.b.d": 2, "a.e": 3, "f": .max])
+        #expect(try counters.jsonLine() == #"{"a":{"b":{"c":1,"d":2},"e":3},"f":18446744073709551615}"#)
     }
 
     @Test(arguments: [("512MB", 512_000_000), ("1GiB", 1_073_741_824), ("7", 7), ("1.5k", 1_536)] as [(String, Int64)])

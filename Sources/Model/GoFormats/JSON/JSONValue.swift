@@ -195,7 +195,10 @@ extension JSONValue: Codable {
         case .number(let number): try value.encode(number)
         case .boolean(let flag): try value.encode(flag)
         case .null: try value.encodeNil()
-        case .raw(let text): try value.encode(JSONValue(parsing: text))
+        case .raw(let text):
+            // The parser would round an integer above `Int64.max`.
+            if let number = UInt64(String(decoding: text, as: UTF8.self)) { return try value.encode(number) }
+            try value.encode(JSONValue(parsing: text))
         }
     }
 }
