@@ -52,7 +52,7 @@ package struct ClientBuild: Sendable {
         let tunnel = ClientSessionTunnel(request)
         return try await withThrowingTaskGroup(of: Void.self) { group in
             group.addTask { try? await tunnel.run(over: connection, until: sessionEnd) }
-            group.addTask { try? await followStatus(sessionID, report) }
+            group.addTask { try? await followStatus(tunnel.id, report) }
             defer { endSession.finish() }
             do {
                 let outcome = try await solve(tunnel.id)
