@@ -6,6 +6,7 @@ import OCI
 import Protos
 import SourcePolicies
 import SwiftProtobuf
+import Synchronization
 import Testing
 
 @testable import ControlAPI
@@ -70,6 +71,36 @@ struct StatusTests {
         }
     }
 
+    @Test func `Status with a session follows that attempt, not an earlier one`() async throws {
+        let attempts = Mutex<UInt8>(0)
+        let backend = RecordingBackend(
+            .init(finish: { build, _ in
+                let attempt = attempts.withLock { count in
+                    count += 1
+                    return count
+                }
+                build.emit(.log(VertexLog(vertex: Self.vertex, timestamp: 1, stream: 1, bytes: [attempt])))
+                throw BuildError("stopped")
+            }))
+        try await Harness.run(backend) { harness in
+            @Sendable func solve(_ session: String) async {
+                var request = Moby_Buildkit_V1_SolveRequest()
+                (request.ref, request.session, request.definition.def) = ("b1", session, [.init([1])])
+                _ = try? await harness.control.solve(request)
+            }
+            await solve("first")
+            let logs = try await harness.control.status(
+                .with { $0.ref = "b1" }, metadata: ["peerbuild-session": "second"]
+            ) { response in
+                await solve("second")
+                var logs: [Data] = []
+                for try await message in response.messages { logs += message.logs.map(\.msg) }
+                return logs
+            }
+            #expect(logs == [Data([2])])
+        }
+    }
+
     @Test func `the status of a rejected build ends immediately`() async throws {
         try await Harness.run { harness in
             async let status = Self.responses(harness, "b1")
@@ -90,7 +121,7 @@ struct StatusTests {
 
     @Test func `a request's policies reach the build, and a rule without a selector is rejected`() async throws {
         try await Harness.run { harness in
-            let policy = Moby_Buildkit_V1_Sourcepolicy_Policy.with {
+            let policy = SourcePolicy.with {
                 $0.rules = [
                     .with {
                         $0.action = .convert
@@ -114,11 +145,7 @@ struct StatusTests {
                     $0.sourcePolicySession = "judge"
                 })
             let request = harness.backend.builds[0].request
-            let selector = SourcePolicy.Selector("docker-image://a:*", constraints: [.init("k", .notEqual, "v")])
-            #expect(
-                request.sourcePolicies == [
-                    SourcePolicy(rules: [.init(.convert, selector, update: .init(identifier: "docker-image://b:$1"))])
-                ])
+            #expect(request.sourcePolicies == [policy])
             #expect(request.policySession == "judge")
             let error = await #expect(throws: RPCError.self) {
                 try await harness.control.solve(

@@ -1,11 +1,13 @@
 internal import ArgumentParser
 internal import Client
 internal import Foundation
-internal import ImageDiff
+internal import LLB
 internal import OCI
 internal import Provenance
+internal import SourcePolicies
 internal import Testing
 
+@testable internal import ImageDiff
 @testable internal import PeerBuild
 
 /// The translation of a provenance to solve options, and of a comparison to a report.
@@ -63,8 +65,8 @@ internal import Testing
                     "attest:provenance": "mode=max",
                 ])
             let image = "docker-image://docker.io/library/busybox:latest"
-            #expect(
-                request.replacements == [.init(identifier: image, replacement: "\(image)@\(Digest.of([1]))")])
+            let pin = SourcePolicy.Rule(.convert, image, match: .exact, replacement: "\(image)@\(Digest.of([1]))")
+            #expect(request.replacements == [pin])
         }
     }
 
@@ -81,7 +83,7 @@ internal import Testing
     @Test func `a provenance cannot make a local path the context`() throws {
         for place in ["/etc", "-", "--file=/etc/passwd", "file:///etc"] {
             let recorded = try Self.recorded(source: "git://x/y", configSource: #"{"uri":"\#(place)"}"#)
-            #expect(throws: BuildPlanError.self, "\(place)") { try Self.plan(recorded, []) }
+            #expect(throws: CommandError.self, "\(place)") { try Self.plan(recorded, []) }
         }
         let address = "https://host/x.git#main"
         let other = try Self.recorded(source: "git://x/y", configSource: #"{"uri":"\#(address)"}"#)

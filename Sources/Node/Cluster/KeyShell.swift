@@ -1,9 +1,11 @@
 internal import ClusterKeys
 package import ClusterModel
+internal import GoFormats
 internal import Gossip
 package import Interfaces
 package import Logging
 package import Sodium
+internal import SwiftProtobuf
 internal import Tasks
 package import Wire
 
@@ -17,9 +19,6 @@ package actor KeyShell {
         var address: PeerAddress
         var message: [UInt8]
     }
-
-    /// The causes of log lines, each of which is logged at most once a minute.
-    private enum Cause: Hashable { case ringRefused }
 
     private static let exchangeTimeout = Duration.seconds(5)
 
@@ -42,7 +41,7 @@ package actor KeyShell {
     /// The answers for peers' exchanges, while their event is handled.
     private var answers: [UInt64: ClusterKeyRing] = [:]
     private var isOver = false
-    private var causes = RateLimitedLog<Cause>()
+    private var causes = RateLimitedLog<String>()
     /// The callers that wait for a command, by its token.
     private var waiting: [UInt64: CheckedContinuation<Void, any Error>] = [:]
 
@@ -70,9 +69,12 @@ package actor KeyShell {
 
     package var view: [KeyView] {
         rotation.ring.entries.enumerated().map { index, entry in
-            KeyView(
-                fingerprint: "\(entry.fingerprint)", state: entry.isRetired ? .retired : index == 0 ? .seals : .opens,
-                generation: entry.generation, retiredUntil: entry.retiredUntil)
+            .with {
+                $0.fingerprint = "\(entry.fingerprint)"
+                $0.state = entry.isRetired ? "retired" : index == 0 ? "seals" : "opens"
+                $0.generation = entry.generation
+                $0.retiredUntil = entry.retiredUntil.map { Timestamp(seconds: Int64(clamping: $0)).rfc3339 } ?? ""
+            }
         }
     }
 
@@ -169,7 +171,7 @@ package actor KeyShell {
 
     private func logRefusal() {
         causes.log(
-            .ringRefused, to: logger, .warning,
+            "ring refused", to: logger, .warning,
             "refused a peer's key ring, which would remove all keys of this node; "
                 + "find the node that makes such rings, stop it, then `peerbuild keys rotate`")
     }

@@ -1,8 +1,9 @@
+internal import Client
 internal import ClusterModel
-internal import ControlAPI
 internal import Daemon
 internal import Execution
 internal import Foundation
+internal import Interfaces
 internal import Logging
 
 /// A node that runs inside a command's process, for builds without a daemon.
@@ -18,8 +19,8 @@ struct EmbeddedNode {
     /// A node writes its name into the directory shortly after it locks it.
     private static let nameFileTimeout = Duration.seconds(2)
 
-    /// The address of its client API: `unix:///PATH`.
-    let address: String
+    /// The address of its client API.
+    let address: NodeAddress
     private let running: RunningNode
     private let directory: String
 
@@ -40,10 +41,9 @@ struct EmbeddedNode {
                 let last = (try? String(contentsOfFile: root + "/name", encoding: .utf8)) ?? ""
                 let isCommand = [name, ""].contains(last.trimmingCharacters(in: .whitespacesAndNewlines))
                 guard start.duration(to: .now) < (isCommand ? lockTimeout : nameFileTimeout) else {
-                    throw NodeServiceError(
-                        BuildPlanError(
-                            "another \(isCommand ? "build still" : "node") uses \(root); stop it, select a node with --addr, "
-                                + "or set XDG_STATE_HOME to another directory"))
+                    throw CommandError(
+                        "another \(isCommand ? "build still" : "node") uses \(root); stop it, "
+                            + "select a node with --addr, or set XDG_STATE_HOME to another directory")
                 }
                 if isCommand, !hasWarned {
                     hasWarned = true
@@ -53,7 +53,7 @@ struct EmbeddedNode {
                 }
                 try await Task.sleep(for: lockPollInterval)
             } catch {
-                throw NodeServiceError(error)
+                throw CommandError("\(error)")
             }
         }
     }
@@ -71,7 +71,7 @@ struct EmbeddedNode {
             configuration.worker.slots = CPULimit.count
             let running = try await RunningNode.start(
                 configuration.prepared(), logger: LogSetup.logger(level: .error, format: .text))
-            return EmbeddedNode(address: "unix://" + socket, running: running, directory: directory)
+            return EmbeddedNode(address: .unix(path: socket), running: running, directory: directory)
         } catch {
             try? FileManager.default.removeItem(atPath: directory)
             throw error

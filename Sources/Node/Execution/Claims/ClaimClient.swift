@@ -53,11 +53,9 @@ struct ClaimClient: Sendable {
         _ key: CacheKey, rejecting: PeerID? = nil, heldBy: @escaping @Sendable (PeerID) -> Void = { _ in }
     ) async throws -> ClaimResponse {
         var search = ClaimSearch(key: key, claimant: dialer.selfID)
-        var effect = search.handle(.started(members: dialer.livePeers.map(\.id)))
-        while case .ask(let arbiter) = effect {
+        while let arbiter = search.nextArbiter(among: dialer.livePeers.map(\.id)) {
             try Task.checkCancellation()
             if let response = try await acquire(key, rejecting, from: arbiter, heldBy) { return response }
-            effect = search.handle(.unanswered(members: dialer.livePeers.map(\.id)))
         }
         logger.warning("no arbiter is reachable; a step runs without a claim and may also run on another node")
         return .granted(.unclaimed)
@@ -153,15 +151,10 @@ struct ClaimClient: Sendable {
                 // If the arbiter is gone, no claimant is waiting there.
                 try? await stream.send(message)
                 await stream.finish()
-                try? await withTimeout(Self.finishTimeout, orThrow: PeerCallError.ended, clock: dialer.clock) {
-                    try await withTaskCancellationHandler {
-                        // The arbiter ends its side after receiving the outcome; an earlier reset could lose it.
-                        while try await stream.receive() != nil {}
-                    } onCancel: {
-                        stream.reset()
-                    }
+                _ = try? await withTimeout(Self.finishTimeout, clock: dialer.clock) {
+                    // The arbiter ends its side after receiving the outcome; an earlier reset could lose it.
+                    try await stream.use { while try await $0.receive() != nil {} }
                 }
-                stream.reset()
             },
             release: { stream.reset() },
             waitUntilLost: {

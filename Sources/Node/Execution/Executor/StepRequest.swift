@@ -20,7 +20,7 @@ package struct StepRequest: Sendable {
     package var key: CacheKey
     var aliases: [CacheKey]
     package var inputs: [Assignment.Input]
-    var session: (any StepSession)?
+    package var session: (any StepSession)?
     /// Tracks whether the requester has disconnected or the build has failed over.
     package var link: RequesterConnection?
     /// Whether to run even if a record exists: for `--no-cache`, or because the records are unusable.
@@ -41,7 +41,8 @@ package struct StepRequest: Sendable {
     var commonKey: CacheKey?
     /// See `OperationContext.resetMounts`.
     package var resetMounts: Set<String> = []
-    var priority: Slots.Priority
+    /// Whether another node sent the request.
+    var isFromPeer = false
     /// The coordinator's estimate of the step's duration; nil if it sent none.
     package var estimate: DurationEstimate?
     /// Existing inputs of the segment's later vertices, which may be fetched while this one runs.
@@ -57,7 +58,7 @@ package struct StepRequest: Sendable {
         requester: Requester, build: BuildIdentity, coordinator: PeerID, operation: Pb_Op,
         resources: Pb_LinuxResources?, name: String,
         key: CacheKey, aliases: [CacheKey], inputs: [Assignment.Input],
-        session: (any StepSession)?, ignoresCache: Bool, priority: Slots.Priority, prefetch: [SnapshotSelection] = [],
+        session: (any StepSession)?, ignoresCache: Bool, prefetch: [SnapshotSelection] = [],
         isDebuggable: Bool = false
     ) {
         self.requester = requester
@@ -71,9 +72,16 @@ package struct StepRequest: Sendable {
         self.inputs = inputs
         self.session = session
         self.ignoresCache = ignoresCache
-        self.priority = priority
         self.prefetch = prefetch
         failedMounts = isDebuggable ? FailedStepMounts() : nil
+    }
+
+    /// Returns the request for one placement, which shares no failed mounts with earlier ones.
+    package func attempt(prefetching prefetch: [SnapshotSelection]) -> StepRequest {
+        var attempt = self
+        attempt.prefetch = prefetch
+        if failedMounts != nil { attempt.failedMounts = FailedStepMounts() }
+        return attempt
     }
 
     /// Receives a step's events as they happen.

@@ -8,10 +8,14 @@ package import OCI
 internal import RemoteCache
 internal import Solver
 internal import SwiftProtobuf
-internal import Telemetry
+internal import Tasks
 
 /// Writes layers to a remote cache, on a node that holds them.
+///
+/// It is also the client and server of the `cachePush` service, by which a coordinator has a holder do so.
 package struct CachePush: Sendable {
+    /// The maximum number of layers per request, so that request and response each fit one stream message.
+    package static let layersMax = 256
     /// The number of layers that are packed and written concurrently.
     private static let concurrentLayersMax = 4
     private static let concurrentChecksMax = 16
@@ -39,7 +43,13 @@ package struct CachePush: Sendable {
     }
 
     /// Provides the registry client, fetcher and image writer.
-    let runner: ExportRunner
+    private let runner: ExportRunner
+    private let dialer: any PeerDialer
+
+    package init(_ exports: PeerExportService) {
+        runner = exports.runner
+        dialer = exports.dialer
+    }
 
     /// Writes the blobs that the cache lacks.
     ///
@@ -54,28 +64,20 @@ package struct CachePush: Sendable {
         defer { held.release() }
         let fetcher = runner.fetcher
         let exporter = runner.imageWriter(for: request.session, progress: progress)
-        return try await withThrowingTaskGroup(of: (Digest, Descriptor)?.self) { group in
-            var blobs: [Digest: Descriptor] = [:]
-            for (index, layer) in request.layers.enumerated() {
-                if index >= Self.concurrentLayersMax, let (id, blob) = try await group.next() ?? nil {
-                    blobs[id] = blob
-                }
-                group.addTask {
-                    let tree = Assignment.Input(chain: LayerChain([layer]), holders: request.holders)
-                    do {
-                        _ = try await fetcher.hold(SnapshotSelection(tree: tree, selections: nil), in: held)
-                    } catch is LayersUnavailable {
-                        return nil
-                    }
-                    let blob = try await fetcher.integrity.checking {
-                        try await Self.write(tree.chain, to: writer, as: target, by: exporter, progress)
-                    }
-                    return blob.map { (layer.id, $0) }
-                }
+        let blobs = try await request.layers.concurrentMap(limit: Self.concurrentLayersMax) {
+            layer -> (Digest, Descriptor)? in
+            let chain = LayerChain([layer])
+            do {
+                try await fetcher.hold(chain, from: request.holders, in: held)
+            } catch is LayersUnavailable {
+                return nil
             }
-            for try await case let (id, blob)? in group { blobs[id] = blob }
-            return blobs
+            let blob = try await fetcher.integrity.checking {
+                try await Self.write(chain, to: writer, as: target, by: exporter, progress)
+            }
+            return blob.map { (layer.id, $0) }
         }
+        return Dictionary(blobs.compactMap(\.self)) { _, last in last }
     }
 
     /// Packs a single layer and writes its blob.
@@ -98,17 +100,10 @@ package struct CachePush: Sendable {
     package func present(_ blobs: [Descriptor], in request: Request) async throws -> Set<Digest> {
         let stores = CacheBackends(registry: runner.registry, session: request.session)
         guard let writer = try stores.writer(to: try CacheTarget(exporting: request.cache)) else { return [] }
-        return try await withThrowingTaskGroup(of: Digest?.self) { group in
-            var present: Set<Digest> = []
-            for (index, blob) in blobs.enumerated() {
-                if index >= Self.concurrentChecksMax, let digest = try await group.next() ?? nil {
-                    present.insert(digest)
-                }
-                group.addTask { try await writer.has(blob) ? blob.digest : nil }
-            }
-            for try await case let digest? in group { present.insert(digest) }
-            return present
+        let present = try await blobs.concurrentMap(limit: Self.concurrentChecksMax) {
+            try await writer.has($0) ? $0.digest : nil
         }
+        return Set(present.compactMap(\.self))
     }
 
     private static func annotatedDescriptor(_ blob: ImageWriter.Blob) -> Descriptor {
@@ -118,64 +113,35 @@ package struct CachePush: Sendable {
         ]) { $1 }
         return descriptor
     }
-}
 
-/// The client and server of the `cachePush` service, by which a coordinator has a holder write layers to a remote
-/// cache.
-package struct CachePushService: Sendable {
-    /// The maximum number of layers per request, so that request and response each fit one stream message.
-    package static let layersMax = 256
-
-    package let push: CachePush
-    let dialer: any PeerDialer
-
-    package init(_ exports: PeerExportService) {
-        push = CachePush(runner: exports.runner)
-        dialer = exports.dialer
-    }
+    // MARK: Peer service
 
     /// Serves a coordinator's request, and stops if the coordinator ends the stream.
     package func serve(_ stream: any PeerStream) async throws {
         let message = try await stream.receive(Peerbuild_Peer_V1_CachePushRequest.self)
         let request = try request(message)
-        try await BuildScope.joining(message.build.id) {
-            try await stream.respond {
-                await outcome(of: request, progress: $0)
-            } progress: { status in
-                .with { $0.progress = status }
-            }
-        }
-    }
-
-    private func outcome(
-        of request: CachePush.Request, progress: @escaping OperationContext.Progress
-    ) async -> Peerbuild_Peer_V1_CachePushEvent {
-        do {
-            let blobs = try await Span.around("export cache from a holder") {
-                try await push.run(request, progress: progress)
-            }
-            return .with {
-                $0.done.blobs = blobs.sorted { $0.key < $1.key }.map { layer, blob in
-                    .with {
-                        $0.layer = Data(layer.bytes)
-                        $0.mediaType = blob.mediaType
-                        $0.digest = Data(blob.digest.bytes)
-                        $0.size = blob.size
-                        $0.annotations = blob.annotations ?? [:]
-                    }
+        try await stream.respond(for: message.build.id, span: "export cache from a holder") { progress in
+            var event = Peerbuild_Peer_V1_CachePushEvent()
+            let blobs = try await run(request, progress: progress)
+            event.done.blobs = blobs.sorted { $0.key < $1.key }.map { layer, blob in
+                .with {
+                    $0.layer = Data(layer.bytes)
+                    $0.mediaType = blob.mediaType
+                    $0.digest = Data(blob.digest.bytes)
+                    $0.size = blob.size
+                    $0.annotations = blob.annotations ?? [:]
                 }
             }
-        } catch {
-            return .with { $0.failed = PeerMessage.failure(VertexFailure("\(error)", cause: FailureCause(of: error))) }
+            return event
         }
     }
 
-    private func request(_ message: Peerbuild_Peer_V1_CachePushRequest) throws -> CachePush.Request {
+    private func request(_ message: Peerbuild_Peer_V1_CachePushRequest) throws -> Request {
         guard message.layers.count <= Self.layersMax else {
             throw PeerCallError.malformed("\(message.layers.count) layers for a cache")
         }
         let coordinator = PeerID(rawValue: message.coordinator)
-        return CachePush.Request(
+        return Request(
             build: PeerMessage.identity(message.build),
             cache: CacheOption(type: message.type, attributes: message.attributes),
             layers: try message.layers.map(PeerMessage.layer), holders: [coordinator],
@@ -188,7 +154,7 @@ package struct CachePushService: Sendable {
     ///
     /// - Throws: if the peer is unreachable or the write fails.
     package func push(
-        _ request: CachePush.Request, at peer: PeerID, progress: @escaping OperationContext.Progress
+        _ request: Request, at peer: PeerID, progress: @escaping OperationContext.Progress
     ) async throws -> [Digest: Descriptor] {
         try await dialer.withStream(.cachePush, to: peer) { stream in
             try await stream.send(
@@ -212,7 +178,7 @@ package struct CachePushService: Sendable {
     }
 
     private static func blobs(
-        _ done: Peerbuild_Peer_V1_CachePushEvent.Done, of request: CachePush.Request
+        _ done: Peerbuild_Peer_V1_CachePushEvent.Done, of request: Request
     ) throws -> [Digest: Descriptor] {
         let wanted = Set(request.layers.map(\.id))
         var blobs: [Digest: Descriptor] = [:]

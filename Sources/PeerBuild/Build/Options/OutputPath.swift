@@ -1,4 +1,4 @@
-internal import Foundation
+internal import Files
 internal import Glibc
 
 /// Checks and writes output paths on the client.
@@ -8,7 +8,7 @@ enum OutputPath {
     /// Rejects a file that cannot be written.
     ///
     /// With `createsParents`, its directory does not have to exist yet.
-    static func checkFile(_ path: String, flag: String, createsParents: Bool = false) throws(BuildPlanError) {
+    static func checkFile(_ path: String, flag: String, createsParents: Bool = false) throws(CommandError) {
         if let isDirectory = isDirectory(path) {
             guard !isDirectory else { throw writeError(path, flag, EISDIR) }
             guard access(path, W_OK) == 0 else { throw writeError(path, flag, errno) }
@@ -24,7 +24,7 @@ enum OutputPath {
     }
 
     /// Rejects a path that is not a writable directory and cannot be created as one.
-    static func checkDirectory(_ path: String, flag: String) throws(BuildPlanError) {
+    static func checkDirectory(_ path: String, flag: String) throws(CommandError) {
         var existing = path
         while isDirectory(existing) == nil, errno == ENOENT, existing != "/", existing != "." {
             existing = parent(of: existing)
@@ -33,27 +33,18 @@ enum OutputPath {
         guard access(existing, W_OK | X_OK) == 0 else { throw writeError(path, flag, errno, "directory \(existing)") }
     }
 
-    static func write(_ bytes: some Collection<UInt8>, to path: String, flag: String) throws(BuildPlanError) {
-        let file = open(path, O_WRONLY | O_CREAT | O_TRUNC | O_CLOEXEC, 0o666)
-        guard file >= 0 else { throw writeError(path, flag, errno) }
-        defer { close(file) }
-        var rest = Array(bytes)[...]
-        while !rest.isEmpty {
-            let count = rest.withUnsafeBytes { Glibc.write(file, $0.baseAddress, $0.count) }
-            if count < 0, errno == EINTR { continue }
-            guard count > 0 else { throw writeError(path, flag, errno) }
-            rest = rest.dropFirst(count)
+    static func write(_ bytes: some Collection<UInt8>, to path: String, flag: String) throws(CommandError) {
+        do throws(SystemError) {
+            try FileDescriptor.open(path, O_WRONLY | O_CREAT | O_TRUNC, mode: 0o666).writeAll(bytes, name: path)
+        } catch {
+            throw writeError(path, flag, error.code)
         }
     }
 
     /// Returns whether the path is a directory, following symlinks.
     ///
     /// Returns nil with `errno` set if it does not exist.
-    private static func isDirectory(_ path: String) -> Bool? {
-        guard access(path, F_OK) == 0 else { return nil }
-        var isDirectory: ObjCBool = false
-        return FileManager.default.fileExists(atPath: path, isDirectory: &isDirectory) && isDirectory.boolValue
-    }
+    private static func isDirectory(_ path: String) -> Bool? { stat.of(path, followingLinks: true)?.isDirectory }
 
     private static func parent(of path: String) -> String {
         var trimmed = path[...]
@@ -64,8 +55,8 @@ enum OutputPath {
 
     private static func writeError(
         _ path: String, _ flag: String, _ code: Int32, _ place: String? = nil
-    ) -> BuildPlanError {
+    ) -> CommandError {
         let reason = String(cString: strerror(code))
-        return BuildPlanError("\(flag) \(path): cannot be written: \(place.map { "\($0): " } ?? "")\(reason)")
+        return CommandError("\(flag) \(path): cannot be written: \(place.map { "\($0): " } ?? "")\(reason)")
     }
 }

@@ -1,5 +1,6 @@
 internal import Files
 internal import Glibc
+internal import Interfaces
 internal import LLB
 internal import OCI
 internal import Synchronization
@@ -9,31 +10,6 @@ internal import Synchronization
 /// An ID has one directory, plus further ones for concurrent `private` users. The initial content is part of the key,
 /// so steps with different initial content never share a directory.
 final class CacheMounts: Sendable {
-    /// A step's request for one cache mount.
-    struct Request: Sendable {
-        /// The ID, for messages.
-        var id: String
-        var sharing: Pb_CacheSharingOpt
-        /// Derived from the ID and the initial content; steps acquire several mounts in key order, which prevents
-        /// deadlocks.
-        let key: String
-
-        /// `initial` identifies the snapshot with the initial content.
-        init(_ option: Pb_CacheOpt, initial: String?, selector: String) {
-            id = option.id
-            sharing = option.sharing
-            let origin = initial.map { "\($0) \(selector)" } ?? ""
-            key = Digest.of(Array("\(id)\0\(origin)".utf8)).hex
-        }
-
-        /// Merges two requests of one step for the same mount, keeping the stricter sharing mode.
-        mutating func merge(_ other: Request) {
-            for sharing in [Pb_CacheSharingOpt.private, .locked] where other.sharing == sharing {
-                if self.sharing != .locked { self.sharing = sharing }
-            }
-        }
-    }
-
     /// A directory that a step may use until it releases it.
     struct Lease: Sendable {
         let path: String
@@ -55,6 +31,8 @@ final class CacheMounts: Sendable {
         var last = -1
         /// The most recent builds that reset the mount.
         var resets: [String] = []
+        /// Fulfilled at the next release or reset.
+        var waiters: [Promise<Void>] = []
     }
 
     private struct State {
@@ -64,10 +42,6 @@ final class CacheMounts: Sendable {
         var retired: [String: Int] = [:]
         /// The directories that are being populated, by path.
         var fillings: [String: Filling] = [:]
-        var waiters: [Int: (key: String, resume: CheckedContinuation<Void, any Error>)] = [:]
-        /// Waiters that were cancelled before they began to wait.
-        var cancelled: Set<Int> = []
-        var nextWaiter = 0
     }
 
     /// A lock that lets one step populate a new directory while the others wait.
@@ -78,7 +52,10 @@ final class CacheMounts: Sendable {
     private let storedSynchronizer = Mutex<(any CacheMountSynchronizer)?>(nil)
 
     /// Notified of all uses and removals; nil if mounts are not synchronized with other nodes.
-    var synchronizer: (any CacheMountSynchronizer)? { storedSynchronizer.withLock { $0 } }
+    var synchronizer: (any CacheMountSynchronizer)? {
+        get { storedSynchronizer.withLock { $0 } }
+        set { storedSynchronizer.withLock { $0 = newValue } }
+    }
 
     /// The prefix of temporary directories, which are removed at the next start.
     static let unfinishedPrefix = "new-"
@@ -112,8 +89,10 @@ final class CacheMounts: Sendable {
         self.state = Mutex(state)
     }
 
-    func setSynchronizer(_ synchronizer: any CacheMountSynchronizer) {
-        storedSynchronizer.withLock { $0 = synchronizer }
+    /// Returns the key of a mount; `initial` identifies the snapshot with its initial content.
+    static func key(of mount: Pb_Mount, initial: String?) -> String {
+        let origin = initial.map { "\($0) \(mount.selector)" } ?? ""
+        return Digest.of(Array("\(mount.cacheOpt.id)\0\(origin)".utf8)).hex
     }
 
     func directory(at path: String) -> CacheMountDirectory {
@@ -127,24 +106,25 @@ final class CacheMounts: Sendable {
         while true {
             try Task.checkCancellation()
             if let build { reset(key, for: build) }
-            if let lease = take(key, sharing) { return lease }
-            try await waitForRelease(of: key)
+            let released = Promise<Void>()
+            if let lease = take(key, sharing, orNotify: released) { return lease }
+            try await released.value
         }
     }
 
     func release(_ lease: Lease) {
-        let (resumed, isOver) = state.withLock { state in
+        let (waiters, isOver) = state.withLock { state -> ([Promise<Void>], Bool) in
             if let users = state.retired[lease.path] {
                 state.retired[lease.path] = users > 1 ? users - 1 : nil
-                return ([CheckedContinuation<Void, any Error>](), users == 1)
+                return ([], users == 1)
             }
             switch state.volumes[lease.key]?.uses[lease.index] {
             case .shared(let count) where count > 1: state.volumes[lease.key]?.uses[lease.index] = .shared(count - 1)
             default: state.volumes[lease.key]?.uses[lease.index] = nil
             }
-            return (Self.takeWaiters(of: lease.key, &state), false)
+            return (exchange(&state.volumes[lease.key, default: Volume()].waiters, with: []), false)
         }
-        for continuation in resumed { continuation.resume() }
+        for waiter in waiters { waiter.fulfil(()) }
         if isOver { discard(lease.path) }
     }
 
@@ -161,14 +141,10 @@ final class CacheMounts: Sendable {
             if stat.of(lease.path) != nil { return }
             let unfinished = "\(root)/\(Self.unfinishedPrefix)\(lease.key)-\(lease.index)"
             FileTree.remove(unfinished)
-            guard mkdir(unfinished, 0o755) == 0 else {
-                throw SystemError("mkdir", unfinished, code: errno)
-            }
+            try SystemError.check(mkdir(unfinished, 0o755), "mkdir", unfinished)
             chmod(unfinished, 0o755)
             try fill(unfinished)
-            guard rename(unfinished, lease.path) == 0 else {
-                throw SystemError("rename", unfinished, code: errno)
-            }
+            try SystemError.check(rename(unfinished, lease.path), "rename", unfinished)
         }
         // Later callers find the directory and need no lock.
         state.withLock { $0.fillings[lease.path] = nil }
@@ -177,11 +153,9 @@ final class CacheMounts: Sendable {
     // MARK: Resets
 
     private func reset(_ key: String, for build: String) {
-        let (free, resumed) = state.withLock { state in
+        let (free, waiters) = state.withLock { state -> ([String], [Promise<Void>]) in
             var volume = state.volumes[key] ?? Volume()
-            guard !volume.resets.contains(build) else {
-                return ([String](), [CheckedContinuation<Void, any Error>]())
-            }
+            guard !volume.resets.contains(build) else { return ([], []) }
             volume.resets = volume.resets.suffix(Self.resetsMax - 1) + [build]
             var free: [String] = []
             for number in volume.first..<max(volume.first, volume.last + 1) {
@@ -195,11 +169,12 @@ final class CacheMounts: Sendable {
             }
             volume.uses = [:]
             volume.first = volume.last + 1
+            let waiters = exchange(&volume.waiters, with: [])
             state.volumes[key] = volume
-            return (free, Self.takeWaiters(of: key, &state))
+            return (free, waiters)
         }
         for path in free { discard(path) }
-        for continuation in resumed { continuation.resume() }
+        for waiter in waiters { waiter.fulfil(()) }
     }
 
     /// Marks a directory as discarded, so that it is not reused after a crash.
@@ -216,10 +191,13 @@ final class CacheMounts: Sendable {
 
     // MARK: Leases
 
-    private func take(_ key: String, _ sharing: Pb_CacheSharingOpt) -> Lease? {
+    private func take(_ key: String, _ sharing: Pb_CacheSharingOpt, orNotify waiter: Promise<Void>) -> Lease? {
         state.withLock { state in
             var volume = state.volumes[key] ?? Volume()
-            guard let (number, use) = Self.choose(volume, sharing) else { return nil }
+            guard let (number, use) = Self.choose(volume, sharing) else {
+                state.volumes[key]?.waiters.append(waiter)
+                return nil
+            }
             volume.uses[number] = use
             volume.last = max(volume.last, number)
             state.volumes[key] = volume
@@ -239,63 +217,28 @@ final class CacheMounts: Sendable {
     }
 
     private func path(_ key: String, _ number: Int) -> String { "\(root)/\(key)-\(number)" }
-
-    private static func takeWaiters(of key: String, _ state: inout State) -> [CheckedContinuation<Void, any Error>] {
-        let waiting = state.waiters.filter { $0.value.key == key }.keys.sorted()
-        return waiting.compactMap { state.waiters.removeValue(forKey: $0)?.resume }
-    }
-
-    private func waitForRelease(of key: String) async throws {
-        let number = state.withLock { state in
-            state.nextWaiter += 1
-            return state.nextWaiter
-        }
-        try await withTaskCancellationHandler {
-            try await withCheckedThrowingContinuation { continuation in
-                let isOver = state.withLock { state in
-                    // Released in the meantime, or cancelled: there is nothing to wait for.
-                    if state.cancelled.remove(number) != nil || state.volumes[key]?.uses.isEmpty != false {
-                        return true
-                    }
-                    state.waiters[number] = (key, continuation)
-                    return false
-                }
-                if isOver { continuation.resume() }
-            }
-        } onCancel: {
-            let continuation = state.withLock { state in
-                let waiter = state.waiters.removeValue(forKey: number)
-                if waiter == nil { state.cancelled.insert(number) }
-                return waiter?.resume
-            }
-            continuation?.resume(throwing: CancellationError())
-        }
-        state.withLock { _ = $0.cancelled.remove(number) }
-    }
 }
 
 /// Support for `du` and `prune`.
 extension CacheMounts {
-    func path(of name: String) -> String { "\(root)/\(name)" }
-
-    /// Returns the names of the existing directories, and whether each is in use.
-    func existingDirectories() -> [(name: String, isInUse: Bool)] {
+    /// Returns the existing directories, and whether each is in use.
+    func existingDirectories() -> [(directory: CacheMountDirectory, isInUse: Bool)] {
         let names = (DirectoryListing.names(root) ?? []).filter {
             !$0.hasPrefix(Self.unfinishedPrefix) && !$0.hasPrefix(Self.retiredPrefix)
         }
-        let inUse = state.withLock { Self.pathsInUse($0, path) }
-        return names.sorted().map { ($0, inUse.contains(path(of: $0))) }
+        let inUse = state.withLock { pathsInUse($0) }
+        return names.sorted().map { CacheMountDirectory(root: root, name: $0) }.map { ($0, inUse.contains($0.path)) }
     }
 
     /// Removes a directory unless it is in use; returns whether it is gone.
     func remove(_ name: String) -> Bool {
         let aside = "\(root)/\(Self.unfinishedPrefix)removed-\(name)"
+        let directory = CacheMountDirectory(root: root, name: name)
         let isFree = state.withLock { state in
             // Rename under the lock, so that no step can lease the directory meanwhile.
-            guard !Self.pathsInUse(state, path).contains(path(of: name)),
-                rename(path(of: name), aside) == 0 || errno == ENOENT
+            guard !pathsInUse(state).contains(directory.path), rename(directory.path, aside) == 0 || errno == ENOENT
             else { return false }
-            synchronizer?.forget(directory(at: path(of: name)))
+            synchronizer?.forget(directory)
             return true
         }
         guard isFree else { return false }
@@ -304,7 +247,7 @@ extension CacheMounts {
         return true
     }
 
-    private static func pathsInUse(_ state: State, _ path: (String, Int) -> String) -> Set<String> {
+    private func pathsInUse(_ state: State) -> Set<String> {
         Set(state.volumes.flatMap { key, volume in volume.uses.keys.map { path(key, $0) } }).union(state.retired.keys)
     }
 }
