@@ -105,6 +105,7 @@ let package = Package(
         target("UVLoop", in: "Sources/System", ["CLinux", "CUV"]),
 
         // Values and formats.
+        target("Authorization", in: "Sources/Model", ["GoFormats"]),
         target("ClusterModel", in: "Sources/Model", ["OCI"], settings: core),
         target("GoFormats", in: "Sources/Model", ["CRE2"], settings: core),
         target("Interfaces", in: "Sources/Model", ["ClusterModel", "LLB", "OCI", "SourcePolicies", "Tasks", protobuf]),
@@ -202,7 +203,7 @@ let package = Package(
         target(
             "Daemon", in: "Sources/Node",
             [
-                "CacheMap", "CacheRecords", "Cluster", "ClusterCache", "ClusterKeys", "ClusterModel", "ContentStore",
+                "Authorization", "CacheMap", "CacheRecords", "Cluster", "ClusterCache", "ClusterKeys", "ClusterModel", "ContentStore",
                 "Coordinator", "Dashboard", "DashboardAssets", "DashboardModel", "Execution", "Files",
                 "GarbageCollection", "GitSource", "GoFormats", "Gossip", "History", "HTTP", "HTTPServing",
                 "ImageSource", "Interfaces", "OCI", "Registry", "Scheduler", "Snapshots", "Sodium", "Solver", "Tasks",
@@ -240,14 +241,14 @@ let package = Package(
         target(
             "ControlAPI", in: "Sources/API",
             [
-                "CacheMiss", "ClusterModel", "DashboardModel", "FileSync", "GarbageCollection", "GoFormats",
+                "Authorization", "CacheMiss", "ClusterModel", "DashboardModel", "FileSync", "GarbageCollection", "GoFormats",
                 "GRPCTransport", "Interfaces", "LLB", "OCI", "Protos", "SourcePolicies", "Tasks", "Telemetry", grpcCore,
                 grpcProtobuf, logging, protobuf,
             ]),
         target("FileSync", in: "Sources/API", ["Files", "PathPatterns", "Protos", deque, protobuf]),
         target(
             "GRPCTransport", in: "Sources/API",
-            ["Admission", "CNGHTTP2", "COpenSSL", "CZlib", "Files", "Sockets", "Tasks", deque, grpcCore]),
+            ["Admission", "Authorization", "CNGHTTP2", "COpenSSL", "CZlib", "Files", "Sockets", "Tasks", deque, grpcCore]),
         target("Protos", in: "Sources/API", ["Interfaces", "LLB", grpcCore, grpcProtobuf, protobuf]),
         target("TraceExport", in: "Sources/API", ["GRPCTransport", "HTTP", "Tasks", "Telemetry", grpcCore, logging]),
 
@@ -255,7 +256,7 @@ let package = Package(
         .executableTarget(
             name: "PeerBuild",
             dependencies: [
-                "Admission", "Client", "ClusterModel", "ControlAPI", "Daemon", "Dashboard", "DockerfileFrontend",
+                "Admission", "Authorization", "GRPCTransport", "Client", "ClusterModel", "ControlAPI", "Daemon", "Dashboard", "DockerfileFrontend",
                 "Execution", "Exporters", "Files", "GarbageCollection", "GoFormats", "History", "HTTP", "HTTPServing",
                 "ImageDiff", "Interfaces", "LLB", "OCI", "Protos", "Provenance", "Registry", "Rootless", "Sodium",
                 "Telemetry", "TOMLKit", "TraceExport", "Worker", argumentParser, grpcCore, logging, protobuf,
@@ -308,8 +309,8 @@ let package = Package(
         tests(
             "ControlAPITests",
             [
-                "ClusterModel", "ControlAPI", "FileSync", "GarbageCollection", "GoFormats", "GRPCTransport",
-                "Interfaces", "LLB", "OCI", "Protos", "SourcePolicies", grpcCore, logging, protobuf,
+                "Authorization", "ClusterModel", "ControlAPI", "FileSync", "GarbageCollection", "GoFormats", "GRPCTransport",
+                "Interfaces", "LLB", "OCI", "Protos", "SourcePolicies", "Telemetry", grpcCore, logging, protobuf,
             ]),
         tests(
             "DaemonTests",
@@ -333,6 +334,7 @@ let package = Package(
         tests("GitSourceTests", ["GitSource", "Interfaces", "OCI", "RegistryFixtures", "Snapshots"]),
         tests("GoFormatsTests", ["GoFormats"]),
         tests("GossipTests", ["ClusterKeys", "ClusterModel", "Gossip", "Simulation"]),
+        tests("AuthorizationTests", ["Authorization"]),
         tests("GRPCTransportTests", ["GRPCTransport", grpcCore]),
         tests(
             "HistoryTests",

@@ -1,3 +1,4 @@
+internal import Authorization
 internal import ClusterModel
 internal import ControlAPI
 internal import Daemon
@@ -64,9 +65,16 @@ struct HTTPPort {
         let node = running.node
         if let url = sharedURL ?? node.dashboardURL { node.dashboard.setURL(url, isShared: sharedURL != nil) }
         let routes = Routes(node: node, records: running.server.records) { running.server.certificateExpiry }
-        let server = try HTTPServer(listening: socket.descriptor, access: access, openPaths: Routes.openPaths) {
-            await routes.respond($0)
+        let authorize: HTTPServer.Authorizer = { [hasTLS, api = running.server] request, certificate, client in
+            guard let role = AccessRules.role(forPath: request.path) else { return .text("not found", status: 404) }
+            // Without client certificates, every client is an administrator.
+            guard hasTLS else { return nil }
+            return api.denial(ofPath: request.path, needing: role, certificate: certificate, from: client)
+                .map { .text($0, status: 403) }
         }
+        let server = try HTTPServer(
+            listening: socket.descriptor, access: access, openPaths: AccessRules.openPaths, authorize: authorize,
+            handler: { await routes.respond($0) })
         let moved = takenPort.map { "; port \($0) is in use; set another one with --http" } ?? ""
         logger.notice("the dashboard and metrics are at \(node.dashboardURL ?? "\(address)")\(moved)")
         return server

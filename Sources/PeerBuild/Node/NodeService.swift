@@ -94,7 +94,7 @@ final class RunningNode: Sendable {
         do {
             let server = try APIServer(
                 addresses: configuration.api.addresses, inherited: inherited, tls: configuration.api.tls,
-                backend: node.builds, cache: node,
+                roles: configuration.roles, backend: node.builds, cache: node,
                 history: node.history, cluster: node, running: node.history, live: node.dashboard.cluster,
                 gate: node.admissionGate,
                 telemetry: APITelemetry(node: configuration.name, meters: node.meters, spans: node.spans),

@@ -10,6 +10,10 @@ package final class HTTPServer: Sendable {
     /// Produces the response to a request.
     package typealias Handler = @Sendable (HTTPServerRequest) async -> HTTPServerResponse
 
+    /// Returns the response to a denied request, given the client's verified DER certificate and its address.
+    package typealias Authorizer =
+        @Sendable (HTTPServerRequest, _ certificate: [UInt8]?, _ address: String) -> HTTPServerResponse?
+
     /// The clients that may send requests.
     package enum Access: Sendable {
         /// Clients whose `Host` header is a loopback name.
@@ -37,6 +41,7 @@ package final class HTTPServer: Sendable {
     private let access: Access
     private let openPaths: Set<String>
     fileprivate let limits: HTTPServerLimits
+    private let authorize: Authorizer?
     private let handler: Handler
     private let streams = Atomic(0)
     fileprivate let connections: HTTPServerConnections
@@ -44,15 +49,16 @@ package final class HTTPServer: Sendable {
 
     /// Starts to serve a listening socket and takes ownership of it.
     ///
-    /// The caller must call `stop`. `openPaths` are served to all clients, regardless of `access`.
+    /// The caller must call `stop`. `openPaths` are served to all clients, regardless of `access` and `authorize`.
     package init(
         listening socket: Int32, access: Access, openPaths: Set<String> = [],
-        limits: HTTPServerLimits = HTTPServerLimits(),
+        limits: HTTPServerLimits = HTTPServerLimits(), authorize: Authorizer? = nil,
         handler: @escaping Handler
     ) throws(StartError) {
         self.access = access
         self.openPaths = openPaths
         self.limits = limits
+        self.authorize = authorize
         self.handler = handler
         connections = HTTPServerConnections(limit: limits.connectionsMax)
         var texts: [UnsafeMutablePointer<CChar>?] = [nil, nil, nil]
@@ -145,16 +151,26 @@ package final class HTTPServer: Sendable {
             return response
         }
         guard !openPaths.contains(request.path) else { return nil }
+        let certificate = peerbuild_http_certificate(connection).map {
+            Array(UnsafeBufferPointer(start: $0.pointee.data, count: Int($0.pointee.size)))
+        }
+        let denial = authorize?(request, certificate, Self.address(of: connection))
         switch access {
         case .loopback where !request.hasLoopbackHost:
             return .text(
                 "this node accepts only localhost and 127.0.0.1 as Host; for other names, start it with --http HOST:PORT",
                 status: 403)
-        case .certified where peerbuild_http_is_certified(connection) == 0:
+        case .certified where certificate == nil:
             return .text(
                 "this node requires a client certificate signed by its --tlscacert", status: 403)
-        default: return nil
+        default: return denial
         }
+    }
+
+    private static func address(of connection: OpaquePointer) -> String {
+        var text = [CChar](repeating: 0, count: 96)
+        peerbuild_http_address(connection, &text, text.count)
+        return String(decoding: text.prefix { $0 != 0 }.map(UInt8.init(bitPattern:)), as: UTF8.self)
     }
 
     private func handle(_ request: HTTPServerRequest, on connection: OpaquePointer) -> MHD_Result {

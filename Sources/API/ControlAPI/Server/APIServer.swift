@@ -1,3 +1,4 @@
+package import Authorization
 internal import GRPCCore
 internal import GRPCTransport
 package import Interfaces
@@ -35,6 +36,9 @@ package final class APIServer: Sendable {
     private let shutdown: ServerShutdown
     private let builds: BuildRegistry
     private let tls: CurrentTLS?
+    private let services: [any RegistrableRPCService]
+    private let authorizer: ClientAuthorizer
+    private let handshakes: HandshakeLog
 
     /// Binds and listens on every address.
     ///
@@ -44,7 +48,7 @@ package final class APIServer: Sendable {
     /// only to this server's builds. The health service reports `NOT_SERVING` while `isJoining` returns true.
     package init(
         addresses: [APIAddress], inherited: InheritedSockets = InheritedSockets(),
-        tls: APITLS?, backend: any BuildBackend, cache: any LocalCache,
+        tls: APITLS?, roles: RoleMapping = RoleMapping(), backend: any BuildBackend, cache: any LocalCache,
         history: any BuildHistory, cluster: any ClusterView, running: (any ClusterBuilds)? = nil,
         live: (any DashboardStream)? = nil, gate: AdmissionGate = AdmissionGate(),
         telemetry: APITelemetry = APITelemetry(),
@@ -85,11 +89,40 @@ package final class APIServer: Sendable {
         self.builds = builds
         self.tls = secured
         self.shutdown = shutdown
-        self.servers = transports.map {
-            GRPCServer(transport: $0, services: services, interceptors: [AdmissionInterceptor(gate: gate)])
+        let authorizer = ClientAuthorizer(roles: roles, logger: logger)
+        self.servers = zip(transports, sockets).map { transport, socket in
+            let isTCP = if case .tcp = socket.address { true } else { false }
+            let authorization = AuthorizationInterceptor(
+                authorizer: authorizer, requiresCertificate: isTCP && tls?.authority != nil)
+            return GRPCServer(
+                transport: transport, services: services,
+                interceptors: [authorization, AdmissionInterceptor(gate: gate)])
         }
+        self.services = services
+        self.authorizer = authorizer
+        self.handshakes = handshakes
         self.sockets = sockets
         self.addresses = sockets.map(\.address)
+    }
+
+    /// The registered methods, as `SERVICE/METHOD`.
+    package var methods: [String] {
+        var router = RPCRouter<HTTP2ServerTransport>()
+        for service in services { service.registerMethods(with: &router) }
+        return router.methods.map(\.fullyQualifiedMethod)
+    }
+
+    /// Returns why a request on an HTTP port with mutual TLS is denied, or nil if it is allowed.
+    ///
+    /// `certificate` is the client's verified certificate in DER.
+    package func denial(ofPath path: String, needing role: Role, certificate: [UInt8]?, from address: String) -> String?
+    {
+        guard let certificate, let described = tls?.context.describe(verified: certificate) else {
+            // Anyone can cause this, so it is logged at the rate of failed handshakes.
+            handshakes.log("HTTP request denied", client: address, reason: "no valid client certificate")
+            return "this node requires a client certificate signed by its --tlscacert"
+        }
+        return authorizer.denial(of: path, needing: role, by: authorizer.roles.identity(of: described), from: address)
     }
 
     /// Reads the TLS files again for new connections; established ones are not affected.

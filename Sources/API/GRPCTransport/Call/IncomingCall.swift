@@ -1,3 +1,4 @@
+package import Authorization
 internal import GRPCCore
 internal import Synchronization
 
@@ -88,6 +89,9 @@ package struct CallerConnection: ServerContext.TransportSpecific {
 
     /// The user and process behind a Unix socket, or the name in the certificate and the address; nil for plain TCP.
     package var caller: String? { connection.locked { connection.caller } }
+
+    /// The client's verified certificate; nil if the listener asks for none.
+    package var certificate: ClientCertificate? { connection.locked { connection.certificate } }
 
     /// Whether the connection still accepts calls.
     package var isOpen: Bool { connection.locked { connection.closing == nil } }

@@ -1,3 +1,4 @@
+internal import Authorization
 internal import GRPCCore
 internal import Glibc
 
@@ -16,6 +17,8 @@ final class HTTP2Connection: @unchecked Sendable {
     var session: HTTP2Session?
     /// A description of the client for the log, if its socket or certificate says more than an address.
     var caller: String?
+    /// The verified certificate of the client.
+    var certificate: ClientCertificate?
     var states: [Int32: CallState] = [:]
     /// Actions to run after the lock is released.
     var deferredActions: [@Sendable () -> Void] = []

@@ -1,3 +1,4 @@
+internal import Authorization
 internal import COpenSSL
 
 /// TLS over another channel.
@@ -70,6 +71,14 @@ final class TLSChannel<Lower: ByteChannel>: ByteChannel, @unchecked Sendable {
             let count = X509_NAME_get_text_by_NID(X509_get_subject_name(certificate), NID_commonName, &name, 256)
             guard count > 0 else { return nil }
             return String(decoding: name.prefix(Int(count)).map(UInt8.init(bitPattern:)), as: UTF8.self)
+        }
+    }
+
+    /// The other side's certificate after the handshake, if it was verified.
+    var peerCertificate: ClientCertificate? {
+        locked {
+            guard SSL_get_verify_result(ssl) == Int(X509_V_OK) else { return nil }
+            return Certificate(owning: SSL_get1_peer_certificate(ssl)).map { context.describe(verified: $0) }
         }
     }
 

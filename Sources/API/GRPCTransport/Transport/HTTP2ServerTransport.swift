@@ -134,7 +134,8 @@ package final class HTTP2ServerTransport: ServerTransport {
         if let channel { guard await performHandshake(channel, with: peer), table.establish(entry) else { return } }
         let connection = HTTP2Connection(.server, limits: limits)
         let caller = channel?.peerCommonName.map { "CN=\($0),\(peer)" } ?? socket.peerProcess
-        connection.locked { connection.caller = caller }
+        let certificate = channel?.peerCertificate
+        connection.locked { (connection.caller, connection.certificate) = (caller, certificate) }
         guard add(connection) else { return }
         defer { remove(connection) }
         let activity = Activity()

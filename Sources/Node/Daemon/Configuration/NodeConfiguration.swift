@@ -1,3 +1,4 @@
+package import Authorization
 internal import Cluster
 internal import ClusterCache
 internal import ClusterKeys
@@ -25,6 +26,7 @@ package struct NodeConfiguration: Sendable {
     package var provenanceDirectory: String?
     package var log = Log()
     package var api = API()
+    package var roles = RoleMapping()
     package var http = Monitoring()
     package var cluster = Cluster()
     package var worker = Worker()
@@ -45,7 +47,7 @@ package struct NodeConfiguration: Sendable {
 
     /// All settings, in the order and under the headings of the reference page.
     package static let sections: [(title: String, settings: [NodeSetting])] = [
-        ("General", generalSettings + Log.settings), ("Client API", API.settings),
+        ("General", generalSettings + Log.settings), ("Client API", API.settings), ("Roles", roleSettings),
         ("Dashboard and metrics", Monitoring.settings), ("Cluster", Cluster.settings), ("Worker", Worker.settings),
         ("Step limits", stepLimitSettings), ("Garbage collection and replication", cacheSettings),
         ("Integrity", Scrub.settings), ("Build history", historySettings), ("Frontends", frontendSettings),
@@ -135,6 +137,21 @@ package struct NodeConfiguration: Sendable {
                 help: "Allow unauthenticated clients on addresses other than loopback"),
         ]
     }
+
+    private static let roleSettings: [NodeSetting] = [
+        Setting(
+            \.roles.admin, .list(.certificatePattern), .flag("role-admin"), key: "roles.admin",
+            help: "Give the admin role to certificates of an external CA that match this pattern"),
+        Setting(
+            \.roles.build, .list(.certificatePattern), .flag("role-build"), key: "roles.build",
+            help: "Give the build role to certificates of an external CA that match this pattern"),
+        Setting(
+            \.roles.read, .list(.certificatePattern), .flag("role-read"), key: "roles.read",
+            help: "Give the read role to certificates of an external CA that match this pattern"),
+        Setting(
+            \.roles.defaultRole, .defaultRole, .flag("default-role"), key: "roles.default",
+            help: "Role of certificates of an external CA that match no pattern: build, read or none"),
+    ]
 
     /// The HTTP server for the dashboard, metrics and health probes.
     package struct Monitoring: Sendable {

@@ -1,3 +1,4 @@
+internal import Authorization
 internal import ClusterModel
 internal import GarbageCollection
 internal import GoFormats
@@ -189,6 +190,20 @@ extension SettingType<String> {
 
     private static func isHostName(_ text: String) -> Bool {
         text.allSatisfy { $0.isASCII && ($0.isLetter || $0.isNumber || "-_.".contains($0)) }
+    }
+}
+
+extension SettingType<CertificatePattern> {
+    static var certificatePattern: Self {
+        .scalar("pattern", "FIELD=PATTERN with the field CN, O, OU, DNS, URI or EMAIL") { CertificatePattern($0) }
+    }
+}
+
+extension SettingType<Role> {
+    static var defaultRole: Self {
+        .scalar(
+            "role", "one of build, read, none", format: { $0.rawValue },
+            parse: { Role(rawValue: $0).flatMap { $0 == .admin ? nil : $0 } })
     }
 }
 

@@ -4,11 +4,6 @@ package import Interfaces
 
 /// Routes the requests on a node's HTTP port.
 package struct Routes: Sendable {
-    /// The paths that need no client certificate, because Kubernetes probes have none.
-    ///
-    /// Their responses reveal nothing about builds.
-    package static let openPaths: Set<String> = ["/livez", "/readyz"]
-
     private let node: Node
     private let metrics: NodeMetrics
     private let dashboard: DashboardRoutes
@@ -23,6 +18,8 @@ package struct Routes: Sendable {
     }
 
     /// Responds to a request that the server has authorized.
+    ///
+    /// A new path needs a rule in `AccessRules`.
     package func respond(_ request: HTTPServerRequest) async -> HTTPServerResponse {
         switch request.path {
         case "/livez": return .text("ok")

@@ -3,6 +3,8 @@
 #include <gnutls/gnutls.h>
 #include <gnutls/x509.h>
 #include <microhttpd.h>
+#include <netdb.h>
+#include <stdio.h>
 #include <string.h>
 
 // How Swift names the cases of these enums depends on the library's version.
@@ -73,4 +75,24 @@ static inline int peerbuild_http_is_certified(struct MHD_Connection *connection)
     gnutls_typed_vdata_st purpose = {GNUTLS_DT_KEY_PURPOSE_OID, (unsigned char *)GNUTLS_KP_TLS_WWW_CLIENT, 0};
     unsigned faults = 1;
     return gnutls_certificate_verify_peers((gnutls_session_t)info->tls_session, &purpose, 1, &faults) == 0 && faults == 0;
+}
+
+/// Returns the client's certificate in DER, which the connection owns; NULL unless it is valid.
+static inline const gnutls_datum_t *peerbuild_http_certificate(struct MHD_Connection *connection) {
+    if (!peerbuild_http_is_certified(connection)) return NULL;
+    const union MHD_ConnectionInfo *info = MHD_get_connection_info(connection, MHD_CONNECTION_INFO_GNUTLS_SESSION);
+    unsigned count = 0;
+    const gnutls_datum_t *chain = gnutls_certificate_get_peers((gnutls_session_t)info->tls_session, &count);
+    return count > 0 ? chain : NULL;
+}
+
+/// Writes the client's address as FAMILY:HOST:PORT, or nothing if it is unknown.
+static inline void peerbuild_http_address(struct MHD_Connection *connection, char *text, size_t size) {
+    struct sockaddr_storage address;
+    socklen_t length = sizeof address;
+    char host[64], port[8];
+    if (getpeername(peerbuild_http_socket(connection), (struct sockaddr *)&address, &length) != 0) return;
+    int flags = NI_NUMERICHOST | NI_NUMERICSERV;
+    if (getnameinfo((struct sockaddr *)&address, length, host, sizeof host, port, sizeof port, flags) != 0) return;
+    snprintf(text, size, "%s:%s:%s", address.ss_family == AF_INET6 ? "ipv6" : "ipv4", host, port);
 }

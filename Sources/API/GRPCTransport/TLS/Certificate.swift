@@ -1,0 +1,67 @@
+internal import Authorization
+internal import COpenSSL
+internal import Glibc
+
+/// An X.509 certificate, parsed by OpenSSL.
+final class Certificate {
+    let pointer: OpaquePointer
+
+    /// Takes ownership of an `X509`.
+    init?(owning pointer: OpaquePointer?) {
+        guard let pointer else { return nil }
+        self.pointer = pointer
+    }
+
+    deinit { X509_free(pointer) }
+
+    /// Reads the first certificate of a PEM file.
+    static func read(_ path: String) -> Certificate? {
+        guard let file = BIO_new_file(path, "r") else { return nil }
+        defer { BIO_free(file) }
+        return Certificate(owning: PEM_read_bio_X509(file, nil, nil, nil))
+    }
+
+    /// The Unix time at which it expires.
+    var expiry: Int {
+        var time = tm()
+        return ASN1_TIME_to_tm(X509_get0_notAfter(pointer), &time) == 1 ? timegm(&time) : 0
+    }
+
+    /// Whether it has the mark of a CA that `peerbuild cert init` made.
+    var isClusterCA: Bool { fields[.uri] == [ClientCertificate.authorityURI] }
+
+    /// The attributes of the subject, and the subject alternative names.
+    var fields: [ClientCertificate.Field: [String]] {
+        var fields: [ClientCertificate.Field: [String]] = [:]
+        let attributes: [Int32: ClientCertificate.Field] = [
+            NID_commonName: .commonName, NID_organizationName: .organization,
+            NID_organizationalUnitName: .organizationalUnit,
+        ]
+        let subject = X509_get_subject_name(pointer)
+        for index in 0..<max(0, X509_NAME_entry_count(subject)) {
+            let entry = X509_NAME_get_entry(subject, index)
+            guard let field = attributes[OBJ_obj2nid(X509_NAME_ENTRY_get_object(entry))] else { continue }
+            fields[field, default: []].append(Self.text(X509_NAME_ENTRY_get_data(entry)))
+        }
+        guard let names = OpaquePointer(X509_get_ext_d2i(pointer, NID_subject_alt_name, nil, nil)) else {
+            return fields
+        }
+        defer { GENERAL_NAMES_free(names) }
+        let types: [Int32: ClientCertificate.Field] = [GEN_DNS: .dns, GEN_URI: .uri, GEN_EMAIL: .email]
+        for index in 0..<max(0, OPENSSL_sk_num(names)) {
+            var type: Int32 = -1
+            let name = OPENSSL_sk_value(names, index)?.assumingMemoryBound(to: GENERAL_NAME.self)
+            guard let value = GENERAL_NAME_get0_value(name, &type), let field = types[type] else { continue }
+            fields[field, default: []].append(Self.text(value.assumingMemoryBound(to: ASN1_STRING.self)))
+        }
+        return fields
+    }
+
+    /// Converts the whole string, so that a NUL in it cannot hide the rest.
+    private static func text(_ string: UnsafeMutablePointer<ASN1_STRING>?) -> String {
+        var bytes: UnsafeMutablePointer<UInt8>?
+        let count = ASN1_STRING_to_UTF8(&bytes, string)
+        defer { CRYPTO_free(bytes, nil, 0) }
+        return String(decoding: UnsafeBufferPointer(start: bytes, count: Int(max(0, count))), as: UTF8.self)
+    }
+}

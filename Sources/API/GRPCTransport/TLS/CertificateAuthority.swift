@@ -1,0 +1,161 @@
+package import Authorization
+internal import COpenSSL
+internal import Glibc
+
+/// The CA of `peerbuild cert`, which issues certificates with new P-256 keys.
+package struct CertificateAuthority {
+    /// A certificate and its private key, as PEM texts.
+    package struct Issued: Sendable {
+        package let certificate: String
+        package let key: String
+    }
+
+    /// Owns an `EVP_PKEY`.
+    private final class Key {
+        let pointer: OpaquePointer
+
+        init?(owning pointer: OpaquePointer?) {
+            guard let pointer else { return nil }
+            self.pointer = pointer
+        }
+
+        deinit { EVP_PKEY_free(pointer) }
+    }
+
+    private static let lifetimeSeconds = 3_650 * 86_400
+    /// Certificates are backdated, so that a node whose clock is behind accepts them.
+    private static let clockSkewSeconds = 300
+
+    private let certificate: Certificate
+    private let key: Key
+
+    /// Creates a CA that is valid for ten years.
+    package init() throws(TLSError) {
+        // Each CA has its own subject, so that a bundle of an old and a new one is unambiguous.
+        (certificate, key) = try Self.make(
+            name: "PeerBuild CA " + String(UInt64.random(in: .min ... .max), radix: 16), seconds: Self.lifetimeSeconds,
+            issuer: nil,
+            extensions: [
+                (NID_basic_constraints, "critical,CA:TRUE,pathlen:0"), (NID_key_usage, "critical,keyCertSign,cRLSign"),
+                (NID_subject_alt_name, "URI:" + ClientCertificate.authorityURI),
+            ])
+    }
+
+    /// Reads a CA that `init()` made.
+    package init(certificatePath: String, keyPath: String) throws(TLSError) {
+        defer { ERR_clear_error() }
+        guard let certificate = Certificate.read(certificatePath), certificate.isClusterCA else {
+            throw TLSError(reason: "\(certificatePath) is unreadable, or is not a CA of `peerbuild cert init`")
+        }
+        let file = BIO_new_file(keyPath, "r")
+        defer { BIO_free(file) }
+        guard let file, let key = Key(owning: PEM_read_bio_PrivateKey(file, nil, nil, nil)),
+            X509_check_private_key(certificate.pointer, key.pointer) == 1
+        else { throw TLSError(reason: "\(keyPath) is unreadable, or is not the key of \(certificatePath)") }
+        self.certificate = certificate
+        self.key = key
+    }
+
+    /// Returns the DNS names of the certificate in a PEM file; none if it cannot be read.
+    package static func dnsNames(in path: String) -> [String] {
+        defer { ERR_clear_error() }
+        return Certificate.read(path)?.fields[.dns] ?? []
+    }
+
+    /// Returns the CA's own certificate and key.
+    package func export() throws(TLSError) -> Issued { try Self.export(certificate, key) }
+
+    /// Issues a certificate for DNS names and IP addresses, which no client can authenticate with.
+    package func issueServer(hosts: [String], seconds: Int) throws(TLSError) -> Issued {
+        var names: [String] = []
+        for host in hosts {
+            var address = in6_addr()
+            let isAddress = inet_pton(AF_INET, host, &address) == 1 || inet_pton(AF_INET6, host, &address) == 1
+            let labels = host.dropFirst(host.hasPrefix("*.") ? 2 : 0)
+                .split(separator: ".", omittingEmptySubsequences: false)
+            let isName = labels.allSatisfy { label in
+                !label.isEmpty && label.allSatisfy { $0.isASCII && ($0.isLetter || $0.isNumber || "-_".contains($0)) }
+            }
+            guard isAddress || isName else {
+                throw TLSError(reason: "\"\(host)\" is not a DNS name or an IP address; omit any scheme and port")
+            }
+            names.append((isAddress ? "IP:" : "DNS:") + host)
+        }
+        return try issue("peerbuild-node", usage: "serverAuth", names: names.joined(separator: ","), seconds: seconds)
+    }
+
+    /// Issues a client certificate with an embedded role.
+    package func issueClient(name: String, role: Role, seconds: Int) throws(TLSError) -> Issued {
+        try issue(name, usage: "clientAuth", names: "URI:" + ClientCertificate.uri(role: role), seconds: seconds)
+    }
+
+    private func issue(_ name: String, usage: String, names: String, seconds: Int) throws(TLSError) -> Issued {
+        let remaining = certificate.expiry - time(nil)
+        guard seconds <= remaining else {
+            throw TLSError(
+                reason: "the CA expires in \(max(0, remaining) / 3_600)h, before the certificate would; "
+                    + "use a shorter --ttl, or a new CA")
+        }
+        let (leaf, key) = try Self.make(
+            name: name, seconds: seconds, issuer: self,
+            extensions: [
+                (NID_basic_constraints, "critical,CA:FALSE"), (NID_key_usage, "critical,digitalSignature"),
+                (NID_ext_key_usage, usage), (NID_subject_alt_name, names), (NID_authority_key_identifier, "keyid"),
+            ])
+        return try Self.export(leaf, key)
+    }
+
+    /// Creates a key and its certificate, which is self-signed without an issuer.
+    ///
+    /// The values of `extensions` have the syntax of x509v3_config(5).
+    private static func make(
+        name: String, seconds: Int, issuer: CertificateAuthority?, extensions: [(Int32, String)]
+    ) throws(TLSError) -> (Certificate, Key) {
+        let (generator, serial) = (EVP_PKEY_CTX_new_from_name(nil, "EC", nil), BN_new())
+        defer {
+            EVP_PKEY_CTX_free(generator)
+            BN_free(serial)
+        }
+        var generated: OpaquePointer?
+        guard let generator, let serial, EVP_PKEY_keygen_init(generator) == 1,
+            EVP_PKEY_CTX_set_group_name(generator, "P-256") == 1, EVP_PKEY_generate(generator, &generated) == 1,
+            let key = Key(owning: generated), let certificate = Certificate(owning: X509_new())
+        else { throw failure }
+        let (subject, signer) = (certificate.pointer, (issuer?.certificate ?? certificate).pointer)
+        guard X509_set_version(subject, Int(X509_VERSION_3)) == 1, X509_set_pubkey(subject, key.pointer) == 1,
+            BN_rand(serial, 127, BN_RAND_TOP_ONE, BN_RAND_BOTTOM_ANY) == 1,
+            BN_to_ASN1_INTEGER(serial, X509_get_serialNumber(subject)) != nil,
+            X509_gmtime_adj(X509_getm_notBefore(subject), -clockSkewSeconds) != nil,
+            X509_gmtime_adj(X509_getm_notAfter(subject), seconds) != nil,
+            X509_NAME_add_entry_by_txt(X509_get_subject_name(subject), "CN", MBSTRING_UTF8, name, -1, -1, 0) == 1,
+            X509_set_issuer_name(subject, X509_get_subject_name(signer)) == 1
+        else { throw failure }
+        var context = X509V3_CTX()
+        X509V3_set_ctx(&context, signer, subject, nil, nil, 0)
+        for (type, value) in [(NID_subject_key_identifier, "hash")] + extensions {
+            guard let made = X509V3_EXT_nconf_nid(nil, &context, type, value) else { throw failure }
+            defer { X509_EXTENSION_free(made) }
+            guard X509_add_ext(subject, made, -1) == 1 else { throw failure }
+        }
+        guard X509_sign(subject, (issuer?.key ?? key).pointer, EVP_sha256()) > 0 else { throw failure }
+        return (certificate, key)
+    }
+
+    private static func export(_ certificate: Certificate, _ key: Key) throws(TLSError) -> Issued {
+        Issued(
+            certificate: try pem { PEM_write_bio_X509($0, certificate.pointer) },
+            key: try pem { PEM_write_bio_PrivateKey($0, key.pointer, nil, nil, 0, nil, nil) })
+    }
+
+    private static func pem(_ write: (OpaquePointer) -> Int32) throws(TLSError) -> String {
+        guard let buffer = BIO_new(BIO_s_mem()) else { throw failure }
+        defer { BIO_free(buffer) }
+        guard write(buffer) == 1 else { throw failure }
+        let count = BIO_ctrl_pending(buffer)
+        var bytes = [UInt8](repeating: 0, count: count)
+        guard BIO_read(buffer, &bytes, Int32(count)) == count else { throw failure }
+        return String(decoding: bytes, as: UTF8.self)
+    }
+
+    private static var failure: TLSError { TLSError(reason: "cannot create a certificate: \(OpenSSLError.text)") }
+}

@@ -1,0 +1,63 @@
+/// The role that each gRPC method and each HTTP path needs.
+///
+/// Whatever is not listed here is served to nobody.
+package enum AccessRules {
+    /// The method that starts a build.
+    static let solve = "moby.buildkit.v1.Control/Solve"
+
+    private static let services: [String: [Role: [String]]] = [
+        "moby.buildkit.v1.Control": [
+            .read: ["Info", "ListWorkers", "DiskUsage", "Status", "ListenBuildHistory"],
+            .build: ["Solve", "Session"],
+            .admin: ["Prune", "UpdateBuildHistory"],
+        ],
+        "moby.buildkit.v1.frontend.LLBBridge": [
+            .build: [
+                "Ping", "Inputs", "ResolveImageConfig", "ResolveSourceMeta", "Solve", "Evaluate", "ReadFile", "ReadDir",
+                "StatFile", "NewContainer", "ReleaseContainer", "ExecProcess", "ReadFileContainer", "ReadDirContainer",
+                "StatFileContainer", "Warn", "Return",
+            ]
+        ],
+        "containerd.services.content.v1.Content": [
+            .read: ["Info", "List", "Read", "Status", "ListStatuses"],
+            .build: ["Write", "Abort"],
+            .admin: ["Update", "Delete"],
+        ],
+        "opentelemetry.proto.collector.trace.v1.TraceService": [.build: ["Export"]],
+        "grpc.health.v1.Health": [.read: ["Check", "List", "Watch"]],
+        "peerbuild.v1.Builds": [.read: ["Watch", "Attach", "Why"], .build: ["HandOver", "Cancel"]],
+        "peerbuild.v1.Cluster": [
+            .read: ["Status", "Explain", "DiskUsage"],
+            .build: ["Diagnose"],
+            .admin: ["Drain", "DrainFully", "Leave", "Keys", "Prune"],
+        ],
+    ]
+
+    /// The role for an `UpdateBuildHistory` that only finalizes a record, which changes nothing.
+    ///
+    /// buildx sends it before it reads a record's trace.
+    package static let finalizeHistory = Role.read
+
+    /// The paths that need no client certificate, because Kubernetes probes have none.
+    ///
+    /// Their responses reveal nothing about builds.
+    package static let openPaths: Set<String> = ["/livez", "/readyz"]
+    private static let readPaths: Set<String> = [
+        "/", "/metrics", "/api/v1/load", "/live/events", "/live/builds", "/live/build", "/live/why", "/live/log",
+    ]
+    /// The extensions of the dashboard's static files.
+    private static let assetExtensions = [".html", ".css", ".js", ".svg"]
+
+    /// Returns the role that a method, given as `SERVICE/METHOD`, needs.
+    package static func role(forMethod name: String) -> Role? {
+        let parts = name.split(separator: "/", maxSplits: 1).map(String.init)
+        guard parts.count == 2 else { return nil }
+        return services[parts[0]]?.first { $0.value.contains(parts[1]) }?.key
+    }
+
+    /// Returns the role that an HTTP path needs.
+    package static func role(forPath path: String) -> Role? {
+        if openPaths.contains(path) { return .noAccess }
+        return readPaths.contains(path) || assetExtensions.contains { path.hasSuffix($0) } ? .read : nil
+    }
+}

@@ -1,0 +1,155 @@
+internal import ArgumentParser
+internal import Authorization
+internal import Foundation
+internal import GRPCTransport
+internal import GoFormats
+
+/// `peerbuild cert`.
+struct CertCommand: ParsableCommand {
+    static let configuration = CommandConfiguration(
+        commandName: "cert", abstract: "Create TLS certificates for nodes and clients",
+        subcommands: [Initialize.self, Issue.self])
+
+    struct Initialize: ParsableCommand {
+        static let configuration = CommandConfiguration(
+            commandName: "init", abstract: "Create a certificate authority (CA) and the nodes' certificate",
+            discussion: "An existing CA is kept, so the command with a new --out renews the nodes' certificate.")
+
+        @Argument(help: ArgumentHelp("DNS names and IP addresses that clients connect to", valueName: "host"))
+        var hosts: [String]
+        @OptionGroup var authority: AuthorityFlags
+        @Option(help: ArgumentHelp("Lifetime of the nodes' certificate", valueName: "duration"))
+        var ttl = "8760h"
+        @Option(help: ArgumentHelp("Directory for the nodes' files (default: node in --ca-dir)", valueName: "dir"))
+        var out: String?
+
+        func run() throws {
+            let seconds = try CertCommand.seconds(ttl)
+            let directory = out ?? authority.nodeDirectory
+            let exists = access(authority.certificatePath, F_OK) == 0 || access(authority.keyPath, F_OK) == 0
+            let issuer = try exists ? authority.load() : CertificateAuthority()
+            let (own, node) = (try issuer.export(), try issuer.issueServer(hosts: hosts, seconds: seconds))
+            if !exists {
+                try CertCommand.write(
+                    [("ca-key.pem", own.key), ("ca.pem", own.certificate)], to: authority.directory)
+            }
+            try CertCommand.write(node, signedBy: own.certificate, to: directory)
+            Terminal.printError(
+                "\(exists ? "Kept" : "Created") the CA in \(authority.directory). Keep ca-key.pem secret. "
+                    + "Copy \(directory) to each node, and start the node with these flags:")
+            let files = [("tlscacert", "ca"), ("tlscert", "cert"), ("tlskey", "key")].map { flag, name in
+                "--\(flag) " + CertCommand.quoted(CertCommand.path(of: name, in: directory))
+            }
+            Terminal.printResult(files.joined(separator: " "))
+        }
+    }
+
+    struct Issue: ParsableCommand {
+        static let configuration = CommandConfiguration(
+            commandName: "issue", abstract: "Issue a client certificate with a role",
+            discussion: "Prints the `docker buildx create` command that uses the certificate.")
+
+        @Option(help: "Name of the client, for errors and the audit log")
+        var name: String
+        @Option(help: "Role of the client: read, build or admin")
+        var role: String
+        @Option(help: ArgumentHelp("Lifetime of the certificate", valueName: "duration"))
+        var ttl = "720h"
+        @Option(help: ArgumentHelp("Directory for ca.pem, cert.pem and key.pem", valueName: "dir"))
+        var out: String
+        @OptionGroup var authority: AuthorityFlags
+        @Option(
+            help: ArgumentHelp(
+                "Address in the printed command (default: port 1234 of the nodes' first DNS name)",
+                valueName: "address"))
+        var addr: String?
+
+        func run() throws {
+            guard let granted = Role(rawValue: role), granted != .noAccess else {
+                throw CommandError(usage: "--role: \"\(role)\" must be read, build or admin")
+            }
+            guard (1...64).contains(name.count), name.allSatisfy(CertCommand.isPlain) else {
+                throw CommandError(usage: "--name: \"\(name)\" must be 1 to 64 letters, digits or any of -_.@/:")
+            }
+            let seconds = try CertCommand.seconds(ttl)
+            let issuer = try authority.load()
+            let client = try issuer.issueClient(name: name, role: granted, seconds: seconds)
+            try CertCommand.write(client, signedBy: try issuer.export().certificate, to: out)
+            let hosts = CertificateAuthority.dnsNames(in: authority.nodeDirectory + "/cert.pem")
+            let address = addr ?? "tcp://\(hosts.first { !$0.hasPrefix("*") } ?? "HOST"):1234"
+            let options = [("cacert", "ca"), ("cert", "cert"), ("key", "key")].map { option, file in
+                option + "=" + CertCommand.quoted(CertCommand.path(of: file, in: out))
+            }
+            Terminal.printResult(
+                "docker buildx create --name peerbuild --driver remote --driver-opt "
+                    + options.joined(separator: ",") + " " + CertCommand.quoted(address))
+        }
+    }
+
+    struct AuthorityFlags: ParsableArguments {
+        @Option(name: .customLong("ca-dir"), help: ArgumentHelp("Directory of the CA", valueName: "dir"))
+        var directory = "peerbuild-ca"
+
+        var certificatePath: String { directory + "/ca.pem" }
+        var keyPath: String { directory + "/ca-key.pem" }
+        var nodeDirectory: String { directory + "/node" }
+
+        func load() throws -> CertificateAuthority {
+            do throws(TLSError) {
+                return try CertificateAuthority(certificatePath: certificatePath, keyPath: keyPath)
+            } catch {
+                throw CommandError("--ca-dir: \(error.reason); name the directory that `peerbuild cert init` created")
+            }
+        }
+    }
+
+    private static func seconds(_ ttl: String) throws -> Int {
+        guard let duration = GoDuration.parse(ttl), duration >= .seconds(1) else {
+            throw CommandError(usage: "--ttl: \"\(ttl)\" must be a duration of at least 1s, such as 90m or 720h")
+        }
+        return Int(duration.components.seconds)
+    }
+
+    private static func write(_ issued: CertificateAuthority.Issued, signedBy ca: String, to directory: String) throws {
+        try write([("key.pem", issued.key), ("cert.pem", issued.certificate), ("ca.pem", ca)], to: directory)
+    }
+
+    /// Creates all files or none, and never replaces one; only the owner can read keys and new directories.
+    private static func write(_ files: [(name: String, text: String)], to directory: String) throws {
+        var created: [String] = []
+        do {
+            try FileManager.default.createDirectory(
+                atPath: directory, withIntermediateDirectories: true, attributes: [.posixPermissions: 0o700])
+            for (name, text) in files {
+                let path = directory + "/" + name
+                let mode: mode_t = name.hasSuffix("key.pem") ? 0o600 : 0o644
+                let descriptor = open(path, O_WRONLY | O_CREAT | O_EXCL | O_CLOEXEC, mode)
+                guard descriptor >= 0 else {
+                    let reason = String(cString: strerror(errno))
+                    throw CommandError("cannot create \(path): \(reason); choose a new, writable directory")
+                }
+                created.append(path)
+                let file = FileHandle(fileDescriptor: descriptor, closeOnDealloc: true)
+                try file.write(contentsOf: Data(text.utf8))
+                try file.synchronize()
+            }
+        } catch {
+            for path in created { unlink(path) }
+            throw error as? CommandError ?? CommandError("cannot write to \(directory): \(error.localizedDescription)")
+        }
+    }
+
+    /// Returns an absolute path, which buildx requires.
+    private static func path(of name: String, in directory: String) -> String {
+        URL(filePath: "\(directory)/\(name).pem").absoluteURL.path
+    }
+
+    private static func isPlain(_ character: Character) -> Bool {
+        character.isASCII && (character.isLetter || character.isNumber || "-_.@/:".contains(character))
+    }
+
+    /// Quotes a word for a POSIX shell, if necessary.
+    private static func quoted(_ text: String) -> String {
+        text.allSatisfy(isPlain) ? text : "'" + text.replacingOccurrences(of: "'", with: #"'\''"#) + "'"
+    }
+}

@@ -1,0 +1,79 @@
+import Authorization
+import Testing
+
+@Suite struct RoleTests {
+    private typealias Fields = [ClientCertificate.Field: [String]]
+
+    private static let admin = ClientCertificate.uri(role: .admin)
+
+    private func identity(
+        _ fields: Fields, isOwn: Bool = false, isServer: Bool = false, fallback: Role = .build
+    ) throws -> ClientIdentity {
+        var mapping = RoleMapping()
+        mapping.admin = try ["OU=ops", "DNS=*.ops.example"].map { try #require(CertificatePattern($0)) }
+        mapping.read = try ["O=corp", "URI=spiffe://corp/*/monitor"].map { try #require(CertificatePattern($0)) }
+        mapping.defaultRole = fallback
+        return mapping.identity(
+            of: ClientCertificate(fields: fields, expiry: 100, isFromClusterCA: isOwn, hasServerKey: isServer))
+    }
+
+    @Test func `a certificate of an external CA gets the highest matching role, or the default`() throws {
+        let table: [(Fields, Role)] = [
+            ([.commonName: ["ops"]], .build),
+            ([.organization: ["corp"]], .read),
+            ([.organization: ["corp"], .organizationalUnit: ["dev", "ops"]], .admin),
+            ([.organizationalUnit: ["devops", "ops\n", "ops\0x", "OPS"]], .build),
+            ([.dns: ["a.ops.example"]], .admin),
+            ([.dns: ["a.ops.example.org", "a.opsXexample"]], .build),
+            ([.uri: ["spiffe://corp/ns/a/monitor"]], .read),
+            ([.uri: [Self.admin]], .build),
+            ([.uri: [ClientCertificate.uri(role: .read)]], .read),
+        ]
+        for (fields, role) in table { #expect(try identity(fields).role == role, "\(fields)") }
+        #expect(try identity([.uri: [Self.admin]], fallback: .noAccess).role == .noAccess)
+        #expect(try identity([.dns: ["a.ops.example"]], isServer: true).role == .build)
+    }
+
+    @Test func `a certificate of the cluster's CA has only its embedded role`() throws {
+        #expect(try identity([.uri: [Self.admin]], isOwn: true, fallback: .noAccess).role == .admin)
+        #expect(try identity([.dns: ["a.ops.example"]], isOwn: true).role == .noAccess)
+    }
+
+    @Test(arguments: [
+        ["peerbuild:client?role=build&scope=shop"], ["peerbuild:client?role=owner"], ["PEERBUILD:scope"],
+        ["peerbuild:client?role=build", "peerbuild:client?scope=shop"],
+    ])
+    func `unknown parameters are refused`(uris: [String]) throws {
+        for isOwn in [false, true] {
+            let denial = try identity([.uri: uris], isOwn: isOwn).denial(of: "/metrics", needing: .read, at: 0)
+            #expect(denial?.contains("does not know") == true)
+        }
+    }
+
+    @Test func `a client is allowed by its role, and starts nothing after its certificate has expired`() throws {
+        let table: [(role: Role, method: String, now: Int, isAllowed: Bool)] = [
+            (.noAccess, "Control/Info", 0, false), (.read, "Control/Info", 0, true),
+            (.read, "Control/Session", 0, false), (.read, "frontend.LLBBridge/Return", 0, false),
+            (.build, "Control/Solve", 0, true), (.build, "Control/Prune", 0, false),
+            (.admin, "Control/Prune", 0, true), (.admin, "Control/Unlisted", 0, false),
+            (.admin, "Control/Prune", 101, false), (.build, "Control/Solve", 101, false),
+            (.build, "frontend.LLBBridge/Solve", 101, true),
+        ]
+        for row in table {
+            let method = "moby.buildkit.v1." + row.method
+            let denial = try identity([.uri: [ClientCertificate.uri(role: row.role)]], isOwn: true)
+                .denial(of: method, needing: AccessRules.role(forMethod: method), at: row.now)
+            #expect((denial == nil) == row.isAllowed, "\(row)")
+        }
+        #expect(AccessRules.role(forPath: "/live/unlisted") == nil)
+    }
+
+    @Test func `malformed patterns are rejected`() {
+        for text in ["", "CN", "CN=", "=a", "cn=a", "L=Paris"] { #expect(CertificatePattern(text) == nil) }
+    }
+
+    @Test func `a name cannot forge a line or a field of the log`() {
+        #expect(ClientIdentity.escaped("a\n role=admin\u{1B}%") == "a%0A%20role%3Dadmin%1B%25")
+        #expect(ClientIdentity.escaped(String(repeating: "a", count: 1_000)).count == 256)
+    }
+}

@@ -1,0 +1,110 @@
+internal import Foundation
+internal import RegistryFixtures
+internal import Testing
+
+/// Roles over mutual TLS.
+extension EndToEnd {
+    @Suite struct Roles {
+        private static func flags(_ directory: String) -> [String] {
+            [
+                "--tlscacert", directory + "/ca.pem", "--tlscert", directory + "/cert.pem", "--tlskey",
+                directory + "/key.pem",
+            ]
+        }
+
+        @Test(.enabled(if: buildx != nil, "PEERBUILD_TEST_BUILDX names no docker-buildx"))
+        func `a build identity builds with buildx, and only an admin manages the cluster`() async throws {
+            try await withWorkspace { workspace in
+                let (peerbuild, program, path) = (try TestNode.binary(), try #require(buildx), workspace.path)
+                let (ca, address) = (["--ca-dir", path + "/ca"], "tcp://127.0.0.1:\(try DockerRegistry.freePort())")
+                let environment = ["BUILDX_CONFIG": path + "/buildx", "DOCKER_CONFIG": path]
+                let initialize = [peerbuild, "cert", "init", "127.0.0.1"] + ca
+                try await workspace.check(initialize)
+                let authority = try workspace.text(of: path + "/ca/ca-key.pem")
+                #expect(try await workspace.run(initialize).status == 1)
+                #expect(try workspace.text(of: path + "/ca/ca-key.pem") == authority)
+                let node = try TestNode(
+                    "a", in: workspace, keyFile: try await TestCluster.writeKey(in: workspace),
+                    more: Self.flags(path + "/ca/node") + ["--addr", address])
+                try await node.start()
+
+                for role in ["read", "build", "admin"] {
+                    let issue = ["cert", "issue", "--name", role + "-user", "--role", role, "--ttl", "1h"]
+                    let printed = try await workspace.check(
+                        [peerbuild] + issue + ["--out", "\(path)/\(role)", "--addr", address] + ca)
+                    let create = printed.split(whereSeparator: \.isWhitespace).dropFirst(2)
+                        .map { $0 == "peerbuild" ? role : String($0) }
+                    let created = try await workspace.run([program] + create, environment: environment)
+                    try #require(created.status == 0, "\(created.errors)")
+                }
+                let modes = ["stat", "-c", "%a", path + "/ca/ca-key.pem", path + "/build/key.pem"]
+                #expect(try await workspace.check(modes).split(separator: "\n") == ["600", "600"])
+
+                let context = try workspace.context("FROM scratch\nCOPY file /\n", ["file": "content"])
+                let build = [program, "build", "-o", path + "/out", context, "--builder"]
+                let built = try await workspace.run(build + ["build"], environment: environment)
+                try #require(built.status == 0, "\(built.errors)")
+                #expect(try workspace.text(of: path + "/out/file") == "content")
+                #expect(!node.log.contains("outcome=denied"))
+                #expect(try await workspace.run(build + ["read"], environment: environment).status != 0)
+                let prune = [program, "prune", "-f", "--builder", "build"]
+                #expect(try await workspace.run(prune, environment: environment).errors.contains("the role admin"))
+
+                func run(_ command: [String], as client: String) async throws -> Command.Result {
+                    try await workspace.run(
+                        [peerbuild] + command + ["--addr", address] + Self.flags("\(path)/\(client)"))
+                }
+                #expect(try await run(["status"], as: "read").status == 0)
+                #expect(try await run(["status"], as: "ca/node").status != 0)
+                let key = try await TestCluster.writeKey(in: workspace, as: "new-key")
+                for command in [["keys", "install", key], ["prune"], ["cordon", "a"]] {
+                    let denied = try await run(command, as: "build")
+                    #expect(denied.status == 1 && denied.errors.contains("needs the role admin"), "\(denied.errors)")
+                    let allowed = try await run(command, as: "admin")
+                    #expect(allowed.status == 0, "\(allowed.errors)")
+                }
+                for (name, outcome) in [("build-user", "denied"), ("admin-user", "succeeded")] {
+                    let record = "identity=\(name) method=peerbuild.v1.Cluster/Keys outcome=\(outcome) remote=ipv4:"
+                    try await eventually("an audit record", state: { node.log }) { node.log.contains(record) }
+                }
+            }
+        }
+
+        @Test func `an external CA's certificates get roles from patterns, whatever they claim`() async throws {
+            try await withWorkspace { workspace in
+                let script = """
+                    set -e; cd \(workspace.path)
+                    make() {
+                        name=$1; shift; mkdir $name
+                        openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -subj /CN=$name \\
+                            -keyout $name/key.pem -out $name/cert.pem "$@"
+                        cp ca/cert.pem $name/ca.pem
+                    }
+                    signed='-CA ca/cert.pem -CAkey ca/key.pem'
+                    claim='subjectAltName=URI:peerbuild:client?role=admin'
+                    make ca
+                    make node $signed -addext subjectAltName=IP:127.0.0.1
+                    make operator $signed
+                    make forged $signed -addext "$claim"
+                    make marked $signed -addext subjectAltName=URI:peerbuild:ca
+                    make chained -CA marked/cert.pem -CAkey marked/key.pem -addext "$claim"
+                    cat marked/cert.pem >>chained/cert.pem
+                    """
+                try await workspace.check(["sh", "-c", script])
+                let address = ["--addr", "tcp://127.0.0.1:\(try DockerRegistry.freePort())"]
+                let rules = ["--role-admin", "CN=oper*", "--role-admin", "CN=node", "--default-role", "none"]
+                let node = try TestNode(
+                    "a", in: workspace, keyFile: nil, more: Self.flags(workspace.path + "/node") + address + rules)
+                try await node.start()
+                for name in ["operator", "forged", "chained", "node"] {
+                    let result = try await workspace.run(
+                        [try TestNode.binary(), "uncordon", "a"] + address + Self.flags("\(workspace.path)/\(name)"))
+                    let isExpected = name == "operator" ? result.status == 0 : result.errors.contains("the role none")
+                    #expect(isExpected, "\(name): \(result.errors)")
+                }
+            }
+        }
+    }
+}
+
+private let buildx = ProcessInfo.processInfo.environment["PEERBUILD_TEST_BUILDX"]
