@@ -203,7 +203,8 @@ let package = Package(
         target(
             "Daemon", in: "Sources/Node",
             [
-                "Authorization", "CacheMap", "CacheRecords", "Cluster", "ClusterCache", "ClusterKeys", "ClusterModel", "ContentStore",
+                "Authorization", "CacheMap", "CacheRecords", "Cluster", "ClusterCache", "ClusterKeys", "ClusterModel",
+                "ContentStore",
                 "Coordinator", "Dashboard", "DashboardAssets", "DashboardModel", "Execution", "Files",
                 "GarbageCollection", "GitSource", "GoFormats", "Gossip", "History", "HTTP", "HTTPServing",
                 "ImageSource", "Interfaces", "OCI", "Registry", "Scheduler", "Snapshots", "Sodium", "Solver", "Tasks",
@@ -241,14 +242,18 @@ let package = Package(
         target(
             "ControlAPI", in: "Sources/API",
             [
-                "Authorization", "CacheMiss", "ClusterModel", "DashboardModel", "FileSync", "GarbageCollection", "GoFormats",
+                "Authorization", "CacheMiss", "ClusterModel", "DashboardModel", "FileSync", "GarbageCollection",
+                "GoFormats",
                 "GRPCTransport", "Interfaces", "LLB", "OCI", "Protos", "SourcePolicies", "Tasks", "Telemetry", grpcCore,
                 grpcProtobuf, logging, protobuf,
             ]),
         target("FileSync", in: "Sources/API", ["Files", "PathPatterns", "Protos", deque, protobuf]),
         target(
             "GRPCTransport", in: "Sources/API",
-            ["Admission", "Authorization", "CNGHTTP2", "COpenSSL", "CZlib", "Files", "Sockets", "Tasks", deque, grpcCore]),
+            [
+                "Admission", "Authorization", "CNGHTTP2", "COpenSSL", "CZlib", "Files", "Sockets", "Tasks", deque,
+                grpcCore,
+            ]),
         target("Protos", in: "Sources/API", ["Interfaces", "LLB", grpcCore, grpcProtobuf, protobuf]),
         target("TraceExport", in: "Sources/API", ["GRPCTransport", "HTTP", "Tasks", "Telemetry", grpcCore, logging]),
 
@@ -256,7 +261,8 @@ let package = Package(
         .executableTarget(
             name: "PeerBuild",
             dependencies: [
-                "Admission", "Authorization", "GRPCTransport", "Client", "ClusterModel", "ControlAPI", "Daemon", "Dashboard", "DockerfileFrontend",
+                "Admission", "Authorization", "GRPCTransport", "Client", "ClusterModel", "ControlAPI", "Daemon",
+                "Dashboard", "DockerfileFrontend",
                 "Execution", "Exporters", "Files", "GarbageCollection", "GoFormats", "History", "HTTP", "HTTPServing",
                 "ImageDiff", "Interfaces", "LLB", "OCI", "Protos", "Provenance", "Registry", "Rootless", "Sodium",
                 "Telemetry", "TOMLKit", "TraceExport", "Worker", argumentParser, grpcCore, logging, protobuf,
@@ -309,7 +315,8 @@ let package = Package(
         tests(
             "ControlAPITests",
             [
-                "Authorization", "ClusterModel", "ControlAPI", "FileSync", "GarbageCollection", "GoFormats", "GRPCTransport",
+                "Authorization", "ClusterModel", "ControlAPI", "FileSync", "GarbageCollection", "GoFormats",
+                "GRPCTransport",
                 "Interfaces", "LLB", "OCI", "Protos", "SourcePolicies", "Telemetry", grpcCore, logging, protobuf,
             ]),
         tests(

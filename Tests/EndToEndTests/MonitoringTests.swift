@@ -71,6 +71,7 @@ extension EndToEnd {
                             -keyout $name.key -out $name.pem "$@"
                     }
                     make ca && make stranger && make client -CA ca.pem -CAkey ca.key &&
+                        make unmapped -CA ca.pem -CAkey ca.key &&
                         make server -CA ca.pem -CAkey ca.key -addext subjectAltName=IP:127.0.0.1 \\
                             -addext extendedKeyUsage=serverAuth
                     """
@@ -81,14 +82,14 @@ extension EndToEnd {
                     "a", in: workspace, keyFile: nil, namespace: "pbhttp\(getpid())",
                     more: [
                         "--http", "0.0.0.0:7980", "--tlscacert", path + "/ca.pem", "--tlscert", path + "/server.pem",
-                        "--tlskey", path + "/server.key",
+                        "--tlskey", path + "/server.key", "--role-read", "CN=client", "--default-role", "none",
                     ])
                 try await node.start()
                 try await eventually("the port is served") { node.log.contains("metrics are at") }
                 var statuses: [String] = []
                 for (name, page) in [
                     ("", "livez"), ("", "metrics"), ("stranger", "metrics"), ("server", "metrics"),
-                    ("client", "metrics"),
+                    ("unmapped", "metrics"), ("client", "metrics"),
                 ] {
                     let certificate =
                         name.isEmpty ? [] : ["--cert", "\(path)/\(name).pem", "--key", "\(path)/\(name).key"]
@@ -98,7 +99,7 @@ extension EndToEnd {
                             ["nsenter", "--net=/run/netns/pbhttp\(getpid())"] + curl + [path + "/ca.pem"] + certificate
                                 + ["https://127.0.0.1:7980/" + page]))
                 }
-                #expect(statuses == ["200", "403", "403", "403", "200"])
+                #expect(statuses == ["200", "403", "403", "403", "403", "200"])
             }
         }
     }

@@ -1,4 +1,5 @@
 internal import Admission
+internal import Authorization
 package import GRPCCore
 internal import Glibc
 internal import Synchronization
@@ -133,7 +134,7 @@ package final class HTTP2ServerTransport: ServerTransport {
         let channel = tls.map { TLSChannel(socket, $0(), name: nil) }
         if let channel { guard await performHandshake(channel, with: peer), table.establish(entry) else { return } }
         let connection = HTTP2Connection(.server, limits: limits)
-        let caller = channel?.peerCommonName.map { "CN=\($0),\(peer)" } ?? socket.peerProcess
+        let caller = channel?.peerCommonName.map { "CN=\(ClientIdentity.escaped($0)),\(peer)" } ?? socket.peerProcess
         let certificate = channel?.peerCertificate
         connection.locked { (connection.caller, connection.certificate) = (caller, certificate) }
         guard add(connection) else { return }
