@@ -330,7 +330,7 @@ let package = Package(
         tests(
             "GarbageCollectionTests",
             ["CacheMap", "ClusterModel", "GarbageCollection", "GoFormats", "Interfaces", "OCI"]),
-        tests("GitSourceTests", ["GitSource", "Interfaces", "OCI", "RegistryFixtures", "Snapshots"]),
+        tests("GitSourceTests", ["GitSource", "HTTP", "Interfaces", "OCI", "RegistryFixtures", "Snapshots"]),
         tests("GoFormatsTests", ["GoFormats"]),
         tests("GossipTests", ["ClusterKeys", "ClusterModel", "Gossip", "Simulation"]),
         tests("GRPCTransportTests", ["GRPCTransport", grpcCore]),

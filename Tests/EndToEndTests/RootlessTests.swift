@@ -110,6 +110,7 @@ extension EndToEnd {
                 let network = try await NamespaceNetwork.make(["a"], in: workspace)
                 let (space, own) = (network.namespace(of: "a"), try network.address(of: "a"))
                 try await workspace.check(["ip", "-n", space, "route", "add", "default", "via", "10.213.0.99"])
+                try await workspace.check(["ip", "-n", space, "addr", "add", "100.100.100.200/32", "dev", "lo"])
                 let enter = ["nsenter", "--net=/run/netns/\(space)"]
                 let servers = """
                     busybox httpd -p 80 -h /etc
@@ -127,7 +128,8 @@ extension EndToEnd {
                     """
                     FROM base
                     RUN until wget -qO/dev/null web.test/passwd; do sleep 0.1; done; \
-                        for to in "\(own) 80" "\(own) 1234" "169.254.254.2 80" "fd00::2 80" "127.0.0.1 80"; do \
+                        for to in "\(own) 80" "\(own) 1234" "169.254.254.2 80" "fd00::2 80" "127.0.0.1 80" \
+                        "100.100.100.200 80"; do \
                         nc -w 5 $to </dev/null && echo "open=$to"; done; echo done=$((1+1)); exec sleep 4711
                     """)
                 let build = try node.startBuild(context, base: base)

@@ -99,6 +99,47 @@ extension EndToEnd {
             }
         }
 
+        @Test func `steps and sources reach cloud metadata addresses only if the node allows it`() async throws {
+            try await withWorkspace { workspace in
+                let network = try await NamespaceNetwork.make(["a"], in: workspace)
+                let space = network.namespace(of: "a")
+                for address in ["169.254.169.254/32", "fd00:ec2::254/128"] {
+                    try await workspace.check(["ip", "-n", space, "addr", "add", address, "dev", "lo"])
+                }
+                for port in [53, 80] { try Self.serve(port, in: space, workspace) }
+                for port in [53, 80] {
+                    let fetch = ["busybox", "wget", "-qO/dev/null", "http://169.254.169.254:\(port)/passwd"]
+                    try await eventually("the server answers") {
+                        (try? await workspace.check(network.command(on: "a", fetch))) != nil
+                    }
+                }
+                let base = try await BaseImage.make(in: workspace)
+                let targets = ["169.254.169.254:53", "169.254.169.254:80", "fd00:ec2::254:80"]
+                for isAllowed in [false, true] {
+                    let node = try TestNode(
+                        "a", in: workspace, bind: "127.0.0.1:7946", keyFile: nil, namespace: space,
+                        more: isAllowed ? ["--allow-cloud-metadata"] : [])
+                    try await node.start()
+                    func add(_ url: String) async throws -> Command.Result {
+                        try await node.build(workspace.context("FROM base\nADD \(url) /x\n"), base: base)
+                    }
+                    let step = try await node.mustBuild(
+                        workspace.context(Self.dockerfile(targets)), base: base, ["--no-cache"])
+                    #expect(Self.open(step) == (isAllowed ? targets : [targets[0]]), "\(step.errors)")
+                    let file = try await add("http://169.254.169.254/passwd")
+                    #expect((file.status == 0) == isAllowed, "\(file.errors)")
+                    if !isAllowed {
+                        let git = try await add("git://169.254.169.254/r.git")
+                        #expect(git.errors.contains("169.254.169.254:9418 is blocked"), "\(git.errors)")
+                        #expect(file.errors.contains("--allow-cloud-metadata"), "\(file.errors)")
+                    }
+                    let own = try await add("http://127.0.0.1:7946/x")
+                    #expect(own.errors.contains("127.0.0.1:7946 is blocked"), "\(own.errors)")
+                    try await node.stop()
+                }
+            }
+        }
+
         @Test func `a step cannot join a keyless cluster, and the next node cleans up a killed node's network`()
             async throws
         {

@@ -11,6 +11,7 @@ internal import Execution
 internal import Files
 internal import GarbageCollection
 internal import Gossip
+internal import HTTP
 package import History
 internal import ImageSource
 internal import Interfaces
@@ -67,9 +68,13 @@ package final class Node: Sendable {
         peers = try await ClusterComponents(settings, root: root, jobs: jobs, logger: logger)
 
         let hasClusterKey = root.ring.hasClusterKey
+        // Sources, exporters and remote caches all take their limits from the registry client.
+        var limits = settings.httpLimits
+        limits.egress = EgressPolicy(
+            allowsMetadata: settings.worker.allowsCloudMetadata,
+            ownPorts: Self.ownPorts(settings, boundPort: peers.boundPort))
         registry = RegistryClient(
-            configuration: RegistryConfiguration(hosts: settings.registries, limits: settings.httpLimits),
-            logger: logger)
+            configuration: RegistryConfiguration(hosts: settings.registries, limits: limits), logger: logger)
         steps = try Self.stepExecutor(settings, root.stores, logger)
         executing = try ExecutionParts(
             slotCount: settings.worker.slots, spareSlots: settings.worker.spareSlots,
@@ -121,6 +126,9 @@ package final class Node: Sendable {
         configuration.devices = settings.devices
         configuration.network.mode = settings.worker.networkMode
         configuration.network.range = settings.worker.networkRange
+        if !settings.worker.allowsCloudMetadata {
+            configuration.network.blockedAddresses = EgressPolicy.metadataAddresses
+        }
         configuration.network.notice = { logger.warning("\($0)") }
         configuration.network.dns = settings.dns
         configuration.sharesPIDNamespace = settings.worker.sharesPIDNamespace && ContainerExecutor.isRootless

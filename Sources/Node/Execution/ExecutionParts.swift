@@ -78,8 +78,8 @@ package struct ExecutionParts: Sendable {
             reputation: fetcher.reputation, hasClusterKey: hasClusterKey, logger: logger)
         images = RegistryImageSource(registry: registry, loader: loader, resolutions: resolutions, sharing: sharing)
         repositories = try GitSource(
-            snapshots: snapshots, directory: stores.root + "/git", blobPath: { blobs.path(of: $0) },
-            forwardAgent: { try await ForwardedAgent.withSocket($0, of: $1, $2) })
+            snapshots: snapshots, directory: stores.root + "/git", limits: registry.limits,
+            blobPath: { blobs.path(of: $0) }, forwardAgent: { try await ForwardedAgent.withSocket($0, of: $1, $2) })
         exports = PeerExportService(
             runner: ExportRunner(
                 loader: loader, registry: registry, fetcher: fetcher, workDirectory: stores.root + "/exports"),

@@ -1,5 +1,6 @@
 internal import Files
 internal import Foundation
+internal import HTTP
 package import Interfaces
 internal import OCI
 internal import Synchronization
@@ -18,18 +19,24 @@ struct GitAuthentication: Sendable {
     let forwardAgent: SSHAgentForwarder
     /// The path of the bundle that replaces the remote, if any.
     let bundlePath: String?
+    let egress: EgressPolicy?
 
     /// Runs `body` with an authenticated git; the known hosts file is written to `directory`.
     func use<Value: Sendable>(
         in directory: String, _ body: @escaping @Sendable (GitCLI) async throws -> Value
     ) async throws -> Value {
         var program = GitCLI()
+        program.egress = egress
         program.settings = [(GitCLI.addressSetting, bundlePath ?? request.remote.url)]
         // Submodules may use SSH even if the repository does not, and must never use this node's keys.
         program.environment += ["GIT_SSH_COMMAND=" + (try sshCommand(in: directory)), "GIT_SSH_VARIANT=ssh"]
         guard bundlePath == nil else {
             program.remoteProtocols = "file"
             return try await body(program)
+        }
+        // Behind a proxy, git's connections do not show the destination.
+        if request.remote.isHTTP, let url = HTTPAddress(request.remote.url), let refusal = egress?.refusal(of: url) {
+            throw GitError.stopped(action: "fetch remote", remote: request.remote.shownURL, why: refusal)
         }
         if request.remote.isHTTP, let header = try await header() {
             program.settings.append(("http.\(request.remote.tokenScope).extraHeader", "Authorization: " + header))

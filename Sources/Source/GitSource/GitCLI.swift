@@ -4,6 +4,7 @@ internal import Glibc
 internal import HTTP
 internal import Interfaces
 internal import Processes
+internal import Synchronization
 internal import Tasks
 
 /// Runs git so that neither a repository nor the machine's configuration controls its behaviour.
@@ -36,6 +37,8 @@ struct GitCLI: Sendable {
     var remoteProtocols: String?
     var settings: [(String, String)] = []
     var environment: [String] = []
+    /// Checks each connection of git and its helpers, which covers all protocols, redirects and submodules.
+    var egress: EgressPolicy?
     /// Receives git's standard error while it runs.
     var onOutput: @Sendable (ArraySlice<UInt8>) -> Void = { _ in }
 
@@ -102,11 +105,14 @@ struct GitCLI: Sendable {
         let command = ["/bin/sh", "-c", "umask 022 && exec \"$0\" \"$@\""] + command
         let (environment, limits) = (variables(for: work.remote), work.limits)
         let cancellation = try CancellationSignal()
+        let refusal = Mutex<String?>(nil)
+        let allows = try connectionCheck(for: work) { text in refusal.withLock { $0 = text } }
         let (end, output, stderr) = try await withTaskCancellationHandler {
             try await BlockingThread.run { [onOutput] in
                 var stderr: [UInt8] = []
                 let (end, output) = try SupervisedProgram.run(
-                    command, environment: environment, directory: directory, limits: limits, cancellation: cancellation
+                    command, environment: environment, directory: directory, limits: limits, cancellation: cancellation,
+                    allowsConnection: allows
                 ) { piece in
                     onOutput(piece)
                     stderr = (stderr + piece).suffix(Self.stderrBytesMax)
@@ -119,9 +125,10 @@ struct GitCLI: Sendable {
         switch end {
         case .exited(0): return output
         case .exited:
+            let lines = [work.remote.masked(GitOutputParser.errorOutput(stderr)), refusal.withLock { $0 }]
             throw GitError.failed(
                 action: work.action, remote: work.remote.shownURL,
-                stderr: work.remote.masked(GitOutputParser.errorOutput(stderr)))
+                stderr: lines.compactMap(\.self).joined(separator: "\n"))
         case .cancelled: throw CancellationError()
         case .timedOut, .idleTimedOut:
             let limit = end == .timedOut ? work.limits.timeout : work.limits.idleTimeout
@@ -130,6 +137,31 @@ struct GitCLI: Sendable {
                     + "check the repository's server and the network of the node")
         case .outputTooLarge: throw work.stopped("git printed more than \(work.limits.outputBytesMax >> 20) MiB")
         }
+    }
+
+    /// Returns the check for each `sockaddr` that git connects to, which passes its refusals to `report`.
+    private func connectionCheck(
+        for work: Work, report: @escaping @Sendable (String) -> Void
+    ) throws(GitError) -> (@Sendable (UnsafeRawPointer?) -> Bool)? {
+        guard let egress else { return nil }
+        guard ChildProcess.canSuperviseConnections else {
+            if egress.allowsMetadata { return nil }
+            throw work.stopped(Self.unchecked("install a seccomp listener"))
+        }
+        return { address in
+            guard let address else {
+                if !egress.allowsMetadata { report(Self.unchecked("call process_vm_readv")) }
+                return egress.allowsMetadata
+            }
+            guard let refusal = egress.refusal(ofSocketAddress: address) else { return true }
+            report(refusal)
+            return false
+        }
+    }
+
+    private static func unchecked(_ action: String) -> String {
+        "the node cannot check the connections of git, because it may not \(action); "
+            + "to run git unchecked, start the node with --allow-cloud-metadata"
     }
 
     /// The node's proxy and certificate settings, with `SSL_CERT_*` and Go's forms of `NO_PROXY` translated for git.
@@ -154,7 +186,14 @@ struct GitCLI: Sendable {
             "GIT_CONFIG_NOSYSTEM=1", "GIT_CONFIG_GLOBAL=/dev/null", "GIT_ATTR_NOSYSTEM=1", "GIT_TERMINAL_PROMPT=0",
             "GIT_ASKPASS=/bin/false", "GIT_NO_REPLACE_OBJECTS=1", "GIT_ALLOW_PROTOCOL=" + protocols,
         ]
-        variables += Self.networkVariables(for: remote, in: ProcessInfo.processInfo.environment).map { "\($0)=\($1)" }
+        var network = Self.networkVariables(for: remote, in: ProcessInfo.processInfo.environment)
+        let direct = network["no_proxy"] ?? network["NO_PROXY"]
+        if egress?.allowsMetadata == false, direct != "*" {
+            // Redirects and submodules must not reach these through a proxy, where the egress policy cannot see them.
+            let hosts = [direct].compactMap(\.self) + EgressPolicy.metadataAddresses + EgressPolicy.metadataNames
+            network["no_proxy"] = hosts.joined(separator: ",")
+        }
+        variables += network.map { "\($0)=\($1)" }
         let all = Self.settings + settings
         variables.append("GIT_CONFIG_COUNT=\(all.count)")
         for (index, setting) in all.enumerated() {

@@ -1,5 +1,6 @@
 package import ClusterModel
 internal import Foundation
+package import HTTP
 package import Interfaces
 package import OCI
 package import Snapshots
@@ -25,6 +26,7 @@ package final class GitSource: Sendable {
     /// The bare repositories that are cached between builds.
     package let store: RepositoryStore
     private let forwardAgent: SSHAgentForwarder
+    private let egress: EgressPolicy?
     /// Returns the path of a bundle's blob.
     private let blobPath: @Sendable (Digest) -> String
     /// Resolved refs, which stay fixed for the rest of a session.
@@ -38,10 +40,11 @@ package final class GitSource: Sendable {
 
     /// Creates a source that caches repositories in `directory`, which is created if necessary.
     package init(
-        snapshots: SnapshotStore, directory: String, blobPath: @escaping @Sendable (Digest) -> String,
-        forwardAgent: @escaping SSHAgentForwarder
+        snapshots: SnapshotStore, directory: String, limits: HTTPLimits = HTTPLimits(),
+        blobPath: @escaping @Sendable (Digest) -> String, forwardAgent: @escaping SSHAgentForwarder
     ) throws {
         self.snapshots = snapshots
+        egress = limits.egress
         self.blobPath = blobPath
         self.forwardAgent = forwardAgent
         store = try RepositoryStore(root: directory)
@@ -236,7 +239,7 @@ package final class GitSource: Sendable {
     private func userInfo(_ request: GitRequest, _ context: OperationContext) -> GitAuthentication {
         GitAuthentication(
             request: request, session: context.session, forwardAgent: forwardAgent,
-            bundlePath: request.bundle.map { blobPath($0.digest) })
+            bundlePath: request.bundle.map { blobPath($0.digest) }, egress: egress)
     }
 }
 

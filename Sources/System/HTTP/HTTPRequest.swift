@@ -103,6 +103,8 @@ package struct HTTPLimits: Sendable, Hashable {
     package var noticeDelay: Duration
     /// The maximum number of connections to one host; further requests are queued.
     package var connectionsPerHostMax: Int
+    /// Restricts the destinations of requests that builds control; nil allows all.
+    package var egress: EgressPolicy?
 
     package init(
         connectTimeout: Duration = .seconds(15), responseTimeout: Duration = .seconds(30),

@@ -10,6 +10,8 @@ package struct ChildProcess: Sendable {
     package let pidfd: FileDescriptor
     /// Refers to this process until `wait` has returned.
     package let pid: Int32
+    /// Readable while a connect(2) waits for `answerConnect`; nil unless the process has `supervisesConnections`.
+    let connections: FileDescriptor?
 
     /// Starts a program in a new session, with no descriptors except the three standard ones.
     ///
@@ -24,11 +26,13 @@ package struct ChildProcess: Sendable {
     ///   - taskFiles: The `tasks` files of the v1 cgroups in which the process starts.
     ///   - cgroup: The directory of the v2 cgroup in which the process starts.
     ///   - executable: A binary to run instead of the file `command[0]`.
+    ///   - supervisesConnections: Whether each connect(2) of the process and its descendants needs `answerConnect`.
     /// - Throws: The error of the system call that failed, including execve(2).
     package init(
         _ command: [String], environment: [String] = [], directory: String = "/", input: FileDescriptor? = nil,
         output: FileDescriptor? = nil, errors: FileDescriptor? = nil, detachedMounts: [String]? = nil,
-        taskFiles: [String]? = nil, cgroup: FileDescriptor? = nil, executable: FileDescriptor? = nil
+        taskFiles: [String]? = nil, cgroup: FileDescriptor? = nil, executable: FileDescriptor? = nil,
+        supervisesConnections: Bool = false
     ) throws(SystemError) {
         func stream(_ given: FileDescriptor?, _ flags: Int32) throws(SystemError) -> FileDescriptor {
             if let given { given } else { try .open("/dev/null", flags) }
@@ -43,11 +47,30 @@ package struct ChildProcess: Sendable {
             detached_mounts: strings.array(detachedMounts), task_files: strings.array(taskFiles),
             group: cgroup?.number ?? -1)
         var descriptor: Int32 = -1
-        let pid = linux_spawn(&request, &descriptor)
+        var listener: Int32 = 0
+        let pid =
+            supervisesConnections
+            ? linux_spawn_supervised(&request, &descriptor, &listener) : linux_spawn(&request, &descriptor)
+        guard listener >= 0 else { throw SystemError("install a seccomp listener for", program, code: -listener) }
         guard pid > 0 else { throw SystemError("start", program, code: -pid) }
         self.pid = pid
         pidfd = FileDescriptor(descriptor)
+        connections = supervisesConnections ? FileDescriptor(listener) : nil
     }
+
+    /// Lets a waiting connect(2) continue if `allows` accepts its `sockaddr`, and otherwise fails it with EACCES.
+    ///
+    /// `allows` receives nil if the address cannot be read.
+    func answerConnect(_ allows: (UnsafeRawPointer?) -> Bool) {
+        var (id, destination) = (UInt64(0), sockaddr_storage())
+        guard let connections, linux_receive_connect(connections.number, &id, &destination) == 0 else { return }
+        let isKnown = Int32(destination.ss_family) != AF_MAX
+        let isAllowed = withUnsafeBytes(of: destination) { allows(isKnown ? $0.baseAddress : nil) }
+        linux_answer_connect(connections.number, id, isAllowed ? 0 : EACCES)
+    }
+
+    /// Whether `supervisesConnections` works here; it does not under another seccomp listener.
+    package static var canSuperviseConnections: Bool { linux_can_supervise_connections() != 0 }
 
     /// Returns the path of the first executable file called `name` in `directories`.
     package static func findProgram(_ name: String, in directories: [some StringProtocol]) -> String? {

@@ -33,20 +33,23 @@ package enum SupervisedProgram {
     /// Runs the program, blocks until it has exited, and kills its process group.
     ///
     /// `command` starts with an absolute path. Standard input is `input` or `/dev/null`. `onErrorOutput` receives
-    /// standard error in chunks.
+    /// standard error in chunks. `allowsConnection` decides on the `sockaddr` of each connect(2) of the program and its
+    /// descendants, which is nil if it cannot be read.
     package static func run(
         _ command: [String], environment: [String], directory: String, limits: Limits,
-        input: FileDescriptor? = nil, cancellation: CancellationSignal, onErrorOutput: (ArraySlice<UInt8>) -> Void
+        input: FileDescriptor? = nil, cancellation: CancellationSignal,
+        allowsConnection: (@Sendable (UnsafeRawPointer?) -> Bool)? = nil, onErrorOutput: (ArraySlice<UInt8>) -> Void
     ) throws(SystemError) -> (end: End, output: [UInt8]) {
         if cancellation.isRaised { return (.cancelled, []) }
         let (output, errors) = (try Pipe(), try Pipe())
         let process = try ChildProcess(
             command, environment: environment, directory: directory, input: input, output: output.writing,
-            errors: errors.writing)
+            errors: errors.writing, supervisesConnections: allowsConnection != nil)
         output.closeWriting()
         errors.closeWriting()
         var printed: [UInt8] = []
-        let early = follow(process, [output.reading, errors.reading], limits, cancellation) { stream, piece in
+        let streams = [output.reading, errors.reading]
+        let early = follow(process, streams, limits, cancellation, allowsConnection) { stream, piece in
             if stream == 0 { printed += piece } else { onErrorOutput(piece) }
             return printed.count <= limits.outputBytesMax
         }
@@ -59,7 +62,7 @@ package enum SupervisedProgram {
     /// Reads both streams until the program exits; returns a reason if it must be killed first.
     private static func follow(
         _ process: ChildProcess, _ streams: [FileDescriptor], _ limits: Limits, _ cancellation: CancellationSignal,
-        _ take: (Int, ArraySlice<UInt8>) -> Bool
+        _ allowsConnection: (@Sendable (UnsafeRawPointer?) -> Bool)?, _ take: (Int, ArraySlice<UInt8>) -> Bool
     ) -> End? {
         let clock = ContinuousClock()
         let deadline = clock.now + limits.timeout
@@ -67,6 +70,7 @@ package enum SupervisedProgram {
         var piece = [UInt8](repeating: 0, count: Self.pieceBytes)
         var requests = (streams + [process.pidfd]).map { pollfd(fd: $0.number, events: Int16(POLLIN), revents: 0) }
         requests.append(pollfd(fd: cancellation.descriptor, events: Int16(POLLIN), revents: 0))
+        requests.append(pollfd(fd: process.connections?.number ?? -1, events: Int16(POLLIN), revents: 0))
         while true {
             let now = clock.now
             if now >= deadline { return .timedOut }
@@ -75,6 +79,11 @@ package enum SupervisedProgram {
             let milliseconds = left.seconds * 1000 + left.attoseconds / 1_000_000_000_000_000 + 1
             guard poll(&requests, nfds_t(requests.count), Int32(clamping: milliseconds)) > 0 else { continue }
             if requests[3].revents != 0 { return .cancelled }
+            if let allowsConnection, requests[4].revents & Int16(POLLIN) != 0 {
+                process.answerConnect(allowsConnection)
+            } else if requests[4].revents & Int16(POLLHUP) != 0 {
+                requests[4].fd = -1
+            }
             for index in streams.indices where requests[index].revents != 0 {
                 idleDeadline = clock.now + limits.idleTimeout
                 let count = read(streams[index].number, &piece, piece.count)

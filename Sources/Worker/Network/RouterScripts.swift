@@ -113,6 +113,13 @@ struct RouterScripts: Sendable {
         }
         """
 
+    /// Returns the `nft` commands that refuse everything but DNS to these addresses, to run after `routerRules`.
+    static func blockingRules(addresses: [String]) -> [String] {
+        guard !addresses.isEmpty else { return [] }
+        let rules = addresses.map { "\($0.contains(":") ? "ip6" : "ip") daddr \($0) goto refused" }
+        return (["meta l4proto { tcp, udp } th dport 53 accept"] + rules).map { "add rule inet steps passing \($0)" }
+    }
+
     /// Returns the `nft` commands that replace the router's sets of blocked addresses and ports.
     static func blockingRules(_ pairs: (v4: [PeerAddress], v6: [PeerAddress])) -> [String] {
         [("closed4", pairs.v4), ("closed6", pairs.v6)].flatMap { name, pairs in

@@ -15,6 +15,8 @@ package struct StepNetworkSettings: Sendable {
     package var mode = StepNetworkMode.automatic
     /// The subnet for steps; nil selects one that the host does not route.
     package var range: IPv4Subnet?
+    /// The IP addresses that steps can reach only for DNS.
+    package var blockedAddresses: [String] = []
     /// Changes to the `/etc/resolv.conf` of steps.
     package var dns = DNSSettings()
     /// Receives messages for the operator, such as why steps have no network or which host settings were changed.

@@ -49,10 +49,11 @@ final class StepRouter: Sendable {
         let local = HostNetwork.addresses()
         blocked = Mutex((ports, local))
         uplink = UserNamespace.current.map { _ in RootlessUplink(of: router, hasIPv6: scripts.hasIPv6, ip: ip) }
+        let rules = [RouterScripts.routerRules] + RouterScripts.blockingRules(addresses: settings.blockedAddresses)
         if uplink != nil {
             try router.run {
                 _ = try HostNetwork.forward(v6: scripts.hasIPv6)
-                try nft.run([RouterScripts.routerRules, RootlessUplink.rules] + Self.blockingRules(ports, local))
+                try nft.run(rules + [RootlessUplink.rules] + Self.blockingRules(ports, local))
             }
             return
         }
@@ -63,7 +64,7 @@ final class StepRouter: Sendable {
             let routing = Result<Void, any Error> {
                 try router.run {
                     _ = try HostNetwork.forward(v6: scripts.hasIPv6)
-                    try nft.run([RouterScripts.routerRules] + Self.blockingRules(ports, local))
+                    try nft.run(rules + Self.blockingRules(ports, local))
                 }
             }
             _ = opening.wait()

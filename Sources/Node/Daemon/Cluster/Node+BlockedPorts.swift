@@ -25,14 +25,18 @@ extension Node {
             + (settings.cluster.usesMulticastDNS ? [PeerAddress(host: "0.0.0.0", port: MDNSResponder.port)] : [])
     }
 
+    /// Returns all ports that this node listens on.
+    static func ownPorts(_ settings: NodeConfiguration, boundPort: UInt16) -> Set<UInt16> {
+        Set([boundPort] + otherListeners(settings).map(\.port))
+    }
+
     /// Passes the current listeners of all nodes to the executor.
     func blockPorts() async {
         var listeners = Set(
             peers.cluster.knownMembers.map { ListenerLabel.listener(of: $0.metadata, mark: HostNetwork.mark) })
         // This node may listen on another port than it advertises.
         listeners.insert(
-            BlockedPorts.Listener(
-                hosts: [], ports: Set([peers.boundPort] + Self.otherListeners(settings).map(\.port)), isHere: true))
+            BlockedPorts.Listener(hosts: [], ports: Self.ownPorts(settings, boundPort: peers.boundPort), isHere: true))
         do { try await steps.block(BlockedPorts(listeners)) } catch { logOpenPorts(error) }
     }
 

@@ -241,6 +241,7 @@ package struct NodeConfiguration: Sendable {
         package var sharesPIDNamespace = false
         package var networkMode = StepNetworkMode.automatic
         package var networkRange: IPv4Subnet?
+        package var allowsCloudMetadata = false
         package var requiresProxyNetwork = false
         package var disablesDevices = false
 
@@ -281,6 +282,10 @@ package struct NodeConfiguration: Sendable {
             Setting(
                 \.worker.networkRange, .optional(.subnet), .flag("network-range"), key: "worker.oci.bridgeSubnet",
                 help: "IPv4 subnet of steps", default: "an unused /20 in 10.112.0.0/12"),
+            Setting(
+                \.worker.allowsCloudMetadata, .boolean, .flag("allow-cloud-metadata"),
+                key: "worker.oci.allow-cloud-metadata",
+                help: "Allow steps and sources to reach cloud metadata addresses, such as 169.254.169.254"),
             Setting(
                 \.worker.requiresProxyNetwork, .boolean, .variable("PEERBUILD_PROXY_NETWORK"), key: "proxyNetwork",
                 help: "Deny steps all network access; PeerBuild does not have buildkitd's recording proxy"),

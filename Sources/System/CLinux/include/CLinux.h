@@ -1,4 +1,5 @@
 #pragma once
+#include "connections.h"
 #include "filesystem.h"
 #include "namespaces.h"
 #include "overlay.h"

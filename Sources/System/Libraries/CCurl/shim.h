@@ -27,6 +27,14 @@ static inline CURLcode peerbuild_curl_set_seek(CURL *handle, peerbuild_curl_seek
 static inline CURLcode peerbuild_curl_set_start(CURL *handle, peerbuild_curl_start value) {
     return curl_easy_setopt(handle, CURLOPT_PREREQFUNCTION, value);
 }
+static inline CURLcode peerbuild_curl_set_open(CURL *handle, curl_opensocket_callback value) {
+    return curl_easy_setopt(handle, CURLOPT_OPENSOCKETFUNCTION, value);
+}
+// The destination of a socket that libcurl asks for; it may be longer than a `struct sockaddr`.
+static inline const void *peerbuild_curl_destination(const struct curl_sockaddr *address) { return &address->addr; }
+static inline curl_socket_t peerbuild_curl_socket(const struct curl_sockaddr *address) {
+    return socket(address->family, address->socktype | SOCK_CLOEXEC, address->protocol);
+}
 static inline CURLcode peerbuild_curl_set_blob(CURL *handle, CURLoption option, const void *bytes, size_t count) {
     struct curl_blob blob = {(void *)bytes, count, CURL_BLOB_COPY};
     return curl_easy_setopt(handle, option, &blob);

@@ -1,0 +1,82 @@
+internal import Glibc
+
+/// Decides which addresses a node connects to on behalf of a build.
+package struct EgressPolicy: Sendable, Hashable {
+    private static let metadataAddresses4 = [
+        "169.254.169.254",  // AWS, Azure, Google, Oracle, IBM, OpenStack, DigitalOcean, Hetzner, Akamai and others
+        "169.254.170.2", "169.254.170.23",  // Amazon ECS, EKS Pod Identity
+        "169.254.169.252",  // GKE's metadata server
+        "168.63.129.16",  // Azure's WireServer
+        "100.100.100.200",  // Alibaba
+        "192.0.0.192",  // Oracle Cloud Classic
+        "169.254.0.23",  // Tencent
+        "169.254.42.42",  // Scaleway
+    ]
+    private static let metadataAddresses6 = [
+        "fd00:ec2::254", "fd00:ec2::23",  // AWS, EKS Pod Identity
+        "fd20:ce::254",  // Google
+        "fd00:c1::a9fe:a9fe",  // Oracle
+        "fd00:100::100:200",  // Alibaba
+        "fd00:42::42",  // Scaleway
+        "fd00:a9fe:a9fe::1",  // Akamai
+        "fe80::a9fe:a9fe",  // OpenStack
+    ]
+    /// The addresses of cloud metadata services, also behind the well-known NAT64 prefix (RFC 6052).
+    ///
+    /// The rest of 169.254.0.0/16 stays reachable: it has package mirrors, NodeLocal DNS and the host of Podman.
+    package static let metadataAddresses =
+        metadataAddresses4 + metadataAddresses6 + metadataAddresses4.map(behindNAT64)
+    /// The well-known names of those services, for requests whose name a proxy resolves.
+    package static let metadataNames = [
+        "metadata.google.internal", "metadata.goog", "metadata.tencentyun.com", "instance-data.ec2.internal",
+    ]
+    private static let metadata = Set(metadataAddresses.compactMap(IPAddress.init))
+    /// Google's and Azure's resolvers have the address of a metadata service.
+    private static let dnsPort: UInt16 = 53
+
+    package var allowsMetadata: Bool
+    /// The ports of this node, which are blocked at all addresses of its machine.
+    package var ownPorts: Set<UInt16>
+
+    package init(allowsMetadata: Bool = false, ownPorts: Set<UInt16> = []) {
+        self.allowsMetadata = allowsMetadata
+        self.ownPorts = ownPorts
+    }
+
+    /// Returns why a connection is blocked, or nil if it is allowed; `local` returns the machine's addresses.
+    package func refusal(of address: IPAddress, port: UInt16, local: () -> Set<IPAddress>?) -> String? {
+        if !allowsMetadata, port != Self.dnsPort, Self.metadata.contains(address) {
+            return Self.metadataRefusal("\(address):\(port)")
+        }
+        guard ownPorts.contains(port), address.isLoopbackOrUnspecified || local()?.contains(address) != false else {
+            return nil
+        }
+        return "the connection to \(address):\(port) is blocked: it is a port of the node itself "
+            + "(--bind, --addr or --http); serve the content on another port"
+    }
+
+    /// Returns why a connection to a `sockaddr` is blocked, or nil if it is allowed or not an IP address.
+    package func refusal(ofSocketAddress bytes: UnsafeRawPointer) -> String? {
+        IPAddress.parse(socketAddress: bytes).flatMap { refusal(of: $0.address, port: $0.port, local: IPAddress.local) }
+    }
+
+    /// Returns why a URL is blocked, as far as that is known without resolving its host.
+    package func refusal(of url: HTTPAddress) -> String? {
+        let host = url.host.hasSuffix(".") ? String(url.host.dropLast()) : url.host
+        if !allowsMetadata, Self.metadataNames.contains(host) { return Self.metadataRefusal(url.authority) }
+        guard let address = IPAddress(host.filter { $0 != "[" && $0 != "]" }), let port = UInt16(url.effectivePort)
+        else { return nil }
+        return refusal(of: address, port: port, local: IPAddress.local)
+    }
+
+    /// Returns the address in hexadecimal, because nft rejects a dotted quad after this prefix.
+    private static func behindNAT64(_ address: String) -> String {
+        let number = address.split(separator: ".").reduce(0) { $0 * 256 + (Int($1) ?? 0) }
+        return "64:ff9b::\(String(number >> 16, radix: 16)):\(String(number & 0xffff, radix: 16))"
+    }
+
+    private static func metadataRefusal(_ destination: String) -> String {
+        "the connection to \(destination) is blocked: it is a cloud metadata address; "
+            + "to allow it, start the node with --allow-cloud-metadata"
+    }
+}
