@@ -145,20 +145,24 @@ import Wire
         }
     }
 
-    @Test func `closeLinks closes the links that were made with a removed key`() async throws {
+    @Test func `removing a key disconnects only the peer that has no other`() async throws {
         let (old, new) = (try ClusterKey.generate(), try ClusterKey.generate())
-        let left = try await TestNode.start(keys: ClusterKeyRing(primary: old))
-        let right = try await TestNode.start(keys: ClusterKeyRing(primary: new, others: [old]))
-        let stream = try await left.links.open("echo", to: right.address, expecting: nil)
-        try await stream.send([1])
-        #expect(try await stream.receive() == [1])
-        await right.links.closeLinks(exceptUnder: [old.id, new.id])
-        #expect(await right.links.counters().links == 1)
-        await right.links.closeLinks(exceptUnder: [new.id])
-        await #expect(throws: WireError.self) { _ = try await stream.receive() }
-        #expect(await right.links.counters().linksBroken == 1)
-        await left.stop()
-        await right.stop()
+        let outdated = try await TestNode.start(keys: ClusterKeyRing(primary: old))
+        let current = try await TestNode.start(keys: ClusterKeyRing(primary: old))
+        let node = try await TestNode.start(keys: ClusterKeyRing(primary: old))
+        let lost = try await outdated.links.open("echo", to: node.address, expecting: nil)
+        let kept = try await current.links.open("echo", to: node.address, expecting: nil)
+        for stream in [lost, kept] {
+            try await stream.send([1])
+            #expect(try await stream.receive() == [1])
+        }
+        for rotated in [current, node] { try await rotated.links.replaceKeys(ClusterKeyRing(primary: new)) }
+        let addresses = [outdated.links.peerID: outdated.address, current.links.peerID: current.address]
+        await node.links.closeLinksOfRemovedKeys(addresses: addresses, attempts: 3, interval: .seconds(1))
+        await #expect(throws: WireError.self) { _ = try await lost.receive() }
+        try await kept.send([2])
+        #expect(try await kept.receive() == [2])
+        for each in [outdated, current, node] { await each.stop() }
     }
 
     @Test func `a corrupt record and a wrong key are counted separately`() async throws {

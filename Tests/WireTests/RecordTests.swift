@@ -1,3 +1,4 @@
+import ClusterKeys
 import ClusterModel
 import Sodium
 import Testing
@@ -171,7 +172,7 @@ import Testing
             let failure = try? exchange(&dialer, &listener)
             #expect((failure != nil) == works)
             #expect(listener.isEstablished == works)
-            if works { #expect(listener.clusterKeyID == dialers.primary.id) }
+            if works { #expect(listener.key == dialers.entries[0].fingerprint) }
         }
     }
 

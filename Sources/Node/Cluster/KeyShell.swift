@@ -21,6 +21,9 @@ package actor KeyShell {
     }
 
     private static let exchangeTimeout = Duration.seconds(5)
+    /// A peer whose link was made with a removed key has 15 s in all to prove that it has another key.
+    private static let proofAttempts = 5
+    private static let proofInterval = Duration.seconds(3)
 
     private let links: PeerLinks
     private let cluster: ClusterShell
@@ -37,6 +40,7 @@ package actor KeyShell {
     private var wakeAt = MonotonicInstant.zero
     private var sleep: Task<Void, Never>?
     private let (exchanged, exchangeFeed) = AsyncStream.makeStream(of: Exchange.self)
+    private let (applied, appliedFeed) = AsyncStream.makeStream(of: Void.self, bufferingPolicy: .bufferingNewest(1))
     private var tokens: UInt64 = 0
     /// The answers for peers' exchanges, while their event is handled.
     private var answers: [UInt64: ClusterKeyRing] = [:]
@@ -89,6 +93,7 @@ package actor KeyShell {
                 }
             }
             group.addTask { await self.runTimer() }
+            group.addTask { await self.closeLinksOfRemovedKeys() }
             for await exchange in exchanged { group.addTask { await self.perform(exchange) } }
         }
         isOver = true
@@ -109,6 +114,14 @@ package actor KeyShell {
             } onCancel: {
                 sleep.cancel()
             }
+        }
+    }
+
+    private func closeLinksOfRemovedKeys() async {
+        for await _ in applied {
+            let addresses = Dictionary(await peers().map { ($0.id, $0.address) }) { first, _ in first }
+            await links.closeLinksOfRemovedKeys(
+                addresses: addresses, attempts: Self.proofAttempts, interval: Self.proofInterval)
         }
     }
 
@@ -196,6 +209,7 @@ package actor KeyShell {
             } catch {
                 logger.error("cannot apply the key ring to the peer links", metadata: ["error": "\(error)"])
             }
+            appliedFeed.yield()
             if fresh.mapKey != before.mapKey { await mapKeyChanged(fresh.mapKey) }
             await loadChanged()
         }

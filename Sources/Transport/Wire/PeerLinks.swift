@@ -205,7 +205,7 @@ extension PeerLinks {
 
     /// Replaces the key ring.
     ///
-    /// Established links stay open, because they have their own session keys.
+    /// Established links stay open, because they have their own session keys; see `closeLinksOfRemovedKeys`.
     package func replaceKeys(_ ring: ClusterKeyRing) throws {
         try datagramCipher.replaceKeys(ring)
         configuration.keys = ring

@@ -22,8 +22,6 @@ package struct Handshake {
         let peerVersions: ProtocolVersions
         /// The key of the ring that both sides used.
         let key: KeyFingerprint
-        /// The ID of that key.
-        let clusterKeyID: UInt8
         var sealing: RecordCipher
         var opening: RecordCipher
     }
@@ -208,7 +206,7 @@ package struct Handshake {
     private func finish(_ peer: (key: [UInt8], boot: UInt64)) throws -> Result {
         Result(
             peerPublicKey: peer.key, peerBootID: peer.boot, peerVersions: peerVersions, key: key.fingerprint,
-            clusterKeyID: key.id, sealing: RecordCipher(key: try recordKey(role)),
+            sealing: RecordCipher(key: try recordKey(role)),
             opening: RecordCipher(key: try recordKey(role.other)))
     }
 

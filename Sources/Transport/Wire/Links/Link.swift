@@ -1,3 +1,4 @@
+internal import ClusterKeys
 internal import ClusterModel
 internal import Logging
 internal import Sodium
@@ -29,6 +30,8 @@ final class Link {
     var idleSince: ContinuousClock.Instant?
     /// Whether either side has sent a go-away frame.
     var isLeaving = false
+    /// The cluster key that the peer last proved to have, in this handshake or a later one.
+    var provenKey: KeyFingerprint?
     /// The error that closed the link.
     var failure: WireError?
     /// The handles of its streams, by stream ID.

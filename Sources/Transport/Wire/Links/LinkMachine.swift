@@ -30,8 +30,6 @@ package struct LinkMachine {
     private var inbound: InboundBytes
     private let pool: BlockPool
     private(set) var algorithm: RecordAlgorithm?
-    /// The ID of the cluster key that the peer proved to have.
-    private(set) var clusterKeyID: UInt8?
     /// The peer's protocol versions, once the handshake is complete.
     private(set) var peerVersions = ProtocolVersions(oldest: 0, newest: 0)
     private(set) var sent = LinkReport.Direction()
@@ -98,7 +96,6 @@ package struct LinkMachine {
         handshake = nil
         (sealing, opening) = (result.sealing, result.opening)
         algorithm = result.sealing.algorithm
-        clusterKeyID = result.clusterKeyID
         key = result.key
         peerVersions = result.peerVersions
         let peer = PeerID(rawValue: NodeIdentity.id(ofPublicKey: result.peerPublicKey))

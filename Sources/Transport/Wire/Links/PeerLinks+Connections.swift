@@ -145,6 +145,12 @@ extension PeerLinks {
             return fail(link, error)
         }
         link.establish(peer: peer, bootID: bootID, protocolVersion: version, at: now)
+        link.provenKey = link.machine.key
+        if configuration.keys.entries.contains(where: { $0.fingerprint == link.provenKey && !$0.isRetired }) {
+            for other in table.all where other.peer == peer && other.bootID == bootID {
+                other.provenKey = link.provenKey
+            }
+        }
         let sealing = configuration.keys.entries[0].fingerprint
         if let key = link.machine.key, key != sealing {
             peerKeys.recordMismatch(key, of: peer, at: link.address, sealing: sealing, now: now)
@@ -191,13 +197,28 @@ extension PeerLinks {
         fail(link, .linkBroken(peer: peer, reason: "idle"))
     }
 
-    /// Closes the links whose handshake used none of these keys, so that a peer with only a removed key is
-    /// disconnected.
-    package func closeLinks(exceptUnder keyIDs: Set<UInt8>) {
-        for link in table.all {
-            guard let id = link.machine.clusterKeyID, let peer = link.peer, !keyIDs.contains(id) else { continue }
-            fail(link, .linkBroken(peer: peer, reason: "its cluster key was retired"))
+    /// Disconnects the peers that have only a removed key.
+    ///
+    /// A link that was made with such a key keeps its streams if a new handshake, in either direction, proves that its
+    /// peer has an accepted key. The peer is dialed at its entry in `addresses` up to `attempts` times.
+    package func closeLinksOfRemovedKeys(addresses: [PeerID: PeerAddress], attempts: Int, interval: Duration) async {
+        var ring = configuration.keys
+        ring.expire(at: Self.unixSeconds)
+        let numbers = table.numbers
+        // A handshake that is under way may still use a removed key.
+        func unproven() -> [Link] {
+            let accepted = (ring.entries + configuration.keys.entries.filter { !$0.isRetired }).map(\.fingerprint)
+            return numbers.compactMap { table[$0] }.filter { !($0.provenKey.map(accepted.contains) ?? false) }
         }
+        for _ in 0..<attempts {
+            let links = unproven()
+            guard !links.isEmpty, !isStopped else { return }
+            for address in Set(links.compactMap { link in link.peer.flatMap { addresses[$0] } }) {
+                _ = try? dial(address)
+            }
+            guard (try? await Task.sleep(for: interval)) != nil else { return }
+        }
+        for link in unproven() { close(link, "its cluster key was removed") }
     }
 
     /// The number of consecutive TCP retransmissions by peer; peers whose data is acknowledged in time are left out.
