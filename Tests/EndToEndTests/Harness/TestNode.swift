@@ -68,6 +68,10 @@ final class TestNode: @unchecked Sendable {  // Used by one test, which runs its
         try launch()
         try await eventually("node \(name) answers", state: { log }) {
             if process?.isRunning == false { throw HarnessFailure("node \(name) ended: \(log)") }
+            // Each query starts a process, so do not ask before the node listens.
+            guard FileManager.default.fileExists(atPath: String(address.trimmingPrefix("unix://"))) else {
+                return false
+            }
             return try await statusIfAnswered() != nil
         }
     }
