@@ -204,8 +204,7 @@ let package = Package(
             "Daemon", in: "Sources/Node",
             [
                 "Authorization", "CacheMap", "CacheRecords", "Cluster", "ClusterCache", "ClusterKeys", "ClusterModel",
-                "ContentStore",
-                "Coordinator", "Dashboard", "DashboardAssets", "DashboardModel", "Execution", "Files",
+                "ContentStore", "Coordinator", "Dashboard", "DashboardAssets", "DashboardModel", "Execution", "Files",
                 "GarbageCollection", "GitSource", "GoFormats", "Gossip", "History", "HTTP", "HTTPServing",
                 "ImageSource", "Interfaces", "OCI", "Registry", "Scheduler", "Snapshots", "Sodium", "Solver", "Tasks",
                 "Telemetry", "Transfer", "Wire", "Worker", logging, protobuf,
@@ -243,9 +242,8 @@ let package = Package(
             "ControlAPI", in: "Sources/API",
             [
                 "Authorization", "CacheMiss", "ClusterModel", "DashboardModel", "FileSync", "GarbageCollection",
-                "GoFormats",
-                "GRPCTransport", "Interfaces", "LLB", "OCI", "Protos", "SourcePolicies", "Tasks", "Telemetry", grpcCore,
-                grpcProtobuf, logging, protobuf,
+                "GoFormats", "GRPCTransport", "Interfaces", "LLB", "OCI", "Protos", "SourcePolicies", "Tasks",
+                "Telemetry", grpcCore, grpcProtobuf, logging, protobuf,
             ]),
         target("FileSync", in: "Sources/API", ["Files", "PathPatterns", "Protos", deque, protobuf]),
         target(
@@ -261,11 +259,11 @@ let package = Package(
         .executableTarget(
             name: "PeerBuild",
             dependencies: [
-                "Admission", "Authorization", "GRPCTransport", "Client", "ClusterModel", "ControlAPI", "Daemon",
-                "Dashboard", "DockerfileFrontend",
-                "Execution", "Exporters", "Files", "GarbageCollection", "GoFormats", "History", "HTTP", "HTTPServing",
-                "ImageDiff", "Interfaces", "LLB", "OCI", "Protos", "Provenance", "Registry", "Rootless", "Sodium",
-                "Telemetry", "TOMLKit", "TraceExport", "Worker", argumentParser, grpcCore, logging, protobuf,
+                "Admission", "Authorization", "Client", "ClusterModel", "ControlAPI", "Daemon", "Dashboard",
+                "DockerfileFrontend", "Execution", "Exporters", "Files", "GarbageCollection", "GoFormats",
+                "GRPCTransport", "History", "HTTP", "HTTPServing", "ImageDiff", "Interfaces", "LLB", "OCI", "Protos",
+                "Provenance", "Registry", "Rootless", "Sodium", "Telemetry", "TOMLKit", "TraceExport", "Worker",
+                argumentParser, grpcCore, logging, protobuf,
             ],
             swiftSettings: own, linkerSettings: [staticRuntime]),
 
@@ -304,6 +302,7 @@ let package = Package(
         tests("AdmissionTests", ["Admission"]),
         target("ArchiveFixtures", in: "Tests", ["Archive", "CZstd", "Snapshots", "Transfer"]),
         tests("ArchiveTests", ["Archive", "ArchiveFixtures", "ClusterModel", "OCI", "Transfer"]),
+        tests("AuthorizationTests", ["Authorization"]),
         tests("BuildSimulationTests", ["BuildSimulation"]),
         tests("CacheMapTests", ["CacheMap", "ClusterModel", "Gossip", "OCI", "Simulation"]),
         tests("CacheMissTests", ["CacheMiss", "LLB", "OCI", "Transfer", protobuf]),
@@ -316,8 +315,8 @@ let package = Package(
             "ControlAPITests",
             [
                 "Authorization", "ClusterModel", "ControlAPI", "FileSync", "GarbageCollection", "GoFormats",
-                "GRPCTransport",
-                "Interfaces", "LLB", "OCI", "Protos", "SourcePolicies", "Telemetry", grpcCore, logging, protobuf,
+                "GRPCTransport", "Interfaces", "LLB", "OCI", "Protos", "SourcePolicies", "Telemetry", grpcCore, logging,
+                protobuf,
             ]),
         tests(
             "DaemonTests",
@@ -341,7 +340,6 @@ let package = Package(
         tests("GitSourceTests", ["GitSource", "HTTP", "Interfaces", "OCI", "RegistryFixtures", "Snapshots"]),
         tests("GoFormatsTests", ["GoFormats"]),
         tests("GossipTests", ["ClusterKeys", "ClusterModel", "Gossip", "Simulation"]),
-        tests("AuthorizationTests", ["Authorization"]),
         tests("GRPCTransportTests", ["GRPCTransport", grpcCore]),
         tests(
             "HistoryTests",
