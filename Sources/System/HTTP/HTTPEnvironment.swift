@@ -4,6 +4,7 @@ internal import Foundation
 package struct HTTPEnvironment: Sendable {
     /// The settings of this process, read once.
     package static let process = HTTPEnvironment(ProcessInfo.processInfo.environment)
+    private static let (begin, end) = ("-----BEGIN CERTIFICATE-----", "-----END CERTIFICATE-----")
 
     /// The proxies, and the hosts that are reached without them.
     package let proxies: ProxySettings
@@ -22,22 +23,32 @@ package struct HTTPEnvironment: Sendable {
             ((try? FileManager.default.contentsOfDirectory(atPath: directory)) ?? []).map { directory + "/" + $0 }
         }
         let certificates = Set((paths + (file.isEmpty ? [] : [file])).flatMap(Self.certificates))
-        authorities = Array(certificates.sorted().joined().utf8)
+        authorities = Array(certificates.map(Self.pem).sorted().joined().utf8)
         trustsSystem = file.isEmpty || directories.isEmpty
     }
 
-    /// Returns only the certificates of a file, because libcurl rejects a whole bundle for one block that it cannot
-    /// parse.
-    private static func certificates(in path: String) -> [String] {
-        guard let data = FileManager.default.contents(atPath: path) else { return [] }
-        let (begin, end) = ("-----BEGIN CERTIFICATE-----", "-----END CERTIFICATE-----")
-        return String(decoding: data, as: UTF8.self).components(separatedBy: begin).dropFirst().compactMap { block in
-            guard let stop = block.range(of: end),
-                let der = Data(base64Encoded: String(block[..<stop.lowerBound]), options: .ignoreUnknownCharacters),
+    /// Returns only the certificates of a file, in DER, because libcurl rejects a whole bundle for one block that it
+    /// cannot parse.
+    ///
+    /// This searches bytes: a search in strings took a third of a node's startup time with Debian's certificates.
+    private static func certificates(in path: String) -> [Data] {
+        guard var rest = FileManager.default.contents(atPath: path) else { return [] }
+        var found: [Data] = []
+        while let stop = rest.range(of: Data(end.utf8)) {
+            if let start = rest[..<stop.lowerBound].range(of: Data(begin.utf8), options: .backwards),
+                let der = Data(
+                    base64Encoded: rest[start.upperBound..<stop.lowerBound], options: .ignoreUnknownCharacters),
                 !der.isEmpty
-            else { return nil }
-            let lines = der.base64EncodedString(options: [.lineLength64Characters, .endLineWithLineFeed])
-            return [begin, lines.trimmingCharacters(in: .newlines), end, ""].joined(separator: "\n")
+            {
+                found.append(der)
+            }
+            rest = rest[stop.upperBound...]
         }
+        return found
+    }
+
+    private static func pem(_ der: Data) -> String {
+        let lines = der.base64EncodedString(options: [.lineLength64Characters, .endLineWithLineFeed])
+        return [begin, lines.trimmingCharacters(in: .newlines), end, ""].joined(separator: "\n")
     }
 }
