@@ -36,7 +36,8 @@ build_any() {
     elif [ -x $release ] && [ -z "$(find Package.swift Sources -newer $release -print -quit)" ]; then
         peerbuild=$PWD/$release
     else
-        scripts/lib/build-debug --product peerbuild >&2
+        # In the same environment as for the tests, SwiftPM compiles its plugins only once.
+        env -u PEERBUILD_CONFIG scripts/lib/build-debug --product peerbuild >&2
         peerbuild=$PWD/.build/debug/peerbuild
     fi
     [ -x "$peerbuild" ] || fail "there is no executable $peerbuild"

@@ -215,7 +215,13 @@ extension TarReader {
 
     /// Sums a header's bytes, counting the checksum field as spaces.
     package static func checksum(of block: [UInt8]) -> Int64 {
-        block.indices.reduce(0) { $0 + ((148..<156).contains($1) ? 32 : Int64(block[$1])) }
+        // In debug builds, a loop over a range is much slower.
+        var (sum, index) = (0, 0)
+        while index < block.count {
+            sum += index >= 148 && index < 156 ? 32 : Int(block[index])
+            index += 1
+        }
+        return Int64(sum)
     }
 
     static func text(_ field: ArraySlice<UInt8>) -> [UInt8] { Array(field.prefix { $0 != 0 }) }

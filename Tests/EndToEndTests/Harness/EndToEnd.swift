@@ -33,12 +33,15 @@ func eventually<T>(
     let start = ContinuousClock.now
     let deadline = start + .seconds(seconds)
     while true {
+        let asked = ContinuousClock.now
         if let value = try await answer() { return value }
         guard ContinuousClock.now < deadline else {
             throw HarnessFailure("\(what): not within \(seconds) s. \(await state())")
         }
-        // Most polls start a process, so the interval grows to a fortieth of the elapsed time.
-        try await Task.sleep(for: max(.milliseconds(25), start.duration(to: .now) / 40))
+        // Most polls start a process. So the interval grows to a fortieth of the elapsed time, and is longer after a slow
+        // poll, which leaves the CPU to the nodes.
+        let pause = min(asked.duration(to: .now) * 2, .milliseconds(300))
+        try await Task.sleep(for: max(.milliseconds(25), start.duration(to: .now) / 40, pause))
     }
 }
 
