@@ -78,10 +78,12 @@ extension EndToEnd {
             try await withWorkspace { workspace in
                 let cluster = try await TestCluster.start(["a", "b", "c"], in: workspace, slots: 1)
                 let context = try workspace.context(
-                    Self.dockerfile.replacingOccurrences(of: "sleep 4", with: "sleep 300"))
+                    Self.dockerfile.replacingOccurrences(of: "sleep 4", with: "echo started-$((6*7)); sleep 300"))
                 let build = try cluster["a"].startBuild(context, base: cluster.base)
                 try await eventually("steps run on two nodes", state: { build.errors }) {
-                    try cluster.nodes.filter { try Self.hasStep(of: $0) }.count >= 2
+                    // A node that has just started also has child processes, which set up its network.
+                    guard build.errors.ranges(of: "started-42").count == 2 else { return false }
+                    return try cluster.nodes.filter { try Self.hasStep(of: $0) }.count >= 2
                 }
                 build.send(SIGINT)
                 let result = try await build.end(within: 60)
