@@ -65,7 +65,8 @@ package final class Promise<Value: Sendable>: Sendable {
             state.outcome = result
             defer { state.waiters = [:] }
             // In the order of their arrival, so that a simulation can be replayed.
-            return state.waiters.sorted { $0.key < $1.key }.map(\.value)
+            // A key path in a generic type would be instantiated at every call.
+            return state.waiters.sorted { $0.key < $1.key }.map { $0.value }
         }
         guard let waiters else { return false }
         for waiter in waiters { waiter.resume(with: result) }

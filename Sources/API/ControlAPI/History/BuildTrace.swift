@@ -1,4 +1,3 @@
-internal import Foundation
 internal import GoFormats
 internal import Interfaces
 internal import OCI
@@ -27,7 +26,7 @@ struct BuildTrace {
     }
 
     /// Returns one span for the build and one for each run of a step; `error` is the build's.
-    func encoded(reference: String, created: Int64, completed: Int64, error: String?) throws -> [UInt8] {
+    func encoded(reference: String, created: Int64, completed: Int64, error: String?) -> [UInt8] {
         let identity = Digest.of("\(reference) \(created)".utf8).hex
         let trace = String(identity.prefix(32))
         let root = String(identity.suffix(16))
@@ -45,9 +44,7 @@ struct BuildTrace {
                     ["vertex": "\(vertex.digest)", "vertex.cached": "\(vertex.isCached)"],
                     error: vertex.error.isEmpty ? nil : vertex.error, children: 0))
         }
-        let encoder = JSONEncoder()
-        encoder.outputFormatting = [.sortedKeys, .withoutEscapingSlashes]
-        return try spans.flatMap { try encoder.encode($0) + [UInt8(ascii: "\n")] }
+        return spans.flatMap { $0.compact + [UInt8(ascii: "\n")] }
     }
 
     /// Returns OpenTelemetry's span with the names of its Go fields.

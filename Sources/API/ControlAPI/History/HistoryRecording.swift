@@ -186,7 +186,7 @@ final class HistoryRecording: Sendable {
         draft.record.numCachedSteps = Int32(clamping: counts.cached)
         draft.record.numCompletedSteps = Int32(clamping: counts.completed)
         draft.record.numWarnings = Int32(clamping: counts.warnings)
-        let spans = try trace.encoded(reference: started.ref, created: created, completed: completed, error: error)
+        let spans = trace.encoded(reference: started.ref, created: created, completed: completed, error: error)
         draft.record.trace = draft.add(try write(spans), BuildTrace.mediaType)
     }
 
