@@ -105,7 +105,7 @@ let package = Package(
         target("UVLoop", in: "Sources/System", ["CLinux", "CUV"]),
 
         // Values and formats.
-        target("Authorization", in: "Sources/Model", ["GoFormats"]),
+        target("Authorization", in: "Sources/Model", ["ClusterModel", "GoFormats"]),
         target("ClusterModel", in: "Sources/Model", ["OCI"], settings: core),
         target("GoFormats", in: "Sources/Model", ["CRE2"], settings: core),
         target("Interfaces", in: "Sources/Model", ["ClusterModel", "LLB", "OCI", "SourcePolicies", "Tasks", protobuf]),
@@ -249,8 +249,8 @@ let package = Package(
         target(
             "GRPCTransport", in: "Sources/API",
             [
-                "Admission", "Authorization", "CNGHTTP2", "COpenSSL", "CZlib", "Files", "Sockets", "Tasks", deque,
-                grpcCore,
+                "Admission", "Authorization", "ClusterModel", "CNGHTTP2", "COpenSSL", "CZlib", "Files", "Sockets",
+                "Tasks", deque, grpcCore,
             ]),
         target("Protos", in: "Sources/API", ["Interfaces", "LLB", grpcCore, grpcProtobuf, protobuf]),
         target("TraceExport", in: "Sources/API", ["GRPCTransport", "HTTP", "Tasks", "Telemetry", grpcCore, logging]),
@@ -359,9 +359,9 @@ let package = Package(
         tests(
             "PeerBuildTests",
             [
-                "Client", "ClusterModel", "Daemon", "Execution", "GarbageCollection", "GoFormats", "History", "HTTP",
-                "ImageDiff", "Interfaces", "LLB", "OCI", "PeerBuild", "Protos", "Provenance", "Registry",
-                "SourcePolicies", "Worker", argumentParser, protobuf,
+                "Authorization", "Client", "ClusterModel", "Daemon", "Execution", "GarbageCollection", "GoFormats",
+                "History", "HTTP", "ImageDiff", "Interfaces", "LLB", "OCI", "PeerBuild", "Protos", "Provenance",
+                "Registry", "SourcePolicies", "Worker", argumentParser, protobuf,
             ]),
         tests(
             "ProvenanceTests", ["ClusterModel", "GoFormats", "LLB", "OCI", "Provenance", "SourcePolicies", protobuf]),

@@ -40,7 +40,7 @@ import Testing
     }
 
     @Test(arguments: [
-        ["peerbuild:client?role=build&scope=shop"], ["peerbuild:client?role=owner"], ["PEERBUILD:scope"],
+        ["peerbuild:client?role=build&zone=a"], ["peerbuild:client?role=owner"], ["PEERBUILD:scope"],
         ["peerbuild:client?role=build", "peerbuild:client?scope=shop"],
     ])
     func `unknown parameters are refused`(uris: [String]) throws {

@@ -1,4 +1,5 @@
 internal import ArgumentParser
+internal import Authorization
 internal import Daemon
 internal import Foundation
 internal import GarbageCollection
@@ -59,6 +60,12 @@ internal import Testing
             certificate, with the paths `key` and `cert`.
             """,
             table(NodeConfiguration.registrySettings, defaults: RegistryHostConfiguration()),
+            "## Cache scopes",
+            """
+            Each `[scope."PATTERN"]` table configures the [cache scopes](../how-to/cache-scopes.md) that match, such as
+            `shop/main` or `shop/main/pr-*`. `/` is the root scope. Restrictions also apply to their descendants.
+            """,
+            table(NodeConfiguration.scopeSettings, defaults: ScopePolicy()),
             "## Garbage collection policies",
             "`[[worker.oci.gcpolicy]]` tables replace the default policies. They are applied in order.",
             table(NodeConfiguration.gcPolicySettings, defaults: DiskLimits.Policy()),

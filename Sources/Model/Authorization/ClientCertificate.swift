@@ -1,3 +1,5 @@
+package import ClusterModel
+
 /// The contents of a verified certificate that decide a client's identity.
 package struct ClientCertificate: Sendable, Hashable {
     /// An attribute of the subject, or a type of subject alternative name (SAN).
@@ -14,6 +16,7 @@ package struct ClientCertificate: Sendable, Hashable {
     package static let authorityURI = "peerbuild:ca"
     /// The start of the URI SAN of `peerbuild cert issue`, which `KEY=VALUE` parameters follow, separated by `&`.
     private static let clientPrefix = "peerbuild:client?"
+    private static let scopeParameter = "&scope="
 
     package var fields: [Field: [String]]
     /// The Unix time at which it expires.
@@ -30,14 +33,20 @@ package struct ClientCertificate: Sendable, Hashable {
         self.hasServerKey = hasServerKey
     }
 
-    /// Returns the URI SAN that embeds a role.
-    package static func uri(role: Role) -> String { clientPrefix + "role=" + role.rawValue }
+    /// Returns the URI SAN that embeds a role and a scope.
+    package static func uri(role: Role, scope: CacheScope = .root) -> String {
+        clientPrefix + "role=" + role.rawValue + (scope.isRoot ? "" : scopeParameter + scope.path)
+    }
 
     /// The URI SANs with the scheme `peerbuild`.
     var parameterURIs: [String] {
         fields[.uri, default: []].filter { $0.lowercased().utf8.starts(with: "peerbuild:".utf8) }
     }
 
-    /// The embedded role; nil unless that is the only parameter, because any other could be a restriction.
-    var embeddedRole: Role? { Role.allCases.first { parameterURIs == [Self.uri(role: $0)] } }
+    /// The embedded role and scope; nil if there is another parameter, because that could be a restriction.
+    var embedded: (role: Role, scope: CacheScope)? {
+        let path = parameterURIs.first?.drop { $0 != "&" }.dropFirst(Self.scopeParameter.count) ?? ""
+        guard let scope = CacheScope(String(path)) else { return nil }
+        return Role.allCases.first { parameterURIs == [Self.uri(role: $0, scope: scope)] }.map { ($0, scope) }
+    }
 }

@@ -1,4 +1,6 @@
-/// The name and role of a client.
+package import ClusterModel
+
+/// The name, role and scope of a client.
 package struct ClientIdentity: Sendable, Hashable {
     /// A client that presented no usable certificate to a listener that requires one.
     package static let anonymous = ClientIdentity(name: "anonymous", role: .noAccess)
@@ -7,6 +9,8 @@ package struct ClientIdentity: Sendable, Hashable {
 
     package let name: String
     package var role: Role
+    /// The widest scope that it may build in.
+    package var scope = CacheScope.root
     /// The Unix time at which its certificate expires.
     package var expiry = Int.max
     /// The parameters of its certificate, if this version does not know all of them.

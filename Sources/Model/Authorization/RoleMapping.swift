@@ -1,3 +1,5 @@
+internal import ClusterModel
+
 /// Derives identities from certificates, with the rules of the `[roles]` table for those of an external CA.
 package struct RoleMapping: Sendable, Hashable {
     package var admin: [CertificatePattern] = []
@@ -11,7 +13,8 @@ package struct RoleMapping: Sendable, Hashable {
     package func identity(of certificate: ClientCertificate) -> ClientIdentity {
         let names = [ClientCertificate.Field.commonName, .uri, .dns, .email].flatMap { certificate.fields[$0] ?? [] }
         var identity = ClientIdentity(name: names.first ?? "unnamed", role: .noAccess, expiry: certificate.expiry)
-        let embedded = certificate.embeddedRole
+        let embedded = certificate.embedded?.role
+        identity.scope = certificate.embedded?.scope ?? .root
         if embedded == nil, !certificate.parameterURIs.isEmpty {
             identity.unknownParameters = certificate.parameterURIs.joined(separator: " ")
         } else if certificate.isFromClusterCA {

@@ -7,6 +7,9 @@ package struct BuildIdentity: Hashable, Sendable {
     package var priority: BuildPriority
     /// The entitlements that the client granted with `--allow`.
     package var entitlements: Set<Entitlement>
+    package var scope = CacheScope.root
+    /// The verified name of the client; empty if it was not authenticated.
+    package var client = ""
 
     package init(id: BuildID, priority: BuildPriority = .normal, entitlements: Set<Entitlement> = []) {
         self.id = id

@@ -12,6 +12,8 @@ package struct NodeCapabilities: OptionSet, Hashable, Sendable {
     ///
     /// Device names do not fit into gossip, so the executor checks them.
     package static let devices = NodeCapabilities(rawValue: 1 << 1)
+    /// The node keeps cache scopes apart, which release 0.1.0 does not.
+    package static let scopes = NodeCapabilities(rawValue: 1 << 4)
 
     /// The entitlements that a node's policy controls, in the order of their bits.
     package static let restrictedEntitlements: [Entitlement] = [.networkHost, .securityInsecure]

@@ -1,5 +1,6 @@
 internal import ArgumentParser
 internal import Authorization
+internal import ClusterModel
 internal import Foundation
 internal import GRPCTransport
 internal import GoFormats
@@ -53,6 +54,8 @@ struct CertCommand: ParsableCommand {
         var name: String
         @Option(help: "Role of the client: read, build or admin")
         var role: String
+        @Option(help: "Cache scope of the client, such as shop/main (default: the root scope)")
+        var scope: String?
         @Option(help: ArgumentHelp("Lifetime of the certificate", valueName: "duration"))
         var ttl = "720h"
         @Option(help: ArgumentHelp("Directory for ca.pem, cert.pem and key.pem", valueName: "dir"))
@@ -71,9 +74,13 @@ struct CertCommand: ParsableCommand {
             guard (1...64).contains(name.count), name.allSatisfy(CertCommand.isPlain) else {
                 throw CommandError(usage: "--name: \"\(name)\" must be 1 to 64 letters, digits or any of -_.@/:")
             }
+            // An empty value, as from an unset shell variable, must not grant the root scope.
+            guard scope != "", let widest = CacheScope(scope ?? "") else {
+                throw CommandError(usage: "--scope: \"\(scope ?? "")\" must be \(CacheScope.syntax)")
+            }
             let seconds = try CertCommand.seconds(ttl)
             let issuer = try authority.load()
-            let client = try issuer.issueClient(name: name, role: granted, seconds: seconds)
+            let client = try issuer.issueClient(name: name, role: granted, scope: widest, seconds: seconds)
             try CertCommand.write(client, signedBy: try issuer.export().certificate, to: out)
             let hosts = CertificateAuthority.dnsNames(in: authority.nodeDirectory + "/cert.pem")
             let address = addr ?? "tcp://\(hosts.first { !$0.hasPrefix("*") } ?? "HOST"):1234"

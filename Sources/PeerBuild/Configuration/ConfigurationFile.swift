@@ -1,3 +1,4 @@
+internal import Authorization
 internal import Daemon
 internal import Foundation
 internal import GarbageCollection
@@ -100,6 +101,8 @@ struct ConfigurationFile {
             if value.bool == true, !isSet(["log", "level"]) { values.set(\.log.level, key, origin: origin(key)) }
         case ["registry"]:
             for (host, value) in table(value, key).map(Self.pairs) ?? [] { readRegistry(value, key + [host]) }
+        case ["scope"]:
+            for (name, value) in table(value, key).map(Self.pairs) ?? [] { readScope(value, key + [name]) }
         case ["worker", "oci", "gcpolicy"]: readPolicies(value, key)
         case ["worker", "oci", "enabled"]: break
         case _ where Self.settings.keys.contains { $0.starts(with: declared) }:
@@ -134,6 +137,17 @@ struct ConfigurationFile {
             }
         }
         values.registries[key[1]] = registry
+    }
+
+    private mutating func readScope(_ value: Value, _ key: [String]) {
+        guard let pattern = ScopePattern(key[1]) else {
+            return problems.append("\(origin(key)) must name a scope, such as shop/main, shop/main/pr-* or /")
+        }
+        var policy = ScopePolicy()
+        for (name, value) in table(value, key).map(Self.pairs) ?? [] {
+            assign(value, key + [name], to: &policy, NodeConfiguration.scopeSettings)
+        }
+        values.scopes[pattern] = policy
     }
 
     private mutating func readPolicies(_ value: Value, _ key: [String]) {

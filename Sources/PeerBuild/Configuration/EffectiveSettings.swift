@@ -1,3 +1,4 @@
+internal import Authorization
 internal import Daemon
 internal import GarbageCollection
 internal import Registry
@@ -23,6 +24,10 @@ enum EffectiveSettings {
             lines += NodeConfiguration.registrySettings.map { line($0, in: registry) }
             let pairs = registry.keyPairs.map { "{ key = \(quoted($0.key)), cert = \(quoted($0.certificate)) }" }
             lines.append("keypair = [\(pairs.joined(separator: ", "))]")
+        }
+        for (pattern, policy) in configuration.scopes.tables.sorted(by: { "\($0.key)" < "\($1.key)" }) {
+            lines += ["", "[scope.\(quoted("\(pattern)"))]"]
+            lines += NodeConfiguration.scopeSettings.map { line($0, in: policy) }
         }
         return lines.joined(separator: "\n")
     }

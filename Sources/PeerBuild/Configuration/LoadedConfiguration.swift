@@ -1,3 +1,4 @@
+internal import Authorization
 internal import ClusterModel
 internal import ControlAPI
 internal import Daemon
@@ -48,6 +49,7 @@ struct LoadedConfiguration {
             problems += setting.apply(value.texts, to: &configuration, origin: origin)
         }
         configuration.registries = values.registries
+        configuration.scopes.tables = values.scopes
         configuration.disk.policies = values.gcPolicies
         applyBuildkitdRules()
         checkCluster()

@@ -1,3 +1,4 @@
+internal import Authorization
 internal import Daemon
 internal import GarbageCollection
 internal import Registry
@@ -24,6 +25,7 @@ struct SettingValues {
     private var values: [Property: Value] = [:]
     /// The parsed `[registry."HOST"]` tables.
     var registries: [String: RegistryHostConfiguration] = [:]
+    var scopes: [ScopePattern: ScopePolicy] = [:]
     /// The parsed `[[worker.oci.gcpolicy]]` tables, or nil if there are none.
     var gcPolicies: [DiskLimits.Policy]?
     /// Warnings about settings that have no effect.
@@ -64,6 +66,7 @@ struct SettingValues {
         }
         merged.values.merge(values) { $1 }
         merged.registries.merge(registries) { $1 }
+        merged.scopes.merge(scopes) { $1 }
         merged.gcPolicies = gcPolicies ?? merged.gcPolicies
         merged.warnings += warnings
         return merged

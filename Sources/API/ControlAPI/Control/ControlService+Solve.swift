@@ -1,3 +1,4 @@
+internal import Authorization
 internal import ClusterModel
 internal import Foundation
 internal import GRPCCore
@@ -31,7 +32,7 @@ extension ControlService {
             // Checked after registration, so that the status stream ends immediately.
             try Self.refuseUnknown(request)
             let response = try await cancelledByClient(context, shutdown, onCancel: { await Self.abandon(build) }) {
-                try await build.unlessCancelled { try await solve(request, of: client, as: build) }
+                try await build.unlessCancelled { try await solve(request, of: client, context.client, as: build) }
             }
             steps = await build.recording?.finish(nil)
             finish(build, with: CancellationError())
@@ -46,11 +47,14 @@ extension ControlService {
     }
 
     private func solve(
-        _ request: Moby_Buildkit_V1_SolveRequest, of client: ClientTraits, as build: ActiveBuild
+        _ request: Moby_Buildkit_V1_SolveRequest, of client: ClientTraits, _ caller: ClientIdentity,
+        as build: ActiveBuild
     ) async throws -> [String: String] {
-        let identity = BuildIdentity(
+        var identity = BuildIdentity(
             id: BuildID(request.ref), priority: try BuildPriority(attributes: request.frontendAttrs),
             entitlements: Set(request.entitlements.map { Entitlement($0) }))
+        identity.scope = try caller.scope.narrowed(by: request.frontendAttrs)
+        identity.client = caller == .unauthenticatedAdmin ? "" : caller.name
         var wanted = BuildRequest(identity)
         if !request.session.isEmpty { wanted.session = try await sessions.session(request.session) }
         wanted.findSession = { [sessions] id in try await sessions.open(id) }

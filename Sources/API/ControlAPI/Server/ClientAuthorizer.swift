@@ -52,7 +52,7 @@ struct AuthorizationInterceptor: ServerInterceptor {
             @concurrent @Sendable (StreamingServerRequest<Input>, ServerContext) async throws ->
             StreamingServerResponse<Output>
     ) async throws -> StreamingServerResponse<Output> {
-        let connection = context.transportSpecific as? CallerConnection
+        var connection = context.transportSpecific as? CallerConnection
         let certified = connection?.certificate.map { authorizer.roles.identity(of: $0) }
         let identity: ClientIdentity = requiresCertificate ? certified ?? .anonymous : .unauthenticatedAdmin
         // For a Unix socket, the caller is a user and a process.
@@ -69,6 +69,9 @@ struct AuthorizationInterceptor: ServerInterceptor {
         if let denial = authorizer.denial(of: method, needing: role, by: identity, from: address) {
             throw RPCError(code: .permissionDenied, message: denial)
         }
+        var context = context
+        connection?.identity = identity
+        context.transportSpecific = connection
         guard role == .admin else { return try await next(request, context) }
 
         let audit: @Sendable (String) -> Void = { authorizer.audit($0, method, by: identity, from: address) }
@@ -90,6 +93,20 @@ struct AuthorizationInterceptor: ServerInterceptor {
         } catch {
             audit("failed")
             throw error
+        }
+    }
+}
+
+extension ServerContext {
+    /// The client that `AuthorizationInterceptor` has authorized.
+    ///
+    /// - Throws: `PermissionDenied` for a call that did not pass the interceptor.
+    var client: ClientIdentity {
+        get throws(RPCError) {
+            guard let identity = (transportSpecific as? CallerConnection)?.identity else {
+                throw RPCError(code: .permissionDenied, message: "the call was not authorized; report this as a bug")
+            }
+            return identity
         }
     }
 }

@@ -83,6 +83,8 @@ final class CancellationHandles: Sendable {
 /// Handlers find it in `ServerContext.transportSpecific`.
 package struct CallerConnection: ServerContext.TransportSpecific {
     let connection: HTTP2Connection
+    /// The authorized client; nil until an interceptor has set it.
+    package var identity: ClientIdentity?
 
     /// Identifies the connection for as long as this value lives.
     package var id: ObjectIdentifier { ObjectIdentifier(connection) }

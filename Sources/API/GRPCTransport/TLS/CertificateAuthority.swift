@@ -1,5 +1,6 @@
 package import Authorization
 internal import COpenSSL
+package import ClusterModel
 internal import Glibc
 
 /// The CA of `peerbuild cert`, which issues certificates with new P-256 keys.
@@ -85,8 +86,9 @@ package struct CertificateAuthority {
     }
 
     /// Issues a client certificate with an embedded role.
-    package func issueClient(name: String, role: Role, seconds: Int) throws(TLSError) -> Issued {
-        try issue(name, usage: "clientAuth", names: "URI:" + ClientCertificate.uri(role: role), seconds: seconds)
+    package func issueClient(name: String, role: Role, scope: CacheScope, seconds: Int) throws(TLSError) -> Issued {
+        let uri = ClientCertificate.uri(role: role, scope: scope)
+        return try issue(name, usage: "clientAuth", names: "URI:" + uri, seconds: seconds)
     }
 
     private func issue(_ name: String, usage: String, names: String, seconds: Int) throws(TLSError) -> Issued {

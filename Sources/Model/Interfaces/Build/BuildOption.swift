@@ -36,3 +36,18 @@ extension BuildPriority {
         self = named
     }
 }
+
+extension CacheScope {
+    /// Returns the scope that a build's frontend attributes ask for, which must be this one or a descendant.
+    package func narrowed(by attributes: [String: String]) throws(BuildError) -> CacheScope {
+        guard let option = BuildOption("scope", argument: "PEERBUILD_SCOPE", in: attributes) else { return self }
+        guard let wanted = CacheScope(option.text) else {
+            throw option.error("\"\(option.text)\" must be \(Self.syntax)")
+        }
+        guard contains(wanted) else {
+            throw option.error(
+                "permission denied: \(wanted) is outside the client's scope; use \(self) or \(self)/NAME")
+        }
+        return wanted
+    }
+}

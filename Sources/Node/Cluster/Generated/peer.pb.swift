@@ -698,6 +698,11 @@ package nonisolated struct Peerbuild_Peer_V1_BuildIdentity: Sendable {
 
   package var entitlements: [String] = []
 
+  /// Empty for the root scope.
+  package var scope: String = String()
+
+  package var client: String = String()
+
   package var unknownFields = SwiftProtobuf.UnknownStorage()
 
   package init() {}
@@ -3756,7 +3761,7 @@ nonisolated extension Peerbuild_Peer_V1_Constraints.Label: SwiftProtobuf.Message
 
 nonisolated extension Peerbuild_Peer_V1_BuildIdentity: SwiftProtobuf.Message, SwiftProtobuf._MessageImplementationBase, SwiftProtobuf._ProtoNameProviding {
   package static let protoMessageName: String = _protobuf_package + ".BuildIdentity"
-  package static let _protobuf_nameMap = SwiftProtobuf._NameMap(bytecode: "\0\u{1}id\0\u{1}priority\0\u{1}entitlements\0")
+  package static let _protobuf_nameMap = SwiftProtobuf._NameMap(bytecode: "\0\u{1}id\0\u{1}priority\0\u{1}entitlements\0\u{1}scope\0\u{1}client\0")
 
   package mutating func decodeMessage<D: SwiftProtobuf.Decoder>(decoder: inout D) throws {
     while let fieldNumber = try decoder.nextFieldNumber() {
@@ -3767,6 +3772,8 @@ nonisolated extension Peerbuild_Peer_V1_BuildIdentity: SwiftProtobuf.Message, Sw
       case 1: try { try decoder.decodeSingularStringField(value: &self.id) }()
       case 2: try { try decoder.decodeSingularSInt32Field(value: &self.priority) }()
       case 3: try { try decoder.decodeRepeatedStringField(value: &self.entitlements) }()
+      case 4: try { try decoder.decodeSingularStringField(value: &self.scope) }()
+      case 5: try { try decoder.decodeSingularStringField(value: &self.client) }()
       default: break
       }
     }
@@ -3782,6 +3789,12 @@ nonisolated extension Peerbuild_Peer_V1_BuildIdentity: SwiftProtobuf.Message, Sw
     if !self.entitlements.isEmpty {
       try visitor.visitRepeatedStringField(value: self.entitlements, fieldNumber: 3)
     }
+    if !self.scope.isEmpty {
+      try visitor.visitSingularStringField(value: self.scope, fieldNumber: 4)
+    }
+    if !self.client.isEmpty {
+      try visitor.visitSingularStringField(value: self.client, fieldNumber: 5)
+    }
     try unknownFields.traverse(visitor: &visitor)
   }
 
@@ -3789,6 +3802,8 @@ nonisolated extension Peerbuild_Peer_V1_BuildIdentity: SwiftProtobuf.Message, Sw
     if lhs.id != rhs.id {return false}
     if lhs.priority != rhs.priority {return false}
     if lhs.entitlements != rhs.entitlements {return false}
+    if lhs.scope != rhs.scope {return false}
+    if lhs.client != rhs.client {return false}
     if lhs.unknownFields != rhs.unknownFields {return false}
     return true
   }

@@ -269,13 +269,21 @@ package enum PeerMessage {
         message.id = identity.id.rawValue
         message.priority = Int32(identity.priority.rawValue)
         message.entitlements = identity.entitlements.map(\.rawValue).sorted()
+        (message.scope, message.client) = (identity.scope.path, identity.client)
         return message
     }
 
-    package static func identity(_ message: Peerbuild_Peer_V1_BuildIdentity) -> BuildIdentity {
-        BuildIdentity(
+    package static func identity(_ message: Peerbuild_Peer_V1_BuildIdentity) throws(PeerCallError) -> BuildIdentity {
+        var identity = BuildIdentity(
             id: BuildID(message.id), priority: BuildPriority(code: message.priority),
             entitlements: Set(message.entitlements.map { Entitlement($0) }))
+        (identity.scope, identity.client) = (try scope(message.scope), message.client)
+        return identity
+    }
+
+    package static func scope(_ path: String) throws(PeerCallError) -> CacheScope {
+        guard let scope = CacheScope(path) else { throw .malformed("an invalid cache scope") }
+        return scope
     }
 
     package static func requester(_ requester: Requester) -> Peerbuild_Peer_V1_Requester {

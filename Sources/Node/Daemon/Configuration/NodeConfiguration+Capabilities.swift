@@ -7,7 +7,7 @@ internal import Worker
 extension NodeConfiguration {
     /// The capabilities that follow from the settings alone.
     var configuredCapabilities: NodeCapabilities {
-        NodeCapabilities(entitlements: Array(worker.entitlements))
+        NodeCapabilities(entitlements: Array(worker.entitlements)).union(.scopes)
             .union(worker.networkMode == .none ? .noStepNetwork : [])
     }
 

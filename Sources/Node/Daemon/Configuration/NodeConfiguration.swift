@@ -41,6 +41,7 @@ package struct NodeConfiguration: Sendable {
     package var devices = CDISettings()
     /// The `[registry."HOST"]` tables, by host.
     package var registries: [String: RegistryHostConfiguration] = [:]
+    package var scopes = ScopePolicies()
     package var process = ProcessValues()
 
     package init() {}
@@ -454,6 +455,13 @@ package struct NodeConfiguration: Sendable {
         Setting(
             \.tlsDirectories, .list(.path), .file, key: "tlsconfigdir",
             help: "Directories of CA and client certificates, in the layout of Docker's certs.d"),
+    ]
+
+    /// The keys of a `[scope."PATTERN"]` table.
+    package static let scopeSettings: [Setting<ScopePolicy>] = [
+        Setting(
+            \.sharesSecretResults, .boolean, .file, key: "share-secret-results",
+            help: "Let child scopes read the results and cache mounts of steps that used a secret or an SSH agent")
     ]
 
     /// The keys of a `[[worker.oci.gcpolicy]]` table.

@@ -142,7 +142,7 @@ package struct CachePush: Sendable {
         }
         let coordinator = PeerID(rawValue: message.coordinator)
         return Request(
-            build: PeerMessage.identity(message.build),
+            build: try PeerMessage.identity(message.build),
             cache: CacheOption(type: message.type, attributes: message.attributes),
             layers: try message.layers.map(PeerMessage.layer), holders: [coordinator],
             session: message.hasSession_p

@@ -77,7 +77,7 @@ package struct PeerExportService: Sendable {
         let input = ExportInput(
             items: items, metadata: metadata, attributes: message.attributes, isMultiPlatform: message.platforms)
         return ExportRunner.Request(
-            build: PeerMessage.identity(message.build), exporter: exporter, index: Int(message.index), input: input,
+            build: try PeerMessage.identity(message.build), exporter: exporter, index: Int(message.index), input: input,
             session: session)
     }
 

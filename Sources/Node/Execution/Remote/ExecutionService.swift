@@ -119,7 +119,7 @@ package struct ExecutionService: Sendable {
         let operation = try Pb_Op(serializedBytes: request.operation)
         try OperationValidator.check(operation, inputs: request.inputs.count, name: request.name)
         var execution = StepRequest(
-            requester: try PeerMessage.requester(request.requester), build: PeerMessage.identity(request.build),
+            requester: try PeerMessage.requester(request.requester), build: try PeerMessage.identity(request.build),
             coordinator: PeerID(rawValue: request.coordinator),
             operation: operation,
             resources: request.resources.isEmpty ? nil : try Pb_LinuxResources(serializedBytes: request.resources),

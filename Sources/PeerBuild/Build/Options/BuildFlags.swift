@@ -58,6 +58,7 @@ struct BuildFlags: ParsableArguments {
     @OptionGroup var resources: ResourceFlags
     @Option(help: "Set the parent cgroup of RUN steps") var cgroupParent: String?
     @Option(help: "Set the scheduling priority: low, normal or high (default: normal)") var priority: String?
+    @Option(help: "Build in this cache scope, which must be within that of the client") var scope: String?
     @Option(help: "Limit the concurrent RUN steps of this build in the whole cluster") var maxParallelism: String?
     @Option(
         name: .customLong("constraint"),

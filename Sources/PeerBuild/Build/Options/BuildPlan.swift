@@ -178,6 +178,7 @@ struct BuildPlan {
         if let size = options.sharedMemory { request.attributes["shm-size"] = String(size) }
         if !options.limits.isEmpty { request.attributes["ulimit"] = options.limits.joined(separator: ",") }
         request.attributes["peerbuild.priority"] = options.priority
+        request.attributes["peerbuild.scope"] = options.scope
         request.attributes["peerbuild.max-parallelism"] = options.maxParallelism
         if !options.constraints.isEmpty {
             request.attributes["peerbuild.constraint"] = options.constraints.joined(separator: ",")

@@ -1,0 +1,47 @@
+package import ClusterModel
+
+/// The settings of one `[scope."PATTERN"]` table.
+package struct ScopePolicy: Sendable, Hashable {
+    /// Whether descendants may read what the scope's steps made with a secret or an SSH agent.
+    package var sharesSecretResults = false
+
+    package init() {}
+}
+
+/// A pattern for scopes of one depth, such as `shop/main/pr-*`.
+///
+/// A name that ends in `*` matches every name with that prefix. `/` is the root.
+package struct ScopePattern: Sendable, Hashable, CustomStringConvertible {
+    package let description: String
+    private let names: [Substring]
+
+    package init?(_ text: String) {
+        description = text
+        names = text == "/" ? [] : text.split(separator: "/", omittingEmptySubsequences: false)
+        let example = names.map { $0.last == "*" ? $0.dropLast() + "x" : $0 }.joined(separator: "/")
+        guard !text.isEmpty, CacheScope(example) != nil else { return nil }
+    }
+
+    package func matches(_ scope: CacheScope) -> Bool {
+        names.elementsEqual(scope.components) { $0.last == "*" ? $1.starts(with: $0.dropLast()) : $0 == $1 }
+    }
+}
+
+/// All `[scope."PATTERN"]` tables of a node.
+package struct ScopePolicies: Sendable, Hashable {
+    package var tables: [ScopePattern: ScopePolicy] = [:]
+
+    package init() {}
+
+    /// Returns the tables that match exactly this scope, ordered by their patterns.
+    package func matching(_ scope: CacheScope) -> [ScopePolicy] {
+        tables.filter { $0.key.matches(scope) }.sorted { $0.key.description < $1.key.description }.map(\.value)
+    }
+
+    /// Returns the tables that match a scope or one of its ancestors, each with the scope that it matches, root first.
+    ///
+    /// A restriction must hold for all of them, because a client could otherwise escape it by narrowing its scope.
+    package func applying(to scope: CacheScope) -> [(scope: CacheScope, policy: ScopePolicy)] {
+        scope.readable.reversed().flatMap { ancestor in matching(ancestor).map { (ancestor, $0) } }
+    }
+}
