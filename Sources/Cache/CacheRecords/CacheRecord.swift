@@ -4,9 +4,12 @@ internal import OCI
 
 /// The stored result of a cache key.
 package struct CacheRecord: Hashable, Sendable {
+    /// The scoped key (`CacheKey.scoped`) under which the record is stored and announced.
     package var key: CacheKey
-    /// The key under which all nodes know the result when several keys lead to it; otherwise equal to `key`.
+    /// The step's key, which is the same in all scopes, and from which the keys of its consumers derive.
     package var canonicalKey: CacheKey
+    /// The scope of the build that wrote the record.
+    package var scope = CacheScope.root
     /// One layer chain per output of the op, by output index; nil for an output that was not produced.
     package var outputs: [LayerChain?]
     /// Unix time in seconds.
@@ -37,6 +40,9 @@ package struct CacheRecord: Hashable, Sendable {
         self.cost = cost
         self.description = description
     }
+
+    /// Whether only one build knows the key, and needs the record after a failover.
+    package var isBuildSpecific: Bool { key != canonicalKey.scoped(scope) }
 
     /// The total size of the record's layers, with each layer counted once.
     package var bytes: Int64 {

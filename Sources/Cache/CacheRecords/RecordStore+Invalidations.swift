@@ -44,15 +44,16 @@ extension RecordStore {
     /// - Returns: the deleted keys, aliases included; some may have a new record by now.
     package func sweep(_ table: InvalidationTable, horizon: Int64) throws(RecordStoreError) -> [CacheKey] {
         let createdMin = table.reaches(horizon) ? 0 : horizon / 1_000_000_000 + 1
-        // A record under a build-specific key only serves that build after a failover, so invalidations do not apply to
-        // it.
         let records = try invalidRows(
-            "SELECT key, lineage, created FROM records WHERE key = canonical AND lineage IS NOT NULL AND key", table,
-            createdMin)
+            """
+            SELECT key, lineage, created, scope, canonical FROM records LEFT JOIN record_scopes USING (key)
+            WHERE lineage IS NOT NULL AND key
+            """, table, createdMin)
         let aliases = try invalidRows(
-            "SELECT alias, reads, created FROM aliases JOIN records USING (key) WHERE reads IS NOT NULL AND alias",
-            table,
-            createdMin)
+            """
+            SELECT alias, reads, created, scope, NULL
+            FROM aliases JOIN records USING (key) LEFT JOIN record_scopes USING (key) WHERE reads IS NOT NULL AND alias
+            """, table, createdMin)
         var deleted = (records + aliases).compactMap { $0[0].cacheKey }
         for key in deleted.prefix(records.count) { deleted += try self.aliases(of: key) }
         guard !deleted.isEmpty || horizon > table.horizon else { return [] }
@@ -68,7 +69,8 @@ extension RecordStore {
 
     /// Returns the key and lineage of the invalid rows of `query`.
     ///
-    /// The query selects key, lineage and creation time, and ends with the name of the key column.
+    /// The query selects key, lineage, creation time, scope and a record's canonical key, and ends with the name of the
+    /// key column.
     private func invalidRows(
         _ query: String, _ table: InvalidationTable, _ createdMin: Int64
     ) throws(RecordStoreError) -> [[SQLiteConnection.Value]] {
@@ -77,8 +79,13 @@ extension RecordStore {
             let page = try rows(query + " > ? ORDER BY 1 LIMIT \(Self.scanPageRows)", [last])
             guard let end = page.last else { return invalid }
             last = end[0]
-            for row in page where (row[2].integer ?? 0) < createdMin || row[1].lineage.map(table.isValid) != true {
-                invalid.append([row[0], row[1]])
+            for row in page {
+                let scope = row[3].scope ?? .root
+                // A record under a build-specific key only serves that build after a failover, so invalidations do not
+                // apply to it.
+                if let canonical = row[4].cacheKey, canonical.scoped(scope) != row[0].cacheKey { continue }
+                let isValid = row[1].lineage.map { table.isValid($0, in: scope) } == true
+                if !isValid || (row[2].integer ?? 0) < createdMin { invalid.append([row[0], row[1]]) }
             }
         }
     }

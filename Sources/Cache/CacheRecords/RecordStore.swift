@@ -61,12 +61,23 @@ package final class RecordStore: Sendable {
         guard health == [[.text("ok")]] else {
             throw .corrupt(path: connection.path, text: "\(health)")
         }
-        guard version == 0 else { return }
-        try connection.transaction { () throws(RecordStoreError) in
-            for statement in schema { try connection.run(statement) }
-            try connection.run("PRAGMA user_version=\(schemaVersion)")
+        if version == 0 {
+            try connection.transaction { () throws(RecordStoreError) in
+                for statement in schema { try connection.run(statement) }
+                try connection.run("PRAGMA user_version=\(schemaVersion)")
+            }
         }
+        try connection.run(scopesTable)
     }
+
+    /// The scopes of the records outside the root scope.
+    ///
+    /// It is a separate table under the same schema version, so that release 0.1.0 can still use the store.
+    private static let scopesTable = """
+        CREATE TABLE IF NOT EXISTS record_scopes (
+            key BLOB PRIMARY KEY REFERENCES records (key) ON DELETE CASCADE, scope TEXT NOT NULL
+        ) WITHOUT ROWID
+        """
 
     private static let schema = [
         """
@@ -156,6 +167,9 @@ package final class RecordStore: Sendable {
                 record.key.value, record.canonicalKey.value, .text(outputs), .integer(record.created),
                 .integer(record.lastUsed), .real(record.cost), .text(record.description), .init(record.lineage),
             ])
+        if !record.scope.isRoot {
+            try connection.run("INSERT INTO record_scopes VALUES (?, ?)", [record.key.value, .text(record.scope.path)])
+        }
         for layer in record.outputs.layers {
             try connection.run(
                 "INSERT OR IGNORE INTO record_layers VALUES (?, ?, ?)",
@@ -230,9 +244,10 @@ package final class RecordStore: Sendable {
     package func record(for key: CacheKey) throws(RecordStoreError) -> CacheRecord? {
         let rows = try rows(
             """
-            SELECT \(Self.columns), NULL FROM records WHERE key = ?1
+            SELECT \(Self.columns), NULL, scope FROM records LEFT JOIN record_scopes USING (key) WHERE key = ?1
             UNION ALL
-            SELECT \(Self.columns), reads FROM aliases JOIN records USING (key) WHERE alias = ?1 LIMIT 1
+            SELECT \(Self.columns), reads, scope
+            FROM aliases JOIN records USING (key) LEFT JOIN record_scopes USING (key) WHERE alias = ?1 LIMIT 1
             """, [key.value])
         guard let row = rows.first else { return nil }
         return try decode(row)
@@ -309,7 +324,7 @@ package final class RecordStore: Sendable {
     }
 
     private func decode(_ row: [SQLiteConnection.Value]) throws(RecordStoreError) -> CacheRecord {
-        guard row.count == 9, let key = row[0].cacheKey, let canonical = row[1].cacheKey,
+        guard row.count == 10, let scope = row[9].scope, let key = row[0].cacheKey, let canonical = row[1].cacheKey,
             case .text(let outputs) = row[2],
             case .integer(let created) = row[3], case .integer(let lastUsed) = row[4], case .real(let cost) = row[5],
             case .text(let description) = row[6], let lineage = row[7].lineage, let reads = row[8].lineage
@@ -319,7 +334,7 @@ package final class RecordStore: Sendable {
                 key: key, canonicalKey: canonical,
                 outputs: try decoded.outputs(of: key, from: outputs), created: created,
                 lastUsed: lastUsed, cost: cost, description: description)
-            (record.lineage, record.reads) = (lineage, reads)
+            (record.lineage, record.reads, record.scope) = (lineage, reads, scope)
             return record
         } catch {
             throw .malformedRecord(path: path, key: key.description, text: "\(error)")
@@ -331,6 +346,15 @@ extension SQLiteConnection.Value {
     var integer: Int64? { if case .integer(let number) = self { number } else { nil } }
     var digest: Digest? { if case .blob(let bytes) = self { Digest(bytes: bytes) } else { nil } }
     var cacheKey: CacheKey? { digest.map(CacheKey.init) }
+
+    /// The root scope is stored as NULL; nil if the value is corrupt.
+    var scope: CacheScope? {
+        switch self {
+        case .null: .root
+        case .text(let path): CacheScope(path)
+        default: nil
+        }
+    }
 
     /// An empty lineage is stored as NULL.
     init(_ lineage: Lineage) { self = lineage.runs.isEmpty ? .null : .blob(lineage.encoded) }

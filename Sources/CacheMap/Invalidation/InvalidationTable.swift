@@ -3,6 +3,7 @@ internal import OCI
 
 /// Declares all runs of a cache key before a generation obsolete, together with everything derived from them.
 package struct Invalidation: Hashable, Sendable {
+    /// The scoped key (`CacheKey.scoped`): the invalidation applies to readers in that scope and its descendants.
     package var key: CacheKey
     /// A hybrid logical clock in Unix nanoseconds (`InvalidationTable.nextGeneration`).
     package var generation: Int64
@@ -46,9 +47,18 @@ package struct InvalidationTable: Sendable {
     /// The newest invalidation of a key.
     package subscript(key: CacheKey) -> Invalidation? { entries[key] }
 
-    /// Whether none of the runs was invalidated.
-    package func isValid(_ lineage: Lineage) -> Bool {
-        entries.isEmpty || lineage.runs.allSatisfy { $0.generation >= entries[$0.key]?.generation ?? 0 }
+    /// Returns the newest invalidation of a step's key by `scope` or one of its ancestors.
+    package func newest(of key: CacheKey, in scope: CacheScope) -> Invalidation? {
+        guard !entries.isEmpty else { return nil }
+        return scope.readable.compactMap { entries[key.scoped($0)] }.max { $0.generation < $1.generation }
+    }
+
+    /// Whether none of the runs was invalidated by `scope` or one of its ancestors.
+    package func isValid(_ lineage: Lineage, in scope: CacheScope = .root) -> Bool {
+        entries.isEmpty
+            || scope.readable.allSatisfy { scope in
+                lineage.runs.allSatisfy { $0.generation >= entries[$0.key.scoped(scope)]?.generation ?? 0 }
+            }
     }
 
     /// Returns a generation above all known ones, even if this node's clock is behind.

@@ -91,3 +91,28 @@ package struct Lineage: Hashable, Sendable {
         self.init(runs)
     }
 }
+
+/// Markers: facts about a result that everything derived from it inherits.
+///
+/// A marker is a run of a key that no step has, so every version of PeerBuild stores and merges it.
+extension Lineage {
+    private static let secretMarker = marker("secret")
+
+    /// Returns the key of the marker for a fact.
+    package static func marker(_ kind: String, _ value: String = "") -> CacheKey {
+        var hasher = DigestHasher()
+        hasher.update(Array("marker \(kind) \(value)".utf8))
+        return CacheKey(hasher.finish())
+    }
+
+    /// Adds a marker; if it is already there, the older generation stays.
+    package mutating func mark(_ marker: CacheKey, generation: Int64 = 0) {
+        let oldest = min(generation, self[marker]?.generation ?? generation)
+        self[marker] = Run(key: marker, generation: oldest, id: Run.deterministic)
+    }
+
+    /// Whether the result was made with a secret or an SSH agent, or derives from one that was.
+    package var isSecret: Bool { self[Self.secretMarker] != nil }
+
+    package mutating func markSecret() { mark(Self.secretMarker) }
+}

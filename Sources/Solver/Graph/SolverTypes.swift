@@ -66,8 +66,11 @@ package struct FoundRecord: Hashable, Sendable {
     ///
     /// The alias is only valid for these.
     package var reads: Lineage
+    /// The scope that holds the record.
+    package var scope: CacheScope
 
-    package init(canonicalKey: CacheKey, result: VertexResult, reads: Lineage = Lineage()) {
+    package init(canonicalKey: CacheKey, result: VertexResult, reads: Lineage = Lineage(), scope: CacheScope = .root) {
+        self.scope = scope
         self.canonicalKey = canonicalKey
         self.result = result
         self.reads = reads
@@ -76,9 +79,12 @@ package struct FoundRecord: Hashable, Sendable {
     /// A record without a result, for a step that an imported result derives from.
     ///
     /// It lets later builds derive the key of the imported result, and keeps them from starting the step speculatively.
-    package init(keyOnly key: CacheKey, lineage: Lineage) {
-        self.init(canonicalKey: key, result: VertexResult(outputs: [nil], holders: [], lineage: lineage))
+    package init(keyOnly key: CacheKey, lineage: Lineage, scope: CacheScope = .root) {
+        self.init(canonicalKey: key, result: VertexResult(outputs: [nil], holders: [], lineage: lineage), scope: scope)
     }
+
+    /// The key under which the record is stored and announced.
+    package var scopedKey: CacheKey { canonicalKey.scoped(scope) }
 
     /// Whether the record has no result, and only states that the key is its step's canonical one.
     package var isKeyOnly: Bool { result.outputs == [nil] }

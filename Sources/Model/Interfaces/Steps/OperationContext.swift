@@ -27,6 +27,8 @@ package struct OperationContext: Sendable {
     package var onFailure: FailureHandler?
     /// Nil for no limit.
     package var diskLimit: StepDiskLimit?
+    /// Marked from the start if the operation declares a secret or an SSH agent, or if an input was made with one.
+    package var secretUse = SecretUse()
 
     package init(
         session: (any StepSession)? = nil, build: BuildIdentity? = nil,

@@ -109,6 +109,9 @@ package nonisolated struct Peerbuild_Peer_V1_Record: Sendable {
 
   package var reads: Data = Data()
 
+  /// The cache scope that holds the record; empty for the root.
+  package var scope: String = String()
+
   package var unknownFields = SwiftProtobuf.UnknownStorage()
 
   package init() {}
@@ -2661,7 +2664,7 @@ nonisolated extension Peerbuild_Peer_V1_Chain: SwiftProtobuf.Message, SwiftProto
 
 nonisolated extension Peerbuild_Peer_V1_Record: SwiftProtobuf.Message, SwiftProtobuf._MessageImplementationBase, SwiftProtobuf._ProtoNameProviding {
   package static let protoMessageName: String = _protobuf_package + ".Record"
-  package static let _protobuf_nameMap = SwiftProtobuf._NameMap(bytecode: "\0\u{3}canonical_key\0\u{1}outputs\0\u{1}holders\0\u{2}%lineage\0\u{1}reads\0")
+  package static let _protobuf_nameMap = SwiftProtobuf._NameMap(bytecode: "\0\u{3}canonical_key\0\u{1}outputs\0\u{1}holders\0\u{2}%lineage\0\u{1}reads\0\u{1}scope\0")
 
   package mutating func decodeMessage<D: SwiftProtobuf.Decoder>(decoder: inout D) throws {
     while let fieldNumber = try decoder.nextFieldNumber() {
@@ -2674,6 +2677,7 @@ nonisolated extension Peerbuild_Peer_V1_Record: SwiftProtobuf.Message, SwiftProt
       case 3: try { try decoder.decodeRepeatedFixed64Field(value: &self.holders) }()
       case 40: try { try decoder.decodeSingularBytesField(value: &self.lineage) }()
       case 41: try { try decoder.decodeSingularBytesField(value: &self.reads) }()
+      case 42: try { try decoder.decodeSingularStringField(value: &self.scope) }()
       default: break
       }
     }
@@ -2695,6 +2699,9 @@ nonisolated extension Peerbuild_Peer_V1_Record: SwiftProtobuf.Message, SwiftProt
     if !self.reads.isEmpty {
       try visitor.visitSingularBytesField(value: self.reads, fieldNumber: 41)
     }
+    if !self.scope.isEmpty {
+      try visitor.visitSingularStringField(value: self.scope, fieldNumber: 42)
+    }
     try unknownFields.traverse(visitor: &visitor)
   }
 
@@ -2704,6 +2711,7 @@ nonisolated extension Peerbuild_Peer_V1_Record: SwiftProtobuf.Message, SwiftProt
     if lhs.holders != rhs.holders {return false}
     if lhs.lineage != rhs.lineage {return false}
     if lhs.reads != rhs.reads {return false}
+    if lhs.scope != rhs.scope {return false}
     if lhs.unknownFields != rhs.unknownFields {return false}
     return true
   }
