@@ -194,11 +194,11 @@ let package = Package(
         target(
             "Coordinator", in: "Sources/Node",
             [
-                "CacheMap", "CacheMiss", "CacheRecords", "Cluster", "ClusterCache", "ClusterModel", "ContentStore",
-                "DashboardModel", "DockerfileFrontend", "Execution", "Exporters", "Files", "GitSource", "GoFormats",
-                "Gossip", "ImageSource", "Interfaces", "LLB", "OCI", "PathPatterns", "Provenance", "Registry",
-                "RemoteCache", "Scheduler", "Snapshots", "Solver", "SourcePolicies", "Tasks", "Telemetry", "Transfer",
-                "Worker", logging, protobuf,
+                "Authorization", "CacheMap", "CacheMiss", "CacheRecords", "Cluster", "ClusterCache", "ClusterModel",
+                "ContentStore", "DashboardModel", "DockerfileFrontend", "Execution", "Exporters", "Files", "GitSource",
+                "GoFormats", "Gossip", "ImageSource", "Interfaces", "LLB", "OCI", "PathPatterns", "Provenance",
+                "Registry", "RemoteCache", "Scheduler", "Snapshots", "Solver", "SourcePolicies", "Tasks", "Telemetry",
+                "Transfer", "Worker", logging, protobuf,
             ]),
         target(
             "Daemon", in: "Sources/Node",

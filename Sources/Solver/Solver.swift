@@ -22,6 +22,12 @@ package struct Solver: Sendable {
     /// After that it is rebuilt, even if a node has a record.
     package static let lostResultLookupsMax = 1
 
+    /// Builds that may share vertices.
+    fileprivate struct SharingGroup: Sendable {
+        var scope: CacheScope
+        var epoch: Int
+    }
+
     struct Target: Sendable {
         var build: BuildID
         var requested: Edge
@@ -43,14 +49,14 @@ package struct Solver: Sendable {
     /// The number of live vertices in each segment.
     var segmentSizes: [SegmentID: Int] = [:]
     var segmentCount = 0
-    /// For each key that ignores the cache, the vertex that ran it or is running it.
+    /// For each scoped key that ignores the cache, the vertex that ran it or is running it.
     var uncachedRuns: [CacheKey: VertexID] = [:]
     var forecasts: [BuildID: BuildForecast] = [:]
-    /// Incremented when a live vertex is refreshed.
+    /// For each scope with running builds, the number of times that one of its live vertices was refreshed.
     ///
     /// Only builds that started in the same epoch share vertices.
-    var epoch = 0
-    private var epochs: [BuildID: Int] = [:]
+    var epochs: [CacheScope: Int] = [:]
+    private var groups: [BuildID: SharingGroup] = [:]
 
     package init() {}
 
@@ -73,7 +79,9 @@ package struct Solver: Sendable {
         for id in verticesByBuild[build] ?? [] where id.digest == digest {
             guard let vertex = live[id], let key = vertex.key, let result = vertex.result else { continue }
             guard vertex.vertex.isComplete(result) else { return nil }
-            return (FoundRecord(canonicalKey: key, result: result, reads: vertex.reads), vertex.aliases)
+            return (
+                FoundRecord(canonicalKey: key, result: result, reads: vertex.reads, scope: vertex.scope), vertex.aliases
+            )
         }
         return nil
     }
@@ -96,14 +104,30 @@ package struct Solver: Sendable {
         return outcomes
     }
 
+    /// Returns a vertex's scope, and whether it or an ancestor declares a secret or an SSH agent.
+    package func access(of id: VertexID) -> (scope: CacheScope, isSecret: Bool)? {
+        live[id].map { ($0.scope, $0.isSecret) }
+    }
+
+    /// Returns the vertices of a build that declare a secret or an SSH agent, and their descendants.
+    package func secretVertices(of build: BuildID) -> Set<Digest> {
+        Set((verticesByBuild[build] ?? []).filter { live[$0]?.isSecret == true }.map(\.digest))
+    }
+
+    /// Returns the run of a vertex on which the cache hits of its descendants rely; empty if there is none.
+    package func assumedRun(of id: VertexID) -> Lineage {
+        guard let key = live[id]?.key, let run = live[id]?.assumedRun else { return Lineage() }
+        return Lineage([Lineage.Run(key: key, id: run)])
+    }
+
     /// Returns the builds that hold a vertex, in the order in which they joined.
     package func builds(of id: VertexID) -> [BuildID] { live[id]?.builds ?? [] }
 
     package mutating func handle(_ event: SolverEvent) -> [SolverEffect] {
         effects = []
         switch event {
-        case .requested(let build, let session, let graph, let edges):
-            request(edges, of: graph, for: build, session: session)
+        case .requested(let build, let session, let graph, let edges, let scope):
+            request(edges, of: graph, for: build, session: session, in: scope)
         case .expected(let build, let seconds):
             if let vertices = verticesByBuild[build] {
                 forecasts[build, default: .init()].expect(seconds, of: vertices, in: live)
@@ -148,14 +172,17 @@ package struct Solver: Sendable {
 
     // MARK: Requests
 
-    private mutating func request(_ edges: [Edge], of graph: DefinitionGraph, for build: BuildID, session: String) {
+    private mutating func request(
+        _ edges: [Edge], of graph: DefinitionGraph, for build: BuildID, session: String, in scope: CacheScope
+    ) {
         failedBuilds.removeAll { $0 == build }
         requestCount += 1
-        epochs[build] = epochs[build] ?? epoch
+        let group = groups[build] ?? SharingGroup(scope: scope, epoch: epochs[scope] ?? 0)
+        groups[build] = group
         let needed = graph.reachable(from: edges)
         var ids: [Digest: VertexID] = [:]
         for vertex in graph.vertices where needed.contains(vertex.digest) {
-            let id = merge(vertex, for: build, session: session, ids: ids)
+            let id = merge(vertex, for: build, session: session, in: group, ids: ids)
             ids[vertex.digest] = id
         }
         for edge in edges {
@@ -168,7 +195,7 @@ package struct Solver: Sendable {
 
     /// Adds a vertex to the live graph, or the build to the vertex that is there.
     private mutating func merge(
-        _ vertex: Vertex, for build: BuildID, session: String, ids: [Digest: VertexID]
+        _ vertex: Vertex, for build: BuildID, session: String, in group: SharingGroup, ids: [Digest: VertexID]
     ) -> VertexID {
         let inputs = vertex.inputs.compactMap { edge in
             ids[edge.vertex].map { LiveEdge(vertex: $0, output: edge.output) }
@@ -176,13 +203,15 @@ package struct Solver: Sendable {
         precondition(
             inputs.count == vertex.inputs.count,
             "\(vertex.digest) comes before its inputs: \(inputs.count) of \(vertex.inputs.count) are there")
-        let salt = vertex.salt(inputs: inputs, session: session, epoch: epochs[build] ?? epoch)
+        let salt = vertex.salt(inputs: inputs, session: session, group: group)
         let id = VertexID(digest: vertex.digest, salt: salt)
         if live[id] == nil {
             vertexCountEver += 1
             live[id] = LiveVertex(
                 id: id, vertex: vertex, inputs: inputs, dependencies: InputDependency.all(of: vertex),
-                ignoresCache: vertex.metadata.ignoreCache, serial: vertexCountEver)
+                ignoresCache: vertex.metadata.ignoreCache, scope: group.scope,
+                isSecret: vertex.operation.usesSecrets || inputs.contains { live[$0.vertex]?.isSecret == true },
+                serial: vertexCountEver)
             // Only this loop adds the vertex, so if it is already a consumer, it is the last one.
             for input in inputs where live[input.vertex]?.consumers.last != id {
                 live[input.vertex]?.consumers.append(id)
@@ -211,8 +240,9 @@ package struct Solver: Sendable {
         targets.removeAll { $0.build == build }
         failedBuilds.removeAll { $0 == build }
         forecasts[build] = nil
-        epochs[build] = nil
-        if epochs.isEmpty { epoch = 0 }
+        if let scope = groups.removeValue(forKey: build)?.scope, !groups.values.contains(where: { $0.scope == scope }) {
+            epochs[scope] = nil
+        }
         let mine = verticesByBuild.removeValue(forKey: build) ?? []
         for id in mine {
             precondition(
@@ -257,15 +287,17 @@ extension Vertex {
     ///
     /// As in BuildKit, `local.unique` also identifies a directory: a build whose graph includes the result of another
     /// running build joins that build's vertex instead of reading a directory of the same name from its own client.
-    fileprivate func salt(inputs: [LiveEdge], session: String, epoch: Int) -> String {
-        var marks: Set<String> = inputs.isEmpty && epoch > 0 ? ["epoch:\(epoch)"] : []
+    fileprivate func salt(inputs: [LiveEdge], session: String, group: Solver.SharingGroup) -> String {
+        var marks: Set<String> = inputs.isEmpty && group.epoch > 0 ? ["epoch:\(group.epoch)"] : []
+        if inputs.isEmpty, !group.scope.isRoot { marks.insert("scope:" + group.scope.path) }
         for input in inputs where !input.vertex.salt.isEmpty { marks.insert(input.vertex.salt) }
         if metadata.ignoreCache { marks.insert("uncached") }
         if case .source(let source) = operation.op,
             !source.identifier.hasPrefix("docker-image://"), SourceSession(of: source) == nil,
             !source.identifier.hasPrefix("local://") || source.attrs["local.unique", default: ""].isEmpty
         {
-            marks.insert("session:" + session)
+            // The client chooses the name, which must not pass for a further line of the salt.
+            marks.insert("session:" + session.debugDescription)
         }
         guard marks.count > 1 else { return marks.first ?? "" }
         return Set(marks.flatMap { $0.split(separator: "\n") }).sorted().joined(separator: "\n")

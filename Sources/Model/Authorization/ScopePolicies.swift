@@ -38,6 +38,11 @@ package struct ScopePolicies: Sendable, Hashable {
         tables.filter { $0.key.matches(scope) }.sorted { $0.key.description < $1.key.description }.map(\.value)
     }
 
+    /// Whether the descendants of `scope` may read what its steps made with a secret or an SSH agent.
+    package func sharesSecretResults(of scope: CacheScope) -> Bool {
+        tables.contains { $0.value.sharesSecretResults && $0.key.matches(scope) }
+    }
+
     /// Returns the tables that match a scope or one of its ancestors, each with the scope that it matches, root first.
     ///
     /// A restriction must hold for all of them, because a client could otherwise escape it by narrowing its scope.

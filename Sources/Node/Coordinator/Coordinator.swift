@@ -1,3 +1,4 @@
+package import Authorization
 package import Cluster
 package import ClusterCache
 internal import ClusterModel
@@ -56,7 +57,7 @@ package struct Coordinator: Sendable {
         stores: NodeStores, executing: ExecutionParts, cluster: ClusterShell, jobs: TaskRegistry, platforms: [Platform],
         hasClusterKey: Bool, replicatesContexts: Bool, placementTimeout: Duration,
         provenanceFields: CustomProvenanceFields,
-        frontends: FrontendRestrictions,
+        frontends: FrontendRestrictions, scopes: ScopePolicies,
         logger: Logger
     ) throws {
         dialer = cluster
@@ -100,7 +101,7 @@ package struct Coordinator: Sendable {
             sources: SourceIdentification(
                 metadata: metadata, local: local, contents: contents, dialer: cluster, records: executing.records,
                 disk: executing.disk),
-            leases: executing.leases)
+            leases: executing.leases, policies: scopes)
     }
 
     /// The steps of this node's builds that wait for a node, by the architecture that they need.

@@ -89,7 +89,7 @@ package final class Node: Sendable {
             replicatesContexts: settings.cluster.replicatesContexts,
             placementTimeout: settings.cluster.placementTimeout,
             provenanceFields: try ProvenanceFieldFiles.read(settings.provenanceDirectory),
-            frontends: settings.frontends,
+            frontends: settings.frontends, scopes: settings.scopes,
             logger: logger)
         builds = BuildController(
             coordinator: coordinator, name: settings.name, worker: Self.worker(settings, id: root.selfID)

@@ -59,7 +59,8 @@ package struct AssumedRuns {
 extension LiveVertex {
     /// Returns the lineage of the inputs that count by key (`inherited`), and of those that count by content (`reads`).
     ///
-    /// Only the vertex's alias, its definition key, depends on the runs of the latter.
+    /// Only the vertex's alias, its definition key, depends on the runs of the latter. Their secret marker is inherited
+    /// all the same, because the files that were read may contain the secret.
     func inputLineages(in live: [VertexID: LiveVertex]) -> (inherited: Lineage, reads: Lineage) {
         var (inherited, reads) = ([Lineage](), [Lineage]())
         for (edge, dependency) in zip(inputs, dependencies) {
@@ -70,11 +71,19 @@ extension LiveVertex {
                 reads.append(lineage)
             }
         }
-        return (Lineage(merging: inherited), Lineage(merging: reads))
+        var lineage = Lineage(merging: inherited)
+        if isSecret || reads.contains(where: \.isSecret) { lineage.markSecret() }
+        return (lineage, Lineage(merging: reads))
     }
 }
 
 extension Pb_Op {
+    /// Whether it is a step that declares a secret or an SSH agent, even an optional one.
+    package var usesSecrets: Bool {
+        guard case .exec(let exec) = op else { return false }
+        return !exec.secretenv.isEmpty || exec.mounts.contains { $0.mountType == .secret || $0.mountType == .ssh }
+    }
+
     /// Returns the run that this operation adds to its inputs' lineage.
     ///
     /// Nil for sources and for operations that only stack layers. `time` is in Unix nanoseconds.

@@ -42,6 +42,10 @@ struct LiveVertex: Sendable {
     let inputs: [LiveEdge]
     let dependencies: [InputDependency]
     let ignoresCache: Bool
+    /// The scope of all its builds.
+    let scope: CacheScope
+    /// Whether it or an ancestor declares a secret or an SSH agent.
+    let isSecret: Bool
 
     var state = State.idle
     /// The vertices that use an output of this one, in insertion order.
@@ -123,7 +127,7 @@ struct LiveVertex: Sendable {
     var reset: LiveVertex {
         var fresh = LiveVertex(
             id: id, vertex: vertex, inputs: inputs, dependencies: dependencies, ignoresCache: ignoresCache,
-            serial: serial)
+            scope: scope, isSecret: isSecret, serial: serial)
         (fresh.consumers, fresh.builds, fresh.deliveredTo, fresh.isTarget) = (consumers, builds, deliveredTo, isTarget)
         (fresh.segment, fresh.excluded, fresh.refusals, fresh.failedHolders) = (
             segment, excluded, refusals, failedHolders

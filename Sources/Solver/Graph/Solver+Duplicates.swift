@@ -10,6 +10,7 @@ extension Solver {
     /// Merges the vertex with a duplicate that has run or is running; returns false if there is none.
     mutating func mergeWithDuplicate(_ vertex: LiveVertex, _ key: CacheKey) -> Bool {
         guard vertex.ignoresCache else { return false }
+        let key = key.scoped(vertex.scope)
         if let id = uncachedRuns[key] {
             precondition(live[id] != nil, "\(id.digest) was removed but is still the run of \(key)")
         }

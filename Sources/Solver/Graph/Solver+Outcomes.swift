@@ -30,7 +30,8 @@ extension Solver {
             }
             if let definitionKey = vertex.definitionKey, definitionKey != key {
                 record.reads = vertex.reads
-                effects.append(.alias(definitionKey, record))
+                // A build writes only to its own scope.
+                if record.scope == vertex.scope { effects.append(.alias(definitionKey, record)) }
             }
             live[id]?.reads = record.reads
             settle(id, record.result, record.result.holders.first.map { .cached(at: $0) })

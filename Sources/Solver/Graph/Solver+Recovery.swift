@@ -100,7 +100,7 @@ extension Solver {
             default: break
             }
             wakeDuplicates(of: next)
-            if let key = vertex.key, uncachedRuns[key] == next { uncachedRuns[key] = nil }
+            if let key = vertex.key?.scoped(vertex.scope), uncachedRuns[key] == next { uncachedRuns[key] = nil }
             live[next] = vertex.reset
             live[next]?.ignoresDefinitionKey = vertex.dependsOnContent
             if targets.contains(where: { $0.edge.vertex == next }) { demandResult(next) }
@@ -113,13 +113,18 @@ extension Solver {
     /// revocation, running builds rebuild the results.
     mutating func invalidated(_ invalidations: [Invalidation]) {
         let byKey = Dictionary(invalidations.map { ($0.key, $0) }) { $1 }
-        guard live.values.contains(where: { $0.key.flatMap { byKey[$0] } != nil }) else { return }
-        var isStale = false
+        func applying(to vertex: LiveVertex) -> [Invalidation] {
+            guard let key = vertex.key else { return [] }
+            return vertex.scope.readable.compactMap { byKey[key.scoped($0)] }.filter { invalidation in
+                vertex.result?.lineage[key].map { $0.generation < invalidation.generation } ?? true
+            }
+        }
+        guard live.values.contains(where: { !applying(to: $0).isEmpty }) else { return }
+        var stale: Set<CacheScope> = []
         for id in order {
-            guard let vertex = live[id], let key = vertex.key, let invalidation = byKey[key] else { continue }
-            if let run = vertex.result?.lineage[key], run.generation >= invalidation.generation { continue }
-            guard invalidation.holder == nil else {
-                isStale = isStale || !vertex.ignoresCache || vertex.result != nil
+            guard let vertex = live[id], case let entries = applying(to: vertex), !entries.isEmpty else { continue }
+            guard entries.contains(where: { $0.holder == nil }) else {
+                if !vertex.ignoresCache || vertex.result != nil { stale.insert(vertex.scope) }
                 continue
             }
             forgetResult(of: id)
@@ -129,7 +134,7 @@ extension Solver {
             live[id]?.resultsLost = max(1, vertex.resultsLost)
             forgetDescendants(of: id)
         }
-        if isStale { epoch += 1 }
+        for scope in stale { epochs[scope, default: 0] += 1 }
     }
 
     mutating func restart(_ id: VertexID) {

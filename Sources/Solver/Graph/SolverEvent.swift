@@ -7,8 +7,8 @@ package import OCI
 package enum SolverEvent: Sendable {
     /// A build requests these edges of a graph.
     ///
-    /// Local sources that name no session belong to `session`.
-    case requested(build: BuildID, session: String, graph: DefinitionGraph, edges: [Edge])
+    /// Local sources that name no session belong to `session`. Only builds of the same scope share vertices.
+    case requested(build: BuildID, session: String, graph: DefinitionGraph, edges: [Edge], scope: CacheScope = .root)
     /// The known run times of the build's steps, in seconds.
     case expected(build: BuildID, [Digest: Double])
     /// A step ran for this many seconds.

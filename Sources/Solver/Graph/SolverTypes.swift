@@ -7,8 +7,8 @@ package import OCI
 /// Equal work of different builds has the same id, unless the builds must not share it.
 package struct VertexID: Hashable, Sendable {
     package var digest: Digest
-    /// The scopes to which the vertex is restricted, one per line, such as a session whose local files it reads or
-    /// builds that ignore the cache.
+    /// The restrictions on who may share the vertex, one per line: a cache scope, a session whose local files it reads,
+    /// or builds that ignore the cache.
     ///
     /// Empty if all builds may share it.
     package var salt: String

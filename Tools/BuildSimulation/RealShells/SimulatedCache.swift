@@ -28,7 +28,10 @@ extension SimulatedCache: LayerStore {
 extension SimulatedCache: RecordProvider {
     func local(_ key: CacheKey) -> FoundRecord? { store.record(of: key) }
 
-    func find(_ key: CacheKey, queriesAll: Bool, accepts: RecordIndex.Filter?) async -> FoundRecord? {
+    /// The workload uses only the root scope.
+    func find(
+        _ key: CacheKey, in scopes: [CacheScope], queriesAll: Bool, accepts: RecordIndex.Filter?
+    ) async -> FoundRecord? {
         guard let record = try? await callback({ store.find(key, then: $0) }) else { return nil }
         return await accepts?(record) == false ? nil : record
     }
@@ -37,7 +40,7 @@ extension SimulatedCache: RecordProvider {
         try? await callback { store.confirm(key, at: peer, then: $0) }
     }
 
-    func isValid(_ record: FoundRecord) -> Bool { true }
+    func isValid(_ record: FoundRecord, in scope: CacheScope) -> Bool { true }
 
     func add(_ record: FoundRecord, key: CacheKey, aliases: [CacheKey], cost: Double, name: String) {
         store.add(record, as: [key] + aliases)

@@ -90,6 +90,7 @@ package enum PeerMessage {
             $0.holders = record.result.holders.map(\.rawValue)
             $0.lineage = Data(record.result.lineage.encoded)
             $0.reads = Data(record.reads.encoded)
+            $0.scope = record.scope.path
         }
     }
 
@@ -101,7 +102,7 @@ package enum PeerMessage {
             canonicalKey: CacheKey(try digest(message.canonicalKey)),
             result: VertexResult(
                 outputs: outputs, holders: try holders(message.holders), lineage: try lineage(message.lineage)),
-            reads: try lineage(message.reads))
+            reads: try lineage(message.reads), scope: try scope(message.scope))
     }
 
     /// Decodes a lineage; throws if it is truncated.

@@ -70,15 +70,15 @@ package final class RecordIndex: RecordProvider {
         guard layers.allSatisfy({ snapshots.contains($0.id) }) else { return nil }
         guard leases.withLock({ leases in !layers.contains { leases.isEvicting($0.id) } }) else { return nil }
         let found = FoundRecord(record, holders: [dialer.selfID])
-        return record.key != record.canonicalKey || isValid(found) ? found : nil
+        return record.isBuildSpecific || isValid(found, in: record.scope) ? found : nil
     }
 
-    /// Whether none of the runs that a record relies on was refreshed or revoked.
+    /// Whether none of the runs that a record relies on was refreshed or revoked, as seen from `scope`.
     ///
     /// A record under the key of one build (`StepRequest.keyInBuild`) is exempt: that build needs it after a failover.
-    package func isValid(_ record: FoundRecord) -> Bool {
+    package func isValid(_ record: FoundRecord, in scope: CacheScope) -> Bool {
         let table = invalidations.table
-        return table.isValid(record.result.lineage) && table.isValid(record.reads)
+        return table.isValid(record.result.lineage, in: scope) && table.isValid(record.reads, in: scope)
     }
 
     /// Invalidates, on all nodes, the results of these keys and everything derived from them.
@@ -165,40 +165,67 @@ package final class RecordIndex: RecordProvider {
 
     private static var now: MonotonicInstant { .zero + SystemClock().elapsed }
 
-    /// Looks up a record here or at a peer.
+    /// Looks up the record of a step's key in the given scopes, nearest first, here or at a peer.
     ///
     /// With `queriesAll`, it also finds records that are newer than the peer's digest.
     ///
     /// The key's arbiter usually covers that window, but it may have died with the build's coordinator. Peers whose
     /// digest has not arrived yet are always queried. Records that fail `accepts` are skipped; by default, invalid and
     /// key-only ones.
-    package func find(_ key: CacheKey, queriesAll: Bool = false, accepts: Filter? = nil) async -> FoundRecord? {
-        let accepts = accepts ?? { self.isValid($0) && !$0.isKeyOnly }
+    package func find(
+        _ key: CacheKey, in scopes: [CacheScope] = [.root], queriesAll: Bool = false, accepts: Filter? = nil
+    ) async -> FoundRecord? {
+        let accepts = accepts ?? { self.isValid($0, in: scopes.first ?? .root) && !$0.isKeyOnly }
         // Do this first, so that a digest which arrives meanwhile is covered by one of the two lookups.
         let live = dialer.livePeers.map(\.id)
         let peers = queriesAll || live.isEmpty ? live : await digests.withoutDigest(among: live)
-        if let record = await findByDigests(key, accepts) { return record }
-        // A refreshed result is produced without a claim, so no arbiter knows it while its holder's digest propagates.
-        let refresher = [invalidations.table[key]?.holder].compactMap(\.self).filter(live.contains)
-        for (peer, answer) in await query(
-            refresher + peers.prefix(Self.queriedWithoutHintMax), for: key, areHinted: false)
-        {
+        let searches = scopes.map { Search(key: key.scoped($0), scope: $0, filter: accepts) }
+        // A miss in the digests costs no round trip, so a hit in a distant scope is about as fast as one nearby.
+        for search in searches {
+            if let record = await findByDigests(search) { return record }
+        }
+        var queries: [(search: Search, peers: [PeerID], refresher: PeerID?)] = []
+        for search in searches {
+            // A refreshed result is produced without a claim, so no arbiter knows it while its holder's digest
+            // propagates.
+            let refresher = [invalidations.table[search.key]?.holder].compactMap(\.self).filter(live.contains)
+            let queried = refresher + peers.prefix(Self.queriedWithoutHintMax)
+            if !queried.isEmpty { queries.append((search, queried, refresher.first)) }
+        }
+        let answers = await queries.concurrentMap { await self.query($0.peers, for: $0.search.key, areHinted: false) }
+        for ((search, _, refresher), answers) in zip(queries, answers) {
             // The query is a datagram, which may be lost.
-            guard answer != .denied, answer != .timedOut || refresher.contains(peer),
-                let record = await confirm(key, at: peer), await accepts(record)
-            else { continue }
-            meters.update { $0.peerCacheHits += 1 }
-            return record
+            for (peer, answer) in answers where answer != .denied && (answer != .timedOut || peer == refresher) {
+                guard let record = await search.accepted(await confirm(search.key, at: peer)) else { continue }
+                meters.update { $0.peerCacheHits += 1 }
+                return record
+            }
         }
         meters.update { $0.cacheMisses += 1 }
         return nil
     }
 
+    /// The lookup of a key in one scope.
+    private struct Search: Sendable {
+        /// The scoped key.
+        var key: CacheKey
+        var scope: CacheScope
+        var filter: Filter
+
+        func accepted(_ record: FoundRecord?) async -> FoundRecord? {
+            guard var record else { return nil }
+            // The key determines the scope. A node of release 0.1.0 that holds a replica reports none.
+            record.scope = scope
+            return await filter(record) ? record : nil
+        }
+    }
+
     /// Decides whether the caller can use a record.
     package typealias Filter = @Sendable (FoundRecord) async -> Bool
 
-    private func findByDigests(_ key: CacheKey, _ accepts: Filter) async -> FoundRecord? {
-        if let record = localOrKeyOnly(key), await accepts(record) {
+    private func findByDigests(_ wanted: Search) async -> FoundRecord? {
+        let key = wanted.key
+        if let record = await wanted.accepted(localOrKeyOnly(key)) {
             recordUse(of: key)
             meters.update { $0.localCacheHits += 1 }
             return record
@@ -209,9 +236,7 @@ package final class RecordIndex: RecordProvider {
             switch effect {
             case .ask(let peers): effect = search.handle(.answered(await query(peers, for: key)))
             case .confirm(let peer):
-                var record = await confirm(key, at: peer)
-                if let found = record, await !accepts(found) { record = nil }
-                effect = search.handle(.confirmed(record))
+                effect = search.handle(.confirmed(await wanted.accepted(await confirm(key, at: peer))))
             case .found(let record):
                 meters.update { $0.peerCacheHits += 1 }
                 return record
@@ -255,11 +280,13 @@ package final class RecordIndex: RecordProvider {
     package func add(_ record: FoundRecord, key: CacheKey, aliases: [CacheKey], cost: Double, name: String) async throws
     {
         let now = UnixTime.seconds
-        guard key != record.canonicalKey || invalidations.table.isValid(record.result.lineage) else { return }
+        guard key != record.scopedKey || invalidations.table.isValid(record.result.lineage, in: record.scope) else {
+            return
+        }
         var stored = CacheRecord(
             key: key, canonicalKey: record.canonicalKey, outputs: record.result.outputs, created: now, lastUsed: now,
             cost: cost, description: name)
-        (stored.lineage, stored.reads) = (record.result.lineage, record.reads)
+        (stored.lineage, stored.reads, stored.scope) = (record.result.lineage, record.reads, record.scope)
         // The write blocks on the disk, and Swift's cooperative pool has only one thread per CPU.
         try await BlockingThread.runPooled { [store, stored] in try store.store(stored, aliases: aliases) }
         await digests.add(([key] + aliases).map { MapEntry(key: $0, cost: cost, lastUsed: now) })
@@ -268,11 +295,13 @@ package final class RecordIndex: RecordProvider {
     /// Stores and announces those key-only records whose keys have no record here, in one transaction.
     package func add(keyOnly records: [(record: FoundRecord, name: String)]) async throws {
         let now = UnixTime.seconds
-        let new = records.filter { isValid($0.record) && localOrKeyOnly($0.record.canonicalKey) == nil }.map {
+        let new = records.filter {
+            isValid($0.record, in: $0.record.scope) && localOrKeyOnly($0.record.scopedKey) == nil
+        }.map {
             var stored = CacheRecord(
-                key: $0.record.canonicalKey, canonicalKey: $0.record.canonicalKey, outputs: $0.record.result.outputs,
+                key: $0.record.scopedKey, canonicalKey: $0.record.canonicalKey, outputs: $0.record.result.outputs,
                 created: now, lastUsed: now, cost: 0, description: $0.name)
-            stored.lineage = $0.record.result.lineage
+            (stored.lineage, stored.scope) = ($0.record.result.lineage, $0.record.scope)
             return stored
         }
         guard !new.isEmpty else { return }
@@ -282,8 +311,8 @@ package final class RecordIndex: RecordProvider {
 
     /// Adds an alias for a local record, which is valid as long as the runs in `reads` are.
     package func add(alias: CacheKey, reads: Lineage, to key: CacheKey) async throws {
-        guard invalidations.table.isValid(reads), try store.addAlias(alias, reads: reads, to: key),
-            let record = try store.record(for: key)
+        guard let record = try store.record(for: key), invalidations.table.isValid(reads, in: record.scope),
+            try store.addAlias(alias, reads: reads, to: key)
         else { return }
         await digests.add([MapEntry(key: alias, cost: record.cost, lastUsed: record.lastUsed)])
     }
@@ -294,7 +323,7 @@ extension FoundRecord {
         self.init(
             canonicalKey: record.canonicalKey,
             result: VertexResult(outputs: record.outputs, holders: holders, lineage: record.lineage),
-            reads: record.reads)
+            reads: record.reads, scope: record.scope)
     }
 }
 

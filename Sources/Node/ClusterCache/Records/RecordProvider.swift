@@ -6,7 +6,7 @@ package import Telemetry
 
 /// The cache records as the executor and the solver shell use them: `RecordIndex`, or a simulated index.
 ///
-/// `RecordIndex` documents the members.
+/// `RecordIndex` documents the members. Keys are scoped keys (`CacheKey.scoped`), except for that of `find`.
 package protocol RecordProvider: Sendable {
     associatedtype InvalidationSource: InvalidationProvider
 
@@ -14,9 +14,11 @@ package protocol RecordProvider: Sendable {
     var meters: MetricCounters { get }
 
     func local(_ key: CacheKey) -> FoundRecord?
-    func find(_ key: CacheKey, queriesAll: Bool, accepts: RecordIndex.Filter?) async -> FoundRecord?
+    func find(
+        _ key: CacheKey, in scopes: [CacheScope], queriesAll: Bool, accepts: RecordIndex.Filter?
+    ) async -> FoundRecord?
     func confirm(_ key: CacheKey, at peer: PeerID) async -> FoundRecord?
-    func isValid(_ record: FoundRecord) -> Bool
+    func isValid(_ record: FoundRecord, in scope: CacheScope) -> Bool
 
     func add(_ record: FoundRecord, key: CacheKey, aliases: [CacheKey], cost: Double, name: String) async throws
     func add(keyOnly records: [(record: FoundRecord, name: String)]) async throws

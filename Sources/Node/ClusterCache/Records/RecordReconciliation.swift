@@ -114,9 +114,11 @@ package actor RecordReconciliation {
     /// - Returns: whether this node's result ranks before the peer's.
     private func reconcile(_ key: CacheKey, _ theirs: FoundRecord, of peer: PeerID) async throws -> Bool {
         guard !theirs.isKeyOnly, let own = try store.record(for: key), !FoundRecord(own, holders: []).isKeyOnly,
-            records.isValid(FoundRecord(own, holders: [])),
-            records.isValid(theirs)
+            records.isValid(FoundRecord(own, holders: []), in: own.scope), records.isValid(theirs, in: own.scope)
         else { return false }
+        var theirs = theirs
+        // Both records have the same scoped key, but a node of release 0.1.0 reports no scope.
+        theirs.scope = max(theirs.scope, own.scope)
         let ranks = (own: ResultRank(own.outputs), theirs: ResultRank(theirs.result.outputs))
         guard ranks.theirs < ranks.own else { return ranks.own < ranks.theirs }
         let held = LayerPins(fetcher.snapshots)

@@ -60,9 +60,9 @@ package struct ReplicaReceiver: Sendable {
             outputs: found.result.outputs, created: min(max(0, offer.created), now),
             lastUsed: min(max(0, offer.lastUsed), now), cost: offer.cost.isFinite ? max(0, offer.cost) : 0,
             description: offer.name)
-        record.lineage = found.result.lineage
+        (record.lineage, record.scope) = (found.result.lineage, found.scope)
         // The source has not received the invalidation yet, and there is nothing to store.
-        guard record.key != record.canonicalKey || records.isValid(found) else { return .init() }
+        guard record.isBuildSpecific || records.isValid(found, in: found.scope) else { return .init() }
         let aliases = try zip(offer.aliases, offer.aliasReads).map {
             (CacheKey(try PeerMessage.digest($0)), try PeerMessage.lineage($1))
         }

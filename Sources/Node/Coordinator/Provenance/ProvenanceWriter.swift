@@ -191,10 +191,17 @@ struct ProvenanceWriter: Sendable {
         _ outcomes: [Digest: (key: CacheKey?, result: VertexResult?)]
     ) async -> [Digest: [LayerChain?]] {
         guard outcomes.count <= Self.stepsMax else { return [:] }
-        var results = outcomes.compactMapValues { $0.result ?? $0.key.flatMap(node.solver.recorded) }
+        let secret = await node.solver.secretVertices(of: build.id)
+        let readable: @Sendable (Digest) -> ScopedRecords = {
+            node.solver.readable(in: build.request.identity.scope, isSecret: secret.contains($0))
+        }
+        var results: [Digest: VertexResult] = [:]
+        for (vertex, outcome) in outcomes {
+            results[vertex] = outcome.result ?? outcome.key.flatMap { readable(vertex).local($0)?.result }
+        }
         let missing = isRequested ? outcomes.filter { results[$0.key] == nil }.compactMapValues(\.key) : [:]
         let found = await missing.concurrentMap(limit: Self.concurrentLookupsMax) {
-            ($0.key, await node.solver.record(of: $0.value)?.result)
+            ($0.key, await readable($0.key).find($0.value, queriesAll: true)?.result)
         }
         for (vertex, result) in found { results[vertex] = result }
         return results.mapValues(\.outputs)

@@ -1,4 +1,5 @@
 internal import CacheMap
+internal import ClusterModel
 internal import LLB
 internal import OCI
 internal import RemoteCache
@@ -74,10 +75,10 @@ extension Lineage {
     ///
     /// Remote caches store times, not generations. `created`, the result's time in Unix nanoseconds, is used for runs
     /// that have no time.
-    func current(in table: InvalidationTable, created: Int64?) -> Lineage? {
+    func current(in table: InvalidationTable, scope: CacheScope, created: Int64?) -> Lineage? {
         var runs = runs
         for index in runs.indices {
-            guard let generation = table[runs[index].key]?.generation else { continue }
+            guard let generation = table.newest(of: runs[index].key, in: scope)?.generation else { continue }
             guard (runs[index].id > Run.remote ? runs[index].id : created ?? 0) >= generation else { return nil }
             runs[index].generation = generation
         }

@@ -291,10 +291,12 @@ extension RemoteCacheExports {
                 views[last]?.wantedOutputs.insert(target.output)
             }
         }
+        let secret = await node.solver.secretVertices(of: build.id)
+        let used = Lineage(merging: order.compactMap { views[$0]?.result?.lineage })
         for id in order {
             guard let view = views[id], view.result == nil, !view.inputs.isEmpty, let key = view.key else { continue }
-            let found = await node.solver.record(of: key)
-            views[id]?.result = found?.result
+            let records = node.solver.readable(in: build.request.identity.scope, isSecret: secret.contains(id.digest))
+            views[id]?.result = await records.find(key, queriesAll: true, preferring: used)?.result
         }
         var imported: [VertexID: [Int: RemoteCacheImports.Offer]] = [:]
         for imports in build.imports {

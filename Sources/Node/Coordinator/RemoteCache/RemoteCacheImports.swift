@@ -68,6 +68,7 @@ actor RemoteCacheImports {
     private let loader: ImageLoader
     private let fetcher: LayerFetcher
     private let invalidations: any InvalidationProvider
+    private let scope: CacheScope
     private let progress: BuildProgress
     /// The caches of all backends, once they were read.
     private let caches = Promise<[Cache]>()
@@ -93,6 +94,7 @@ actor RemoteCacheImports {
         keys = build.keys
         (loader, fetcher, invalidations) = (node.exports.runner.loader, node.fetcher, node.solver.records.invalidations)
         progress = build.progress
+        scope = build.request.identity.scope
     }
 
     /// The vertices whose inputs need not be matched again while they have these keys.
@@ -141,7 +143,9 @@ actor RemoteCacheImports {
                 continue
             }
             let created = found.values.compactMap(\.created).max()
-            guard let current = match.lineage.current(in: invalidations.table, created: created) else { continue }
+            guard let current = match.lineage.current(in: invalidations.table, scope: scope, created: created) else {
+                continue
+            }
             (offers[wanted.id], lineages[wanted.id]) = (found, current)
             let hasInput = { (edge: LiveEdge) in
                 lookup.records(of: edge).contains { Self.offer($0, in: cache) != nil }

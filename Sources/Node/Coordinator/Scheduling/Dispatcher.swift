@@ -250,7 +250,8 @@ package final class Dispatcher: Sendable {
             return try await executor.executeInSpan(execution, observer(of: work))
         }
         let mountIDs = work.vertex.operation.cacheMounts.map(\.id)
-        return try await checkpoints.running(work.step.keyInBuild ?? work.assignment.key, mountIDs: mountIDs) {
+        let key = (work.step.keyInBuild ?? work.assignment.key).scoped(work.step.build.scope)
+        return try await checkpoints.running(key, mountIDs: mountIDs) {
             try await executor.executeInSpan(execution, observer(of: work))
         }
     }

@@ -21,26 +21,27 @@ extension SolverShell {
 
     private func buildVertices(of id: VertexID) -> [Solver.View] { Solver.View.buildVertices(of: id, in: solver) }
 
-    /// Looks a key up on all nodes, even if its holder's cache-map digest has not arrived yet.
-    func record(of key: CacheKey) async -> FoundRecord? { await records.find(key, queriesAll: true, accepts: nil) }
-
-    /// Accepts the valid records that derive from the same runs as the rest of the vertex's builds.
+    /// Accepts the records that derive from the same runs as the rest of the vertex's builds.
     private func filter(for id: VertexID) -> RecordIndex.Filter {
         { await self.admits($0, for: id) }
     }
 
     private func admits(_ record: FoundRecord, for id: VertexID) -> Bool {
-        records.isValid(record) && AssumedRuns(of: record, for: id, in: solver) != nil
+        AssumedRuns(of: record, for: id, in: solver) != nil
     }
 
     private func admits(_ runs: Lineage, for id: VertexID) -> Bool { AssumedRuns(of: runs, for: id, in: solver) != nil }
 
     func lookUp(_ id: VertexID, _ key: CacheKey) async {
+        guard let (scope, isSecret) = solver.access(of: id) else { return }
+        let records = readable(in: scope, isSecret: isSecret)
         let span = beginSpan("cache request: ", of: id)
         defer { span?.end() }
         // A peer may have just imported this result without its dependencies, which would run until its digest arrives.
         let queriesAll = hasFailedOver(id) || Solver.View.mightSkipSteps(id, in: solver)
-        if let record = await records.find(key, queriesAll: queriesAll, accepts: filter(for: id)) {
+        if let record = await records.find(
+            key, queriesAll: queriesAll, preferring: solver.assumedRun(of: id), accepts: filter(for: id))
+        {
             return handle(.lookedUp(id, key: key, record: record))
         }
         // A build without remote caches does not wait until those of another build are read.
@@ -76,14 +77,16 @@ extension SolverShell {
 
     /// Loads a result from one of the builds' remote caches.
     func load(_ id: VertexID, _ key: CacheKey) async {
-        guard let vertex = solver.vertex(id) else { return }
+        guard let vertex = solver.vertex(id), let (scope, isSecret) = solver.access(of: id) else { return }
         let span = beginSpan("load cache: ", of: id)
         defer { span?.end() }
         let broadcaster = broadcaster(of: id)
         let progress: OperationContext.Progress = { broadcaster.status($0) }
         let backend = Promise<String>()
+        let (records, accepts) = (readable(in: scope, isSecret: isSecret), filter(for: id))
         let record = try? await dispatcher.executor.importResult(
-            key, expected: offers[id]?.fetchSeconds ?? 0, progress, accepts: filter(for: id)
+            key.scoped(scope), expected: offers[id]?.fetchSeconds ?? 0, progress,
+            accepts: { records.admits($0) ? await accepts($0) : false }
         ) {
             [self] in
             await load(id, vertex, key, backend, progress)
@@ -99,6 +102,7 @@ extension SolverShell {
         _ id: VertexID, _ vertex: Vertex, _ key: CacheKey, _ backend: Promise<String>,
         _ progress: @escaping OperationContext.Progress
     ) async -> Executor.Loaded? {
+        guard let (scope, isSecret) = solver.access(of: id) else { return nil }
         for imports in owners(of: id).flatMap(\.1.imports) {
             let start = clock.elapsed
             let loaded = await imports.load(id, name: vertex.name, at: dialer.selfID, progress: progress)
@@ -107,7 +111,9 @@ extension SolverShell {
             await dispatcher.scheduler.downloaded(
                 bytes: loaded.bytes, seconds: (clock.elapsed - start) / .seconds(1))
             backend.fulfil(loaded.backend)
-            return await recorded(FoundRecord(canonicalKey: key, result: loaded.result), of: id, vertex)
+            var record = FoundRecord(canonicalKey: key, result: loaded.result, scope: scope)
+            if isSecret { record.result.lineage.markSecret() }
+            return await recorded(record, of: id, vertex)
         }
         return nil
     }
@@ -123,9 +129,9 @@ extension SolverShell {
                     guard let key = view.key, view.result == nil, !view.inputs.isEmpty else { return nil }
                     // A definition key stands for the files of particular runs; any other key is valid by itself.
                     let lineage = view.isKeyedByDefinition ? record.result.lineage : Lineage()
-                    return (FoundRecord(keyOnly: key, lineage: lineage), view.vertex.name)
+                    return (FoundRecord(keyOnly: key, lineage: lineage, scope: record.scope), view.vertex.name)
                 })
-            try await records.add(record, key: record.canonicalKey, aliases: [], cost: 0, name: vertex.name)
+            try await records.add(record, key: record.scopedKey, aliases: [], cost: 0, name: vertex.name)
             return (record, isRecorded: true)
         } catch {
             logger.warning("cannot record a result", metadata: ["error": "\(error)"])

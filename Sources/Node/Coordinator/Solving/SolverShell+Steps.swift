@@ -49,7 +49,7 @@ extension SolverShell {
         }
         let refreshes = vertex.metadata.ignoreCache
         work.step.refreshes = refreshes
-        let known = records.invalidations.table[assignment.key]
+        let known = records.invalidations.table.newest(of: assignment.key, in: build.scope)
         // Only a revocation can be newer than the build and still apply to its own results.
         let generationMin = refreshes && known?.holder != nil ? 0 : known?.generation ?? 0
         work.step.generation = max(generationMin, refreshes ? client.generation : 0)
@@ -60,7 +60,9 @@ extension SolverShell {
             } else {
                 await dispatcher.run(work)
             }
-        if refreshes, case .finished(_, let result, _) = outcome, let refresh = result.refresh(of: assignment.key) {
+        if refreshes, case .finished(_, let result, _) = outcome,
+            let refresh = result.refresh(of: assignment.key, in: build.scope)
+        {
             await records.invalidations.publish([refresh])
         }
         guard !Task.isCancelled else { return }
@@ -80,7 +82,9 @@ extension SolverShell {
         }
         handle(outcome)
         // A revocation may have arrived before the result.
-        if case .finished = outcome, let entry = records.invalidations.table[assignment.key], entry.holder == nil {
+        if case .finished = outcome,
+            let entry = records.invalidations.table.newest(of: assignment.key, in: build.scope), entry.holder == nil
+        {
             invalidated([entry])
         }
     }
@@ -103,7 +107,8 @@ extension SolverShell {
         else { return nil }
         work.step.keyInBuild = key
         guard client.traits.hasFailedOver else { return nil }
-        return await records.find(key, queriesAll: true) { [inputs = work.assignment.lineage] in
+        return await records.find(key, in: [work.step.build.scope], queriesAll: true) {
+            [inputs = work.assignment.lineage] in
             $0.result.lineage.agrees(with: inputs)
         }
     }

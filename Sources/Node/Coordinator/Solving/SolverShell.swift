@@ -1,3 +1,4 @@
+package import Authorization
 package import CacheMap
 package import Cluster
 package import ClusterCache
@@ -29,6 +30,7 @@ package actor SolverShell {
     let sources: any SourceResolver
     let dispatcher: Dispatcher
     let leases: LeaseRenewal
+    let policies: ScopePolicies
     private var isRenewingLeases = false
 
     var clock: any NodeClock { dispatcher.clock }
@@ -36,11 +38,15 @@ package actor SolverShell {
     var dialer: any PeerDialer { dispatcher.dialer }
     var logger: Logger { dispatcher.logger }
 
-    package init(dispatcher: Dispatcher, sources: any SourceResolver, leases: LeaseRenewal) {
+    package init(
+        dispatcher: Dispatcher, sources: any SourceResolver, leases: LeaseRenewal,
+        policies: ScopePolicies = ScopePolicies()
+    ) {
         (records, layers) = (dispatcher.executor.records, dispatcher.executor.layers)
         self.sources = sources
         self.dispatcher = dispatcher
         self.leases = leases
+        self.policies = policies
     }
 
     /// The numbers of live vertices and builds; both 0 when no build runs.
@@ -114,7 +120,10 @@ package actor SolverShell {
         guard clients[build] != nil else { throw CancellationError() }
         return try await withCheckedThrowingContinuation { continuation in
             waiting[build, default: [:]][edge, default: []].append(continuation)
-            handle(.requested(build: build, session: client.session?.id ?? build.rawValue, graph: graph, edges: [edge]))
+            handle(
+                .requested(
+                    build: build, session: client.session?.id ?? build.rawValue, graph: graph, edges: [edge],
+                    scope: client.identity.scope))
             handle(.expected(build: build, seconds))
             guard !unknown.isEmpty else { return }
             jobs.start { [dispatcher] in
@@ -129,12 +138,16 @@ package actor SolverShell {
     /// The result then survives the loss of the node that built it.
     func adopt(_ edge: Edge, for build: BuildID, name: String) async {
         guard let known = solver.completedRecord(edge.vertex, for: build) else { return }
-        let (record, key) = (known.record, known.record.canonicalKey)
-        guard records.local(key) == nil, record.result.outputs.layers.allSatisfy({ layers.contains($0.id) }) else {
-            return
-        }
+        let record = known.record
+        guard records.local(record.scopedKey) == nil,
+            record.result.outputs.layers.allSatisfy({ layers.contains($0.id) }),
+            readable(in: record.scope, isSecret: false).local(record.canonicalKey)?.result.outputs
+                != record.result.outputs
+        else { return }
         do {
-            try await records.add(record, key: key, aliases: known.aliases, cost: 0, name: name)
+            try await records.add(
+                record, key: record.scopedKey, aliases: known.aliases.map { $0.scoped(record.scope) }, cost: 0,
+                name: name)
         } catch {
             logger.warning("cannot record a result", metadata: ["error": "\(error)"])
         }
@@ -148,8 +161,13 @@ package actor SolverShell {
     /// The content digests of the inputs of a running build's vertices.
     func contentDigests(for build: BuildID) -> [Digest: [Int: Digest]] { solver.contentDigests(for: build) }
 
-    /// The result of a key in this node's own records; nil if there is none.
-    nonisolated func recorded(_ key: CacheKey) -> VertexResult? { records.local(key)?.result }
+    /// The vertices of a running build that declare a secret or an SSH agent, and their descendants.
+    func secretVertices(of build: BuildID) -> Set<Digest> { solver.secretVertices(of: build) }
+
+    /// Returns the records that a build in `scope` may read for a vertex.
+    nonisolated func readable(in scope: CacheScope, isSecret: Bool) -> ScopedRecords {
+        ScopedRecords(records, in: scope, policies: policies, isSecret: isSecret)
+    }
 
     /// The sessions that a step or export on another node may use; nil if none is left.
     package func session(of requester: Requester) -> (any StepSession)? {
@@ -223,7 +241,7 @@ package actor SolverShell {
             guard record.result.holders.contains(dialer.selfID) else { break }
             jobs.start(for: .current) { [records, logger] in
                 do {
-                    try await records.add(alias: alias, reads: record.reads, to: record.canonicalKey)
+                    try await records.add(alias: alias.scoped(record.scope), reads: record.reads, to: record.scopedKey)
                 } catch {
                     logger.error("cannot store an alias of a cache record", metadata: ["error": "\(error)"])
                 }
@@ -304,7 +322,7 @@ package actor SolverShell {
         do {
             let reader = SourceClients(
                 owner: try await owner(of: vertex, id: id, client), clients: session(of: id),
-                sessions: sessions(of: id), held: held)
+                sessions: sessions(of: id), held: held, scope: client.identity.scope)
             let identity = try await sources.identify(vertex, for: reader) { broadcaster.status($0) }
             handle(.sourceIdentified(id, identity.key, result: identity.result))
         } catch {

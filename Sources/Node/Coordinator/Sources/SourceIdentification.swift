@@ -160,7 +160,7 @@ struct SourceIdentification: SourceResolver {
         let key = CacheKeyDerivation.sourceKey(
             kind: "oci-layout",
             identity: [digest.description, platform.description, source.attrs["oci.layerlimit"] ?? ""])
-        if let record = records.local(key) {
+        if let record = records.local(key.scoped(reader.scope)) {
             for case let chain? in record.result.outputs {
                 await metadata.layouts.restoreBlobs(of: chain, from: blobs, progress: progress)
             }
@@ -174,7 +174,8 @@ struct SourceIdentification: SourceResolver {
         await metadata.layouts.restoreBlobs(of: chain, from: blobs, progress: progress)
         let result = VertexResult(outputs: [chain], holders: [dialer.selfID])
         try await records.add(
-            FoundRecord(canonicalKey: key, result: result), key: key, aliases: [], cost: 0, name: vertex.name)
+            FoundRecord(canonicalKey: key, result: result, scope: reader.scope), key: key.scoped(reader.scope),
+            aliases: [], cost: 0, name: vertex.name)
         return SourceIdentity(key: key, result: result)
     }
 
@@ -334,6 +335,8 @@ package struct SourceClients: Sendable {
     var sessions: [any StepSession] = []
     /// Pins the source's snapshot until the solver has it.
     let held: LayerPins
+    /// The scope of the builds that share the source.
+    var scope: CacheScope
 }
 
 /// The session that a source names is not open.

@@ -39,7 +39,7 @@ final class ClaimWaiter: Sendable {
             group.addTask { [self] in
                 defer { holderUpdates.finish() }
                 return .response(
-                    try await executor.claims.acquire(execution.key, rejecting: rejecting) { holder in
+                    try await executor.claims.acquire(execution.scopedKey, rejecting: rejecting) { holder in
                         self.currentHolder.withLock { $0 = holder }
                         holderUpdates.yield(holder)
                     })
@@ -81,7 +81,7 @@ final class ClaimWaiter: Sendable {
         defer { isStreaming.withLock { $0 = false } }
         do {
             if holder == dialer.selfID {
-                guard let run = executor.runs.run(of: execution.key) else { return false }
+                guard let run = executor.runs.run(of: execution.scopedKey) else { return false }
                 isStreaming.withLock { $0 = true }
                 return try await run.follow(.init(execution, observer)) != nil
             }

@@ -1,5 +1,6 @@
 internal import CacheMap
 internal import Cluster
+package import ClusterModel
 internal import Interfaces
 internal import Logging
 internal import Scheduler
@@ -175,14 +176,14 @@ package final class OrphanedRuns: Sendable {
     private let clock: any NodeClock
     private let orphanTimeout: Duration
     /// The steps that are kept, with the build that started each.
-    private let runs = Mutex<[(build: String, run: SharedRun, gracePeriod: Int)]>([])
+    private let runs = Mutex<[(build: BuildIdentity?, run: SharedRun, gracePeriod: Int)]>([])
 
     init(jobs: TaskRegistry, logger: Logger, clock: any NodeClock, orphanTimeout: Duration = orphanTimeout) {
         (self.jobs, self.logger, self.clock, self.orphanTimeout) = (jobs, logger, clock, orphanTimeout)
     }
 
     /// Keeps the run for `orphanTimeout`; `gracePeriod` is the number that `StepSubscribers` gave this wait.
-    func keep(_ run: SharedRun, _ gracePeriod: Int, step: String, of build: String = "") {
+    func keep(_ run: SharedRun, _ gracePeriod: Int, step: String, of build: BuildIdentity? = nil) {
         logger.info(
             "the coordinator of a step is unreachable; the step keeps running in case its build fails over",
             metadata: ["step": "\(step)", "seconds": "\(orphanTimeout.components.seconds)"])
@@ -198,7 +199,12 @@ package final class OrphanedRuns: Sendable {
     }
 
     /// Cancels the steps of a build unless another build has joined them; returns whether there were any.
-    package func stop(of build: String) -> Bool {
-        runs.withLock { $0.filter { $0.build == build } }.count { $0.run.gracePeriodExpired($0.gracePeriod) } > 0
+    ///
+    /// Only builds of `scope` and its descendants are affected.
+    package func stop(of build: String, within scope: CacheScope = .root) -> Bool {
+        let orphans = runs.withLock { runs in
+            runs.filter { $0.build.map { $0.id.rawValue == build && scope.contains($0.scope) } == true }
+        }
+        return orphans.count { $0.run.gracePeriodExpired($0.gracePeriod) } > 0
     }
 }

@@ -15,7 +15,7 @@ extension Executor {
     /// The maximum wait for the claim's holder, in addition to the expected download time.
     private static let claimTimeout = Duration.seconds(5)
 
-    /// Imports a step's result from a remote cache under the claim on its key; returns nil if no source has it.
+    /// Imports a step's result from a remote cache under the claim on its scoped key; returns nil if no source has it.
     ///
     /// One node may run a step while another imports it. The claim makes all nodes use the first result, so dependent
     /// steps have one key and run once. But an import that takes seconds does not wait for a run that takes minutes:

@@ -1,7 +1,7 @@
 package import CacheMap
 package import Cluster
 package import ClusterCache
-internal import ClusterModel
+package import ClusterModel
 internal import Foundation
 internal import Interfaces
 internal import LLB
@@ -109,7 +109,7 @@ package struct Executor: Sendable {
         var effect = state.handle(.started)
         while true {
             switch effect {
-            case .lookUp: effect = state.handle(.lookedUp(usable(records.local(execution.key), for: execution)))
+            case .lookUp: effect = state.handle(.lookedUp(usable(records.local(execution.scopedKey), for: execution)))
             case .claim(let rejected):
                 if case .exec = execution.operation.op { runner.warmUp() }
                 let response = try await Span.around("claim") {
@@ -120,7 +120,8 @@ package struct Executor: Sendable {
                 case .outcome(let outcome): effect = state.handle(.outcome(outcome))
                 }
             case .confirm(let holder):
-                effect = state.handle(.confirmed(usable(await confirm(execution.key, at: holder), for: execution)))
+                effect = state.handle(
+                    .confirmed(usable(await confirm(execution.scopedKey, at: holder), for: execution)))
             case .take(let record): return .finished(record, merged: true, moved: TransferredBytes(), seconds: 0)
             case .fail(let failure): return .failed(failure)
             case .runUnclaimed: return try await run(execution, observer)
@@ -144,10 +145,10 @@ package struct Executor: Sendable {
         let run = SharedRun(
             abandon: { [jobs] in jobs.cancel(name) },
             orphaned: {
-                [step = execution.name, build = execution.build.id, scope = BuildScope.current] run, gracePeriod in
-                BuildScope.$current.withValue(scope) { orphans.keep(run, gracePeriod, step: step, of: build.rawValue) }
+                [step = execution.name, build = execution.build, scope = BuildScope.current] run, gracePeriod in
+                BuildScope.$current.withValue(scope) { orphans.keep(run, gracePeriod, step: step, of: build) }
             })
-        runs.add(run, for: execution.key)
+        runs.add(run, for: execution.scopedKey)
         var shared = execution
         if shared.session != nil { shared.session = run.session }
         // Join before starting, because a run without followers is cancelled.
@@ -161,7 +162,7 @@ package struct Executor: Sendable {
     private func joined(
         _ execution: StepRequest, _ claim: GrantedClaim, _ observer: StepRequest.Observer
     ) async throws -> StepRequest.Outcome? {
-        guard let run = runs.run(of: execution.key) else { return nil }
+        guard let run = runs.run(of: execution.scopedKey) else { return nil }
         do {
             switch try await run.follow(.init(execution, observer)) {
             case .finished(let record, _, _, _) where usable(record, for: execution) != nil:
@@ -181,15 +182,15 @@ package struct Executor: Sendable {
     }
 
     private func perform(_ execution: StepRequest, _ granted: GrantedClaim, _ shared: SharedRun) async {
-        let renewal = ClaimRenewal(claims: claims, key: execution.key, run: shared, runs: runs) { record in
+        let renewal = ClaimRenewal(claims: claims, key: execution.scopedKey, run: shared, runs: runs) { record in
             for holder in record.result.holders {
-                if let known = usable(await confirm(execution.key, at: holder), for: execution) { return known }
+                if let known = usable(await confirm(execution.scopedKey, at: holder), for: execution) { return known }
             }
             return nil
         }
         let (result, kept) = await renewal.perform(under: granted) {
             // The step may have finished here between the coordinator's lookup and this grant.
-            guard let known = usable(records.local(execution.key), for: execution) else {
+            guard let known = usable(records.local(execution.scopedKey), for: execution) else {
                 return try await run(execution, shared.observer)
             }
             return .finished(known, merged: true, moved: TransferredBytes(), seconds: 0)
@@ -237,9 +238,10 @@ package struct Executor: Sendable {
         var execution = execution
         // Read the generation before the step reads anything, so that a later invalidation applies to this run too.
         if !execution.refreshes {
-            execution.generation = max(
-                execution.generation, records.invalidations.table[execution.key]?.generation ?? 0)
+            let newest = records.invalidations.table.newest(of: execution.key, in: execution.build.scope)
+            execution.generation = max(execution.generation, newest?.generation ?? 0)
         }
+        execution.secretUse = SecretUse(isMarked: execution.lineage.isSecret || execution.operation.usesSecrets)
         let lost = try await waiting.arriving(execution) {
             try await Span.around("fetch inputs") { try await runner.fetchInputs(of: &execution, in: held, observer) }
         }
@@ -269,27 +271,33 @@ package struct Executor: Sendable {
         // A record under the build-specific key is the build's own run from before a failover.
         guard execution.commonKey == nil else { return record }
         let generation = record.result.lineage[execution.key]?.generation ?? execution.generation
-        return generation >= execution.generation && records.isValid(record) ? record : nil
+        return generation >= execution.generation && records.isValid(record, in: execution.build.scope) ? record : nil
     }
 
     /// Stores the outputs of a run with their lineage, and announces them.
     func record(_ outputs: [LayerChain?], of execution: StepRequest, seconds: Double) async throws -> FoundRecord {
         let (key, now) = (execution.commonKey ?? execution.key, clock.unixNanoseconds)
+        let scope = execution.build.scope
         var lineage = execution.lineage
+        if execution.secretUse.isMarked { lineage.markSecret() }
         if let run = execution.operation.run(of: key, generation: execution.generation, endedAt: now) {
             lineage[key] = run
         }
         let result = VertexResult(
             outputs: Self.settingCreationTime(outputs, at: now), holders: [dialer.selfID], lineage: lineage)
-        let record = FoundRecord(canonicalKey: key, result: result, reads: execution.reads)
-        try await records.add(record, key: key, aliases: execution.aliases, cost: seconds, name: execution.name)
+        let record = FoundRecord(canonicalKey: key, result: result, reads: execution.reads, scope: scope)
+        try await records.add(
+            record, key: record.scopedKey, aliases: execution.aliases.map { $0.scoped(scope) }, cost: seconds,
+            name: execution.name)
         if key != execution.key {
             // Not an alias, which would lead to any current or later result of the common key, also on a replica's
             // target.
-            try await records.add(record, key: execution.key, aliases: [], cost: seconds, name: execution.name)
+            try await records.add(record, key: execution.scopedKey, aliases: [], cost: seconds, name: execution.name)
         }
         // The coordinator broadcasts it; if that has died, anti-entropy does.
-        if execution.refreshes, let refresh = result.refresh(of: key) { await records.invalidations.apply([refresh]) }
+        if execution.refreshes, let refresh = result.refresh(of: key, in: scope) {
+            await records.invalidations.apply([refresh])
+        }
         return record
     }
 
@@ -309,10 +317,11 @@ package struct Executor: Sendable {
 }
 
 extension VertexResult {
-    /// Returns the invalidation by which this result of `key` replaces all older ones; nil if the operation has no
-    /// runs.
-    package func refresh(of key: CacheKey) -> Invalidation? {
+    /// Returns the invalidation by which this result of `key` replaces all older ones for readers in `scope`.
+    ///
+    /// Nil if the operation has no runs.
+    package func refresh(of key: CacheKey, in scope: CacheScope) -> Invalidation? {
         guard let run = lineage[key], let holder = holders.first else { return nil }
-        return Invalidation(key: key, generation: run.generation, holder: holder)
+        return Invalidation(key: key.scoped(scope), generation: run.generation, holder: holder)
     }
 }

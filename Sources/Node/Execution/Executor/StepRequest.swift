@@ -17,6 +17,7 @@ package struct StepRequest: Sendable {
     package var operation: Pb_Op
     var resources: Pb_LinuxResources?
     package var name: String
+    /// The step's key, which is the same in all scopes, as are the aliases.
     package var key: CacheKey
     var aliases: [CacheKey]
     package var inputs: [Assignment.Input]
@@ -53,6 +54,11 @@ package struct StepRequest: Sendable {
     package var excludedNodes: [PeerID]?
     /// The requirements by which the coordinator chose this node.
     package var constraints = PlacementConstraints()
+    /// See `OperationContext.secretUse`; each run has its own.
+    var secretUse = SecretUse()
+
+    /// The key under which the step is claimed, shared and recorded.
+    var scopedKey: CacheKey { key.scoped(build.scope) }
 
     package init(
         requester: Requester, build: BuildIdentity, coordinator: PeerID, operation: Pb_Op,

@@ -1,3 +1,4 @@
+internal import CacheMap
 internal import CacheRecords
 internal import Cluster
 package import ClusterCache
@@ -130,7 +131,8 @@ package struct WorkerStepRunner: StepRunner {
         _ step: StepRequest, _ observer: StepRequest.Observer, _ share: StepResourceOptions
     ) async throws -> [LayerChain?] {
         try await fetcher.integrity.reading(
-            step.inputs.flatMap(\.chain.layers), for: [step.key, step.commonKey].compactMap(\.self),
+            step.inputs.flatMap(\.chain.layers),
+            for: [step.key, step.commonKey].compactMap { $0?.scoped(step.build.scope) },
             verifyingContextsOf: step.ignoresCache ? step.build.id : nil
         ) { try await operate(step, observer, share) }
     }
@@ -143,6 +145,7 @@ package struct WorkerStepRunner: StepRunner {
             session: execution.session, build: execution.build, log: observer.log,
             progress: observer.progress)
         context.ignoresCache = execution.refreshes
+        context.secretUse = execution.secretUse
         context.resetMounts = execution.resetMounts
         context.onFailure = execution.failedMounts?.handler
         context.diskLimit = await disk.stepLimit

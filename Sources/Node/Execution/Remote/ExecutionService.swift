@@ -52,7 +52,8 @@ package struct ExecutionService: Sendable {
                 return await stream.finish()
             }
         }
-        guard let run = executor.runs.run(of: CacheKey(try PeerMessage.digest(request.key))) else {
+        let key = CacheKey(try PeerMessage.digest(request.key)).scoped(try PeerMessage.scope(request.build.scope))
+        guard let run = executor.runs.run(of: key) else {
             try await stream.send(Peerbuild_Peer_V1_ExecuteEvent.with { $0.busy = true })
             return await stream.finish()
         }

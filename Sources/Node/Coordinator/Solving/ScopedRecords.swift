@@ -1,0 +1,58 @@
+internal import Authorization
+internal import CacheMap
+internal import ClusterCache
+internal import ClusterModel
+internal import Solver
+
+/// The cache records that a build may read for one vertex: those of its own scope and of its ancestors.
+///
+/// A result that was made with a secret stays in its scope, unless that scope shares such results. Both the vertex and
+/// the record decide whether it was: records of release 0.1.0 and imported ones have no marker, and the graph does not
+/// show what a step found in a cache mount.
+struct ScopedRecords: Sendable {
+    private let records: any RecordProvider
+    private let scope: CacheScope
+    private let policies: ScopePolicies
+    /// The scopes to search, nearest first.
+    private let scopes: [CacheScope]
+
+    /// `isSecret` says whether the vertex or one of its ancestors declares a secret or an SSH agent.
+    init(_ records: any RecordProvider, in scope: CacheScope, policies: ScopePolicies, isSecret: Bool) {
+        (self.records, self.scope, self.policies) = (records, scope, policies)
+        scopes = scope.readable.filter { !isSecret || $0 == scope || policies.sharesSecretResults(of: $0) }
+    }
+
+    /// Whether the build may use a record of one of its readable scopes.
+    func admits(_ record: FoundRecord) -> Bool {
+        let isSecret = record.result.lineage.isSecret || record.reads.isSecret
+        guard !isSecret || record.scope == scope || policies.sharesSecretResults(of: record.scope) else { return false }
+        return records.isValid(record, in: scope)
+    }
+
+    /// Returns this node's own record.
+    func local(_ key: CacheKey) -> FoundRecord? {
+        for scope in scopes {
+            guard var record = records.local(key.scoped(scope)) else { continue }
+            record.scope = scope
+            if admits(record) { return record }
+        }
+        return nil
+    }
+
+    /// Looks a key up in the cluster; see `RecordIndex.find`.
+    ///
+    /// Several scopes may hold different runs of the step. One that agrees with `runs` is preferred to a nearer one.
+    func find(
+        _ key: CacheKey, queriesAll: Bool, preferring runs: Lineage = Lineage(),
+        accepts: @escaping RecordIndex.Filter = { !$0.isKeyOnly }
+    ) async -> FoundRecord? {
+        if scopes.count > 1, runs[key] != nil {
+            let preferred = await find(key, queriesAll: queriesAll) { record in
+                guard !record.isKeyOnly, record.result.lineage.agrees(with: runs) else { return false }
+                return await accepts(record)
+            }
+            if let preferred { return preferred }
+        }
+        return await records.find(key, in: scopes, queriesAll: queriesAll) { admits($0) ? await accepts($0) : false }
+    }
+}
