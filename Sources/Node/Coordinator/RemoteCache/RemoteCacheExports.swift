@@ -1,3 +1,4 @@
+internal import CacheMap
 internal import Cluster
 internal import ClusterCache
 internal import ClusterModel
