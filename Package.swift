@@ -337,7 +337,9 @@ let package = Package(
         tests(
             "GarbageCollectionTests",
             ["CacheMap", "ClusterModel", "GarbageCollection", "GoFormats", "Interfaces", "OCI"]),
-        tests("GitSourceTests", ["GitSource", "HTTP", "Interfaces", "OCI", "RegistryFixtures", "Snapshots"]),
+        tests(
+            "GitSourceTests",
+            ["ClusterModel", "Files", "GitSource", "HTTP", "Interfaces", "OCI", "RegistryFixtures", "Snapshots"]),
         tests("GoFormatsTests", ["GoFormats"]),
         tests("GossipTests", ["ClusterKeys", "ClusterModel", "Gossip", "Simulation"]),
         tests("GRPCTransportTests", ["GRPCTransport", grpcCore]),

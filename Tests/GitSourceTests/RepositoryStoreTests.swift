@@ -1,3 +1,4 @@
+import ClusterModel
 import Foundation
 import Interfaces
 import Testing
@@ -20,7 +21,7 @@ import Testing
         _ work: @escaping @Sendable () async throws -> Void
     ) throws -> RepositoryStore.FetchRequest {
         RepositoryStore.FetchRequest(
-            remote: try GitRemote("https://h/r"), kind: "sha1",
+            remote: try GitRemote("https://h/r"), kind: "sha1", scope: .root,
             isPresent: { FileManager.default.fileExists(atPath: $0) },
             fetch: { path in
                 try await work()

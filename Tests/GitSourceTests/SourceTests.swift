@@ -1,3 +1,5 @@
+import ClusterModel
+import Files
 import Foundation
 import Interfaces
 import OCI
@@ -37,12 +39,14 @@ import Testing
         /// Returns the files of a source, by path.
         func files(
             _ repository: ServedRepository, _ fragment: String = "", _ attributes: [String: String] = [:],
-            session: Session = Session()
+            session: Session = Session(), scope: CacheScope = .root
         ) async throws -> [String: String] {
             let request = try GitRequest(
                 identifier: repository.identifier + fragment,
                 attributes: attributes.merging(["git.fullurl": repository.url]) { own, _ in own })
-            let context = OperationContext(session: session)
+            var build = BuildIdentity(id: BuildID("build"))
+            build.scope = scope
+            let context = OperationContext(session: session, build: build)
             let revision = try await source.resolve(request, context: context)
             let view = try snapshots.view(of: try await source.tree(request, revision, context: context))
             defer { view.release() }
@@ -100,6 +104,23 @@ import Testing
             #expect(repository.server.requests.count == requested)
             #expect(try await node.files(repository)["note"] == "second")
             #expect(await node.source.store.usage().count == 1)
+        }
+    }
+
+    @Test func `a commit that the remote no longer serves is not read from the repository of another scope`()
+        async throws
+    {
+        try await Self.with { node, repository in
+            let (owner, other) = (try #require(CacheScope("a")), try #require(CacheScope("b")))
+            let first = try repository.commit(["note": "first"])
+            let removed = try repository.commit(["note": "removed"])
+            #expect(try await node.files(repository, scope: owner)["note"] == "removed")
+            #expect(await node.source.store.usage().map(\.directory.scopePath) == ["a"])
+            try repository.git("reset", "--hard", first)
+            try repository.git("reflog", "expire", "--expire=now", "--all")
+            try repository.git("prune", "--expire=now")
+            await #expect(throws: GitError.self) { try await node.files(repository, "#" + removed, scope: other) }
+            #expect(try await node.files(repository, "#" + removed, scope: owner)["note"] == "removed")
         }
     }
 

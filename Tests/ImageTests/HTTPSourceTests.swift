@@ -1,3 +1,4 @@
+import ClusterModel
 import ContentStore
 import Foundation
 import Interfaces
@@ -208,6 +209,55 @@ import Testing
             }
             #expect(error?.description.hasPrefix("invalid response status 401 (Unauthorized)") == true)
         }
+    }
+
+    private static func context(in scope: String, token: String? = nil) throws -> OperationContext {
+        var build = BuildIdentity(id: BuildID("build"))
+        build.scope = try #require(CacheScope(scope))
+        let secrets = token.map { ["HTTP_AUTH_TOKEN_127.0.0.1": $0] } ?? [:]
+        return OperationContext(session: AuthenticatedSession(secrets: secrets), build: build)
+    }
+
+    @Test func `an ETag neither reveals nor replaces the download of another scope`() async throws {
+        try await Self.withSource { request in
+            let body = Array((request.header("Authorization") ?? "public").utf8)
+            return request.header("If-None-Match") == nil
+                ? LoopbackHTTPServer.Response(200, headers: [("ETag", "1")], body: body)
+                : LoopbackHTTPServer.Response(304)
+        } _: { server, _, source in
+            let clients: [(scope: String, token: String?)] = [
+                ("a/evil", "evil"), ("a", "a"), ("a/pr", nil), ("b", "b"), ("", nil), ("a", "a"),
+            ]
+            for (scope, token) in clients {
+                let file = try await source.resolve(
+                    "http://\(server.host)/file", attributes: try HTTPAttributes(attributes: [:]),
+                    context: try Self.context(in: scope, token: token))
+                #expect(file.digest == Digest.of((token.map { "Bearer " + $0 } ?? "public").utf8), "\(scope)")
+            }
+        }
+    }
+
+    @Test func `a checksum needs no request only if the scope or an ancestor has the public download`() async throws {
+        try await Self.withSource { _ in
+            Self.file
+        } _: { server, _, source in
+            let attributes = try HTTPAttributes(attributes: ["http.checksum": Digest.of("data".utf8).description])
+            for (scope, requests) in [("a", 1), ("a/pr", 1), ("b", 2), ("", 3), ("c", 3)] {
+                _ = try await source.resolve(
+                    "http://\(server.host)/file", attributes: attributes, context: try Self.context(in: scope))
+                #expect(server.requests.count == requests, "\(scope)")
+            }
+        }
+    }
+
+    @Test func `the validators of many scopes take a bounded number of files`() throws {
+        let directory = NSTemporaryDirectory() + "peerbuild-downloads-\(UUID().uuidString)"
+        defer { try? FileManager.default.removeItem(atPath: directory) }
+        let (cache, key) = (try HTTPSourceCache(directory: directory, entriesMax: 4), Digest.of([1]))
+        for number in 0..<20 {
+            try cache.store(HTTPSourceCache.Entry(digest: key), for: key, in: try #require(CacheScope("s\(number)")))
+        }
+        #expect(try FileManager.default.contentsOfDirectory(atPath: directory).count == 8)
     }
 
     /// A client with some secrets.

@@ -182,6 +182,7 @@ extension Node: LocalCache {
             usage.useCount = facts.uses
             usage.text = facts.text
             usage.isMutable = true
+            usage.scope = CacheScope(directory.scopePath) ?? .root
             usage.isInUse = isInUse
             // The layer shares the directory's files, which stay on the disk until both are removed.
             usage.parents = layer.map { [$0.hex] } ?? []

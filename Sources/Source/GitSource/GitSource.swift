@@ -223,7 +223,8 @@ package final class GitSource: Sendable {
             try await userInfo(request, context).use(in: scratch) { [store] program in
                 let program = program.logging(to: context)
                 let need = RepositoryStore.FetchRequest(
-                    remote: request.remote, kind: kind, isPresent: { GitFetch.has(revision.object, in: $0) },
+                    remote: request.remote, kind: kind, scope: context.scope,
+                    isPresent: { GitFetch.has(revision.object, in: $0) },
                     fetch: {
                         try await GitFetch(
                             program: program, remote: request.remote, object: revision.object, repository: $0

@@ -1,10 +1,11 @@
+internal import ClusterModel
 package import Files
 internal import Foundation
 internal import Interfaces
 internal import OCI
 internal import Tasks
 
-/// The node's cache of bare repositories, one per remote, so that fetches are incremental.
+/// The node's cache of bare repositories, one per remote and cache scope, so that fetches are incremental.
 ///
 /// One build at a time fetches into a repository, while any number may read it. Losing a repository costs only a fetch.
 package actor RepositoryStore {
@@ -20,6 +21,7 @@ package actor RepositoryStore {
         var remote: GitRemote
         /// A key that separates repositories of the same remote.
         var kind: String
+        var scope: CacheScope
         /// Whether a repository has the object.
         var isPresent: @Sendable (_ repository: String) -> Bool
         var fetch: @Sendable (_ repository: String) async throws -> Void
@@ -61,7 +63,8 @@ package actor RepositoryStore {
     func withRepository<Value: Sendable>(
         for need: FetchRequest, scratch: String, _ body: @Sendable (String) async throws -> Value
     ) async throws -> Value {
-        let name = Self.namePrefix + Digest.of((need.remote.shownURL + "\n" + need.kind).utf8).hex
+        let key = need.scope.storageKey(Digest.of((need.remote.shownURL + "\n" + need.kind).utf8))
+        let name = Self.namePrefix + key.hex
         uses[name, default: Use()].count += 1
         defer {
             uses[name]?.count -= 1
@@ -86,7 +89,10 @@ package actor RepositoryStore {
             try await need.fetch(own)
             return own
         }
-        defer { uses[name]?.fetch.take()?.fulfil(()) }
+        defer {
+            directory(name).setScope(path: need.scope.path)
+            uses[name]?.fetch.take()?.fulfil(())
+        }
         try Task.checkCancellation()
         if !need.isPresent(path) { try await need.fetch(path) }
         return path

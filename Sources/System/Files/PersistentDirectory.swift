@@ -15,6 +15,7 @@ package struct PersistentDirectory: Sendable {
     }
 
     private static let attribute = UserNamespace.attributePrefix + "use"
+    private static let scopeAttribute = UserNamespace.attributePrefix + "scope"
     private static let textBytesMax = 512
 
     package let path: String
@@ -28,6 +29,20 @@ package struct PersistentDirectory: Sendable {
         let kept = String(decoding: text.utf8.prefix(Self.textBytesMax), as: UTF8.self)
         let line = "\(known?.created ?? now) \(now) \((known?.uses ?? 0) + 1) \(kept)"
         try? ExtendedAttributes.set(Self.attribute, to: Array(line.utf8), at: path, shown: path)
+    }
+
+    /// The path of the cache scope that owns the directory; empty for the root scope.
+    ///
+    /// It serves accounting only. Access follows from the directory's name.
+    package var scopePath: String {
+        let bytes = try? ExtendedAttributes.value(of: Self.scopeAttribute, at: path, shown: path)
+        return String(decoding: bytes ?? [], as: UTF8.self)
+    }
+
+    /// Records the owner; a directory of the root scope gets no attribute.
+    package func setScope(path scope: String) {
+        guard !scope.isEmpty else { return }
+        try? ExtendedAttributes.set(Self.scopeAttribute, to: Array(scope.utf8), at: path, shown: path)
     }
 
     private var stored: Usage? {

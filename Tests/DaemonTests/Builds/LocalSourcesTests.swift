@@ -1,4 +1,5 @@
 import ClusterModel
+import Files
 import Foundation
 import Glibc
 import Interfaces
@@ -34,10 +35,11 @@ import Testing
     }
 
     private static func tree(
-        _ sources: LocalSources, _ session: DirectorySession, _ patterns: [String], name: String = "context"
+        _ sources: LocalSources, _ session: DirectorySession, _ patterns: [String], name: String = "context",
+        scope: CacheScope = .root
     ) async throws -> LayerChain {
         let request = DirectoryRequest(name: name, includePatterns: patterns)
-        return try await sources.tree(request, hint: name, session: session) { _ in }
+        return try await sources.tree(request, hint: name, session: session, scope: scope) { _ in }
     }
 
     private static func names(in tree: LayerChain, _ snapshots: SnapshotStore) throws -> Set<String> {
@@ -104,6 +106,21 @@ import Testing
             let large = try await Self.tree(sources, stranger, ["large"])
             #expect(try await Self.tree(sources, stranger, ["large"]) == large)
             #expect(stranger.syncs.last == Sync(found: ["large"], sent: []))
+        }
+    }
+
+    @Test(arguments: ["key", ""])
+    func `a kept context belongs to one scope`(sharedKey: String) async throws {
+        try await Self.with { sources, _, directory in
+            try Data(count: Int(LocalSources.keylessBytesMin)).write(to: URL(fileURLWithPath: directory + "/large"))
+            let (client, paths) = (Self.client(of: directory, sharedKey: sharedKey), ["", "a", "a/pr", "b"])
+            for expected in [Sync(found: [], sent: ["large"]), Sync(found: ["large"], sent: [])] {
+                for path in paths {
+                    _ = try await Self.tree(sources, client, ["large"], scope: try #require(CacheScope(path)))
+                    #expect(client.syncs.last == expected, "\(path)")
+                }
+            }
+            #expect(await sources.usage().map(\.directory.scopePath).sorted() == paths)
         }
     }
 

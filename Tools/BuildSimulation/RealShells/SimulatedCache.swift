@@ -62,6 +62,8 @@ extension SimulatedCache: RecordProvider {
 }
 
 extension SimulatedCache: SourceResolver {
+    func serving(_ build: BuildIdentity) -> Self { self }
+
     func authorize(_ graph: DefinitionGraph, session: (any ClientSession)?, progress: BuildProgress) {}
 
     func identify(

@@ -42,6 +42,9 @@ package struct OperationContext: Sendable {
 
     /// The entitlements that the operation may use.
     package var entitlements: Set<Entitlement> { build?.entitlements ?? [] }
+
+    /// The cache scope that the operation writes to.
+    package var scope: CacheScope { build?.scope ?? .root }
 }
 
 /// The limit of what one step may write to its node's disk.

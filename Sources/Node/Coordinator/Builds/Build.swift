@@ -58,7 +58,8 @@ final class Build: BuildHandle {
         self.onEnd = onEnd
         blobs = node.blobs.lease()
         debugSnapshots = DebugSnapshots(LayerPins(node.snapshots))
-        keys = VertexKeys(metadata: node.metadata, snapshots: node.snapshots, session: request.session)
+        keys = VertexKeys(
+            metadata: node.metadata.serving(request.identity), snapshots: node.snapshots, session: request.session)
         requests = RequestLog(
             RequestLog.Call(
                 frontend: request.frontend, attributes: request.attributes,
@@ -256,14 +257,15 @@ final class Build: BuildHandle {
             session = try await request.findSession(named.id)
             guard session != nil else { throw SourceSessionMissingError(source: source.identifier, session: named.id) }
         }
-        var resolved = try await node.metadata.resolve(
+        let metadata = node.metadata.serving(request.identity)
+        var resolved = try await metadata.resolve(
             source, platform: query.platform ?? .host, resolveMode: query.resolveMode, needsConfig: query.needsConfig,
             session: session
         ) { [progress] status in
             if let vertex { progress.status(of: vertex, status) }
         }
         if !query.needsConfig { resolved.config = [] }
-        try await node.metadata.addVerificationData(for: query, to: &resolved, session: session)
+        try await metadata.addVerificationData(for: query, to: &resolved, session: session)
         return resolved
     }
 

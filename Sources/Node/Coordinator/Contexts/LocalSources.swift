@@ -63,23 +63,24 @@ package actor LocalSources {
     ///
     /// The cached directory is shared only within a client's shared key. Clients without one, such as `buildctl`, share
     /// large directories with each other; their sync also samples file content, because two directories may have equal
-    /// metadata and still differ.
+    /// metadata and still differ. A client that imitates metadata can thus read or plant files, so a scope never uses
+    /// the directory of another one, not even of an ancestor.
     ///
     /// Each set of patterns has its own cached directory, so that builds with different patterns can run concurrently.
     /// A new one starts from the most recently used directory of the same source, so that after a changed `COPY` or
     /// ignored path only the missing files are sent. If there is none, it starts from a replica on another node;
     /// `waits` shows that wait.
     func tree(
-        _ request: DirectoryRequest, hint: String, session: any ClientSession,
+        _ request: DirectoryRequest, hint: String, session: any ClientSession, scope: CacheScope,
         waits: @escaping OperationContext.Progress = { _ in },
         progress: @escaping @Sendable (Int64) -> Void
     ) async throws -> LayerChain {
-        let source = Self.digest([request.name, hint, session.sharedKey])
+        let source = scope.storageKey(Self.digest([request.name, hint, session.sharedKey])).hex
         var patterns = [request.includePatterns, request.excludePatterns, request.followPaths]
         if let whole = request.contentPatterns { patterns.append(["listed"] + whole) }
-        let name = source + "-" + Self.digest(patterns.map { $0.joined(separator: "\n") })
+        let name = source + "-" + Self.digest(patterns.map { $0.joined(separator: "\n") }).hex
         guard !session.sharedKey.isEmpty else {
-            return try await keylessTree(request, name: name, session: session, progress: progress)
+            return try await keylessTree(request, name: name, session: session, scope: scope, progress: progress)
         }
         await lock(name)
         let directory = root + "/" + name
@@ -98,7 +99,7 @@ package actor LocalSources {
             }
             if let baseline { try CachedContext(path: directory).setBaseline(baseline) }
         }
-        let layer = try await receive(request, into: name, session: session, progress: progress)
+        let layer = try await receive(request, into: name, session: session, scope: scope, progress: progress)
         contextReplicator?.replicate(layer, of: replicaName, while: session)
         return LayerChain([layer])
     }
@@ -107,7 +108,7 @@ package actor LocalSources {
     ///
     /// Files that may be corrupt are transferred again.
     private func receive(
-        _ request: DirectoryRequest, into name: String, session: any ClientSession,
+        _ request: DirectoryRequest, into name: String, session: any ClientSession, scope: CacheScope,
         progress: @escaping @Sendable (Int64) -> Void
     ) async throws -> LayerDescriptor {
         let context = CachedContext(path: root + "/" + name)
@@ -119,6 +120,7 @@ package actor LocalSources {
             try context.clear()
             return nil
         }
+        PersistentDirectory(path: context.path).setScope(path: scope.path)
         if old == nil { directories[name]?.imported = nil }
         var layer = try await sync(request, into: name, session: session, progress: progress)
         guard layer.id != old?.id else { return layer }
@@ -173,7 +175,7 @@ package actor LocalSources {
     ///
     /// Of a small directory, only the layer is kept.
     private func keylessTree(
-        _ request: DirectoryRequest, name shared: String, session: any ClientSession,
+        _ request: DirectoryRequest, name shared: String, session: any ClientSession, scope: CacheScope,
         progress: @escaping @Sendable (Int64) -> Void
     ) async throws -> LayerChain {
         let free = (0..<Self.keylessMax).map { "\(Self.temporaryPrefix)\(shared)-\($0)" }
@@ -192,7 +194,7 @@ package actor LocalSources {
             }
         }
         try FileManager.default.createDirectory(atPath: directory, withIntermediateDirectories: true)
-        let layer = try await receive(request, into: name, session: session, progress: progress)
+        let layer = try await receive(request, into: name, session: session, scope: scope, progress: progress)
         if free != nil, let entries = try? snapshots.manifest(of: layer.id).entries {
             let isLarge = entries.count >= Self.keylessEntriesMin || layer.bytes >= Self.keylessBytesMin
             // A sync never removes extended attributes.
@@ -201,8 +203,8 @@ package actor LocalSources {
         return LayerChain([layer])
     }
 
-    private static func digest(_ parts: [String]) -> String {
-        Digest.of(Array(parts.joined(separator: "\u{0}").utf8)).hex
+    private static func digest(_ parts: [String]) -> Digest {
+        Digest.of(Array(parts.joined(separator: "\u{0}").utf8))
     }
 
     /// The most recently used directory of a source, with any patterns, that is not being synced.

@@ -205,7 +205,7 @@ struct ProvenanceWriter: Sendable {
         guard let source = vertex.source, source.imageName != nil || source.isHTTP || source.isGit,
             !source.identifier.hasPrefix("http://buildkit-session/"), Digest(inNameOf: source) == nil
         else { return nil }
-        let resolved = try? await node.metadata.resolve(
+        let resolved = try? await node.metadata.serving(build.request.identity).resolve(
             source, platform: vertex.platform ?? .host, resolveMode: "", needsConfig: false,
             session: build.request.session)
         if let commit = resolved?.commit { return .commit(commit.commit ?? commit.object) }

@@ -17,7 +17,7 @@ extension SolverShell {
     func run(_ assignment: Assignment) async {
         let id = assignment.vertex
         guard let vertex = solver.vertex(id), let client = owners(of: id).first?.1 else { return }
-        let pinned = await sources.pinned(vertex, key: assignment.key, session: client.session)
+        let pinned = await sources.serving(client.identity).pinned(vertex, key: assignment.key, session: client.session)
         // No build waits longer because it shares a step: the highest priority and the widest limit apply.
         let sharers = owners(of: id).map(\.1)
         var build = client.identity

@@ -109,7 +109,7 @@ package actor SolverShell {
         clients[build]?.resetMounts.formUnion(uncached.flatMap(\.operation.cacheMounts).map(\.id))
         if !uncached.isEmpty { clients[build]?.refreshes = true }
         client.progress.announce(graph)
-        try await sources.authorize(graph, session: client.session, progress: client.progress)
+        try await sources.serving(client.identity).authorize(graph, session: client.session, progress: client.progress)
         let (seconds, unknown) = await dispatcher.scheduler.expected(of: graph)
         guard clients[build] != nil else { throw CancellationError() }
         return try await withCheckedThrowingContinuation { continuation in
@@ -305,7 +305,9 @@ package actor SolverShell {
             let reader = SourceClients(
                 owner: try await owner(of: vertex, id: id, client), clients: session(of: id),
                 sessions: sessions(of: id), held: held)
-            let identity = try await sources.identify(vertex, for: reader) { broadcaster.status($0) }
+            let identity = try await sources.serving(client.identity).identify(vertex, for: reader) {
+                broadcaster.status($0)
+            }
             handle(.sourceIdentified(id, identity.key, result: identity.result))
         } catch {
             // A cancelled job reports nothing: the solver has dropped the vertex, or placed it anew.

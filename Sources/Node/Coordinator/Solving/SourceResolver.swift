@@ -1,4 +1,5 @@
 package import CacheMap
+package import ClusterModel
 package import Interfaces
 package import LLB
 package import OCI
@@ -6,6 +7,8 @@ package import Solver
 
 /// Resolves sources and computes content digests for the solver: `SourceIdentification`, or a simulated resolver.
 package protocol SourceResolver: Sendable {
+    /// Returns a resolver that keeps contexts, downloads and repositories in a build's cache scope.
+    func serving(_ build: BuildIdentity) -> Self
     /// Checks that the build's client may read the images and repositories of the graph.
     func authorize(_ graph: DefinitionGraph, session: (any ClientSession)?, progress: BuildProgress) async throws
     /// Resolves a source to its cache key.

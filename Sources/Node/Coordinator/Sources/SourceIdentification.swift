@@ -19,7 +19,7 @@ internal import Synchronization
 /// Directories, OCI layouts and downloads are read right away. Images are keyed by digest and pulled where they are
 /// needed.
 struct SourceIdentification: SourceResolver {
-    let metadata: SourceMetadata
+    var metadata: SourceMetadata
     let local: LocalSources
     let contents: ContentDigests
     let dialer: any PeerDialer
@@ -27,6 +27,14 @@ struct SourceIdentification: SourceResolver {
     let disk: GarbageCollector
     /// The most attempts if a snapshot is evicted right after it was created or found.
     private static let attemptsMax = 3
+
+    private var scope: CacheScope { metadata.build?.scope ?? .root }
+
+    func serving(_ build: BuildIdentity) -> SourceIdentification {
+        var copy = self
+        copy.metadata = metadata.serving(build)
+        return copy
+    }
 
     func digest(_ tree: Assignment.Input, _ selections: [ContentSelection]) async throws -> Digest {
         try await contents.digest(tree, selections)
@@ -95,7 +103,7 @@ struct SourceIdentification: SourceResolver {
         let received = Mutex<Int64>(0)
         let hint = attributes["local.sharedkeyhint"] ?? name
         let chain = try await pinnedSnapshot(for: reader, progress) { [request] in
-            try await local.tree(request, hint: hint, session: session, waits: progress) { bytes in
+            try await local.tree(request, hint: hint, session: session, scope: scope, waits: progress) { bytes in
                 received.withLock { $0 = bytes }
                 progress(ProgressStatus(label, action: "transferring", current: bytes))
             }
@@ -184,7 +192,8 @@ struct SourceIdentification: SourceResolver {
         let isUpload = source.identifier.hasPrefix("http://buildkit-session/")
         let file = try await metadata.downloads.resolve(
             source.identifier, attributes: try HTTPAttributes(attributes: source.attrs),
-            context: OperationContext(session: isUpload ? reader.owner : reader.clients, progress: progress),
+            context: OperationContext(
+                session: isUpload ? reader.owner : reader.clients, build: metadata.build, progress: progress),
             sessions: reader.sessions)
         let chain = try await pinnedSnapshot(for: reader, progress) { try await metadata.downloads.tree(of: file) }
         records.recordUse(of: chain, .regular, "http url \(source.identifier)")
@@ -280,9 +289,10 @@ extension SourceIdentification {
     ) async throws -> SourceIdentity {
         let found = try await metadata.repositories.identify(
             try GitRequest(identifier: source.identifier, attributes: source.attrs),
-            context: OperationContext(session: reader.clients, progress: progress), sessions: reader.sessions)
+            context: OperationContext(session: reader.clients, build: metadata.build, progress: progress),
+            sessions: reader.sessions)
         let key = try Self.key(of: found, source)
-        metadata.repositories.cache(found, as: "\(key)")
+        metadata.repositories.cache(found, as: "\(key.scoped(scope))")
         return SourceIdentity(key: key)
     }
 
@@ -297,8 +307,8 @@ extension SourceIdentification {
     private func pinned(
         _ vertex: Vertex, _ source: Pb_SourceOp, key: CacheKey, _ session: (any ClientSession)?
     ) async -> Vertex {
-        var revision = metadata.repositories.cachedRevision(as: "\(key)")
-        let context = OperationContext(session: session)
+        var revision = metadata.repositories.cachedRevision(as: "\(key.scoped(scope))")
+        let context = OperationContext(session: session, build: metadata.build)
         if revision == nil, let request = try? GitRequest(identifier: source.identifier, attributes: source.attrs),
             let found = try? await metadata.repositories.identify(request, context: context),
             (try? Self.key(of: found, source)) == key

@@ -1,3 +1,4 @@
+internal import ClusterModel
 internal import GitSource
 internal import ImageSource
 internal import Interfaces
@@ -12,6 +13,15 @@ struct SourceMetadata: Sendable {
     let layouts: OCILayoutSource
     let downloads: HTTPSource
     let repositories: GitSource
+    /// The build for which sources are read; set by `serving`.
+    var build: BuildIdentity?
+
+    /// Returns a copy that reads sources in a build's cache scope.
+    func serving(_ build: BuildIdentity) -> SourceMetadata {
+        var copy = self
+        copy.build = build
+        return copy
+    }
 
     func resolve(
         _ source: Pb_SourceOp, platform: Platform, resolveMode: String, needsConfig: Bool,
@@ -41,7 +51,7 @@ struct SourceMetadata: Sendable {
         case "http", "https":
             let file = try await downloads.preview(
                 source.identifier, attributes: try HTTPAttributes(attributes: source.attrs),
-                context: OperationContext(session: session, progress: progress))
+                context: OperationContext(session: session, build: build, progress: progress))
             var resolved = ResolvedSource(source: source, digest: file.digest, config: [])
             resolved.filename = file.filename
             resolved.modified = file.modified
@@ -57,7 +67,7 @@ struct SourceMetadata: Sendable {
         _ progress: @escaping OperationContext.Progress
     ) async throws -> ResolvedSource {
         let (request, revision) = try await revision(of: source, session, progress)
-        let context = OperationContext(session: session, progress: progress)
+        let context = OperationContext(session: session, build: build, progress: progress)
         var commit = ResolvedSource.Commit(ref: revision.ref, object: revision.object, commit: revision.commit)
         var resolved = ResolvedSource(source: source, digest: nil, config: [])
         if needsObjects {
@@ -76,7 +86,7 @@ struct SourceMetadata: Sendable {
     ) async throws -> (GitRequest, GitRevision) {
         let request = try GitRequest(identifier: source.identifier, attributes: source.attrs)
         if let bundle = request.bundle { _ = try await receiveBlob(bundle.identifier, of: source, session, progress) }
-        let context = OperationContext(session: session, progress: progress)
+        let context = OperationContext(session: session, build: build, progress: progress)
         return (request, try await repositories.resolve(request, context: context))
     }
 
@@ -125,7 +135,7 @@ struct SourceMetadata: Sendable {
             // So far a checksum in the definition was trusted; now the bytes are needed.
             let file = try await downloads.resolve(
                 source.identifier, attributes: try HTTPAttributes(attributes: source.attrs),
-                context: OperationContext(session: session))
+                context: OperationContext(session: session, build: build))
             resolved.digest = file.digest
             resolved.filename = file.filename
             resolved.modified = file.modified

@@ -122,18 +122,19 @@ package final class HTTPSource: Sendable {
         _ url: String, _ attributes: HTTPAttributes, _ context: OperationContext
     ) async throws -> HTTPSourceCache.Entry {
         let upload = Self.uploadPath(url)
-        let key = upload == nil ? HTTPSourceCache.key(url, attributes) : HTTPSourceCache.requestKey(url, attributes)
-        var known = cache.entry(for: key)
+        let requestKey = HTTPSourceCache.requestKey(url, attributes)
+        let key = upload == nil ? HTTPSourceCache.key(url, attributes) : requestKey
+        var known = cache.entry(for: key, in: context.scope)
         if let digest = known?.digest, try await !content.hasIntact(digest) { known = nil }
         if let upload {
             // The client can upload the content only once, but a build reads it several times.
             if let known { return known }
             let entry = HTTPSourceCache.Entry(digest: try await receive(upload, context: context))
-            try cache.store(entry, for: key)
+            try cache.store(entry, for: key, in: context.scope)
             return entry
         }
         // A public download that matches the checksum is reusable with any file name, mode or owner.
-        for entry in [known, cache.entry(for: HTTPSourceCache.requestKey(url, attributes))].compactMap(\.self)
+        for entry in [known, cache.entry(for: requestKey, in: context.scope)].compactMap(\.self)
         where entry.isPublic == true && entry.digest == attributes.checksum {
             if try await content.hasIntact(entry.digest) { return entry }
         }
@@ -148,8 +149,8 @@ package final class HTTPSource: Sendable {
             if let known, try await isUnchanged(known, request) { return known }
             var entry = try await download(request, known: known, context: context)
             entry.isPublic = authorization == nil
-            try cache.store(entry, for: key)
-            if entry.isPublic == true { try cache.store(entry, for: HTTPSourceCache.requestKey(url, attributes)) }
+            try cache.store(entry, for: key, in: context.scope)
+            if entry.isPublic == true { try cache.store(entry, for: requestKey, in: context.scope) }
             return entry
         } catch let failure as HTTPError {
             throw HTTPSourceError.unreachable(url, failure.description)

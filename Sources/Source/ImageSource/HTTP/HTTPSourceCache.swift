@@ -1,11 +1,15 @@
+internal import ClusterModel
+internal import Files
 internal import Foundation
+internal import Glibc
 internal import GoFormats
 internal import OCI
+internal import Synchronization
 
-/// The validators of past downloads, in one file per request.
+/// The validators of past downloads, in one file per request and cache scope.
 ///
 /// Losing an entry costs only a download.
-struct HTTPSourceCache: Sendable {
+final class HTTPSourceCache: Sendable {
     /// The digest and response headers of a download.
     struct Entry: Sendable, Hashable, Codable {
         var digest: Digest
@@ -25,8 +29,12 @@ struct HTTPSourceCache: Sendable {
     }
 
     private let directory: String
+    /// The number of files that a trim keeps; at most twice as many exist.
+    private let entriesMax: Int
+    private let stores = Atomic(0)
 
-    init(directory: String) throws {
+    init(directory: String, entriesMax: Int = 16_384) throws {
+        self.entriesMax = entriesMax
         try FileManager.default.createDirectory(atPath: directory, withIntermediateDirectories: true)
         self.directory = directory
     }
@@ -49,14 +57,31 @@ struct HTTPSourceCache: Sendable {
         return Digest.of(parts.joined(separator: "\n").utf8)
     }
 
-    func entry(for key: Digest) -> Entry? {
-        guard let data = FileManager.default.contents(atPath: path(key)) else { return nil }
-        return try? JSONDecoder().decode(Entry.self, from: data)
+    /// Returns the scope's own entry, or else the nearest ancestor's public one.
+    ///
+    /// A server may confirm an ETag without checking credentials, so that proves no access to a private download.
+    func entry(for key: Digest, in scope: CacheScope) -> Entry? {
+        for owner in scope.readable {
+            guard let data = FileManager.default.contents(atPath: path(key, owner)),
+                let entry = try? JSONDecoder().decode(Entry.self, from: data)
+            else { continue }
+            if owner == scope || entry.isPublic == true { return entry }
+        }
+        return nil
     }
 
-    func store(_ entry: Entry, for key: Digest) throws {
-        try JSONEncoder().encode(entry).write(to: URL(fileURLWithPath: path(key)), options: .atomic)
+    func store(_ entry: Entry, for key: Digest, in scope: CacheScope) throws {
+        if stores.add(1, ordering: .relaxed).oldValue.isMultiple(of: entriesMax) { trim() }
+        try JSONEncoder().encode(entry).write(to: URL(fileURLWithPath: path(key, scope)), options: .atomic)
     }
 
-    private func path(_ key: Digest) -> String { directory + "/" + key.hex }
+    /// Removes the oldest files beyond `entriesMax`.
+    private func trim() {
+        let paths = (DirectoryListing.names(directory) ?? []).map { directory + "/" + $0 }
+        guard paths.count > entriesMax else { return }
+        let dated = paths.map { (path: $0, time: stat.of($0)?.st_mtim.tv_sec ?? .max) }
+        for file in dated.sorted(by: { $0.time > $1.time }).dropFirst(entriesMax) { unlink(file.path) }
+    }
+
+    private func path(_ key: Digest, _ scope: CacheScope) -> String { directory + "/" + scope.storageKey(key).hex }
 }

@@ -1,12 +1,16 @@
+package import ClusterModel
 package import Interfaces
+package import OCI
 package import Transfer
 
 /// One step's use of one cache mount.
 package struct CacheMountUse: Sendable {
     /// The mount's `id`, for messages and settings.
     package let id: String
-    /// Derived from the ID and the initial content; equal on all nodes.
-    package let key: String
+    /// Derived from the ID and the initial content; equal on all nodes and in all scopes.
+    package let rootKey: Digest
+    /// The scope of the step.
+    package let scope: CacheScope
     /// False if the step mounts it read-only.
     package let writes: Bool
     /// Whether a new directory is seeded from a snapshot of the build, as with `from=`.
@@ -15,6 +19,9 @@ package struct CacheMountUse: Sendable {
     package let resetBy: String?
     /// The step's command and source files.
     package let sources: StepSources
+
+    /// The key of the mount in the step's scope.
+    package var key: String { scope.storageKey(rootKey).hex }
 }
 
 /// A `CacheMountSynchronizer`'s plan for a step, made before the step leases a directory.

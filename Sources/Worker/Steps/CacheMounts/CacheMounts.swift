@@ -89,10 +89,10 @@ final class CacheMounts: Sendable {
         self.state = Mutex(state)
     }
 
-    /// Returns the key of a mount; `initial` identifies the snapshot with its initial content.
-    static func key(of mount: Pb_Mount, initial: String?) -> String {
+    /// Returns the key of a mount in the root scope; `initial` identifies the snapshot with its initial content.
+    static func key(of mount: Pb_Mount, initial: String?) -> Digest {
         let origin = initial.map { "\($0) \(mount.selector)" } ?? ""
-        return Digest.of(Array("\(mount.cacheOpt.id)\0\(origin)".utf8)).hex
+        return Digest.of(Array("\(mount.cacheOpt.id)\0\(origin)".utf8))
     }
 
     func directory(at path: String) -> CacheMountDirectory {

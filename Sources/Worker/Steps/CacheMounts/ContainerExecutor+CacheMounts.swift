@@ -57,7 +57,7 @@ extension ContainerExecutor {
 
     /// Acquires each of a step's cache mounts once, in key order, which prevents deadlocks.
     func acquireCaches(_ request: inout Request) async throws {
-        var wanted: [String: [Int]] = [:]
+        var wanted: [Digest: [Int]] = [:]
         for (position, mount) in request.mounts.enumerated() where mount.mountType == .cache {
             guard mount.input < request.inputs.count else {
                 throw OperationError.invalid("mount \(mount.dest): input \(mount.input) is out of range")
@@ -68,14 +68,15 @@ extension ContainerExecutor {
         guard !wanted.isEmpty else { return }
         let (context, sources) = (request.context, sources(of: request))
         do {
-            for (key, positions) in wanted.sorted(by: { $0.key < $1.key }) {
+            for (key, positions) in wanted.sorted(by: { $0.key.hex < $1.key.hex }) {
                 let mounts = positions.map { request.mounts[$0] }
                 let (id, modes) = (mounts[0].cacheOpt.id, mounts.map(\.cacheOpt.sharing))
                 // Mounts with the same key get the strictest of their sharing modes.
                 let sharing = [Pb_CacheSharingOpt.locked, .private].first(where: modes.contains) ?? modes[0]
                 let isReset = context.ignoresCache || context.resetMounts.contains(id)
                 let use = CacheMountUse(
-                    id: id, key: key, writes: mounts.contains { !$0.readonly }, hasInitialContent: mounts[0].input >= 0,
+                    id: id, rootKey: key, scope: context.scope, writes: mounts.contains { !$0.readonly },
+                    hasInitialContent: mounts[0].input >= 0,
                     resetBy: isReset ? context.build?.id.rawValue : nil, sources: sources)
                 let held = try await acquire(use, sharing, at: positions[0], context)
                 request.heldCaches.append(held)
@@ -163,6 +164,7 @@ extension ContainerExecutor {
     private func populate(_ held: HeldCache, of request: Request) throws {
         let mount = request.mounts[held.position]
         try caches.populate(held.lease) { path in
+            defer { PersistentDirectory(path: path).setScope(path: held.use.scope.path) }
             guard mount.input >= 0 else { return }
             let view = try snapshots.view(of: request.inputs[Int(mount.input)])
             defer { view.release() }
