@@ -4,6 +4,18 @@ package import ClusterModel
 package struct ScopePolicy: Sendable, Hashable {
     /// Whether descendants may read what the scope's steps made with a secret or an SSH agent.
     package var sharesSecretResults = false
+    /// Conditions on the labels of the nodes that run its programs, each `KEY=VALUE` or `KEY!=VALUE`.
+    package var constraints: [String] = []
+    /// The entitlements that its builds may ask for; nil leaves that to other tables.
+    package var entitlements: Set<Entitlement>?
+    package var priorityMax: BuildPriority?
+    package var stepTimeout: Duration?
+    /// The most concurrent `RUN` steps of the scope and its descendants in the whole cluster.
+    package var slots: Int?
+    /// The most cache of the scope and its descendants on each node.
+    package var bytesMax: Int64?
+    /// The time without use after which its cache is removed; zero is never.
+    package var expiresAfter: Duration?
 
     package init() {}
 }

@@ -10,6 +10,8 @@ package struct BuildIdentity: Hashable, Sendable {
     package var scope = CacheScope.root
     /// The verified name of the client; empty if it was not authenticated.
     package var client = ""
+    /// The limit that its scope sets for each step and gateway container; nil for none.
+    package var stepTimeout: Duration?
 
     package init(id: BuildID, priority: BuildPriority = .normal, entitlements: Set<Entitlement> = []) {
         self.id = id

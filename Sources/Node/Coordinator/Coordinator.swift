@@ -37,6 +37,8 @@ package struct Coordinator: Sendable {
     /// Runs gateway containers next to the steps.
     let steps: ContainerExecutor
     let capabilities: LocalCapabilities
+    let usage: ScopeUsageCounters
+    let scopeSlots: ScopeSlots
     package let scheduler: SchedulerShell
     let disk: GarbageCollector
     let jobs: TaskRegistry
@@ -71,6 +73,7 @@ package struct Coordinator: Sendable {
         self.jobs = jobs
         (steps, disk) = (executing.runner.steps, executing.disk)
         capabilities = executing.runner.capabilities
+        (usage, scopeSlots) = (executing.counters.scopes, executing.executor.scopeSlots)
         makeCheckpointReplicator = {
             replicatesContexts
                 ? CheckpointReplicator(

@@ -60,6 +60,7 @@ struct PeerServer: Sendable {
         services.register(unary: .offer) { request, _ in try await coordinator.scheduler.serve(request) }
         services.register(unary: .times) { request, _ in try await coordinator.scheduler.serveTimes(request) }
         services.register(.claim) { try await executing.claimServer.serve($0, from: $1) }
+        services.register(.scopeSlots) { stream, _ in try await executing.executor.scopeSlots.serve(stream) }
         services.register(.execute) { stream, _ in try await execution.serve(stream) }
         services.register(.export) { stream, _ in try await exports.serve(stream) }
         services.register(.cachePush) { stream, _ in try await CachePush(exports).serve(stream) }

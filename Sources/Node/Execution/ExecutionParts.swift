@@ -97,7 +97,7 @@ package struct ExecutionParts: Sendable {
         runner = WorkerStepRunner(
             steps: steps, files: FileOperations(snapshots: snapshots), images: images, repositories: repositories,
             records: records, fetcher: fetcher, prefetcher: Prefetcher(fetcher, jobs: jobs), disk: disk,
-            health: health, capabilities: capabilities, dialer: cluster, logger: logger)
+            health: health, capabilities: capabilities, dialer: cluster, logger: logger, usage: counters.scopes)
         executor = Executor(
             runner: runner, layers: snapshots, records: records, slots: slots, claimServer: claimServer,
             dialer: cluster,

@@ -21,6 +21,8 @@ package struct PlacementConstraints: Hashable, Sendable {
     package var devices: [String] = []
     /// Whether the node has to give steps a network.
     package var needsNetwork = false
+    /// Whether the node has to support cache scopes.
+    package var needsScopes = false
     /// The coordinator, if no other node may run the vertex.
     package var coordinator: PeerID?
     /// Whether a node without slots may run the vertex: only for operations that run no program, at their coordinator.
@@ -134,6 +136,7 @@ package struct PlacementConstraints: Hashable, Sendable {
             unmet.append(.platform(platform))
         }
         if needsNetwork, node.capabilities.contains(.noStepNetwork) { unmet.append(.network) }
+        if needsScopes, !node.capabilities.contains(.scopes) { unmet.append(.scopes) }
         if node.slots == 0, !allowsZeroSlots { unmet.append(.slot) }
         return unmet
     }
@@ -147,6 +150,7 @@ private enum Requirement: Hashable {
     case device(String)
     case platform(Platform)
     case network
+    case scopes
     case slot
 
     var name: String {
@@ -157,6 +161,7 @@ private enum Requirement: Hashable {
         case .device(let name): "the device \(name)"
         case .platform(let platform): "the platform \(platform)"
         case .network: "a network"
+        case .scopes: "support for cache scopes"
         case .slot: "a slot"
         }
     }
@@ -172,6 +177,7 @@ private enum Requirement: Hashable {
             "is \(node.platforms?.first?.description ?? "another platform") without an emulator for "
                 + platform.architecture
         case .network: "gives steps no network"
+        case .scopes: "is too old for cache scopes"
         case .slot: "only coordinates (--slots 0)"
         }
     }
@@ -184,6 +190,7 @@ private enum Requirement: Hashable {
         case .device: "add a CDI specification of the device to /etc/cdi on a node"
         case .platform: "add a node of that platform, or register QEMU in binfmt_misc with flag F"
         case .network: "see the warnings of `peerbuild status` on those nodes, or build with --network none"
+        case .scopes: "upgrade the nodes"
         case .slot: "add a node with slots, or let steps wait for one with --placement-timeout"
         }
     }

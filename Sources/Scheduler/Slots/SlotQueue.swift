@@ -6,6 +6,8 @@ package import Solver
 /// - **Order.** Higher priority goes first, then a small build, then the build with fewer running steps. Equal builds
 ///   take turns; a long critical path gives a bounded lead (`DurationEstimate`), and within a round steps from peers go
 ///   first. One build's steps start by the length of their critical path, then in arrival order.
+/// - **Fair share.** Between priority and those rules, the team (top-level cache scope) with fewer running steps goes
+///   first, and equal teams take turns. So more builds or child scopes gain a team nothing.
 /// - **Spare slots.** A running step cannot be preempted. Instead, a small build gets a spare slot while a big build
 ///   has more slots than it, and any build gets one while a build of lower priority runs. A long step in a spare slot
 ///   takes over the next regular slot that becomes free. On a crowded node, a build that is known to be large gets no
@@ -69,8 +71,8 @@ package struct SlotQueue: Sendable {
     /// With this many builds on a node, builds that are known to be large leave the spare slots to small ones.
     private static let crowdedBuildsMin = 3
 
-    /// The lowest rank starts first.
-    private typealias Rank = (priority: Int, size: Int, running: Int, turn: Double, origin: Int, arrival: Int)
+    /// Within a priority and a team, the lowest rank starts first.
+    private typealias Rank = (size: Int, running: Int, turn: Double, origin: Int, arrival: Int)
 
     private struct Running: Sendable {
         var request: SlotRequest
@@ -91,6 +93,9 @@ package struct SlotQueue: Sendable {
     private var queuedEstimates = QueuedEstimates()
     private var running: [Ticket: Running] = [:]
     private var usageByBuild: [BuildID: BuildSlotUsage] = [:]
+    /// The running steps of each team, and the value of `starts` when its last one started.
+    private var teams: [String: (running: Int, lastStart: Int)] = [:]
+    private var starts = 0
     /// The builds with waiting steps.
     private var waitingBuilds: Set<BuildID> = []
     private var sparesTaken = 0
@@ -122,9 +127,12 @@ package struct SlotQueue: Sendable {
     package var waitingCount: Int { waiting.count }
 
     /// The builds that have running steps, each once, ordered by the start of their oldest step.
-    package var holders: [BuildID] {
+    package var holders: [BuildID] { holders(in: .root) }
+
+    /// Returns those of the `holders` that a client of this scope may see.
+    package func holders(in scope: CacheScope) -> [BuildID] {
         var seen: Set<BuildID> = []
-        let steps = running.sorted { ($0.value.since, $0.key) < ($1.value.since, $1.key) }
+        let steps = running.filter { scope.contains($0.value.request.scope) }.sorted { ($0.value.since, $0.key) < ($1.value.since, $1.key) }
         return steps.map(\.value.request.build).filter { seen.insert($0).inserted }
     }
 
@@ -216,6 +224,7 @@ package struct SlotQueue: Sendable {
             if usageByBuild[build]?.waiting.isEmpty == true { waitingBuilds.remove(build) }
         } else if let step = running.removeValue(forKey: ticket) {
             usageByBuild[step.request.build]?.add(running: -1, at: now)
+            teams[step.request.team]?.running -= 1
             if step.isSpare { freeSpareSlot(of: ticket) } else { takeOverSlot(at: now) }
         }
     }
@@ -236,6 +245,7 @@ package struct SlotQueue: Sendable {
     private mutating func forgetIdleBuilds(at now: MonotonicInstant) {
         if let sweptAt, now - sweptAt < Self.usageTTL { return }
         sweptAt = now
+        teams = teams.filter { $0.value.running > 0 }
         usageByBuild = usageByBuild.filter { !$0.value.isIdle || now - $0.value.countedAt < Self.usageTTL }
     }
 
@@ -293,6 +303,8 @@ package struct SlotQueue: Sendable {
         round = max(round, usageByBuild[request.build]?.turn ?? 0)
         usageByBuild[request.build]?.turn = round + 1
         usageByBuild[request.build]?.add(running: 1, at: now)
+        starts += 1
+        teams[request.team] = ((teams[request.team]?.running ?? 0) + 1, starts)
         return .grant(ticket, isSpare: isSpare)
     }
 
@@ -307,7 +319,7 @@ package struct SlotQueue: Sendable {
         {
             return []
         }
-        var found: [(ticket: Ticket, rank: Rank)] = []
+        var found: [(ticket: Ticket, share: (Int, Int, Int), rank: Rank)] = []
         found.reserveCapacity(waitingBuilds.count)
         for build in waitingBuilds {
             guard let usage = usageByBuild[build], let ticket = usage.waiting.first,
@@ -316,10 +328,12 @@ package struct SlotQueue: Sendable {
             if let slotHolders, !slotHolders.contains(where: { $0.yields(to: request, of: usage, at: now) }) {
                 continue
             }
-            found.append((ticket, rank(request, of: usage, arrival: arrival)))
+            let team = teams[request.team] ?? (running: 0, lastStart: 0)
+            let share = (-request.priority.rawValue, team.running, team.lastStart)
+            found.append((ticket, share, rank(request, of: usage, arrival: arrival)))
         }
         // Arrival numbers are unique, so the order of the set does not affect the result.
-        return found.sorted { $0.rank < $1.rank }.map(\.ticket)
+        return found.sorted { $0.share == $1.share ? $0.rank < $1.rank : $0.share < $1.share }.map(\.ticket)
     }
 
     private func rank(_ request: SlotRequest, of usage: BuildSlotUsage, arrival: Int) -> Rank {
@@ -327,7 +341,7 @@ package struct SlotQueue: Sendable {
         let lead = isSmall ? 0 : min(Self.leadMax, (request.estimate?.chainSeconds ?? 0) / Self.secondsPerTurn)
         let goesFirst = isSmall == (smallStreak < Self.smallStreakMax || !hasFreeSlot)
         return (
-            -request.priority.rawValue, goesFirst ? 0 : 1, usage.running, Double(usage.turn) - lead,
+            goesFirst ? 0 : 1, usage.running, Double(usage.turn) - lead,
             request.isFromPeer ? 0 : 1, arrival
         )
     }

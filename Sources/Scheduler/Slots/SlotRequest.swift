@@ -4,6 +4,7 @@ package import Solver
 /// A step's request for a slot, with everything that determines its rank.
 package struct SlotRequest: Hashable, Sendable {
     package var build: BuildID
+    package var scope = CacheScope.root
     /// Whether a peer sent the step.
     ///
     /// It then goes first among equals, which favours finishing work over starting it.
@@ -33,6 +34,9 @@ package struct SlotRequest: Hashable, Sendable {
         self.isExclusive = isExclusive
         self.estimate = estimate
     }
+
+    /// The top-level scope; empty for all builds without a scope.
+    var team: String { scope.components.first ?? "" }
 }
 
 /// The reason why a step is waiting for a slot.

@@ -12,6 +12,8 @@ package enum LimitViolation: Hashable, Sendable, CustomStringConvertible {
     case pids(Int64)
     /// The container exceeded the step timeout.
     case timeout(Duration)
+    /// The container exceeded the step timeout of its cache scope.
+    case scopeTimeout(Duration)
 
     /// The limit and the remedy.
     package var description: String {
@@ -27,6 +29,9 @@ package enum LimitViolation: Hashable, Sendable, CustomStringConvertible {
         case .pids(let count):
             "the step could not create a process or thread: it reached the PID limit of \(count); make it start fewer, "
                 + "or raise the node's --step-pids-limit"
+        case .scopeTimeout(let limit):
+            "the step ran longer than its scope's timeout of \(limit.components.seconds) s; "
+                + "if it does not hang, have an administrator raise step-timeout in the [scope] table"
         case .timeout(let limit):
             "the step ran longer than the timeout of \(limit.components.seconds) s; "
                 + "if it does not hang, raise the node's --step-timeout"

@@ -18,6 +18,8 @@ final class ResourceMonitor {
         /// Zero is no limit.
         var timeout: Duration
         var disk: DiskUsageMeter?
+        var scopeTimeout: Duration?
+        var reportCPUTime: (@Sendable (Duration) -> Void)?
     }
 
     /// The exit code of a process that was killed.
@@ -35,6 +37,7 @@ final class ResourceMonitor {
     private let start = SuspendingClock.now
     private var memoryDue: SuspendingClock.Instant
     private var diskDue: SuspendingClock.Instant
+    private var reportedCPUTime = Duration.zero
 
     init(_ subject: Subject) {
         self.subject = subject
@@ -57,6 +60,7 @@ final class ResourceMonitor {
         if now >= memoryDue {
             memoryDue = now + Self.memoryInterval
             checkMemory(code: 0)
+            reportCPUTime()
             subject.limiter.update(
                 subject.cgroup, unreclaimableBytes: memoryMonitor.unreclaimableBytes,
                 hasOwnMemoryLimit: subject.ownMemoryBytes != nil)
@@ -68,11 +72,15 @@ final class ResourceMonitor {
         if violation == nil, subject.timeout > .zero, start.duration(to: now) >= subject.timeout {
             violation = .timeout(subject.timeout)
         }
+        if violation == nil, let limit = subject.scopeTimeout, start.duration(to: now) >= limit {
+            violation = .scopeTimeout(limit)
+        }
         return violation != nil
     }
 
     /// Makes the last measurements after the container has exited by itself, while its cgroup exists.
     func finish(code: Int32, hasFailed: Bool) {
+        reportCPUTime()
         guard violation == nil else { return }
         if hasFailed { subject.endsAtOOMKill = true }
         checkMemory(code: code)
@@ -83,6 +91,15 @@ final class ResourceMonitor {
     /// Frees what a container that exceeded the disk limit wrote to cache mounts; its processes must have ended.
     func cleanUpCacheMounts() {
         if case .disk? = violation { subject.disk?.evictFromCacheMounts() }
+    }
+
+    /// Reports while the container runs, so that a step that is cancelled or killed counts too.
+    private func reportCPUTime() {
+        guard let report = subject.reportCPUTime, let used = subject.cgroup.cpuTime, used > reportedCPUTime else {
+            return
+        }
+        report(used - reportedCPUTime)
+        reportedCPUTime = used
     }
 
     private func checkMemory(code: Int32) {

@@ -1,3 +1,4 @@
+internal import ClusterModel
 internal import Files
 internal import Interfaces
 internal import Isolation
@@ -149,7 +150,8 @@ final class StepContainer {
         }
         return ResourceMonitor.Subject(
             cgroup: cgroup, limiter: executor.limiter, isNested: isNested, ownMemoryBytes: ownMemoryBytes,
-            endsAtOOMKill: !isInsecure, timeout: timeout, disk: disk)
+            endsAtOOMKill: !isInsecure, timeout: timeout, disk: disk,
+            scopeTimeout: request.context.build?.stepTimeout, reportCPUTime: request.context.reportCPUTime)
     }
 
     /// Starts to release the cgroup, bundle and network on a separate thread, so that a commit can run in parallel.

@@ -34,6 +34,7 @@ final class SimulatedRunner: StepRunner, @unchecked Sendable {
 
     var condition: NodeCondition { machine.refusesSteps ? .notReady : .healthy }
 
+    func restrict(_ build: inout BuildIdentity) {}
     func refreshCapabilities(for constraints: PlacementConstraints) {}
 
     func hasCredentials(for image: Reference, session: (any StepSession)?) async -> Bool { false }

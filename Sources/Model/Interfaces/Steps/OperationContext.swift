@@ -27,6 +27,8 @@ package struct OperationContext: Sendable {
     package var onFailure: FailureHandler?
     /// Nil for no limit.
     package var diskLimit: StepDiskLimit?
+    /// Receives the CPU time that a container has used since the last call; nil if nobody counts it.
+    package var reportCPUTime: (@Sendable (Duration) -> Void)?
     /// Marked from the start if the operation declares a secret or an SSH agent, or if an input was made with one.
     package var secretUse = SecretUse()
 

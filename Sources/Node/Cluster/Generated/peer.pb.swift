@@ -494,6 +494,23 @@ package nonisolated struct Peerbuild_Peer_V1_ClaimFinish: Sendable {
   package init() {}
 }
 
+/// Service "scopeSlots": grants one of a cache scope's slots with an empty message. It is held until the stream ends.
+package nonisolated struct Peerbuild_Peer_V1_ScopeSlotRequest: Sendable {
+  // SwiftProtobuf.Message conformance is added in an extension below. See the
+  // `Message` and `Message+*Additions` files in the SwiftProtobuf library for
+  // methods supported on all messages.
+
+  package var scope: String = String()
+
+  package var slots: UInt32 = 0
+
+  package var priority: Int32 = 0
+
+  package var unknownFields = SwiftProtobuf.UnknownStorage()
+
+  package init() {}
+}
+
 /// Service "offer": returns the peer's load and its cost of running a step on these layers.
 package nonisolated struct Peerbuild_Peer_V1_OfferRequest: Sendable {
   // SwiftProtobuf.Message conformance is added in an extension below. See the
@@ -665,6 +682,8 @@ package nonisolated struct Peerbuild_Peer_V1_Constraints: Sendable {
 
   package var needsNetwork: Bool = false
 
+  package var needsScopes: Bool = false
+
   package var unknownFields = SwiftProtobuf.UnknownStorage()
 
   package nonisolated struct Label: Sendable {
@@ -700,6 +719,9 @@ package nonisolated struct Peerbuild_Peer_V1_BuildIdentity: Sendable {
   package var priority: Int32 = 0
 
   package var entitlements: [String] = []
+
+  /// The limit of the scope for each step; 0 is none.
+  package var stepTimeoutSeconds: UInt32 = 0
 
   /// Empty for the root scope.
   package var scope: String = String()
@@ -3395,6 +3417,46 @@ nonisolated extension Peerbuild_Peer_V1_ClaimFinish: SwiftProtobuf.Message, Swif
   }
 }
 
+nonisolated extension Peerbuild_Peer_V1_ScopeSlotRequest: SwiftProtobuf.Message, SwiftProtobuf._MessageImplementationBase, SwiftProtobuf._ProtoNameProviding {
+  package static let protoMessageName: String = _protobuf_package + ".ScopeSlotRequest"
+  package static let _protobuf_nameMap = SwiftProtobuf._NameMap(bytecode: "\0\u{1}scope\0\u{1}slots\0\u{1}priority\0")
+
+  package mutating func decodeMessage<D: SwiftProtobuf.Decoder>(decoder: inout D) throws {
+    while let fieldNumber = try decoder.nextFieldNumber() {
+      // The use of inline closures is to circumvent an issue where the compiler
+      // allocates stack space for every case branch when no optimizations are
+      // enabled. https://github.com/apple/swift-protobuf/issues/1034
+      switch fieldNumber {
+      case 1: try { try decoder.decodeSingularStringField(value: &self.scope) }()
+      case 2: try { try decoder.decodeSingularUInt32Field(value: &self.slots) }()
+      case 3: try { try decoder.decodeSingularSInt32Field(value: &self.priority) }()
+      default: break
+      }
+    }
+  }
+
+  package func traverse<V: SwiftProtobuf.Visitor>(visitor: inout V) throws {
+    if !self.scope.isEmpty {
+      try visitor.visitSingularStringField(value: self.scope, fieldNumber: 1)
+    }
+    if self.slots != 0 {
+      try visitor.visitSingularUInt32Field(value: self.slots, fieldNumber: 2)
+    }
+    if self.priority != 0 {
+      try visitor.visitSingularSInt32Field(value: self.priority, fieldNumber: 3)
+    }
+    try unknownFields.traverse(visitor: &visitor)
+  }
+
+  package static func ==(lhs: Peerbuild_Peer_V1_ScopeSlotRequest, rhs: Peerbuild_Peer_V1_ScopeSlotRequest) -> Bool {
+    if lhs.scope != rhs.scope {return false}
+    if lhs.slots != rhs.slots {return false}
+    if lhs.priority != rhs.priority {return false}
+    if lhs.unknownFields != rhs.unknownFields {return false}
+    return true
+  }
+}
+
 nonisolated extension Peerbuild_Peer_V1_OfferRequest: SwiftProtobuf.Message, SwiftProtobuf._MessageImplementationBase, SwiftProtobuf._ProtoNameProviding {
   package static let protoMessageName: String = _protobuf_package + ".OfferRequest"
   package static let _protobuf_nameMap = SwiftProtobuf._NameMap(bytecode: "\0\u{1}layers\0\u{1}primary\0\u{2}D\u{1}build\0\u{1}priority\0\u{2}\u{1d}estimate\0")
@@ -3674,7 +3736,7 @@ nonisolated extension Peerbuild_Peer_V1_Input: SwiftProtobuf.Message, SwiftProto
 
 nonisolated extension Peerbuild_Peer_V1_Constraints: SwiftProtobuf.Message, SwiftProtobuf._MessageImplementationBase, SwiftProtobuf._ProtoNameProviding {
   package static let protoMessageName: String = _protobuf_package + ".Constraints"
-  package static let _protobuf_nameMap = SwiftProtobuf._NameMap(bytecode: "\0\u{1}platform\0\u{3}native_only\0\u{1}entitlements\0\u{1}labels\0\u{1}devices\0\u{3}needs_network\0")
+  package static let _protobuf_nameMap = SwiftProtobuf._NameMap(bytecode: "\0\u{1}platform\0\u{3}native_only\0\u{1}entitlements\0\u{1}labels\0\u{1}devices\0\u{3}needs_network\0\u{4}\u{e}needs_scopes\0")
 
   package mutating func decodeMessage<D: SwiftProtobuf.Decoder>(decoder: inout D) throws {
     while let fieldNumber = try decoder.nextFieldNumber() {
@@ -3688,6 +3750,7 @@ nonisolated extension Peerbuild_Peer_V1_Constraints: SwiftProtobuf.Message, Swif
       case 4: try { try decoder.decodeRepeatedMessageField(value: &self.labels) }()
       case 5: try { try decoder.decodeRepeatedStringField(value: &self.devices) }()
       case 6: try { try decoder.decodeSingularBoolField(value: &self.needsNetwork) }()
+      case 20: try { try decoder.decodeSingularBoolField(value: &self.needsScopes) }()
       default: break
       }
     }
@@ -3712,6 +3775,9 @@ nonisolated extension Peerbuild_Peer_V1_Constraints: SwiftProtobuf.Message, Swif
     if self.needsNetwork != false {
       try visitor.visitSingularBoolField(value: self.needsNetwork, fieldNumber: 6)
     }
+    if self.needsScopes != false {
+      try visitor.visitSingularBoolField(value: self.needsScopes, fieldNumber: 20)
+    }
     try unknownFields.traverse(visitor: &visitor)
   }
 
@@ -3722,6 +3788,7 @@ nonisolated extension Peerbuild_Peer_V1_Constraints: SwiftProtobuf.Message, Swif
     if lhs.labels != rhs.labels {return false}
     if lhs.devices != rhs.devices {return false}
     if lhs.needsNetwork != rhs.needsNetwork {return false}
+    if lhs.needsScopes != rhs.needsScopes {return false}
     if lhs.unknownFields != rhs.unknownFields {return false}
     return true
   }
@@ -3769,7 +3836,7 @@ nonisolated extension Peerbuild_Peer_V1_Constraints.Label: SwiftProtobuf.Message
 
 nonisolated extension Peerbuild_Peer_V1_BuildIdentity: SwiftProtobuf.Message, SwiftProtobuf._MessageImplementationBase, SwiftProtobuf._ProtoNameProviding {
   package static let protoMessageName: String = _protobuf_package + ".BuildIdentity"
-  package static let _protobuf_nameMap = SwiftProtobuf._NameMap(bytecode: "\0\u{1}id\0\u{1}priority\0\u{1}entitlements\0\u{1}scope\0\u{1}client\0")
+  package static let _protobuf_nameMap = SwiftProtobuf._NameMap(bytecode: "\0\u{1}id\0\u{1}priority\0\u{1}entitlements\0\u{1}scope\0\u{1}client\0\u{4}\u{19}step_timeout_seconds\0")
 
   package mutating func decodeMessage<D: SwiftProtobuf.Decoder>(decoder: inout D) throws {
     while let fieldNumber = try decoder.nextFieldNumber() {
@@ -3782,6 +3849,7 @@ nonisolated extension Peerbuild_Peer_V1_BuildIdentity: SwiftProtobuf.Message, Sw
       case 3: try { try decoder.decodeRepeatedStringField(value: &self.entitlements) }()
       case 4: try { try decoder.decodeSingularStringField(value: &self.scope) }()
       case 5: try { try decoder.decodeSingularStringField(value: &self.client) }()
+      case 30: try { try decoder.decodeSingularUInt32Field(value: &self.stepTimeoutSeconds) }()
       default: break
       }
     }
@@ -3803,6 +3871,9 @@ nonisolated extension Peerbuild_Peer_V1_BuildIdentity: SwiftProtobuf.Message, Sw
     if !self.client.isEmpty {
       try visitor.visitSingularStringField(value: self.client, fieldNumber: 5)
     }
+    if self.stepTimeoutSeconds != 0 {
+      try visitor.visitSingularUInt32Field(value: self.stepTimeoutSeconds, fieldNumber: 30)
+    }
     try unknownFields.traverse(visitor: &visitor)
   }
 
@@ -3810,6 +3881,7 @@ nonisolated extension Peerbuild_Peer_V1_BuildIdentity: SwiftProtobuf.Message, Sw
     if lhs.id != rhs.id {return false}
     if lhs.priority != rhs.priority {return false}
     if lhs.entitlements != rhs.entitlements {return false}
+    if lhs.stepTimeoutSeconds != rhs.stepTimeoutSeconds {return false}
     if lhs.scope != rhs.scope {return false}
     if lhs.client != rhs.client {return false}
     if lhs.unknownFields != rhs.unknownFields {return false}

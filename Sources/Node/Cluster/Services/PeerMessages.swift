@@ -270,6 +270,7 @@ package enum PeerMessage {
         message.priority = Int32(identity.priority.rawValue)
         message.entitlements = identity.entitlements.map(\.rawValue).sorted()
         (message.scope, message.client) = (identity.scope.path, identity.client)
+        message.stepTimeoutSeconds = UInt32(clamping: identity.stepTimeout?.components.seconds ?? 0)
         return message
     }
 
@@ -278,6 +279,7 @@ package enum PeerMessage {
             id: BuildID(message.id), priority: BuildPriority(code: message.priority),
             entitlements: Set(message.entitlements.map { Entitlement($0) }))
         (identity.scope, identity.client) = (try scope(message.scope), message.client)
+        if message.stepTimeoutSeconds > 0 { identity.stepTimeout = .seconds(message.stepTimeoutSeconds) }
         return identity
     }
 

@@ -51,6 +51,8 @@ extension PeerService {
     package static let times = Self("times")
     /// Grants the right to execute a cache key.
     package static let claim = Self("claim")
+    /// Grants the slots of a cache scope.
+    package static let scopeSlots = Self("scopeSlots")
     /// Runs a step.
     package static let execute = Self("execute", delaysDrain: true, pinsBlobs: true)
     /// Exports a result from the node that holds it.

@@ -1,3 +1,4 @@
+internal import Authorization
 internal import Cluster
 internal import ClusterCache
 internal import ClusterModel
@@ -11,17 +12,29 @@ internal import Worker
 ///
 /// They run on the coordinator, wherever their mounts were built.
 extension Build {
+    private static let scopeSlotTimeout = Duration.seconds(60)
+
     func newContainer(_ wanted: ContainerRequest) async throws -> any BuildContainer {
-        try await untilStopped { [self] in
+        // The build's entitlements were checked when it began.
+        if let denial = node.capabilities.denial(ofProgramIn: request.identity.scope, using: []) {
+            throw BuildError("gateway containers run on the build's coordinator, but \(denial); connect to such a node")
+        }
+        return try await untilStopped { [self] in
+            // A container has no vertex that could show a long wait.
+            let slots = try await node.scopeSlots.acquire(
+                scopeLimits.slots, priority: request.identity.priority, timeout: Self.scopeSlotTimeout)
             let held = LayerPins(node.snapshots)
-            do { return try await openContainer(wanted, in: held) } catch {
+            do { return try await openContainer(wanted, in: held, slots) } catch {
                 held.release()
+                await slots.release()
                 throw error
             }
         }
     }
 
-    private func openContainer(_ wanted: ContainerRequest, in held: LayerPins) async throws -> GatewayContainer {
+    private func openContainer(
+        _ wanted: ContainerRequest, in held: LayerPins, _ slots: ScopeSlots.Held
+    ) async throws -> GatewayContainer {
         var trees: [LayerChain?] = []
         for mount in wanted.mounts {
             switch mount.tree {
@@ -38,8 +51,10 @@ extension Build {
         }
         var context = OperationContext(session: request.session, build: identity)
         context.diskLimit = await node.disk.stepLimit
+        context.reportCPUTime = node.usage.cpuCounter(of: identity.scope)
         let container = try await node.steps.openContainer(wanted, trees: trees, context: context) {
-            [containers] container in
+            [containers, jobs = node.jobs] container in
+            jobs.start { await slots.release() }
             held.release()
             containers.remove(container)
         }

@@ -1,3 +1,4 @@
+internal import Authorization
 internal import Cluster
 internal import ClusterCache
 internal import ClusterModel
@@ -66,6 +67,7 @@ final class Build: BuildHandle {
     }
 
     var id: BuildID { request.identity.id }
+    var scopeLimits: ScopeLimits { ScopeLimits(of: request.identity.scope, in: node.capabilities.scopes) }
 
     // MARK: Remote caches
 
@@ -104,6 +106,9 @@ final class Build: BuildHandle {
                 let name = exec.requiredEntitlements.first(where: { !request.identity.entitlements.contains($0) })
             else { continue }
             throw BuildError("failed to load LLB: \(name) is not allowed; \(vertex.name) needs --allow \(name)")
+        }
+        if let denial = scopeLimits.denial(of: graph.vertices.flatMap(\.operation.exec.scopeEntitlements)) {
+            throw BuildError("failed to load LLB: \(denial)")
         }
         progress.announce(graph)
         let number = count.add(1, ordering: .relaxed).newValue

@@ -1,3 +1,6 @@
+internal import Gossip
+internal import Execution
+internal import Authorization
 internal import Cluster
 internal import ClusterCache
 internal import ClusterModel
@@ -60,6 +63,8 @@ package final class BuildController: BuildBackend {
     /// - Throws: `BuildError` if no node allows one of its entitlements, its reference is in use, an option is invalid,
     ///   or the node is stopping or has too many builds.
     package func beginBuild(_ request: BuildRequest) async throws -> any BuildHandle {
+        var request = request
+        let scopeLimits = try admit(&request.identity)
         // Devices need only the client's consent.
         for name in request.identity.entitlements.sorted()
         where !name.isDevice && !coordinator.scheduler.isAllowed(name) {
@@ -70,7 +75,8 @@ package final class BuildController: BuildBackend {
         }
         _ = try ProvenanceWriter.options(of: request)
         _ = try SBOMScan.request(request.attributes)
-        let limits = try BuildLimits(options: request.attributes)
+        var limits = try BuildLimits(options: request.attributes)
+        limits.scope = scopeLimits
         let build = Build(request, node: coordinator) { [weak self] build in self?.ended(build) }
         if build.isShown, let link = try? await observer.outcome?.get().link(to: request.reference) {
             build.progress.keep(link: link)
@@ -99,6 +105,20 @@ package final class BuildController: BuildBackend {
                 crashes: crashes(of: build)))
         if let timeout = limits.timeout { stop(build, after: timeout) }
         return build
+    }
+
+    /// Checks a build against its cache scope, and applies and returns the scope's limits.
+    private func admit(_ identity: inout BuildIdentity) throws(BuildError) -> ScopeLimits {
+        let old = identity.scope.isRoot ? [] : coordinator.scheduler.peersWithoutScopes
+        if let first = old.first {
+            throw BuildError(
+                "cannot build in scope \(identity.scope): node \(first.name) (version \(first.version)) is too old to "
+                    + "keep cache scopes apart; upgrade or stop all such nodes (\(old.count))")
+        }
+        let limits = ScopeLimits(of: identity.scope, in: coordinator.capabilities.scopes)
+        if let denial = limits.denial(of: identity) { throw BuildError(denial) }
+        limits.restrict(&identity)
+        return limits
     }
 
     private func crashes(of build: Build) -> StepCrashes {
@@ -138,6 +158,7 @@ package final class BuildController: BuildBackend {
         guard !build.request.isInternal else { return }
         let report = report(of: build)
         let cached = build.progress.view(reference: report.reference, coordinator: name).cached
+        coordinator.usage.add(ScopeUsage(cacheHits: UInt64(cached)), to: build.request.identity.scope)
         coordinator.solver.records.meters.update { meters in
             meters.stepsSavedByCache += UInt64(cached)
             meters.stepsSavedByDeduplication += UInt64(report.vertices.count { $0.outcome == .merged })

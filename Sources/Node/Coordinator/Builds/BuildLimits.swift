@@ -1,3 +1,4 @@
+internal import Authorization
 internal import GoFormats
 internal import Interfaces
 internal import Scheduler
@@ -11,6 +12,8 @@ struct BuildLimits: Hashable, Sendable {
     var labels: [LabelConstraint] = []
     /// The time after which the build fails; nil for no limit.
     var timeout: Duration?
+    /// The limits that the operator has set for the build's cache scope.
+    var scope = ScopeLimits()
 
     init() {}
 

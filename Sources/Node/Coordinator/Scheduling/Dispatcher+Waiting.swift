@@ -1,3 +1,5 @@
+internal import ClusterCache
+internal import Authorization
 internal import ClusterModel
 internal import Execution
 internal import Gossip
@@ -31,9 +33,22 @@ extension Dispatcher {
         case timedOut
     }
 
+    /// Runs `body` once a `RUN` step has the slots of its cache scope.
+    ///
+    /// This wait comes before admission, so that a scope at its limit takes no capacity from others.
+    func inScopeSlots<T>(_ work: Work, _ body: () async throws -> T) async throws -> T {
+        guard case .exec = work.vertex.operation.op, !work.scopeLimits.slots.isEmpty else { return try await body() }
+        let held = try await executor.scopeSlots.acquire(work.scopeLimits.slots, priority: work.step.build.priority) {
+            [broadcaster = work.broadcaster] in broadcaster.status($0)
+        }
+        defer { jobs.start { await held.release() } }
+        return try await body()
+    }
+
     /// Runs `body` once the work is admitted; throws `CancellationError` if the task is cancelled before.
     func admitting<T: Sendable>(_ work: Work, _ body: @Sendable () async -> T) async throws -> T {
         var request = SlotRequest(build: work.parallelism.build, priority: work.step.build.priority)
+        request.scope = work.step.build.scope
         // Only `RUN` steps count against the build's limit.
         if case .exec = work.vertex.operation.op {
             request.stepsMax = work.parallelism.stepsMax

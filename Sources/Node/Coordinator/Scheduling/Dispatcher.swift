@@ -1,3 +1,4 @@
+internal import Authorization
 internal import CacheMap
 package import Cluster
 internal import ClusterCache
@@ -38,6 +39,8 @@ package final class Dispatcher: Sendable {
         var antiAffinity: Set<String> = []
         /// The label constraints of each build that shares it.
         var buildLabels: [[LabelConstraint]] = []
+        /// The limits of its cache scope.
+        var scopeLimits = ScopeLimits()
         /// Replicates the step's result if it runs on this node.
         var checkpoints: CheckpointReplicator?
         /// The crash counters of all builds that share it.
@@ -100,7 +103,9 @@ package final class Dispatcher: Sendable {
         )
         activity.expectedSeconds = await scheduler.expectedSeconds(of: work.vertex.name)
         work.broadcaster.updateActivity { $0 = activity }
-        do { return try await admitting(work) { await self.dispatch(work) } } catch {
+        do {
+            return try await inScopeSlots(work) { try await admitting(work) { await self.dispatch(work) } }
+        } catch {
             return .failed(work.id, VertexFailure("\(error)"))
         }
     }
@@ -344,12 +349,14 @@ extension Dispatcher {
             work.assignment.requiresOptionalDevices && !hasSecrets && !dialer.livePeers.isEmpty
         var own = try PlacementConstraints(
             of: operation, granted: work.step.build.entitlements, requiresOptionalDevices: requiresOptionalDevices)
+        own.needsScopes = !work.step.build.scope.isRoot
+        let scopeLabels = work.scopeLimits.constraints.compactMap { LabelConstraint(flag: $0) }
         // Builds that share a vertex share its result, so the constraints of any one of them will do.
         func withBuildLabels(_ base: PlacementConstraints) -> [PlacementConstraints] {
             var seen: Set<[LabelConstraint]> = []
             return (work.buildLabels.isEmpty ? [[]] : work.buildLabels).filter { seen.insert($0).inserted }.map {
                 var constraints = base
-                constraints.labels += $0
+                constraints.labels += scopeLabels + $0
                 return constraints
             }
         }

@@ -78,6 +78,11 @@ package actor SchedulerShell {
             || dialer.upPeers.contains { $0.metadata.capabilities.entitlements.contains(entitlement) }
     }
 
+    /// The peers that are up and too old for cache scopes.
+    nonisolated var peersWithoutScopes: [Member] {
+        dialer.upPeers.filter { !$0.metadata.capabilities.contains(.scopes) }
+    }
+
     /// The platforms of this node, then those that only other nodes run.
     nonisolated var platforms: [Platform] {
         var seen: Set<Platform> = []

@@ -35,6 +35,7 @@ extension SolverShell {
             segment: assignment.rest.compactMap { solver.vertex($0)?.name },
             prefetch: { await self.secondaryReads(of: assignment.rest.dropFirst()) })
         work.buildLabels = sharers.map(\.limits.labels)
+        work.scopeLimits = client.limits.scope
         work.crashes = sharers.map(\.crashes)
         if let failure = work.crashes.lazy.compactMap({ $0.failure(of: assignment.key) }).first {
             guard !Task.isCancelled else { return }

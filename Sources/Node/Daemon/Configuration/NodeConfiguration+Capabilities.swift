@@ -17,6 +17,6 @@ extension NodeConfiguration {
         if let native = nativeFirst.firstIndex(of: .host) { nativeFirst.swapAt(0, native) }
         var node = NodeInfo(peer: id, platforms: nativeFirst, slots: worker.slots)
         (node.name, node.labels, node.capabilities) = (name, worker.labels, configuredCapabilities)
-        return LocalCapabilities(node, devices: CDIDeviceCache(devices), steps: steps)
+        return LocalCapabilities(node, devices: CDIDeviceCache(devices), steps: steps, scopes: scopes)
     }
 }

@@ -460,6 +460,29 @@ package struct NodeConfiguration: Sendable {
     /// The keys of a `[scope."PATTERN"]` table.
     package static let scopeSettings: [Setting<ScopePolicy>] = [
         Setting(
+            \.constraints, .list(.labelConstraint), .file, key: "constraints",
+            help: "Run the scope's programs only on nodes whose labels meet all of these conditions"),
+        Setting(
+            \.entitlements, .grantedEntitlements, .file, key: "entitlements",
+            help: "Entitlements that the scope's builds may ask for; child scopes need a table of their own",
+            default: "none; all for the root scope"),
+        Setting(
+            \.priorityMax, .optional(.priority), .file, key: "max-priority",
+            help: "Highest priority of the scope's builds", default: "high"),
+        Setting(
+            \.stepTimeout, .optional(.duration(min: .seconds(1))), .file, key: "step-timeout",
+            help: "Time after which a step or gateway container of the scope is killed", default: "the node's"),
+        Setting(
+            \.slots, .optional(.integer(1...65_536)), .file, key: "slots",
+            help: "Steps that the scope and its descendants run at once in the whole cluster", default: "no limit"),
+        Setting(
+            \.bytesMax, .optional(.size(min: 1)), .file, key: "max-used-space",
+            help: "Cache that the scope and its descendants keep on each node", default: "no limit"),
+        Setting(
+            \.expiresAfter, .optional(.duration()), .file, key: "expire-after",
+            help: "Time without use after which the scope's cache is removed; 0 is never",
+            default: "336h; never for a top-level scope"),
+        Setting(
             \.sharesSecretResults, .boolean, .file, key: "share-secret-results",
             help: "Let child scopes read the results and cache mounts of steps that used a secret or an SSH agent")
     ]

@@ -1,3 +1,4 @@
+internal import Scheduler
 internal import Authorization
 internal import ClusterModel
 internal import GarbageCollection
@@ -249,6 +250,33 @@ extension SettingType<Entitlement> {
         let known: [Entitlement] = [.networkHost, .securityInsecure, .device]
         let names = known.map(\.rawValue).joined(separator: ", ")
         return .scalar("entitlement", "one of " + names) { text in known.first { $0.rawValue == text } }
+    }
+}
+
+extension SettingType<Set<Entitlement>?> {
+    /// A list of entitlements in which `none` stands for the empty one, which differs from an unset list.
+    static var grantedEntitlements: Self {
+        let name = SettingType<Entitlement>.entitlement
+        let list = SettingType<Set<Entitlement>>.set(name)
+        var syntax = list.syntax
+        syntax.expected += ", or none"
+        return Self(syntax: syntax) { texts, invalid in
+            list.parse(texts.filter { $0 != "none" }, &invalid).map { Optional($0) }
+        } format: { granted in
+            granted.map { $0.isEmpty ? ["none"] : list.format($0) } ?? []
+        }
+    }
+}
+
+extension SettingType<BuildPriority> {
+    static var priority: Self {
+        .scalar("priority", "one of low, normal, high") { text in BuildPriority.allCases.first { "\($0)" == text } }
+    }
+}
+
+extension SettingType<String> {
+    static var labelConstraint: Self {
+        .string("constraint", "KEY=VALUE or KEY!=VALUE") { LabelConstraint(flag: $0) != nil }
     }
 }
 

@@ -26,6 +26,7 @@ extension Executor {
     ) async throws -> T {
         var request = SlotRequest(
             build: execution.build.id, isFromPeer: execution.isFromPeer, priority: execution.build.priority)
+        request.scope = execution.build.scope
         switch execution.operation.op {
         case .exec:
             request.name = RunTimeEstimates.normalize(execution.name)

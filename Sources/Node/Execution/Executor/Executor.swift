@@ -30,6 +30,8 @@ package struct Executor: Sendable {
     ///
     /// More concurrency than disks and CPUs support would only delay other work.
     let fileSlots: Slots
+    /// The cluster-wide slots of cache scopes.
+    package let scopeSlots: ScopeSlots
     let claims: ClaimClient
     let dialer: any PeerDialer
     let counters: RuntimeCounters
@@ -64,6 +66,7 @@ package struct Executor: Sendable {
         claims = ClaimClient(claimServer: claimServer, dialer: dialer, logger: logger)
         fileSlots = Slots(
             count: Self.fileOperationsMax, spare: SlotQueue.spareSlots(beside: Self.fileOperationsMax), clock: clock)
+        scopeSlots = ScopeSlots(dialer: dialer, clock: clock)
         waiting = WaitingSteps(clock: clock)
         orphans = OrphanedRuns(jobs: jobs, logger: logger, clock: clock)
         remote = RemoteExecution(dialer: dialer, jobs: jobs)
@@ -101,6 +104,7 @@ package struct Executor: Sendable {
     package func execute(_ execution: StepRequest, _ observer: StepRequest.Observer) async throws -> StepRequest.Outcome
     {
         var execution = execution
+        runner.restrict(&execution.build)
         if execution.ignoresCache {
             guard let key = execution.keyInBuild else { return try await run(execution, observer) }
             (execution.key, execution.commonKey) = (key, execution.key)

@@ -1,3 +1,4 @@
+package import Authorization
 package import ClusterModel
 internal import LLB
 internal import OCI
@@ -16,10 +17,13 @@ package final class LocalCapabilities: Sendable {
     private let configured: NodeInfo
     private let devices: CDIDeviceCache
     private let steps: ContainerExecutor
+    /// The node's own `[scope]` tables.
+    package let scopes: ScopePolicies
     private let detected = Mutex<(capabilities: NodeCapabilities, at: ContinuousClock.Instant)?>(nil)
 
     /// `configured` has the node's id, name, labels, platforms and the entitlements that it allows.
-    package init(_ configured: NodeInfo, devices: CDIDeviceCache, steps: ContainerExecutor) {
+    package init(_ configured: NodeInfo, devices: CDIDeviceCache, steps: ContainerExecutor, scopes: ScopePolicies) {
+        self.scopes = scopes
         self.configured = configured
         self.devices = devices
         self.steps = steps
@@ -75,6 +79,18 @@ package final class LocalCapabilities: Sendable {
         if constraints.needsNetwork, awaitsProbe { await steps.probeNetwork(maxAge: nil) }
         refresh(for: constraints)
         return constraints.isSatisfied(by: node)
+    }
+
+    /// Returns why this node's own tables keep a program of the scope from running here; nil if they do not.
+    package func denial(ofProgramIn scope: CacheScope, using entitlements: [Entitlement]) -> String? {
+        let limits = ScopeLimits(of: scope, in: scopes)
+        var required = PlacementConstraints()
+        (required.labels, required.allowsZeroSlots) = (limits.constraints.compactMap { .init(flag: $0) }, true)
+        guard required.isSatisfied(by: configured) else {
+            return "scope \(scope) is confined to nodes with \(limits.constraints.joined(separator: " and ")), and "
+                + "\(configured.name) is not one of them"
+        }
+        return limits.denial(of: entitlements)
     }
 
     /// Whether a step that needed a network failed while this node had none, so that the failure may not be its own.

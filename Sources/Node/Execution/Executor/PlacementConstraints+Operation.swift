@@ -48,6 +48,9 @@ extension Pb_ExecOp {
     package var requiredEntitlements: [Entitlement] {
         (network == .host ? [.networkHost] : []) + (security == .insecure ? [.securityInsecure] : [])
     }
+
+    /// The entitlements that the step's cache scope must allow, also for devices that need no `--allow`.
+    package var scopeEntitlements: [Entitlement] { requiredEntitlements + (cdiDevices.isEmpty ? [] : [.device]) }
 }
 
 extension PeerMessage {
@@ -64,6 +67,7 @@ extension PeerMessage {
         }
         message.devices = constraints.devices
         message.needsNetwork = constraints.needsNetwork
+        message.needsScopes = constraints.needsScopes
         return message
     }
 
@@ -80,6 +84,7 @@ extension PeerMessage {
         }
         constraints.devices = message.devices
         constraints.needsNetwork = message.needsNetwork
+        constraints.needsScopes = message.needsScopes
         return constraints
     }
 }

@@ -17,6 +17,8 @@ package protocol StepRunner: Sendable {
 
     /// Detects capabilities again if the constraints depend on them.
     func refreshCapabilities(for constraints: PlacementConstraints)
+    /// Lowers a build's priority and step timeout to what this node allows its cache scope.
+    func restrict(_ build: inout BuildIdentity)
     /// Whether the client has registry credentials for the image; true if it does not answer.
     func hasCredentials(for image: Reference, session: (any StepSession)?) async -> Bool
     /// Prepares for an exec step while its claim is pending.

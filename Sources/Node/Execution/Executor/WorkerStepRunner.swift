@@ -1,3 +1,4 @@
+internal import Authorization
 internal import CacheRecords
 internal import Cluster
 package import ClusterCache
@@ -28,6 +29,7 @@ package struct WorkerStepRunner: StepRunner {
     package let capabilities: LocalCapabilities
     let dialer: any PeerDialer
     let logger: Logger
+    let usage: ScopeUsageCounters
 
     package var node: NodeInfo { capabilities.node }
 
@@ -39,6 +41,10 @@ package struct WorkerStepRunner: StepRunner {
     }
 
     package func refreshCapabilities(for constraints: PlacementConstraints) { capabilities.refresh(for: constraints) }
+
+    package func restrict(_ build: inout BuildIdentity) {
+        ScopeLimits(of: build.scope, in: capabilities.scopes).restrict(&build)
+    }
 
     package func hasCredentials(for image: Reference, session: (any StepSession)?) async -> Bool {
         (try? await images.hasCredentials(for: image, credentials: SessionCredentials(session))) ?? true
@@ -52,6 +58,11 @@ package struct WorkerStepRunner: StepRunner {
         _ execution: StepRequest, _ observer: StepRequest.Observer, attempt: () async throws -> StepRequest.Outcome
     ) async throws -> StepRequest.Outcome {
         guard await capabilities.admits(execution, awaitsProbe: !dialer.livePeers.isEmpty) else { return rejection }
+        if case .exec(let exec) = execution.operation.op,
+            let denial = capabilities.denial(ofProgramIn: execution.build.scope, using: exec.scopeEntitlements)
+        {
+            return .failed(VertexFailure(denial, cause: .unknown))
+        }
         let admitted = ContinuousClock.now
         do {
             // Check devices first: a step may try many nodes, and each can reject it without fetching inputs.
@@ -146,6 +157,7 @@ package struct WorkerStepRunner: StepRunner {
         context.resetMounts = execution.resetMounts
         context.onFailure = execution.failedMounts?.handler
         context.diskLimit = await disk.stepLimit
+        context.reportCPUTime = usage.cpuCounter(of: execution.build.scope)
         let inputs = execution.inputs.map(\.chain)
         let operation = execution.operation
         switch operation.op {

@@ -59,7 +59,7 @@ package actor Slots {
         try Task.checkCancellation()
         let (ticket, grant) = await enter(request)
         do {
-            let value = try await body(try await wait(for: grant, ticket, notice))
+            let value = try await body(try await wait(for: grant, ticket, request.scope, notice))
             await leave(ticket)
             return value
         } catch {
@@ -82,22 +82,23 @@ package actor Slots {
     func measured(_ name: String, peakBytes: Int64) { handle(.measured(name: name, peakBytes: peakBytes)) }
 
     private nonisolated func wait(
-        for grant: Promise<Bool>, _ ticket: SlotQueue.Ticket, _ notice: @escaping Notice
+        for grant: Promise<Bool>, _ ticket: SlotQueue.Ticket, _ scope: CacheScope, _ notice: @escaping Notice
     ) async throws -> Bool {
         if let outcome = grant.outcome { return try outcome.get() }
         // The child task is cancelled and awaited at the end of this scope.
-        async let _: Void = watch(ticket, notice)
+        async let _: Void = watch(ticket, scope, notice)
         return try await grant.value
     }
 
     /// Reports the reason for a wait whenever it changes, until the task is cancelled.
-    private func watch(_ ticket: SlotQueue.Ticket, _ notice: Notice) async {
+    private func watch(_ ticket: SlotQueue.Ticket, _ scope: CacheScope, _ notice: Notice) async {
         var shown: (wait: SlotWait, holders: [BuildID], since: MonotonicInstant)?
         while (try? await clock.sleep(for: WaitNotice.delay)) != nil {
             // Only waiting steps benefit from the passing of time, so they drive the queue's timer.
             readMemory()
             if let wakeAt = queue.wakeAt, wakeAt <= now { handle(.woke) }
             guard let wait = queue.wait(of: ticket) else { continue }
+            let holders = scope.isRoot ? self.holders : queue.holders(in: scope)
             if let shown, shown.wait == wait, now - shown.since < Self.holdersUpdateInterval || shown.holders == holders
             {
                 continue
@@ -117,7 +118,8 @@ package actor Slots {
 
     private var now: MonotonicInstant { .zero + clock.elapsed }
 
-    private func enter(_ request: SlotRequest) -> (SlotQueue.Ticket, Promise<Bool>) {
+    /// Queues a request, which must `leave` whether or not it is granted.
+    func enter(_ request: SlotRequest) -> (SlotQueue.Ticket, Promise<Bool>) {
         // A step on an empty node starts regardless of the available memory.
         if queue.runningCount > 0 { readMemory() }
         tickets += 1
@@ -127,7 +129,7 @@ package actor Slots {
         return (tickets, grant)
     }
 
-    private func leave(_ ticket: SlotQueue.Ticket) {
+    func leave(_ ticket: SlotQueue.Ticket) {
         // The next step must not wait for memory that this one has released.
         if grants.removeValue(forKey: ticket) == nil {
             memoryReadAt = nil

@@ -45,6 +45,14 @@ struct Cgroup: Sendable {
     var memoryLimitFile: String { file(Self.isUnified ? "memory.max" : "memory.limit_in_bytes", of: "memory") }
     var pidsLimitFile: String { file("pids.max", of: "pids") }
 
+    /// The CPU time of all processes that have run in the cgroup and below it; nil if it is not measured.
+    var cpuTime: Duration? {
+        let path = file(Self.isUnified ? "cpu.stat" : "cpuacct.usage", of: "cpuacct")
+        let words = FileDescriptor.text(at: path)?.split(whereSeparator: \.isWhitespace) ?? []
+        guard Self.isUnified else { return words.first.flatMap { Int64($0) }.map { .nanoseconds($0) } }
+        return words.drop { $0 != "usage_usec" }.dropFirst().first.flatMap { Int64($0) }.map { .microseconds($0) }
+    }
+
     /// The processes in the cgroups and below them.
     var processes: Set<pid_t> {
         let lists = directories.flatMap { Self.tree($0) }.compactMap { FileDescriptor.text(at: "\($0)/cgroup.procs") }

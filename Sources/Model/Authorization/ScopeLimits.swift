@@ -1,0 +1,67 @@
+package import ClusterModel
+
+/// The restrictions on the builds of one cache scope: the strictest values of all tables that apply to it.
+package struct ScopeLimits: Sendable, Hashable {
+    /// Long enough for a pull request to wait for its review.
+    package static let defaultExpiry = Duration.seconds(14 * 86_400)
+
+    private var scope = CacheScope.root
+    /// Nil allows all.
+    private var entitlements: Set<Entitlement>?
+    private var priorityMax = BuildPriority.high
+    private var stepTimeout: Duration?
+    /// Conditions on the labels of the nodes that run its programs, each `KEY=VALUE` or `KEY!=VALUE`.
+    package private(set) var constraints: [String] = []
+    /// The slot limits of the scope and its ancestors.
+    package private(set) var slots: [CacheScope: Int] = [:]
+    /// The time without use after which its cache is removed; nil for never.
+    package private(set) var expiresAfter: Duration?
+
+    /// No restrictions.
+    package init() {}
+
+    package init(of scope: CacheScope, in policies: ScopePolicies) {
+        self.scope = scope
+        let tables = policies.applying(to: scope)
+        // A grant is not inherited, or a pull request would get the privileges of its target branch.
+        let hasGrant = tables.contains { $0.scope == scope && $0.policy.entitlements != nil }
+        entitlements = scope.isRoot || hasGrant ? nil : []
+        for (limited, policy) in tables {
+            if let listed = policy.entitlements { entitlements = entitlements?.intersection(listed) ?? listed }
+            if let count = policy.slots { slots[limited] = min(count, slots[limited] ?? count) }
+            constraints += policy.constraints.filter { !constraints.contains($0) }
+        }
+        priorityMax = tables.compactMap(\.policy.priorityMax).min() ?? .high
+        stepTimeout = tables.compactMap(\.policy.stepTimeout).min()
+        let expiries = tables.compactMap(\.policy.expiresAfter)
+        if expiries.isEmpty {
+            expiresAfter = scope.components.count > 1 ? Self.defaultExpiry : nil
+        } else if !scope.isRoot {
+            expiresAfter = expiries.filter { $0 > .zero }.min()
+        }
+    }
+
+    /// Returns why the scope may not use one of these entitlements; nil if it may use all.
+    package func denial(of wanted: some Sequence<Entitlement>) -> String? {
+        let names = wanted.map { $0.isDevice ? Entitlement.device : $0 }
+        guard let entitlements, let name = names.filter({ !entitlements.contains($0) }).min() else { return nil }
+        return "permission denied: scope \(scope) may not use the entitlement \(name); build without it, or have an "
+            + "administrator add it to `entitlements` in [scope.\"\(scope)\"]"
+    }
+
+    /// Returns why a build may not start; nil if it may.
+    ///
+    /// The default priority is never denied: `restrict` lowers it.
+    package func denial(of build: BuildIdentity) -> String? {
+        guard build.priority <= max(priorityMax, .normal) else {
+            return "permission denied: the max-priority of scope \(scope) is \(priorityMax); build without --priority"
+        }
+        return denial(of: build.entitlements)
+    }
+
+    /// Lowers a build's priority and step timeout to these limits.
+    package func restrict(_ build: inout BuildIdentity) {
+        build.priority = min(build.priority, priorityMax)
+        build.stepTimeout = [build.stepTimeout, stepTimeout].compactMap(\.self).min()
+    }
+}

@@ -1,0 +1,122 @@
+internal import Cluster
+package import ClusterModel
+internal import Gossip
+package import Interfaces
+internal import OCI
+internal import Scheduler
+internal import SwiftProtobuf
+internal import Tasks
+
+/// Limits how many steps of a cache scope and its descendants run at once in the whole cluster.
+///
+/// A step first takes one of the scope's slots at its coordinator, which bounds the open streams, and then one at the
+/// scope's arbiter, which rendezvous hashing chooses. A new arbiter does not know the steps that already run, and
+/// without a reachable one each coordinator enforces the limit alone.
+package struct ScopeSlots: Sendable {
+    /// Slots that a step has taken.
+    package struct Held: Sendable {
+        fileprivate let queue: Slots
+        fileprivate var tickets: [SlotQueue.Ticket] = []
+        fileprivate var streams: [any PeerStream] = []
+
+        /// Frees the slots; later calls do nothing.
+        package func release() async {
+            for stream in streams { stream.reset() }
+            for ticket in tickets { await queue.leave(ticket) }
+        }
+    }
+
+    private static let stepsMax = 1 << 16
+    private static let arbitersMax = 3
+    private static let requestTimeout = Duration.seconds(10)
+
+    private let dialer: any PeerDialer
+    /// Each scope is queued like a build with a `max-parallelism`.
+    private let queue: Slots
+
+    init(dialer: any PeerDialer, clock: any NodeClock) {
+        self.dialer = dialer
+        queue = Slots(count: Self.stepsMax, waitingMax: Self.stepsMax, clock: clock)
+    }
+
+    /// Waits for one slot of each of these scopes; `timeout` applies to each wait.
+    package func acquire(
+        _ limits: [CacheScope: Int], priority: BuildPriority, timeout: Duration? = nil,
+        progress: @escaping OperationContext.Progress = { _ in }
+    ) async throws -> Held {
+        var held = Held(queue: queue)
+        do {
+            // Descendants come first, so that a step that waits for its own scope holds no slot of its team.
+            for (scope, slots) in limits.sorted(by: { $0.key > $1.key }) {
+                let line = "waiting for one of the \(slots) slots of scope \(scope)"
+                let wait = { @Sendable (grant: @escaping @Sendable () async throws -> Void) async throws in
+                    try await WaitNotice.during(line, progress) { _ in
+                        guard let timeout else { return try await grant() }
+                        let error = BuildError("timed out \(line); try again when fewer of its steps run")
+                        try await withTimeout(timeout, orThrow: error, grant)
+                    }
+                }
+                try await acquire(scope, slots, priority, into: &held, wait)
+            }
+        } catch {
+            await held.release()
+            throw error
+        }
+        return held
+    }
+
+    private func acquire(
+        _ scope: CacheScope, _ slots: Int, _ priority: BuildPriority, into held: inout Held,
+        _ wait: (@escaping @Sendable () async throws -> Void) async throws -> Void
+    ) async throws {
+        let (ticket, grant) = await queue.enter(
+            SlotRequest(build: "coordinator \(scope)", priority: priority, stepsMax: slots))
+        held.tickets.append(ticket)
+        try await wait { _ = try await grant.value }
+
+        let message = Peerbuild_Peer_V1_ScopeSlotRequest.with {
+            ($0.scope, $0.slots, $0.priority) = (scope.path, UInt32(clamping: slots), Int32(priority.rawValue))
+        }
+        let members = dialer.livePeers.filter { $0.metadata.capabilities.contains(.scopes) }.map(\.id) + [dialer.selfID]
+        for arbiter in RendezvousHash.ranked(members, for: Digest.of(Array(scope.path.utf8))).prefix(Self.arbitersMax) {
+            guard arbiter != dialer.selfID else {
+                let (ticket, grant) = await queue.enter(try Self.request(message))
+                held.tickets.append(ticket)
+                return try await wait { _ = try await grant.value }
+            }
+            do {
+                let stream = try await dialer.open(.scopeSlots, to: arbiter)
+                held.streams.append(stream)
+                try await stream.send(message)
+                return try await wait { _ = try await stream.receive(Google_Protobuf_Empty.self) }
+            } catch let error where !(error is BuildError) {
+                try Task.checkCancellation()
+            }
+        }
+    }
+
+    private static func request(_ message: Peerbuild_Peer_V1_ScopeSlotRequest) throws -> SlotRequest {
+        SlotRequest(
+            build: "arbiter \(try PeerMessage.scope(message.scope))", priority: BuildPriority(code: message.priority),
+            stepsMax: Int(message.slots))
+    }
+
+    /// Serves the peer service `scopeSlots`.
+    package func serve(_ stream: any PeerStream) async throws {
+        let message = try await stream.receive(Peerbuild_Peer_V1_ScopeSlotRequest.self, timeout: Self.requestTimeout)
+        let (ticket, grant) = await queue.enter(try Self.request(message))
+        await withTaskGroup(of: Void.self) { group in
+            group.addTask {
+                do {
+                    _ = try await grant.value
+                    try await stream.send(Google_Protobuf_Empty())
+                } catch {
+                    stream.reset()
+                }
+            }
+            while (try? await stream.receive()) != nil {}
+            group.cancelAll()
+        }
+        await queue.leave(ticket)
+    }
+}
