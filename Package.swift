@@ -194,11 +194,11 @@ let package = Package(
         target(
             "Coordinator", in: "Sources/Node",
             [
-                "CacheMap", "CacheMiss", "CacheRecords", "Cluster", "ClusterCache", "ClusterModel", "ContentStore",
-                "DashboardModel", "DockerfileFrontend", "Execution", "Exporters", "Files", "GitSource", "GoFormats",
-                "Gossip", "ImageSource", "Interfaces", "LLB", "OCI", "PathPatterns", "Provenance", "Registry",
-                "RemoteCache", "Scheduler", "Snapshots", "Solver", "SourcePolicies", "Tasks", "Telemetry", "Transfer",
-                "Worker", logging, protobuf,
+                "Authorization", "CacheMap", "CacheMiss", "CacheRecords", "Cluster", "ClusterCache", "ClusterModel",
+                "ContentStore", "DashboardModel", "DockerfileFrontend", "Execution", "Exporters", "Files", "GitSource",
+                "GoFormats", "Gossip", "ImageSource", "Interfaces", "LLB", "OCI", "PathPatterns", "Provenance",
+                "Registry", "RemoteCache", "Scheduler", "Snapshots", "Solver", "SourcePolicies", "Tasks", "Telemetry",
+                "Transfer", "Worker", logging, protobuf,
             ]),
         target(
             "Daemon", in: "Sources/Node",
@@ -219,10 +219,10 @@ let package = Package(
         target(
             "Execution", in: "Sources/Node",
             [
-                "CacheMap", "CacheRecords", "Cluster", "ClusterCache", "ClusterModel", "ContentStore", "DashboardModel",
-                "Exporters", "Files", "GarbageCollection", "GitSource", "GoFormats", "Gossip", "ImageSource",
-                "Interfaces", "LLB", "OCI", "Registry", "RemoteCache", "Scheduler", "Snapshots", "Solver", "Tasks",
-                "Telemetry", "Transfer", "Worker", logging, protobuf,
+                "Authorization", "CacheMap", "CacheRecords", "Cluster", "ClusterCache", "ClusterModel", "ContentStore",
+                "DashboardModel", "Exporters", "Files", "GarbageCollection", "GitSource", "GoFormats", "Gossip",
+                "ImageSource", "Interfaces", "LLB", "OCI", "Registry", "RemoteCache", "Scheduler", "Snapshots",
+                "Solver", "Tasks", "Telemetry", "Transfer", "Worker", logging, protobuf,
             ]),
         target(
             "History", in: "Sources/Node",

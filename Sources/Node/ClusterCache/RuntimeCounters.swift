@@ -8,6 +8,7 @@ package import Telemetry
 package final class RuntimeCounters: Sendable {
     /// The counters that only appear in metrics.
     package let meters = MetricCounters()
+    package let scopes = ScopeUsageCounters()
     private let values = Mutex(NodeCounters())
     private let recent = Mutex(RecentPulls())
 

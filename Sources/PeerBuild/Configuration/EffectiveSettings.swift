@@ -27,7 +27,9 @@ enum EffectiveSettings {
         }
         for (pattern, policy) in configuration.scopes.tables.sorted(by: { "\($0.key)" < "\($1.key)" }) {
             lines += ["", "[scope.\(quoted("\(pattern)"))]"]
-            lines += NodeConfiguration.scopeSettings.map { line($0, in: policy) }
+            // An empty list can mean something else than an unset one.
+            let shown = NodeConfiguration.scopeSettings.filter { !$0.syntax.isList || !$0.texts(policy).isEmpty }
+            lines += shown.map { line($0, in: policy) }
         }
         return lines.joined(separator: "\n")
     }

@@ -132,7 +132,9 @@ package struct SlotQueue: Sendable {
     /// Returns those of the `holders` that a client of this scope may see.
     package func holders(in scope: CacheScope) -> [BuildID] {
         var seen: Set<BuildID> = []
-        let steps = running.filter { scope.contains($0.value.request.scope) }.sorted { ($0.value.since, $0.key) < ($1.value.since, $1.key) }
+        let steps = running.filter { scope.contains($0.value.request.scope) }.sorted {
+            ($0.value.since, $0.key) < ($1.value.since, $1.key)
+        }
         return steps.map(\.value.request.build).filter { seen.insert($0).inserted }
     }
 

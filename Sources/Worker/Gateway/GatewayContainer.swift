@@ -112,7 +112,7 @@ package final class GatewayContainer: BuildContainer {
                 parts.container.request = step
                 let (run, specification) = try parts.container.prepareRun(runtime, hasTerminal: request.hasTerminal)
                 let command = ["run", "--bundle", run.bundle]
-                // No step timeout: the container holds no slot, and ends with its build.
+                // The node's step timeout does not apply: the container holds none of its slots, and ends with its build.
                 let subject = parts.container.limit(timeout: .zero)
                 try begin(
                     process, request, run: run, command: command, name: name, sockets: parts.container.mounts.sockets,

@@ -102,7 +102,7 @@ func openUnlessCancelled(_ open: @escaping @Sendable () async throws -> any Peer
 extension PeerDialer {
     /// The live peers that may get the work and data of a scope.
     package func livePeers(for scope: CacheScope) -> [Member] {
-        scope.isRoot ? livePeers : livePeers.filter { $0.metadata.capabilities.contains(.scopes) }
+        scope.isRoot ? livePeers : livePeers.filter(\.supportsScopes)
     }
 
     /// Throws unless the peer may get the work and data of a scope.
@@ -110,6 +110,10 @@ extension PeerDialer {
         guard !scope.isRoot, peer != selfID, !livePeers(for: scope).contains(where: { $0.id == peer }) else { return }
         throw ScopesUnsupportedError(node: name(of: peer))
     }
+}
+
+extension Member {
+    package var supportsScopes: Bool { metadata.capabilities.contains(.scopes) }
 }
 
 /// A request of a cache scope was not sent, because the node is not known to support scopes.

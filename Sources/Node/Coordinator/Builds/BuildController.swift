@@ -1,11 +1,11 @@
-internal import Gossip
-internal import Execution
 internal import Authorization
 internal import Cluster
 internal import ClusterCache
 internal import ClusterModel
 package import DashboardModel
 internal import DockerfileFrontend
+internal import Execution
+internal import Gossip
 package import Interfaces
 internal import OCI
 internal import Provenance

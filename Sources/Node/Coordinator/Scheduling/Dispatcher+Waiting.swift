@@ -1,5 +1,5 @@
-internal import ClusterCache
 internal import Authorization
+internal import ClusterCache
 internal import ClusterModel
 internal import Execution
 internal import Gossip

@@ -79,9 +79,7 @@ package actor SchedulerShell {
     }
 
     /// The peers that are up and too old for cache scopes.
-    nonisolated var peersWithoutScopes: [Member] {
-        dialer.upPeers.filter { !$0.metadata.capabilities.contains(.scopes) }
-    }
+    nonisolated var peersWithoutScopes: [Member] { dialer.upPeers.filter { !$0.supportsScopes } }
 
     /// The platforms of this node, then those that only other nodes run.
     nonisolated var platforms: [Platform] {

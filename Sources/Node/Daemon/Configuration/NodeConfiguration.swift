@@ -484,7 +484,7 @@ package struct NodeConfiguration: Sendable {
             default: "336h; never for a top-level scope"),
         Setting(
             \.sharesSecretResults, .boolean, .file, key: "share-secret-results",
-            help: "Let child scopes read the results and cache mounts of steps that used a secret or an SSH agent")
+            help: "Let child scopes read the results and cache mounts of steps that used a secret or an SSH agent"),
     ]
 
     /// The keys of a `[[worker.oci.gcpolicy]]` table.

@@ -1,10 +1,10 @@
-internal import Scheduler
 internal import Authorization
 internal import ClusterModel
 internal import GarbageCollection
 internal import GoFormats
 internal import Interfaces
 internal import OCI
+internal import Scheduler
 internal import Worker
 
 /// Parses, validates and formats the value of a setting.

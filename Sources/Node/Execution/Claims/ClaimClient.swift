@@ -6,6 +6,7 @@ internal import Gossip
 internal import Logging
 internal import OCI
 internal import Scheduler
+internal import Solver
 internal import SwiftProtobuf
 internal import Tasks
 
@@ -142,6 +143,12 @@ struct ClaimClient: Sendable {
         GrantedClaim(
             arbiter: arbiter,
             finish: { outcome in
+                // An old arbiter would pass the record on without its scope. Waiters find it at its holder instead.
+                if case .record(let record) = outcome,
+                    (try? dialer.requireSupport(of: record.scope, at: arbiter)) == nil
+                {
+                    return stream.reset()
+                }
                 let message = Peerbuild_Peer_V1_ClaimFinish.with {
                     switch outcome {
                     case .record(let record): $0.record = PeerMessage.record(record)

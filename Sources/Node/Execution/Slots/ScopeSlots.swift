@@ -77,7 +77,7 @@ package struct ScopeSlots: Sendable {
         let message = Peerbuild_Peer_V1_ScopeSlotRequest.with {
             ($0.scope, $0.slots, $0.priority) = (scope.path, UInt32(clamping: slots), Int32(priority.rawValue))
         }
-        let members = dialer.livePeers.filter { $0.metadata.capabilities.contains(.scopes) }.map(\.id) + [dialer.selfID]
+        let members = dialer.livePeers.filter(\.supportsScopes).map(\.id) + [dialer.selfID]
         for arbiter in RendezvousHash.ranked(members, for: Digest.of(Array(scope.path.utf8))).prefix(Self.arbitersMax) {
             guard arbiter != dialer.selfID else {
                 let (ticket, grant) = await queue.enter(try Self.request(message))
