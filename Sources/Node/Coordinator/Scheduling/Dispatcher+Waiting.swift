@@ -1,3 +1,4 @@
+internal import Cluster
 internal import Authorization
 internal import ClusterCache
 internal import ClusterModel
