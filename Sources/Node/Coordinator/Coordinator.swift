@@ -38,6 +38,8 @@ package struct Coordinator: Sendable {
     /// Runs gateway containers next to the steps.
     let steps: ContainerExecutor
     let capabilities: LocalCapabilities
+    let usage: ScopeUsageCounters
+    let scopeSlots: ScopeSlots
     package let scheduler: SchedulerShell
     let disk: GarbageCollector
     let jobs: TaskRegistry
@@ -72,6 +74,7 @@ package struct Coordinator: Sendable {
         self.jobs = jobs
         (steps, disk) = (executing.runner.steps, executing.disk)
         capabilities = executing.runner.capabilities
+        (usage, scopeSlots) = (executing.counters.scopes, executing.executor.scopeSlots)
         makeCheckpointReplicator = {
             replicatesContexts
                 ? CheckpointReplicator(

@@ -27,6 +27,8 @@ package struct OperationContext: Sendable {
     package var onFailure: FailureHandler?
     /// Nil for no limit.
     package var diskLimit: StepDiskLimit?
+    /// Receives the CPU time that a container has used since the last call; nil if nobody counts it.
+    package var reportCPUTime: (@Sendable (Duration) -> Void)?
     /// Marked from the start if the operation declares a secret or an SSH agent, or if an input was made with one.
     package var secretUse = SecretUse()
 
@@ -42,6 +44,9 @@ package struct OperationContext: Sendable {
 
     /// The entitlements that the operation may use.
     package var entitlements: Set<Entitlement> { build?.entitlements ?? [] }
+
+    /// The cache scope that the operation writes to.
+    package var scope: CacheScope { build?.scope ?? .root }
 }
 
 /// The limit of what one step may write to its node's disk.

@@ -1,3 +1,4 @@
+internal import Authorization
 internal import Cluster
 internal import ClusterCache
 internal import ClusterModel
@@ -58,7 +59,8 @@ final class Build: BuildHandle {
         self.onEnd = onEnd
         blobs = node.blobs.lease()
         debugSnapshots = DebugSnapshots(LayerPins(node.snapshots))
-        keys = VertexKeys(metadata: node.metadata, snapshots: node.snapshots, session: request.session)
+        keys = VertexKeys(
+            metadata: node.metadata.serving(request.identity), snapshots: node.snapshots, session: request.session)
         requests = RequestLog(
             RequestLog.Call(
                 frontend: request.frontend, attributes: request.attributes,
@@ -66,6 +68,7 @@ final class Build: BuildHandle {
     }
 
     var id: BuildID { request.identity.id }
+    var scopeLimits: ScopeLimits { ScopeLimits(of: request.identity.scope, in: node.capabilities.scopes) }
 
     // MARK: Remote caches
 
@@ -104,6 +107,9 @@ final class Build: BuildHandle {
                 let name = exec.requiredEntitlements.first(where: { !request.identity.entitlements.contains($0) })
             else { continue }
             throw BuildError("failed to load LLB: \(name) is not allowed; \(vertex.name) needs --allow \(name)")
+        }
+        if let denial = scopeLimits.denial(of: graph.vertices.flatMap(\.operation.exec.scopeEntitlements)) {
+            throw BuildError("failed to load LLB: \(denial)")
         }
         progress.announce(graph)
         let number = count.add(1, ordering: .relaxed).newValue
@@ -256,14 +262,15 @@ final class Build: BuildHandle {
             session = try await request.findSession(named.id)
             guard session != nil else { throw SourceSessionMissingError(source: source.identifier, session: named.id) }
         }
-        var resolved = try await node.metadata.resolve(
+        let metadata = node.metadata.serving(request.identity)
+        var resolved = try await metadata.resolve(
             source, platform: query.platform ?? .host, resolveMode: query.resolveMode, needsConfig: query.needsConfig,
             session: session
         ) { [progress] status in
             if let vertex { progress.status(of: vertex, status) }
         }
         if !query.needsConfig { resolved.config = [] }
-        try await node.metadata.addVerificationData(for: query, to: &resolved, session: session)
+        try await metadata.addVerificationData(for: query, to: &resolved, session: session)
         return resolved
     }
 
