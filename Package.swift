@@ -85,6 +85,7 @@ let package = Package(
         library("CDeflate", "libdeflate", apt: "libdeflate-dev"),
         library("CNGHTTP2", "libnghttp2", apt: "libnghttp2-dev"),
         library("CMicroHTTPD", "libmicrohttpd", apt: "libmicrohttpd-dev"),
+        library("CJose", "jose", apt: "libjose-dev"),
         library("CYAML", "yaml-0.1", apt: "libyaml-dev"),
         .target(name: "CLinux", path: "Sources/System/CLinux", linkerSettings: [.linkedLibrary("resolv")]),
         .target(name: "CRE2", path: "Sources/System/CRE2", linkerSettings: [.linkedLibrary("re2")]),
@@ -98,7 +99,7 @@ let package = Package(
         target("Isolation", in: "Sources/System", ["CLinux", "Files", "Tasks"]),
         target("Processes", in: "Sources/System", ["CLinux", "Files"]),
         target("Rootless", in: "Sources/System", ["CLinux", "Files", "Processes"]),
-        target("Signatures", in: "Sources/System", ["Files", "Processes", "Tasks"]),
+        target("Signatures", in: "Sources/System", ["CJose", "Files", "Processes", "Tasks"]),
         target("Sockets", in: "Sources/System", ["CLinux", "Files"]),
         target("Tasks", in: "Sources/System", []),
         target("Telemetry", in: "Sources/System", ["Tasks"]),
@@ -206,8 +207,8 @@ let package = Package(
                 "Authorization", "CacheMap", "CacheRecords", "Cluster", "ClusterCache", "ClusterKeys", "ClusterModel",
                 "ContentStore", "Coordinator", "Dashboard", "DashboardAssets", "DashboardModel", "Execution", "Files",
                 "GarbageCollection", "GitSource", "GoFormats", "Gossip", "History", "HTTP", "HTTPServing",
-                "ImageSource", "Interfaces", "OCI", "Registry", "Scheduler", "Snapshots", "Sodium", "Solver", "Tasks",
-                "Telemetry", "Transfer", "Wire", "Worker", logging, protobuf,
+                "ImageSource", "Interfaces", "OCI", "Registry", "Scheduler", "Signatures", "Snapshots", "Sodium",
+                "Solver", "Tasks", "Telemetry", "Transfer", "Wire", "Worker", logging, protobuf,
             ]),
         target(
             "Dashboard", in: "Sources/Node",
@@ -278,8 +279,8 @@ let package = Package(
         tool(
             "Fuzz", in: "Tools",
             [
-                "Archive", "ArchiveFixtures", "CacheMap", "ClusterKeys", "ClusterModel", "Gossip", "OCI", "Snapshots",
-                "Sodium", "Transfer", "Wire",
+                "Archive", "ArchiveFixtures", "Authorization", "CacheMap", "ClusterKeys", "ClusterModel", "Gossip",
+                "OCI", "Signatures", "Snapshots", "Sodium", "Transfer", "Wire",
             ]),
         tool(
             "Simulate", in: "Tools",
@@ -302,7 +303,7 @@ let package = Package(
         tests("AdmissionTests", ["Admission"]),
         target("ArchiveFixtures", in: "Tests", ["Archive", "CZstd", "Snapshots", "Transfer"]),
         tests("ArchiveTests", ["Archive", "ArchiveFixtures", "ClusterModel", "OCI", "Transfer"]),
-        tests("AuthorizationTests", ["Authorization"]),
+        tests("AuthorizationTests", ["Authorization", "ClusterModel"]),
         tests("BuildSimulationTests", ["BuildSimulation"]),
         tests("CacheMapTests", ["CacheMap", "ClusterModel", "Gossip", "OCI", "Simulation"]),
         tests("CacheMissTests", ["CacheMiss", "LLB", "OCI", "Transfer", protobuf]),

@@ -30,6 +30,7 @@ struct PeerBuildCommand: AsyncParsableCommand {
                 subcommands: [
                     NodeCommand.self, StatusCommand.self, TopCommand.self, DrainCommand.self, CordonCommand.self,
                     UncordonCommand.self, LeaveCommand.self, KeygenCommand.self, KeysCommand.self, CertCommand.self,
+                    LoginCommand.self,
                 ]),
             CommandGroup(name: "Cache", subcommands: [DiskUsageCommand.self, PruneCommand.self, StoreCommand.self]),
             CommandGroup(name: "Other", subcommands: [DoctorCommand.self, VersionCommand.self]),

@@ -226,6 +226,9 @@ struct LoneNode: ClusterView {
     func gossip() async -> GossipView { GossipView() }
     func links() async -> LinksView { LinksView() }
     func changeKeys(_ change: KeyChange) async throws -> [KeyView] { [] }
+    var revokedIdentities: [String] { [] }
+    func isRevoked(_ identity: String) -> Bool { false }
+    func setRevoked(_ identity: String, _ isRevoked: Bool) async throws -> [String] { [] }
     func report(ofBuild reference: String?) async -> BuildReport? { nil }
     func setDraining(node: String, _ draining: Bool) async throws { throw BuildError("no member is named \(node)") }
     func drain(

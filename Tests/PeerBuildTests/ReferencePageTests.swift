@@ -66,6 +66,9 @@ internal import Testing
             `shop/main` or `shop/main/pr-*`. `/` is the root scope. Restrictions also apply to their descendants.
             """,
             table(NodeConfiguration.scopeSettings, defaults: ScopePolicy()),
+            "## Login rules",
+            "Each `[[login.rule]]` table maps [OIDC tokens](../how-to/oidc.md) to a role and a scope.",
+            table(NodeConfiguration.loginRuleSettings, defaults: LoginRule()),
             "## Garbage collection policies",
             "`[[worker.oci.gcpolicy]]` tables replace the default policies. They are applied in order.",
             table(NodeConfiguration.gcPolicySettings, defaults: DiskLimits.Policy()),

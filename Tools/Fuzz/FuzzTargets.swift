@@ -1,7 +1,9 @@
+internal import Authorization
 internal import CacheMap
 internal import ClusterModel
 internal import Gossip
 internal import OCI
+internal import Signatures
 internal import Sodium
 internal import Transfer
 internal import Wire
@@ -12,7 +14,7 @@ internal import Wire
 enum FuzzTargets {
     static func targets(seed: UInt64) throws -> [FuzzTarget] {
         let keys = (0..<40).map { CacheKey(Digest.of([UInt8($0)])) }
-        return try links() + members(seed: seed) + cacheMap(keys) + transfers()
+        return try links() + members(seed: seed) + cacheMap(keys) + transfers() + logins()
     }
 
     private static func links() throws -> [FuzzTarget] {
@@ -74,6 +76,32 @@ enum FuzzTargets {
                 "transfer message", corpus: transferMessages, decode: { try TransferMessage(decoding: $0) },
                 encode: { $0.encoded() }),
             try packs(), try outlineMerge(), archives(),
+        ]
+    }
+
+    private static func logins() -> [FuzzTarget] {
+        let header = Array(#"{"alg":"RS256","kid":"1"}"#.utf8)
+        let payload = """
+            {"iss":"i","aud":["a"],"exp":9,"nbf":1,"repository":"a/b","event_name":"pull_request","run_id":"1",\
+            "ref":"refs/pull/7/merge","base_ref":"a/b","project_path":"a/b","pipeline_id":1,"ref_type":"branch",\
+            "pipeline_source":"merge_request_event","user_id":"1","sub":"system:serviceaccount:a:b"}
+            """
+        let owners = [TokenProvider.github: "repository", .gitlab: "project_path", .kubernetes: "sub"]
+        return [
+            .crashOnly("signed token", corpus: [Array("eyJhbGciOiJSUzI1NiJ9.e30.AQAB".utf8)]) {
+                guard let token = JSONWebSignature(String(decoding: $0, as: UTF8.self)) else { throw Refused() }
+                _ = token.isSigned(by: #"{"kty":"RSA","n":"AQAB","e":"AQAB"}"#)
+            },
+            .crashOnly("token claims", corpus: [Array(payload.utf8)]) {
+                let token = try TokenClaims(header: header, payload: $0)
+                try token.check(audience: "a", at: 5)
+                for (provider, claim) in owners {
+                    var rule = LoginRule()
+                    (rule.provider, rule.issuer.url, rule.scope) = (provider, "i", "a/{ref}")
+                    rule.claims[claim] = token.values[claim]
+                    _ = try? rule.identity(for: token.values)
+                }
+            },
         ]
     }
 

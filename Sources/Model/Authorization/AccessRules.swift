@@ -3,7 +3,7 @@
 /// Whatever is not listed here is served to nobody.
 package enum AccessRules {
     /// The method that starts a build.
-    static let solve = "moby.buildkit.v1.Control/Solve"
+    package static let solve = "moby.buildkit.v1.Control/Solve"
 
     private static let services: [String: [Role: [String]]] = [
         "moby.buildkit.v1.Control": [
@@ -29,7 +29,7 @@ package enum AccessRules {
         "peerbuild.v1.Cluster": [
             .read: ["Status", "Explain", "DiskUsage"],
             .build: ["Diagnose"],
-            .admin: ["Drain", "DrainFully", "Leave", "Keys", "Prune"],
+            .admin: ["Drain", "DrainFully", "Leave", "Keys", "RevokeIdentity", "Prune"],
         ],
     ]
 
@@ -38,10 +38,12 @@ package enum AccessRules {
     /// buildx sends it before it reads a record's trace.
     package static let finalizeHistory = Role.read
 
-    /// The paths that need no client certificate, because Kubernetes probes have none.
+    /// The path that exchanges an OIDC token for a certificate.
+    package static let loginPath = "/api/v1/login"
+    /// The paths that need no client certificate, because Kubernetes probes and clients that log in have none.
     ///
     /// Their responses reveal nothing about builds.
-    package static let openPaths: Set<String> = ["/livez", "/readyz"]
+    package static let openPaths: Set<String> = ["/livez", "/readyz", loginPath]
     private static let readPaths: Set<String> = [
         "/", "/metrics", "/api/v1/load", "/live/events", "/live/builds", "/live/build", "/live/why", "/live/log",
     ]

@@ -15,6 +15,21 @@ package struct ClientIdentity: Sendable, Hashable {
     package var expiry = Int.max
     /// The parameters of its certificate, if this version does not know all of them.
     package var unknownParameters: String?
+    /// The scope of its certificate, if that is outside the scope that the node's rules give it.
+    package var conflictingScope: CacheScope?
+
+    package init(name: String, role: Role, scope: CacheScope = .root, expiry: Int = .max) {
+        self.name = name
+        self.role = role
+        self.scope = scope
+        self.expiry = expiry
+    }
+
+    /// The denial for a client whose identity is revoked.
+    package var revocation: String {
+        "permission denied: \"\(Self.escaped(name))\" is revoked; an administrator can restore it with "
+            + "`peerbuild cert revoke --undo`"
+    }
 
     /// Returns why the client may not call a method or request a path at a Unix time, or nil if it may.
     ///
@@ -27,6 +42,10 @@ package struct ClientIdentity: Sendable, Hashable {
         if let unknownParameters {
             return "\(denied) has a certificate with parameters that this node does not know "
                 + "(\(Self.escaped(unknownParameters))); upgrade the node, or use another certificate"
+        }
+        if let conflictingScope {
+            return "\(denied) has a certificate for the scope \(conflictingScope), but roles.scopes of the node's "
+                + "configuration limits it to \(scope); use a certificate for that scope or one below it"
         }
         guard role >= needed else {
             return "\(denied) has the role \(role.rawValue), but \(Self.escaped(method)) needs the role "

@@ -1,4 +1,4 @@
-internal import ClusterModel
+package import ClusterModel
 
 /// Derives identities from certificates, with the rules of the `[roles]` table for those of an external CA.
 package struct RoleMapping: Sendable, Hashable {
@@ -7,6 +7,8 @@ package struct RoleMapping: Sendable, Hashable {
     package var read: [CertificatePattern] = []
     /// The role of a certificate that no pattern matches.
     package var defaultRole = Role.build
+    /// The first rule that matches applies; without one, a certificate has the root scope.
+    package var scopes: [ScopeRule] = []
 
     package init() {}
 
@@ -23,6 +25,13 @@ package struct RoleMapping: Sendable, Hashable {
             // The requester may have chosen the SANs, so an embedded role can only lower the mapped one.
             identity.role = min(mappedRole(of: certificate), embedded ?? .admin)
             if certificate.hasServerKey { identity.role = min(identity.role, defaultRole) }
+            // Likewise, an embedded scope can only narrow the mapped one.
+            if let mapped = scopes.first(where: { $0.pattern.matches(certificate) })?.scope,
+                !mapped.contains(identity.scope)
+            {
+                if !identity.scope.contains(mapped) { identity.conflictingScope = identity.scope }
+                identity.scope = mapped
+            }
         }
         return identity
     }
@@ -32,4 +41,20 @@ package struct RoleMapping: Sendable, Hashable {
         let rules: [(role: Role, patterns: [CertificatePattern])] = [(.admin, admin), (.build, build), (.read, read)]
         return rules.first { $0.patterns.contains { $0.matches(certificate) } }?.role ?? defaultRole
     }
+}
+
+/// Gives a scope to the certificates that match a pattern, written as `shop/main:OU=shop`.
+package struct ScopeRule: Sendable, Hashable, CustomStringConvertible {
+    package let scope: CacheScope
+    let pattern: CertificatePattern
+
+    package init?(_ text: String) {
+        let parts = text.split(separator: ":", maxSplits: 1, omittingEmptySubsequences: false).map(String.init)
+        guard parts.count == 2, !parts[0].isEmpty, let scope = CacheScope(parts[0] == "/" ? "" : parts[0]),
+            let pattern = CertificatePattern(parts[1])
+        else { return nil }
+        (self.scope, self.pattern) = (scope, pattern)
+    }
+
+    package var description: String { "\(scope):\(pattern)" }
 }

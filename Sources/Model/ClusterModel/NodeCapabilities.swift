@@ -14,6 +14,8 @@ package struct NodeCapabilities: OptionSet, Hashable, Sendable {
     package static let devices = NodeCapabilities(rawValue: 1 << 1)
     /// The node keeps cache scopes apart, which release 0.1.0 does not.
     package static let scopes = NodeCapabilities(rawValue: 1 << 4)
+    /// The node has the key of a CA, and exchanges OIDC tokens for certificates.
+    package static let login = NodeCapabilities(rawValue: 1 << 7)
 
     /// The entitlements that a node's policy controls, in the order of their bits.
     package static let restrictedEntitlements: [Entitlement] = [.networkHost, .securityInsecure]

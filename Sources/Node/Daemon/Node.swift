@@ -102,12 +102,15 @@ package final class Node: Sendable {
         history = try Self.history(
             settings, root.stores, executing, hasClusterKey: hasClusterKey, cluster: peers.cluster, jobs: jobs, logger)
         let drain = NodeDrain(settings, stores: root.stores, peers: peers, executing: executing, builds: builds)
+        let revocations = try Revocations(root: root.path, dialer: peers.cluster, jobs: jobs, logger: logger)
         var server = PeerServer(
             stores: root.stores, peers: peers, executing: executing, coordinator: coordinator, history: history.server,
             dashboard: DashboardService(
                 root: root.path, records: root.stores.records, digests: peers.digests, dialer: peers.cluster, jobs: jobs
             ), drains: DrainService(cluster: peers.cluster, own: drain),
             doctor: Doctor(settings, peers: peers, executing: executing, steps: steps),
+            revocations: revocations,
+            logins: LoginService(settings, dialer: peers.cluster, revocations: revocations, jobs: jobs, logger: logger),
             spans: settings.process.spans, logger: logger)
         server.services = server.registry()
         self.server = server
@@ -211,6 +214,7 @@ package final class Node: Sendable {
             }
         }
         jobs.start { [executing] in await executing.runner.capabilities.watchNetwork() }
+        jobs.start { [server] in await server.revocations.run() }
         jobs.start { [dashboard] in await dashboard.run() }
         let scrubber = Scrubber(
             executing.integrity, bytesPerSecond: settings.scrub.bytesPerSecond, interval: settings.scrub.interval)
@@ -285,6 +289,7 @@ package final class Node: Sendable {
         if peer != selfID, change.member.isUp { joinDeadline.withLock { $0 = nil } }
         if change.kind != .load, change.kind != .cacheSummary { listeners.put(()) }
         await peers.digests.memberChanged(change, clusterSize: peers.cluster.livePeers.count + 1)
+        server.revocations.memberChanged(change)
         await executing.reconciliation.memberChanged(change)
         await executing.records.invalidations.memberChanged(change)
         guard peer != selfID, change.kind == .died || change.kind == .left || change.kind == .restarted else { return }

@@ -36,6 +36,8 @@ struct PeerServer: Sendable {
     let dashboard: DashboardService
     let drains: DrainService
     let doctor: Doctor
+    let revocations: Revocations
+    let logins: LoginService
     let spans: SpanQueue?
     let logger: Logger
     private let failures = FailureLog()
@@ -88,6 +90,8 @@ struct PeerServer: Sendable {
         }
         services.register(.history) { stream, _ in try await history.serve(stream) }
         services.register(.live) { stream, _ in try await dashboard.serve(stream) }
+        services.register(unary: .revocations) { request, _ in try await revocations.serve(request) }
+        services.register(unary: .login) { request, _ in await logins.serve(request) }
         services.register(.doctor) { try await doctor.serve($0, from: $1) }
         return services
     }

@@ -1,15 +1,18 @@
 internal import ArgumentParser
 internal import Authorization
+internal import Client
 internal import ClusterModel
 internal import Foundation
 internal import GRPCTransport
 internal import GoFormats
+internal import Protos
+internal import SwiftProtobuf
 
 /// `peerbuild cert`.
 struct CertCommand: ParsableCommand {
     static let configuration = CommandConfiguration(
-        commandName: "cert", abstract: "Create TLS certificates for nodes and clients",
-        subcommands: [Initialize.self, Issue.self])
+        commandName: "cert", abstract: "Create and revoke TLS certificates",
+        subcommands: [Initialize.self, Issue.self, Revoke.self])
 
     struct Initialize: ParsableCommand {
         static let configuration = CommandConfiguration(
@@ -84,13 +87,48 @@ struct CertCommand: ParsableCommand {
             try CertCommand.write(client, signedBy: try issuer.export().certificate, to: out)
             let hosts = CertificateAuthority.dnsNames(in: authority.nodeDirectory + "/cert.pem")
             let address = addr ?? "tcp://\(hosts.first { !$0.hasPrefix("*") } ?? "HOST"):1234"
-            let options = [("cacert", "ca"), ("cert", "cert"), ("key", "key")].map { option, file in
-                option + "=" + CertCommand.quoted(CertCommand.path(of: file, in: out))
-            }
-            Terminal.printResult(
-                "docker buildx create --name peerbuild --driver remote --driver-opt "
-                    + options.joined(separator: ",") + " " + CertCommand.quoted(address))
+            Terminal.printResult(CertCommand.buildxCommand(directory: out, address: address))
         }
+    }
+
+    struct Revoke: AsyncParsableCommand {
+        static let configuration = CommandConfiguration(
+            commandName: "revoke", abstract: "Revoke a client identity on all nodes",
+            discussion: """
+                All certificates and logins with the name are refused, also future ones. Running builds finish. Prints \
+                the revoked names.
+                """)
+
+        @Argument(help: "Name of the identity, as in the audit log; a trailing * is a wildcard")
+        var name: String?
+        @Flag(help: "Restore the identity") var undo = false
+        @Flag(help: "Only list the revoked identities") var list = false
+        @OptionGroup var node: ConnectionFlags
+
+        func run() async throws {
+            guard list ? name == nil && !undo : name?.isEmpty == false else {
+                throw CommandError(usage: "give either the name of an identity or --list")
+            }
+            let request = Peerbuild_V1_RevokeIdentityRequest.with { ($0.name, $0.undo) = (name ?? "", undo) }
+            let response = try await node.call("cert revoke") {
+                try await $0.cluster.revokeIdentity(request, options: $1)
+            }
+            for name in response.revoked { Terminal.printResult(name) }
+            guard response.unconfirmedNodes.isEmpty else {
+                throw CommandError(
+                    "these nodes did not confirm the change: \(response.unconfirmedNodes.joined(separator: ", ")); "
+                        + "they get it when they are reachable, unless they are too old to know revocations")
+            }
+        }
+    }
+
+    /// Returns the command that creates a buildx builder with the client files in a directory.
+    static func buildxCommand(directory: String, address: String) -> String {
+        let options = [("cacert", "ca"), ("cert", "cert"), ("key", "key")].map { option, file in
+            option + "=" + quoted(path(of: file, in: directory))
+        }
+        return "docker buildx create --name peerbuild --driver remote --driver-opt " + options.joined(separator: ",")
+            + " " + quoted(address)
     }
 
     struct AuthorityFlags: ParsableArguments {
@@ -122,7 +160,7 @@ struct CertCommand: ParsableCommand {
     }
 
     /// Creates all files or none, and never replaces one; only the owner can read keys and new directories.
-    private static func write(_ files: [(name: String, text: String)], to directory: String) throws {
+    static func write(_ files: [(name: String, text: String)], to directory: String) throws {
         var created: [String] = []
         do {
             try FileManager.default.createDirectory(

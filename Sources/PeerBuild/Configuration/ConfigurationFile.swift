@@ -104,6 +104,7 @@ struct ConfigurationFile {
         case ["scope"]:
             for (name, value) in table(value, key).map(Self.pairs) ?? [] { readScope(value, key + [name]) }
         case ["worker", "oci", "gcpolicy"]: readPolicies(value, key)
+        case ["login", "rule"]: readLoginRules(value, key)
         case ["worker", "oci", "enabled"]: break
         case _ where Self.settings.keys.contains { $0.starts(with: declared) }:
             for (name, value) in table(value, key).map(Self.entries) ?? [] { read(value, at: key + [name]) }
@@ -148,6 +149,20 @@ struct ConfigurationFile {
             assign(value, key + [name], to: &policy, NodeConfiguration.scopeSettings)
         }
         values.scopes[pattern] = policy
+    }
+
+    private mutating func readLoginRules(_ value: Value, _ key: [String]) {
+        guard let array = value.array, array.allSatisfy({ $0.table != nil }) else {
+            return problems.append("\(origin(key)) must be tables, each written [[login.rule]]")
+        }
+        for (index, table) in array.compactMap({ $0.table }).enumerated() {
+            var rule = LoginRule()
+            for (name, value) in Self.pairs(table) {
+                assign(value, key + [name], to: &rule, NodeConfiguration.loginRuleSettings)
+            }
+            if let problem = rule.problem { problems.append("\(path): login.rule number \(index + 1) \(problem)") }
+            values.loginRules = (values.loginRules ?? []) + [rule]
+        }
     }
 
     private mutating func readPolicies(_ value: Value, _ key: [String]) {

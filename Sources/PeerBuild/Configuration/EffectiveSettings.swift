@@ -19,6 +19,9 @@ enum EffectiveSettings {
         for policy in configuration.disk.policies ?? [] {
             lines += ["", "[[worker.oci.gcpolicy]]"] + NodeConfiguration.gcPolicySettings.map { line($0, in: policy) }
         }
+        for rule in configuration.login.rules {
+            lines += ["", "[[login.rule]]"] + NodeConfiguration.loginRuleSettings.map { line($0, in: rule) }
+        }
         for (host, registry) in configuration.registries.sorted(by: { $0.key < $1.key }) {
             lines += ["", "[registry.\(quoted(host))]"]
             lines += NodeConfiguration.registrySettings.map { line($0, in: registry) }

@@ -4,6 +4,7 @@ internal import ControlAPI
 internal import Daemon
 internal import Execution
 internal import Foundation
+internal import GRPCTransport
 internal import GarbageCollection
 internal import Interfaces
 internal import Registry
@@ -51,6 +52,7 @@ struct LoadedConfiguration {
         configuration.registries = values.registries
         configuration.scopes.tables = values.scopes
         configuration.disk.policies = values.gcPolicies
+        configuration.login.rules = values.loginRules ?? []
         applyBuildkitdRules()
         checkCluster()
         checkCacheLimits()
@@ -112,6 +114,9 @@ struct LoadedConfiguration {
         if !isComplete, (api.tlsCA ?? api.tlsCertificate ?? api.tlsKey) != nil {
             problems.append("--tlscacert, --tlscert and --tlskey must be used together")
         }
+        if configuration.login.authorityKey != nil, !api.authenticatesClients {
+            reject(\.login.authorityKey, "needs --tlscacert, --tlscert and --tlskey")
+        }
         guard !api.authenticatesClients, !api.isInsecure else { return }
         let exposed = "is reachable from other machines: set --tlscacert, --tlscert and --tlskey, or --insecure"
         let source = values[\.api.addresses]
@@ -143,6 +148,9 @@ extension NodeConfiguration {
         result.process.checkCertificates = { [tls = api.tls, registries] in
             (tls?.diagnose() ?? []) + registries.sorted { $0.key < $1.key }.flatMap { $1.diagnose(host: $0) }
         }
+        if let key = login.authorityKey, let bundle = api.tlsCA {
+            result.process.signCertificate = try Self.signer(key: key, bundle: bundle)
+        }
         result.process.treeSender = FSUtilTreeSender()
         result.process.version = PeerBuildCommand.version
         result.process.startSeconds = UInt32(clamping: Int(Date().timeIntervalSince1970))
@@ -152,6 +160,20 @@ extension NodeConfiguration {
             result.worker.networkMode = .host
         }
         return result
+    }
+
+    /// Checks the CA's files, and returns a signer that reads them for each login, so that they can be replaced.
+    private static func signer(key: String, bundle: String) throws -> CertificateSigner {
+        do throws(TLSError) { _ = try CertificateAuthority(keyPath: key, bundlePath: bundle) } catch {
+            throw ConfigurationError(problems: ["--login-ca-key: \(error.reason); name the key of the --tlscacert"])
+        }
+        return { client, publicKey, seconds throws(LoginError) in
+            let authority: CertificateAuthority
+            do throws(TLSError) { authority = try CertificateAuthority(keyPath: key, bundlePath: bundle) } catch {
+                throw .unavailable(error.reason)
+            }
+            return try authority.sign(client, publicKey: publicKey, seconds: seconds)
+        }
     }
 
     private static func readKeys(from file: String) throws -> ClusterKeyRing {

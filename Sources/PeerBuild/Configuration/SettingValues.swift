@@ -28,6 +28,8 @@ struct SettingValues {
     var scopes: [ScopePattern: ScopePolicy] = [:]
     /// The parsed `[[worker.oci.gcpolicy]]` tables, or nil if there are none.
     var gcPolicies: [DiskLimits.Policy]?
+    /// The parsed `[[login.rule]]` tables, or nil if there are none.
+    var loginRules: [LoginRule]?
     /// Warnings about settings that have no effect.
     var warnings: [String] = []
 
@@ -68,6 +70,7 @@ struct SettingValues {
         merged.registries.merge(registries) { $1 }
         merged.scopes.merge(scopes) { $1 }
         merged.gcPolicies = gcPolicies ?? merged.gcPolicies
+        merged.loginRules = loginRules ?? merged.loginRules
         merged.warnings += warnings
         return merged
     }

@@ -118,7 +118,8 @@ package final class HTTPServer: Sendable {
         let request = HTTPServerRequest(
             method: String(cString: method), path: String(cString: path),
             query: HTTPServer.values(peerbuild_http_query, of: connection),
-            headers: HTTPServer.values(peerbuild_http_header, of: connection))
+            headers: HTTPServer.values(peerbuild_http_header, of: connection),
+            remote: HTTPServer.address(of: connection))
         guard requestContext.pointee == nil else { return server.handle(request, on: connection) }
         // Responding in the first call closes the connection without reading a body.
         if let rejection = server.rejection(of: request, on: connection) {
@@ -154,7 +155,7 @@ package final class HTTPServer: Sendable {
         let certificate = peerbuild_http_certificate(connection).map {
             Array(UnsafeBufferPointer(start: $0.pointee.data, count: Int($0.pointee.size)))
         }
-        let denial = authorize?(request, certificate, Self.address(of: connection))
+        let denial = authorize?(request, certificate, request.remote)
         switch access {
         case .loopback where !request.hasLoopbackHost:
             return .text(

@@ -7,6 +7,8 @@ package struct HTTPServerRequest: Sendable {
     package var query: [String: String]
     /// The headers, by lower-case name.
     package var headers: [String: String]
+    /// The client's address, such as `ipv4:192.0.2.1:40000`.
+    package var remote = ""
 
     /// Whether the `Host` header is `localhost` or a loopback address.
     ///

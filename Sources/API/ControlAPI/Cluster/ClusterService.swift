@@ -112,6 +112,19 @@ struct ClusterService: Peerbuild_V1_Cluster.SimpleServiceProtocol {
         return .with { $0.keys = keys }
     }
 
+    func revokeIdentity(
+        request: Peerbuild_V1_RevokeIdentityRequest, context: ServerContext
+    ) async throws -> Peerbuild_V1_RevokeIdentityResponse {
+        var response = Peerbuild_V1_RevokeIdentityResponse()
+        if !request.name.isEmpty {
+            response.unconfirmedNodes = try await Self.failing(with: .failedPrecondition) {
+                try await cluster.setRevoked(request.name, !request.undo)
+            }
+        }
+        response.revoked = cluster.revokedIdentities
+        return response
+    }
+
     /// Runs `body` and reports its errors with `code`; cancellations and `RPCError`s pass unchanged.
     private static func failing<Value>(with code: RPCError.Code, _ body: () async throws -> Value) async throws -> Value
     {

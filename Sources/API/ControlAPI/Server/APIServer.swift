@@ -89,7 +89,7 @@ package final class APIServer: Sendable {
         self.builds = builds
         self.tls = secured
         self.shutdown = shutdown
-        let authorizer = ClientAuthorizer(roles: roles, logger: logger)
+        let authorizer = ClientAuthorizer(roles: roles, logger: logger) { cluster.isRevoked($0) }
         self.servers = zip(transports, sockets).map { transport, socket in
             let isTCP = if case .tcp = socket.address { true } else { false }
             let authorization = AuthorizationInterceptor(

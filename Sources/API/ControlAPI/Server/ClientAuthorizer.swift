@@ -8,9 +8,12 @@ internal import Protos
 /// Enforces `AccessRules` for gRPC calls and HTTP requests, and writes the audit log.
 struct ClientAuthorizer: Sendable {
     let roles: RoleMapping
+    /// Whether the identity with this name is revoked.
+    let isRevoked: @Sendable (String) -> Bool
     private var logger: Logger
 
-    init(roles: RoleMapping, logger: Logger) {
+    init(roles: RoleMapping, logger: Logger, isRevoked: @escaping @Sendable (String) -> Bool) {
+        self.isRevoked = isRevoked
         self.roles = roles
         self.logger = logger
         // Audit records are written at every log level.
@@ -18,8 +21,15 @@ struct ClientAuthorizer: Sendable {
     }
 
     /// Returns why the request is denied, after recording that; nil if it is allowed.
-    func denial(of method: String, needing role: Role?, by identity: ClientIdentity, from address: String) -> String? {
-        let denial = identity.denial(of: method, needing: role, at: Int(Date().timeIntervalSince1970))
+    ///
+    /// A revoked identity can only finish its builds, on a connection that `isBuilding`.
+    func denial(
+        of method: String, needing role: Role?, by identity: ClientIdentity, from address: String,
+        isBuilding: Bool = false
+    ) -> String? {
+        var denial = identity.denial(of: method, needing: role, at: Int(Date().timeIntervalSince1970))
+        let finishesBuild = isBuilding && role != .admin && method != AccessRules.solve
+        if identity != .unauthenticatedAdmin, !finishesBuild, isRevoked(identity.name) { denial = identity.revocation }
         if denial != nil { audit("denied", method, by: identity, from: address, level: .warning) }
         return denial
     }
@@ -66,12 +76,29 @@ struct AuthorizationInterceptor: ServerInterceptor {
             }
             request = StreamingServerRequest(single: single)
         }
-        if let denial = authorizer.denial(of: method, needing: role, by: identity, from: address) {
-            throw RPCError(code: .permissionDenied, message: denial)
+        let authorize: @Sendable () throws -> Void = { [role, connection] in
+            let isBuilding = connection?.isBuilding == true
+            if let denial = authorizer.denial(
+                of: method, needing: role, by: identity, from: address, isBuilding: isBuilding)
+            {
+                throw RPCError(code: .permissionDenied, message: denial)
+            }
         }
+        try authorize()
         var context = context
         connection?.identity = identity
         context.transportSpecific = connection
+        let builds = method == AccessRules.solve ? connection : nil
+        builds?.add(builds: 1)
+        defer { builds?.add(builds: -1) }
+        if requiresCertificate, role == .read {
+            // A stream of logs or records must end when its client is revoked.
+            var contents = try await next(request, context).accepted.get()
+            contents.producer = { [produce = contents.producer] in
+                try await produce(RPCWriter(wrapping: AuthorizedWriter(base: $0, authorize: authorize)))
+            }
+            return StreamingServerResponse(accepted: .success(contents))
+        }
         guard role == .admin else { return try await next(request, context) }
 
         let audit: @Sendable (String) -> Void = { authorizer.audit($0, method, by: identity, from: address) }
@@ -94,6 +121,21 @@ struct AuthorizationInterceptor: ServerInterceptor {
             audit("failed")
             throw error
         }
+    }
+}
+
+/// Authorizes a call again before each message of its response.
+private struct AuthorizedWriter<Element: Sendable>: RPCWriterProtocol {
+    let base: RPCWriter<Element>
+    let authorize: @Sendable () throws -> Void
+
+    func write(_ element: Element) async throws {
+        try authorize()
+        try await base.write(element)
+    }
+
+    func write(contentsOf elements: some Sequence<Element>) async throws {
+        for element in elements { try await write(element) }
     }
 }
 

@@ -95,6 +95,18 @@ package struct CallerConnection: ServerContext.TransportSpecific {
     /// The client's verified certificate; nil if the listener asks for none.
     package var certificate: ClientCertificate? { connection.locked { connection.certificate } }
 
+    /// Whether a build runs on the connection, or ran within the last minute, in which clients read its record.
+    package var isBuilding: Bool {
+        connection.locked {
+            connection.builds.running > 0 || connection.builds.changed.map { .now - $0 < .seconds(60) } == true
+        }
+    }
+
+    /// Counts the builds that start or end on the connection.
+    package func add(builds: Int) {
+        connection.locked { connection.builds = (connection.builds.running + builds, .now) }
+    }
+
     /// Whether the connection still accepts calls.
     package var isOpen: Bool { connection.locked { connection.closing == nil } }
 

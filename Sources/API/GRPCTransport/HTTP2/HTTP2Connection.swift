@@ -19,6 +19,8 @@ final class HTTP2Connection: @unchecked Sendable {
     var caller: String?
     /// The verified certificate of the client.
     var certificate: ClientCertificate?
+    /// The builds that the client runs on this connection, and when their number last changed.
+    var builds: (running: Int, changed: ContinuousClock.Instant?) = (0, nil)
     var states: [Int32: CallState] = [:]
     /// Actions to run after the lock is released.
     var deferredActions: [@Sendable () -> Void] = []

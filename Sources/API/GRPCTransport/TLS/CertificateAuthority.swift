@@ -23,6 +23,7 @@ package struct CertificateAuthority {
         deinit { EVP_PKEY_free(pointer) }
     }
 
+    private static let publicKeyBytesMax = 2_048
     private static let lifetimeSeconds = 3_650 * 86_400
     /// Certificates are backdated, so that a node whose clock is behind accepts them.
     private static let clockSkewSeconds = 300
@@ -33,7 +34,9 @@ package struct CertificateAuthority {
     /// Creates a CA that is valid for ten years.
     package init() throws(TLSError) {
         // Each CA has its own subject, so that a bundle of an old and a new one is unambiguous.
-        (certificate, key) = try Self.make(
+        key = try Self.makeKey()
+        certificate = try Self.make(
+            for: key,
             name: "PeerBuild CA " + String(UInt64.random(in: .min ... .max), radix: 16), seconds: Self.lifetimeSeconds,
             issuer: nil,
             extensions: [
@@ -55,6 +58,61 @@ package struct CertificateAuthority {
         else { throw TLSError(reason: "\(keyPath) is unreadable, or is not the key of \(certificatePath)") }
         self.certificate = certificate
         self.key = key
+    }
+
+    /// Reads a CA's key, and finds its certificate among those of a PEM file.
+    package init(keyPath: String, bundlePath: String) throws(TLSError) {
+        let (keyFile, bundle) = (BIO_new_file(keyPath, "r"), BIO_new_file(bundlePath, "r"))
+        defer {
+            BIO_free(keyFile)
+            BIO_free(bundle)
+            ERR_clear_error()
+        }
+        // The callback keeps OpenSSL from asking for a passphrase.
+        guard let keyFile, let key = Key(owning: PEM_read_bio_PrivateKey(keyFile, nil, { _, _, _, _ in 0 }, nil)) else {
+            throw TLSError(reason: "\(keyPath) is unreadable, or is not an unencrypted key in PEM form")
+        }
+        while let bundle, let certificate = Certificate(owning: PEM_read_bio_X509(bundle, nil, nil, nil)) {
+            guard X509_check_private_key(certificate.pointer, key.pointer) == 1 else { continue }
+            self.certificate = certificate
+            self.key = key
+            return
+        }
+        throw TLSError(reason: "\(keyPath) is not the key of a certificate in \(bundlePath)")
+    }
+
+    /// Creates a client's key: the private one in PEM form, and the public one as a SubjectPublicKeyInfo in DER.
+    package static func makeClientKey() throws(TLSError) -> (privateKey: String, publicKey: [UInt8]) {
+        let key = try makeKey()
+        var bytes: UnsafeMutablePointer<UInt8>?
+        let count = i2d_PUBKEY(key.pointer, &bytes)
+        defer { CRYPTO_free(bytes, nil, 0) }
+        guard count > 0 else { throw failure }
+        return (
+            try pem { PEM_write_bio_PrivateKey($0, key.pointer, nil, nil, 0, nil, nil) },
+            Array(UnsafeBufferPointer(start: bytes, count: Int(count)))
+        )
+    }
+
+    /// Issues a certificate for a client's own key; see `CertificateSigner`.
+    package func sign(_ client: ClientIdentity, publicKey: [UInt8], seconds: Int) throws(LoginError) -> String {
+        defer { ERR_clear_error() }
+        let parsed = publicKey.withUnsafeBufferPointer { buffer in
+            var start = buffer.baseAddress
+            return (1...Self.publicKeyBytesMax).contains(buffer.count) ? d2i_PUBKEY(nil, &start, buffer.count) : nil
+        }
+        guard let key = Key(owning: parsed), EVP_PKEY_get_security_bits(key.pointer) >= 112 else {
+            throw .malformed(
+                "the header Public-Key must be a P-256 key, or an RSA key of at least 2048 bits, as printed by "
+                    + "`openssl pkey -in key.pem -pubout -outform DER | openssl base64 -A`")
+        }
+        do throws(TLSError) {
+            let names = "URI:" + ClientCertificate.uri(role: client.role, scope: client.scope)
+            let leaf = try certify(key, name: client.name, usage: "clientAuth", names: names, seconds: seconds)
+            return try Self.pem { PEM_write_bio_X509($0, leaf.pointer) }
+        } catch {
+            throw .unavailable(error.reason)
+        }
     }
 
     /// Returns the DNS names of the certificate in a PEM file; none if it cannot be read.
@@ -92,44 +150,54 @@ package struct CertificateAuthority {
     }
 
     private func issue(_ name: String, usage: String, names: String, seconds: Int) throws(TLSError) -> Issued {
+        let key = try Self.makeKey()
+        return try Self.export(certify(key, name: name, usage: usage, names: names, seconds: seconds), key)
+    }
+
+    private func certify(
+        _ key: Key, name: String, usage: String, names: String, seconds: Int
+    ) throws(TLSError) -> Certificate {
         let remaining = certificate.expiry - time(nil)
         guard seconds <= remaining else {
             throw TLSError(
                 reason: "the CA expires in \(max(0, remaining) / 3_600)h, before the certificate would; "
                     + "use a shorter --ttl, or a new CA")
         }
-        let (leaf, key) = try Self.make(
-            name: name, seconds: seconds, issuer: self,
+        return try Self.make(
+            for: key, name: name, seconds: seconds, issuer: self,
             extensions: [
                 (NID_basic_constraints, "critical,CA:FALSE"), (NID_key_usage, "critical,digitalSignature"),
                 (NID_ext_key_usage, usage), (NID_subject_alt_name, names), (NID_authority_key_identifier, "keyid"),
             ])
-        return try Self.export(leaf, key)
     }
 
-    /// Creates a key and its certificate, which is self-signed without an issuer.
+    private static func makeKey() throws(TLSError) -> Key {
+        let generator = EVP_PKEY_CTX_new_from_name(nil, "EC", nil)
+        defer { EVP_PKEY_CTX_free(generator) }
+        var generated: OpaquePointer?
+        guard let generator, EVP_PKEY_keygen_init(generator) == 1, EVP_PKEY_CTX_set_group_name(generator, "P-256") == 1,
+            EVP_PKEY_generate(generator, &generated) == 1, let key = Key(owning: generated)
+        else { throw failure }
+        return key
+    }
+
+    /// Creates the certificate of a key, which is self-signed without an issuer.
     ///
     /// The values of `extensions` have the syntax of x509v3_config(5).
     private static func make(
-        name: String, seconds: Int, issuer: CertificateAuthority?, extensions: [(Int32, String)]
-    ) throws(TLSError) -> (Certificate, Key) {
-        let (generator, serial) = (EVP_PKEY_CTX_new_from_name(nil, "EC", nil), BN_new())
-        defer {
-            EVP_PKEY_CTX_free(generator)
-            BN_free(serial)
-        }
-        var generated: OpaquePointer?
-        guard let generator, let serial, EVP_PKEY_keygen_init(generator) == 1,
-            EVP_PKEY_CTX_set_group_name(generator, "P-256") == 1, EVP_PKEY_generate(generator, &generated) == 1,
-            let key = Key(owning: generated), let certificate = Certificate(owning: X509_new())
-        else { throw failure }
+        for key: Key, name: String, seconds: Int, issuer: CertificateAuthority?, extensions: [(Int32, String)]
+    ) throws(TLSError) -> Certificate {
+        let serial = BN_new()
+        defer { BN_free(serial) }
+        guard let serial, let certificate = Certificate(owning: X509_new()) else { throw failure }
         let (subject, signer) = (certificate.pointer, (issuer?.certificate ?? certificate).pointer)
+        // With MBSTRING_UTF8, OpenSSL would limit the name to 64 characters, which project paths exceed.
         guard X509_set_version(subject, Int(X509_VERSION_3)) == 1, X509_set_pubkey(subject, key.pointer) == 1,
             BN_rand(serial, 127, BN_RAND_TOP_ONE, BN_RAND_BOTTOM_ANY) == 1,
             BN_to_ASN1_INTEGER(serial, X509_get_serialNumber(subject)) != nil,
             X509_gmtime_adj(X509_getm_notBefore(subject), -clockSkewSeconds) != nil,
             X509_gmtime_adj(X509_getm_notAfter(subject), seconds) != nil,
-            X509_NAME_add_entry_by_txt(X509_get_subject_name(subject), "CN", MBSTRING_UTF8, name, -1, -1, 0) == 1,
+            X509_NAME_add_entry_by_txt(X509_get_subject_name(subject), "CN", V_ASN1_UTF8STRING, name, -1, -1, 0) == 1,
             X509_set_issuer_name(subject, X509_get_subject_name(signer)) == 1
         else { throw failure }
         var context = X509V3_CTX()
@@ -140,7 +208,7 @@ package struct CertificateAuthority {
             guard X509_add_ext(subject, made, -1) == 1 else { throw failure }
         }
         guard X509_sign(subject, (issuer?.key ?? key).pointer, EVP_sha256()) > 0 else { throw failure }
-        return (certificate, key)
+        return certificate
     }
 
     private static func export(_ certificate: Certificate, _ key: Key) throws(TLSError) -> Issued {

@@ -113,6 +113,19 @@ package enum Peerbuild_V1_Cluster: Sendable {
                 type: .unary
             )
         }
+        /// Namespace for "RevokeIdentity" metadata.
+        package enum RevokeIdentity: Sendable {
+            /// Request type for "RevokeIdentity".
+            package typealias Input = Peerbuild_V1_RevokeIdentityRequest
+            /// Response type for "RevokeIdentity".
+            package typealias Output = Peerbuild_V1_RevokeIdentityResponse
+            /// Descriptor for "RevokeIdentity".
+            package static let descriptor = GRPCCore.MethodDescriptor(
+                service: GRPCCore.ServiceDescriptor(fullyQualifiedService: "peerbuild.v1.Cluster"),
+                method: "RevokeIdentity",
+                type: .unary
+            )
+        }
         /// Namespace for "DiskUsage" metadata.
         package enum DiskUsage: Sendable {
             /// Request type for "DiskUsage".
@@ -148,6 +161,7 @@ package enum Peerbuild_V1_Cluster: Sendable {
             Diagnose.descriptor,
             Leave.descriptor,
             Keys.descriptor,
+            RevokeIdentity.descriptor,
             DiskUsage.descriptor,
             Prune.descriptor
         ]
@@ -289,6 +303,24 @@ extension Peerbuild_V1_Cluster {
             request: GRPCCore.StreamingServerRequest<Peerbuild_V1_KeysRequest>,
             context: GRPCCore.ServerContext
         ) async throws -> GRPCCore.StreamingServerResponse<Peerbuild_V1_KeysResponse>
+
+        /// Handle the "RevokeIdentity" method.
+        ///
+        /// > Source IDL Documentation:
+        /// >
+        /// > Revokes or restores a client identity on all members, and lists the revoked ones.
+        ///
+        /// - Parameters:
+        ///   - request: A streaming request of `Peerbuild_V1_RevokeIdentityRequest` messages.
+        ///   - context: Context providing information about the RPC.
+        /// - Throws: Any error which occurred during the processing of the request. Thrown errors
+        ///     of type `RPCError` are mapped to appropriate statuses. All other errors are converted
+        ///     to an internal error.
+        /// - Returns: A streaming response of `Peerbuild_V1_RevokeIdentityResponse` messages.
+        func revokeIdentity(
+            request: GRPCCore.StreamingServerRequest<Peerbuild_V1_RevokeIdentityRequest>,
+            context: GRPCCore.ServerContext
+        ) async throws -> GRPCCore.StreamingServerResponse<Peerbuild_V1_RevokeIdentityResponse>
 
         /// Handle the "DiskUsage" method.
         ///
@@ -449,6 +481,24 @@ extension Peerbuild_V1_Cluster {
             context: GRPCCore.ServerContext
         ) async throws -> GRPCCore.ServerResponse<Peerbuild_V1_KeysResponse>
 
+        /// Handle the "RevokeIdentity" method.
+        ///
+        /// > Source IDL Documentation:
+        /// >
+        /// > Revokes or restores a client identity on all members, and lists the revoked ones.
+        ///
+        /// - Parameters:
+        ///   - request: A request containing a single `Peerbuild_V1_RevokeIdentityRequest` message.
+        ///   - context: Context providing information about the RPC.
+        /// - Throws: Any error which occurred during the processing of the request. Thrown errors
+        ///     of type `RPCError` are mapped to appropriate statuses. All other errors are converted
+        ///     to an internal error.
+        /// - Returns: A response containing a single `Peerbuild_V1_RevokeIdentityResponse` message.
+        func revokeIdentity(
+            request: GRPCCore.ServerRequest<Peerbuild_V1_RevokeIdentityRequest>,
+            context: GRPCCore.ServerContext
+        ) async throws -> GRPCCore.ServerResponse<Peerbuild_V1_RevokeIdentityResponse>
+
         /// Handle the "DiskUsage" method.
         ///
         /// > Source IDL Documentation:
@@ -607,6 +657,24 @@ extension Peerbuild_V1_Cluster {
             context: GRPCCore.ServerContext
         ) async throws -> Peerbuild_V1_KeysResponse
 
+        /// Handle the "RevokeIdentity" method.
+        ///
+        /// > Source IDL Documentation:
+        /// >
+        /// > Revokes or restores a client identity on all members, and lists the revoked ones.
+        ///
+        /// - Parameters:
+        ///   - request: A `Peerbuild_V1_RevokeIdentityRequest` message.
+        ///   - context: Context providing information about the RPC.
+        /// - Throws: Any error which occurred during the processing of the request. Thrown errors
+        ///     of type `RPCError` are mapped to appropriate statuses. All other errors are converted
+        ///     to an internal error.
+        /// - Returns: A `Peerbuild_V1_RevokeIdentityResponse` to respond with.
+        func revokeIdentity(
+            request: Peerbuild_V1_RevokeIdentityRequest,
+            context: GRPCCore.ServerContext
+        ) async throws -> Peerbuild_V1_RevokeIdentityResponse
+
         /// Handle the "DiskUsage" method.
         ///
         /// > Source IDL Documentation:
@@ -729,6 +797,17 @@ extension Peerbuild_V1_Cluster.StreamingServiceProtocol {
             }
         )
         router.registerHandler(
+            forMethod: Peerbuild_V1_Cluster.Method.RevokeIdentity.descriptor,
+            deserializer: GRPCProtobuf.ProtobufDeserializer<Peerbuild_V1_RevokeIdentityRequest>(),
+            serializer: GRPCProtobuf.ProtobufSerializer<Peerbuild_V1_RevokeIdentityResponse>(),
+            handler: { request, context in
+                try await self.revokeIdentity(
+                    request: request,
+                    context: context
+                )
+            }
+        )
+        router.registerHandler(
             forMethod: Peerbuild_V1_Cluster.Method.DiskUsage.descriptor,
             deserializer: GRPCProtobuf.ProtobufDeserializer<Peerbuild_V1_ClusterUsageRequest>(),
             serializer: GRPCProtobuf.ProtobufSerializer<Peerbuild_V1_NodeUsage>(),
@@ -827,6 +906,17 @@ extension Peerbuild_V1_Cluster.ServiceProtocol {
         context: GRPCCore.ServerContext
     ) async throws -> GRPCCore.StreamingServerResponse<Peerbuild_V1_KeysResponse> {
         let response = try await self.keys(
+            request: GRPCCore.ServerRequest(stream: request),
+            context: context
+        )
+        return GRPCCore.StreamingServerResponse(single: response)
+    }
+
+    package func revokeIdentity(
+        request: GRPCCore.StreamingServerRequest<Peerbuild_V1_RevokeIdentityRequest>,
+        context: GRPCCore.ServerContext
+    ) async throws -> GRPCCore.StreamingServerResponse<Peerbuild_V1_RevokeIdentityResponse> {
+        let response = try await self.revokeIdentity(
             request: GRPCCore.ServerRequest(stream: request),
             context: context
         )
@@ -947,6 +1037,19 @@ extension Peerbuild_V1_Cluster.SimpleServiceProtocol {
     ) async throws -> GRPCCore.ServerResponse<Peerbuild_V1_KeysResponse> {
         return GRPCCore.ServerResponse<Peerbuild_V1_KeysResponse>(
             message: try await self.keys(
+                request: request.message,
+                context: context
+            ),
+            metadata: [:]
+        )
+    }
+
+    package func revokeIdentity(
+        request: GRPCCore.ServerRequest<Peerbuild_V1_RevokeIdentityRequest>,
+        context: GRPCCore.ServerContext
+    ) async throws -> GRPCCore.ServerResponse<Peerbuild_V1_RevokeIdentityResponse> {
+        return GRPCCore.ServerResponse<Peerbuild_V1_RevokeIdentityResponse>(
+            message: try await self.revokeIdentity(
                 request: request.message,
                 context: context
             ),
@@ -1145,6 +1248,29 @@ extension Peerbuild_V1_Cluster {
             deserializer: some GRPCCore.MessageDeserializer<Peerbuild_V1_KeysResponse>,
             options: GRPCCore.CallOptions,
             onResponse handleResponse: @Sendable @escaping (GRPCCore.ClientResponse<Peerbuild_V1_KeysResponse>) async throws -> Result
+        ) async throws -> Result where Result: Sendable
+
+        /// Call the "RevokeIdentity" method.
+        ///
+        /// > Source IDL Documentation:
+        /// >
+        /// > Revokes or restores a client identity on all members, and lists the revoked ones.
+        ///
+        /// - Parameters:
+        ///   - request: A request containing a single `Peerbuild_V1_RevokeIdentityRequest` message.
+        ///   - serializer: A serializer for `Peerbuild_V1_RevokeIdentityRequest` messages.
+        ///   - deserializer: A deserializer for `Peerbuild_V1_RevokeIdentityResponse` messages.
+        ///   - options: Options to apply to this RPC.
+        ///   - handleResponse: A closure which handles the response and returns its result to
+        ///       the caller. Returning from the closure will cancel the RPC if it hasn't
+        ///       already finished.
+        /// - Returns: The result of `handleResponse`.
+        func revokeIdentity<Result>(
+            request: GRPCCore.ClientRequest<Peerbuild_V1_RevokeIdentityRequest>,
+            serializer: some GRPCCore.MessageSerializer<Peerbuild_V1_RevokeIdentityRequest>,
+            deserializer: some GRPCCore.MessageDeserializer<Peerbuild_V1_RevokeIdentityResponse>,
+            options: GRPCCore.CallOptions,
+            onResponse handleResponse: @Sendable @escaping (GRPCCore.ClientResponse<Peerbuild_V1_RevokeIdentityResponse>) async throws -> Result
         ) async throws -> Result where Result: Sendable
 
         /// Call the "DiskUsage" method.
@@ -1434,6 +1560,40 @@ extension Peerbuild_V1_Cluster {
             )
         }
 
+        /// Call the "RevokeIdentity" method.
+        ///
+        /// > Source IDL Documentation:
+        /// >
+        /// > Revokes or restores a client identity on all members, and lists the revoked ones.
+        ///
+        /// - Parameters:
+        ///   - request: A request containing a single `Peerbuild_V1_RevokeIdentityRequest` message.
+        ///   - serializer: A serializer for `Peerbuild_V1_RevokeIdentityRequest` messages.
+        ///   - deserializer: A deserializer for `Peerbuild_V1_RevokeIdentityResponse` messages.
+        ///   - options: Options to apply to this RPC.
+        ///   - handleResponse: A closure which handles the response and returns its result to
+        ///       the caller. Returning from the closure will cancel the RPC if it hasn't
+        ///       already finished.
+        /// - Returns: The result of `handleResponse`.
+        package func revokeIdentity<Result>(
+            request: GRPCCore.ClientRequest<Peerbuild_V1_RevokeIdentityRequest>,
+            serializer: some GRPCCore.MessageSerializer<Peerbuild_V1_RevokeIdentityRequest>,
+            deserializer: some GRPCCore.MessageDeserializer<Peerbuild_V1_RevokeIdentityResponse>,
+            options: GRPCCore.CallOptions = .defaults,
+            onResponse handleResponse: @Sendable @escaping (GRPCCore.ClientResponse<Peerbuild_V1_RevokeIdentityResponse>) async throws -> Result = { response in
+                try response.message
+            }
+        ) async throws -> Result where Result: Sendable {
+            try await self.client.unary(
+                request: request,
+                descriptor: Peerbuild_V1_Cluster.Method.RevokeIdentity.descriptor,
+                serializer: serializer,
+                deserializer: deserializer,
+                options: options,
+                onResponse: handleResponse
+            )
+        }
+
         /// Call the "DiskUsage" method.
         ///
         /// > Source IDL Documentation:
@@ -1687,6 +1847,35 @@ extension Peerbuild_V1_Cluster.ClientProtocol {
             request: request,
             serializer: GRPCProtobuf.ProtobufSerializer<Peerbuild_V1_KeysRequest>(),
             deserializer: GRPCProtobuf.ProtobufDeserializer<Peerbuild_V1_KeysResponse>(),
+            options: options,
+            onResponse: handleResponse
+        )
+    }
+
+    /// Call the "RevokeIdentity" method.
+    ///
+    /// > Source IDL Documentation:
+    /// >
+    /// > Revokes or restores a client identity on all members, and lists the revoked ones.
+    ///
+    /// - Parameters:
+    ///   - request: A request containing a single `Peerbuild_V1_RevokeIdentityRequest` message.
+    ///   - options: Options to apply to this RPC.
+    ///   - handleResponse: A closure which handles the response and returns its result to
+    ///       the caller. Returning from the closure will cancel the RPC if it hasn't
+    ///       already finished.
+    /// - Returns: The result of `handleResponse`.
+    package func revokeIdentity<Result>(
+        request: GRPCCore.ClientRequest<Peerbuild_V1_RevokeIdentityRequest>,
+        options: GRPCCore.CallOptions = .defaults,
+        onResponse handleResponse: @Sendable @escaping (GRPCCore.ClientResponse<Peerbuild_V1_RevokeIdentityResponse>) async throws -> Result = { response in
+            try response.message
+        }
+    ) async throws -> Result where Result: Sendable {
+        try await self.revokeIdentity(
+            request: request,
+            serializer: GRPCProtobuf.ProtobufSerializer<Peerbuild_V1_RevokeIdentityRequest>(),
+            deserializer: GRPCProtobuf.ProtobufDeserializer<Peerbuild_V1_RevokeIdentityResponse>(),
             options: options,
             onResponse: handleResponse
         )
@@ -1961,6 +2150,39 @@ extension Peerbuild_V1_Cluster.ClientProtocol {
             metadata: metadata
         )
         return try await self.keys(
+            request: request,
+            options: options,
+            onResponse: handleResponse
+        )
+    }
+
+    /// Call the "RevokeIdentity" method.
+    ///
+    /// > Source IDL Documentation:
+    /// >
+    /// > Revokes or restores a client identity on all members, and lists the revoked ones.
+    ///
+    /// - Parameters:
+    ///   - message: request message to send.
+    ///   - metadata: Additional metadata to send, defaults to empty.
+    ///   - options: Options to apply to this RPC, defaults to `.defaults`.
+    ///   - handleResponse: A closure which handles the response and returns its result to
+    ///       the caller. Returning from the closure will cancel the RPC if it hasn't
+    ///       already finished.
+    /// - Returns: The result of `handleResponse`.
+    package func revokeIdentity<Result>(
+        _ message: Peerbuild_V1_RevokeIdentityRequest,
+        metadata: GRPCCore.Metadata = [:],
+        options: GRPCCore.CallOptions = .defaults,
+        onResponse handleResponse: @Sendable @escaping (GRPCCore.ClientResponse<Peerbuild_V1_RevokeIdentityResponse>) async throws -> Result = { response in
+            try response.message
+        }
+    ) async throws -> Result where Result: Sendable {
+        let request = GRPCCore.ClientRequest<Peerbuild_V1_RevokeIdentityRequest>(
+            message: message,
+            metadata: metadata
+        )
+        return try await self.revokeIdentity(
             request: request,
             options: options,
             onResponse: handleResponse

@@ -11,6 +11,11 @@ package protocol ClusterView: Sendable {
     func links() async -> LinksView
     /// Changes the cluster keys on all live members, and returns the key ring once all have the change.
     func changeKeys(_ change: KeyChange) async throws -> [KeyView]
+    /// The names of the revoked client identities; a trailing `*` matches any text.
+    var revokedIdentities: [String] { get }
+    func isRevoked(_ identity: String) -> Bool
+    /// Revokes or restores a client identity on all members, and returns the live ones that did not confirm it.
+    func setRevoked(_ identity: String, _ isRevoked: Bool) async throws -> [String]
     /// Returns the report of a build that this node coordinated, by default the last one.
     ///
     /// Nil if it is unknown.

@@ -138,6 +138,14 @@ extension Node: ClusterView {
         return LinksView(counters, reports, name: peers.cluster.name(of:))
     }
 
+    package var revokedIdentities: [String] { server.revocations.names }
+
+    package func isRevoked(_ identity: String) -> Bool { server.revocations.revokes(identity) }
+
+    package func setRevoked(_ identity: String, _ isRevoked: Bool) async throws -> [String] {
+        try await server.revocations.set(identity, isRevoked: isRevoked)
+    }
+
     package func changeKeys(_ change: KeyChange) async throws -> [KeyView] {
         try await peers.keys.change(change)
         return await peers.keys.view

@@ -8,6 +8,7 @@ extension NodeConfiguration {
     /// The capabilities that follow from the settings alone.
     var configuredCapabilities: NodeCapabilities {
         NodeCapabilities(entitlements: Array(worker.entitlements)).union(.scopes)
+            .union(process.signCertificate == nil ? [] : .login)
             .union(worker.networkMode == .none ? .noStepNetwork : [])
     }
 

@@ -27,6 +27,7 @@ package struct NodeConfiguration: Sendable {
     package var log = Log()
     package var api = API()
     package var roles = RoleMapping()
+    package var login = LoginSettings()
     package var http = Monitoring()
     package var cluster = Cluster()
     package var worker = Worker()
@@ -49,6 +50,7 @@ package struct NodeConfiguration: Sendable {
     /// All settings, in the order and under the headings of the reference page.
     package static let sections: [(title: String, settings: [NodeSetting])] = [
         ("General", generalSettings + Log.settings), ("Client API", API.settings), ("Roles", roleSettings),
+        ("Login", loginSettings),
         ("Dashboard and metrics", Monitoring.settings), ("Cluster", Cluster.settings), ("Worker", Worker.settings),
         ("Step limits", stepLimitSettings), ("Garbage collection and replication", cacheSettings),
         ("Integrity", Scrub.settings), ("Build history", historySettings), ("Frontends", frontendSettings),
@@ -152,6 +154,45 @@ package struct NodeConfiguration: Sendable {
         Setting(
             \.roles.defaultRole, .defaultRole, .flag("default-role"), key: "roles.default",
             help: "Role of certificates of an external CA that match no pattern: build, read or none"),
+        Setting(
+            \.roles.scopes, .list(.scopeRule), .flag("role-scope"), key: "roles.scopes",
+            help: "Give a cache scope to certificates of an external CA that match a pattern, as in shop/main:OU=shop"),
+    ]
+
+    private static let loginSettings: [NodeSetting] = [
+        Setting(
+            \.login.authorityKey, .optional(.path), .flag("login-ca-key"), key: "login.ca-key",
+            help: "Path to the key of a CA in --tlscacert, with which this node exchanges OIDC tokens for certificates"),
+        Setting(
+            \.login.audience, .string(), .file, key: "login.audience", help: "Audience that tokens must have"),
+        Setting(
+            \.login.lifetime, .duration(min: .seconds(60), max: day), .file, key: "login.ttl",
+            help: "Lifetime of the certificate of a login"),
+        Setting(
+            \.login.guestScope, .optional(.guestScope), .file, key: "login.guest-scope",
+            help: "Admit clients without a token, each in a new child of this scope", default: "no guests"),
+    ]
+
+    /// The keys of a `[[login.rule]]` table.
+    package static let loginRuleSettings: [Setting<LoginRule>] = [
+        Setting(
+            \.provider, .optional(.choice("provider")), .file, key: "provider",
+            help: "System that issues the tokens: github, gitlab or kubernetes"),
+        Setting(\.issuer.url, .secureURL, .file, key: "issuer", help: "The tokens' iss claim", default: "required"),
+        Setting(
+            \.claims, .labels, .file, key: "claims", help: "Values that claims must have; a trailing * is a wildcard"),
+        Setting(\.role, .choice("role"), .file, key: "role", help: "Role of the client: read, build or admin"),
+        Setting(
+            \.scope, .string(), .file, key: "scope", help: "Scope of the client, in which a name can be {CLAIM}",
+            default: "required"),
+        Setting(
+            \.issuer.keysURL, .optional(.secureURL), .file, key: "jwks-url", help: "URL of the issuer's keys",
+            default: "from the issuer's discovery document"),
+        Setting(
+            \.issuer.authority, .optional(.path), .file, key: "ca", help: "CA certificate of the issuer's server"),
+        Setting(
+            \.issuer.tokenFile, .optional(.path), .file, key: "token-file",
+            help: "File with a bearer token for the requests to the issuer"),
     ]
 
     /// The HTTP server for the dashboard, metrics and health probes.
@@ -520,6 +561,8 @@ package struct NodeConfiguration: Sendable {
         /// The address that the HTTP server is bound to, or nil if it is off.
         package var httpAddress: PeerAddress?
         package var httpHasTLS = false
+        /// Nil without `login.authorityKey`.
+        package var signCertificate: CertificateSigner?
         /// Checks the certificates of the client API and of registries, for `peerbuild doctor`.
         package var checkCertificates: @Sendable () -> [Finding] = { [] }
         /// Sends files to the clients of other coordinators.

@@ -176,6 +176,8 @@ extension SettingType<String> {
         }
     }
 
+    static var secureURL: Self { .string("url", "a URL with https") { IssuerKeys.isSecure($0) } }
+
     /// An image repository, stored with its full name and without a tag.
     static var repository: Self {
         .scalar("name", "a repository name, such as docker/dockerfile") { (try? Reference(parsing: $0))?.name }
@@ -197,6 +199,18 @@ extension SettingType<String> {
 extension SettingType<CertificatePattern> {
     static var certificatePattern: Self {
         .scalar("pattern", "FIELD=PATTERN with the field CN, O, OU, DNS, URI or EMAIL") { CertificatePattern($0) }
+    }
+}
+
+extension SettingType<ScopeRule> {
+    static var scopeRule: Self { .scalar("rule", "SCOPE:FIELD=PATTERN, such as shop/main:OU=shop") { ScopeRule($0) } }
+}
+
+extension SettingType<CacheScope> {
+    static var guestScope: Self {
+        .scalar("scope", "a scope that can have children, such as shop/main/guests") { text in
+            CacheScope(text + "/guest")?.parent
+        }
     }
 }
 

@@ -1,3 +1,4 @@
+internal import Authorization
 internal import Dashboard
 package import HTTPServing
 package import Interfaces
@@ -26,6 +27,10 @@ package struct Routes: Sendable {
         case "/readyz" where node.admissionGate.refusal != nil: return .text("draining", status: 503)
         case "/readyz": return node.isJoining ? .text("joining", status: 503) : .text("ok")
         case "/api/v1/load": return await node.clusterLoad().response(platform: request.query["platform"])
+        case AccessRules.loginPath where node.settings.process.httpHasTLS:
+            return await node.server.logins.respond(request)
+        case AccessRules.loginPath:
+            return .text("a login needs TLS; start the node with --http HOST:PORT and the --tls flags", status: 403)
         case "/metrics": return await metrics.response()
         default: return await dashboard.respond(request) ?? .text("not found", status: 404)
         }

@@ -1,0 +1,51 @@
+internal import GoFormats
+
+/// The decoded header and payload of an OIDC token, whose signature the caller must verify.
+package struct TokenClaims: Sendable {
+    /// The accepted signature algorithms, with the type of key that each needs.
+    private static let keyTypes = ["RS256": "RSA", "ES256": "EC"]
+    private static let clockSkewSeconds: Int64 = 60
+
+    package let keyID: String
+    package let keyType: String
+    package let issuer: String
+    /// The top-level claims that are strings, integers or Booleans.
+    package let values: [String: String]
+    private let audiences: [String]
+    private let expiry: Int64
+    private let start: Int64
+
+    package init(header: [UInt8], payload: [UInt8]) throws(LoginError) {
+        guard let header = JSONValue(parsing: header), let payload = JSONValue(parsing: payload),
+            let algorithm = header["alg"]?.string, header["crit"] == nil, let issuer = payload["iss"]?.string,
+            case .integer(let expiry)? = payload["exp"], case .integer(let start) = payload["nbf"] ?? .integer(0)
+        else { throw .malformed("the token is not an OIDC token with alg, iss and exp") }
+        guard let keyType = Self.keyTypes[algorithm] else {
+            throw .denied("the token has the algorithm \(ClientIdentity.escaped(algorithm)); use RS256 or ES256")
+        }
+        (self.keyType, self.issuer, self.expiry, self.start) = (keyType, issuer, expiry, start)
+        keyID = header["kid"]?.string ?? ""
+        audiences = payload["aud"].map { ($0.elements ?? [$0]).compactMap(\.string) } ?? []
+        var values: [String: String] = [:]
+        for member in payload.members {
+            switch member.value {
+            case .string(let text): values[member.name] = text
+            case .integer, .boolean: values[member.name] = member.value.text
+            default: values[member.name] = nil
+            }
+        }
+        self.values = values
+    }
+
+    /// Checks that the token is meant for the audience and valid at a Unix time.
+    package func check(audience: String, at now: Int64) throws(LoginError) {
+        guard audiences.contains(audience) else {
+            let given = ClientIdentity.escaped(audiences.joined(separator: "+"))
+            throw .denied("the token has the audience \"\(given)\"; request one for the audience \"\(audience)\"")
+        }
+        guard now - Self.clockSkewSeconds < expiry else { throw .denied("the token has expired; request a new one") }
+        guard now + Self.clockSkewSeconds >= start else {
+            throw .denied("the token is not valid yet; check the clocks of the node and of the issuer")
+        }
+    }
+}

@@ -1,0 +1,80 @@
+/// A system that issues OIDC tokens to its jobs, and the meaning of its claims.
+package enum TokenProvider: String, Sendable, CaseIterable {
+    case github
+    case gitlab
+    case kubernetes
+
+    /// What a token says about the job that presents it.
+    struct Job {
+        var name: String
+        /// The token's claims, and the derived ones: `branch`, or `namespace` and `serviceaccount`.
+        var claims: [String: String]
+        /// The name of the job's own scope below the rule's, if the job may run code or input of strangers.
+        var childScope: String?
+    }
+
+    /// The events that need write access to the repository; any other one, also a future one, is untrusted.
+    private static let githubEvents = ["push", "schedule", "workflow_dispatch", "repository_dispatch", "release"]
+    /// `parent_pipeline` is missing, because the parent can be the pipeline of a merge request.
+    private static let gitlabSources = ["push", "schedule", "web", "api", "trigger", "pipeline"]
+
+    /// Interprets a token's claims; nil if one that this provider always sets is missing.
+    func job(_ token: [String: String]) -> Job? {
+        var claims = token
+        switch self {
+        case .github:
+            guard let repository = token["repository"], let event = token["event_name"], let run = token["run_id"]
+            else { return nil }
+            claims["branch"] = Self.text(after: "refs/heads/", in: token["ref"])
+            var child = Self.githubEvents.contains(event) ? nil : "run-" + LoginRule.scopeName(run)
+            if event == "pull_request", let rest = Self.text(after: "refs/pull/", in: token["ref"]) {
+                child = "pr-" + LoginRule.scopeName(String(rest.prefix { $0 != "/" }))
+                claims["branch"] = token["base_ref"]
+            }
+            return Job(name: "github:" + repository, claims: claims, childScope: child)
+        case .gitlab:
+            guard let project = token["project_path"], let source = token["pipeline_source"],
+                let pipeline = token["pipeline_id"]
+            else { return nil }
+            claims["branch"] = token["ref_type"] == "branch" ? token["ref"] : nil
+            var child = Self.gitlabSources.contains(source) ? nil : "run-" + LoginRule.scopeName(pipeline)
+            // The token does not have the number of the merge request, and forks can have branches of the same name.
+            if source == "merge_request_event", let user = token["user_id"], let ref = token["ref"] {
+                child = "pr-" + LoginRule.scopeName(user + "-" + ref)
+            }
+            return Job(name: "gitlab:" + project, claims: claims, childScope: child)
+        case .kubernetes:
+            guard let account = Self.text(after: "system:serviceaccount:", in: token["sub"]) else { return nil }
+            let parts = account.split(separator: ":").map(String.init)
+            guard parts.count == 2 else { return nil }
+            (claims["namespace"], claims["serviceaccount"]) = (parts[0], parts[1])
+            return Job(name: "kubernetes:" + account, claims: claims)
+        }
+    }
+
+    /// Whether a claim's pattern matches only tokens of one owner.
+    func limitsOwner(claim: String, pattern: String) -> Bool {
+        let isExact = pattern.utf8.last != UInt8(ascii: "*")
+        return switch (self, claim) {
+        case (.github, "repository_id"), (.github, "repository_owner_id"), (.github, "repository_owner"),
+            (.gitlab, "project_id"), (.gitlab, "namespace_id"), (.kubernetes, "namespace"), (.kubernetes, "sub"):
+            isExact
+        case (.github, "repository"), (.gitlab, "project_path"), (.gitlab, "namespace_path"):
+            isExact || pattern.contains("/")
+        default: false
+        }
+    }
+
+    var ownerClaimExample: String {
+        switch self {
+        case .github: "an exact repository_id or repository_owner_id"
+        case .gitlab: "an exact project_id or namespace_id"
+        case .kubernetes: "an exact namespace"
+        }
+    }
+
+    private static func text(after prefix: String, in text: String?) -> String? {
+        guard let text, text.utf8.starts(with: prefix.utf8) else { return nil }
+        return String(decoding: text.utf8.dropFirst(prefix.utf8.count), as: UTF8.self)
+    }
+}

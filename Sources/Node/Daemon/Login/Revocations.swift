@@ -1,0 +1,137 @@
+internal import Authorization
+internal import Cluster
+internal import ClusterModel
+internal import Foundation
+internal import Gossip
+internal import Interfaces
+internal import Logging
+internal import Sodium
+internal import SwiftProtobuf
+internal import Synchronization
+internal import Tasks
+
+extension PeerService {
+    /// Exchanges the lists of revoked identities.
+    static let revocations = PeerService("revocations")
+}
+
+/// Persists this node's `RevocationList` and synchronizes it with the other nodes.
+///
+/// A change is sent to all live peers. A peer that missed it gets the list when it returns, and periodically. A cluster
+/// that has never revoked an identity sends nothing.
+final class Revocations: Sendable {
+    typealias Message = Peerbuild_Peer_V1_Revocations
+
+    private static let antiEntropyInterval = Duration.seconds(30)
+    private static let retryDelay = Duration.seconds(1)
+    private static let attempts = 5
+
+    private let list: Mutex<RevocationList>
+    /// The content of the file; its lock orders the writes.
+    private let stored: Mutex<RevocationList>
+    private let path: String
+    private let dialer: any PeerDialer
+    private let jobs: TaskRegistry
+    private let logger: Logger
+
+    /// Reads the list.
+    ///
+    /// - Throws: `NodeError` if it is damaged, because a node without it would admit revoked identities.
+    init(root: String, dialer: any PeerDialer, jobs: TaskRegistry, logger: Logger) throws {
+        path = root + "/revocations.json"
+        var read = RevocationList()
+        if FileManager.default.fileExists(atPath: path) {
+            guard let data = FileManager.default.contents(atPath: path),
+                let decoded = try? JSONDecoder().decode(RevocationList.self, from: data)
+            else { throw NodeError.root(root, "revocations.json is damaged; copy it from another node") }
+            read = decoded
+        }
+        list = Mutex(read)
+        stored = Mutex(read)
+        self.dialer = dialer
+        self.jobs = jobs
+        self.logger = logger
+    }
+
+    var names: [String] { list.withLock { $0.entries.filter(\.isRevoked).map(\.name) } }
+
+    func revokes(_ name: String) -> Bool { list.withLock { $0.revokes(name) } }
+
+    /// Revokes or restores an identity, and returns the live peers that did not confirm the change.
+    func set(_ name: String, isRevoked: Bool) async throws -> [String] {
+        guard (1...RevocationList.nameBytesMax).contains(name.utf8.count), !name.dropLast().contains("*") else {
+            throw BuildError("the name must have 1 to \(RevocationList.nameBytesMax) bytes, with * only at its end")
+        }
+        guard isRevoked || names.contains(name) else {
+            throw BuildError("\"\(name)\" is not revoked; `peerbuild cert revoke --list` shows the names that are")
+        }
+        let now = UInt32(clamping: Int(Date().timeIntervalSince1970))
+        guard list.withLock({ $0.set(name, isRevoked: isRevoked, at: now) }) else {
+            throw BuildError("the list of revocations is full with \(RevocationList.namesMax) names; replace the CA")
+        }
+        logger.notice(
+            "an identity was \(isRevoked ? "revoked" : "restored")",
+            metadata: ["name": "\(ClientIdentity.escaped(name))"])
+        try await persist()
+        return await withTaskGroup(of: String?.self) { group in
+            for peer in dialer.livePeers { group.addTask { await self.exchange(with: peer.id) ? nil : peer.name } }
+            var missed: [String] = []
+            for await case let name? in group { missed.append(name) }
+            return missed.sorted()
+        }
+    }
+
+    /// Merges a peer's list, and responds with the result once that is on disk.
+    func serve(_ theirs: Message) async throws -> Message {
+        let entries = theirs.entries.map {
+            RevocationList.Entry(name: $0.name, generation: $0.generation, isRevoked: $0.isRevoked)
+        }
+        list.withLock { $0.merge(entries) }
+        try await persist()
+        return message
+    }
+
+    /// Exchanges the list with a random peer from time to time, until the task is cancelled.
+    func run() async {
+        while (try? await Task.sleep(for: Self.antiEntropyInterval)) != nil {
+            if !isEmpty, let peer = dialer.livePeers.randomElement() { _ = await exchange(with: peer.id) }
+        }
+    }
+
+    func memberChanged(_ change: MemberChange) {
+        let peer = change.member.id
+        guard [.joined, .restarted, .returned, .refuted].contains(change.kind), peer != dialer.selfID, !isEmpty
+        else { return }
+        jobs.start {
+            for _ in 0..<Self.attempts {
+                if await self.exchange(with: peer) { return }
+                guard (try? await Task.sleep(for: Self.retryDelay)) != nil else { return }
+            }
+        }
+    }
+
+    private var isEmpty: Bool { list.withLock { $0.entries.isEmpty } }
+
+    private var message: Message {
+        var message = Message()
+        message.entries = list.withLock { $0.entries }.map { entry in
+            .with { ($0.name, $0.generation, $0.isRevoked) = (entry.name, entry.generation, entry.isRevoked) }
+        }
+        return message
+    }
+
+    private func exchange(with peer: PeerID) async -> Bool {
+        (try? await serve(dialer.call(.revocations, at: peer, message, returning: Message.self))) != nil
+    }
+
+    private func persist() async throws {
+        try await BlockingThread.runPooled { [self] in
+            try stored.withLock { stored in
+                let current = list.withLock { $0 }
+                guard current != stored else { return }
+                try SecretFile.write(Array(JSONEncoder().encode(current)), to: path)
+                stored = current
+            }
+        }
+    }
+}
