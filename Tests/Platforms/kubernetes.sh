@@ -171,6 +171,20 @@ upgrade_after_scaling() {
     [ "$(replicas)" = 4 ]
 }
 
+build_with_service_account() {
+    follow client kubernetes "Build from a pod"
+    in_namespace logs --selector app.kubernetes.io/name=peerbuild --tail -1 |
+        grep -F kubernetes:peerbuild:default | grep -F succeeded
+    # The same job in another namespace matches no rule.
+    in_namespace get configmap peerbuild-ca -o json | jq '.metadata = {name: "peerbuild-ca"}' | kube apply -f -
+    trap 'kube delete job/build configmap/peerbuild-ca --ignore-not-found' EXIT
+    kube create -f "$repository/examples/deploy/ci/kubernetes-job.yaml"
+    await 120 "the denial" is_denied
+    in_namespace delete job build
+}
+
+is_denied() { kube logs job/build | grep -F 'no login.rule matches'; }
+
 test_kubernetes_privileged() {
     ensure_kubernetes
     scenario "Kubernetes: helm install with only the image set" install_chart "Deploy on Kubernetes"
@@ -180,6 +194,7 @@ test_kubernetes_privileged() {
     scenario "Kubernetes: the commands that helm prints work, and only with a certificate" follow_notes
     scenario "Kubernetes: pods load renewed certificates without a restart" renew_certificates
     scenario "Kubernetes: an upgrade applies settings and keeps the secrets; slots follow the CPU limit" change_settings
+    scenario "Kubernetes: a pod builds with only its service account token" build_with_service_account
     scenario "Kubernetes: a step above the pod's memory limit fails alone" check_memory_limit
     scenario "Kubernetes: roll out and scale 3 -> 9 -> 2 under load" roll_and_scale_under_load
     scenario "Kubernetes: helm upgrade after kubectl scale" upgrade_after_scaling

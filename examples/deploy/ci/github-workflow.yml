@@ -1,28 +1,41 @@
-# Builds on a PeerBuild cluster that the runner can reach. The secrets BUILDER_CA, BUILDER_CERT and BUILDER_KEY hold
-# the client files from make-certificates. The cluster keeps the cache, so the build needs no cache-from or cache-to.
+# Builds on a PeerBuild cluster that the runner can reach. The job logs in with its OIDC token, so the cluster needs no
+# stored secret; see docs/how-to/oidc.md. peerbuild-ca.pem is the certificate of the cluster's CA, in the repository.
 name: image
 
 on:
   push:
     branches: [main]
+  pull_request:
 
 permissions:
   contents: read
+  id-token: write
 
 jobs:
   build:
     runs-on: ubuntu-latest
     steps:
       - uses: actions/checkout@v4
-      - uses: docker/setup-buildx-action@v3
-        with:
-          driver: remote
-          endpoint: tcp://peerbuild.example:1234
-        env:
-          BUILDER_NODE_0_AUTH_TLS_CACERT: ${{ secrets.BUILDER_CA }}
-          BUILDER_NODE_0_AUTH_TLS_CERT: ${{ secrets.BUILDER_CERT }}
-          BUILDER_NODE_0_AUTH_TLS_KEY: ${{ secrets.BUILDER_KEY }}
+      - name: Log in to PeerBuild
+        shell: bash
+        run: |
+          ca=$PWD/peerbuild-ca.pem
+          cd "$RUNNER_TEMP"
+          # A pull request from a fork gets no token, and logs in as a guest.
+          identity=(--get --data guest=true)
+          if [ -n "${ACTIONS_ID_TOKEN_REQUEST_URL:-}" ]; then
+            token=$(curl -fsS -H "Authorization: Bearer $ACTIONS_ID_TOKEN_REQUEST_TOKEN" \
+              "$ACTIONS_ID_TOKEN_REQUEST_URL&audience=peerbuild" | jq -r .value)
+            identity=(-H "Authorization: Bearer $token")
+          fi
+          openssl genpkey -algorithm EC -pkeyopt ec_paramgen_curve:P-256 -out key.pem
+          curl -sS --fail-with-body --retry 3 --cacert "$ca" -o cert.pem "${identity[@]}" \
+            -H "Public-Key: $(openssl pkey -in key.pem -pubout -outform DER | openssl base64 -A)" \
+            https://peerbuild.example:7980/api/v1/login || { cat cert.pem; exit 1; }
+          docker buildx create --use --driver remote \
+            --driver-opt "cacert=$ca,cert=$PWD/cert.pem,key=$PWD/key.pem" tcp://peerbuild.example:1234
       - uses: docker/login-action@v3
+        if: github.event_name == 'push'
         with:
           registry: registry.example
           username: ${{ secrets.REGISTRY_USER }}
@@ -30,5 +43,5 @@ jobs:
       - uses: docker/build-push-action@v6
         with:
           context: .
-          push: true
+          push: ${{ github.event_name == 'push' }}
           tags: registry.example/app:${{ github.sha }}

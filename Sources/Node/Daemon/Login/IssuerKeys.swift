@@ -3,6 +3,7 @@ internal import Cluster
 internal import Foundation
 internal import GoFormats
 internal import HTTP
+internal import Interfaces
 internal import Logging
 internal import Tasks
 

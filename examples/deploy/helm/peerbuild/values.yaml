@@ -116,10 +116,39 @@ tls:
     # Empty creates a certificate authority for this release. Every certificate of the issuer is accepted as a client.
     issuerRef: {}
 
+# Patterns for client certificates, such as CN=peerbuild-client. See docs/how-to/roles.md.
+roles:
+  admin: []
+  build: []
+  read: []
+  # The role of other certificates: build, read or none. Empty is build.
+  default: ""
+  # For example: ["shop/main:OU=shop"]
+  scopes: []
+
+# The `[scope."PATTERN"]` tables of peerbuild.toml. For example: {shop/main: {share-secret-results: true}}
+scopes: {}
+
+# The exchange of OIDC tokens for client certificates, on port 7980 of the Service. See docs/how-to/oidc.md.
+login:
+  # Mounts the CA's key into the pods. Pods of a pool that sets it to false forward logins to the others.
+  enabled: false
+  # A Secret with the CA's key under tls.key. It is needed with tls.existingSecret or tls.certManager.issuerRef.
+  caSecret: ""
+  audience: peerbuild
+  ttl: 1h
+  # Admits anyone without a token, each in a new child of this scope.
+  guestScope: ""
+  # The `[[login.rule]]` tables. If one has a token-file, the pods get their service account's token. For example:
+  #   - {provider: github, issuer: "https://token.actions.githubusercontent.com", claims: {repository_id: "123456"},
+  #      scope: "shop/{branch}"}
+  rules: []
+
 networkPolicy:
   # Only the release's own pods may reach the peer port.
   enabled: true
-  # `from` rules for the client API and for the HTTP port. Empty allows every source; both ports require a client certificate.
+  # `from` rules for the client API and for the HTTP port. Empty allows every source; both ports require a client certificate,
+  # except for logins. With `login.enabled`, clients may also reach the HTTP port.
   clients: []
   monitoring: []
 

@@ -52,6 +52,9 @@ app.kubernetes.io/instance: {{ .Release.Name }}
     {{- end }}
     {{- $_ := set $pool $field $strings }}
   {{- end }}
+  {{- /* An upgrade with --reuse-values lacks the defaults of values that the old chart did not have. */}}
+  {{- $_ := merge $pool (dict "config" "" "roles" dict "login" (dict "audience" "peerbuild" "ttl" "1h")) }}
+  {{- $_ := set $pool "config" (include "peerbuild.config" $pool) }}
   {{- $_ := set $pool "autoscaled" (ne $pool.autoscaling.type "none") }}
   {{- $_ := set $pool "minimum" ($pool.autoscaled | ternary $pool.autoscaling.minReplicas $pool.replicas) }}
   {{- include "peerbuild.oneOf" (list "kind" $pool.kind "StatefulSet" "DaemonSet") }}
@@ -63,6 +66,55 @@ app.kubernetes.io/instance: {{ .Release.Name }}
   {{- $_ := set $pools $name $pool }}
 {{- end }}
 {{- toJson $pools }}
+{{- end }}
+
+{{/* A pool's peerbuild.toml: its `config`, followed by the tables of `scopes` and `login`. */}}
+{{- define "peerbuild.config" -}}
+{{- .config }}
+{{- range $pattern, $keys := .scopes }}
+[scope.{{ quote $pattern }}]
+{{- include "peerbuild.tomlKeys" $keys }}
+{{- end }}
+{{- if .login.enabled }}
+[login]
+ca-key = "/etc/peerbuild/ca/tls.key"
+{{- include "peerbuild.tomlKeys" (dict "audience" .login.audience "ttl" .login.ttl) }}
+{{- with .login.guestScope }}
+guest-scope = {{ quote . }}
+{{- end }}
+{{- range .login.rules }}
+[[login.rule]]
+{{- include "peerbuild.tomlKeys" . }}
+{{- end }}
+{{- end }}
+{{- end }}
+
+{{/* The keys of a TOML table. toToml would write integers as floats. The values of a nested table become strings. */}}
+{{- define "peerbuild.tomlKeys" -}}
+{{- range $key, $value := . }}
+{{- if kindIs "map" $value }}
+{{- $pairs := list }}
+{{- range $name, $text := $value }}
+{{- $pairs = append $pairs (printf "%s = %s" (quote $name) (kindIs "string" $text | ternary $text (toJson $text) | quote)) }}
+{{- end }}
+{{ $key }} = { {{ join ", " $pairs }} }
+{{- else }}
+{{ $key }} = {{ toJson $value }}
+{{- end }}
+{{- end }}
+{{- end }}
+
+{{- define "peerbuild.caSecret" -}}
+{{- if or .Values.tls.existingSecret (and .Values.tls.certManager.enabled .Values.tls.certManager.issuerRef) -}}
+{{ required "set login.caSecret: the chart does not have the key of your certificate authority" .Values.login.caSecret }}
+{{- else -}}
+{{ .Values.login.caSecret | default (printf "%s-ca" .Release.Name) }}
+{{- end }}
+{{- end }}
+
+{{/* Not empty if any pool issues certificates. */}}
+{{- define "peerbuild.hasLogin" -}}
+{{- range include "peerbuild.pools" . | fromJson }}{{ if .login.enabled }}true{{ end }}{{ end }}
 {{- end }}
 
 {{/* Takes a list: the name of a value, the value, and the allowed values. */}}

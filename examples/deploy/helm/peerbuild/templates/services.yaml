@@ -25,6 +25,9 @@ spec:
       {{- with .Values.service.nodePort }}
       nodePort: {{ . }}
       {{- end }}
+    {{- if include "peerbuild.hasLogin" . }}
+    - {name: https, port: 7980}
+    {{- end }}
 ---
 # Metrics, the cluster's load and the dashboard, from any ready pod.
 apiVersion: v1

@@ -53,7 +53,9 @@ spec:
       annotations: {{- toYaml . | nindent 8 }}
       {{- end }}
     spec:
-      automountServiceAccountToken: false
+      {{- $needsToken := false }}
+      {{- range .login.rules }}{{ if hasKey . "token-file" }}{{ $needsToken = $pool.login.enabled }}{{ end }}{{ end }}
+      automountServiceAccountToken: {{ $needsToken }}
       # A Service named peerbuild would otherwise set variables that begin with PEERBUILD_.
       enableServiceLinks: false
       terminationGracePeriodSeconds: {{ add .drainSeconds 30 }}
@@ -106,6 +108,14 @@ spec:
             {{- end }}
             {{- if le (int $minimum) 1 }}
             - --seed-timeout=0
+            {{- end }}
+            {{- range $flag, $key := dict "role-admin" "admin" "role-build" "build" "role-read" "read" "role-scope" "scopes" }}
+            {{- range get $pool.roles $key | default list }}
+            - {{ printf "--%s=%s" $flag . | quote }}
+            {{- end }}
+            {{- end }}
+            {{- with .roles.default }}
+            - --default-role={{ . }}
             {{- end }}
             {{- range .extraArgs }}
             - {{ quote . }}
@@ -169,6 +179,9 @@ spec:
             {{- if .config }}
             - {name: config, mountPath: /etc/peerbuild/config, readOnly: true}
             {{- end }}
+            {{- if .login.enabled }}
+            - {name: ca, mountPath: /etc/peerbuild/ca, readOnly: true}
+            {{- end }}
             {{- with .extraVolumeMounts }}{{ toYaml . | nindent 12 }}{{ end }}
       volumes:
         - name: tls
@@ -181,6 +194,10 @@ spec:
         {{- if .config }}
         - name: config
           configMap: {name: {{ .name }}}
+        {{- end }}
+        {{- if .login.enabled }}
+        - name: ca
+          secret: {secretName: {{ include "peerbuild.caSecret" $ }}, defaultMode: 256}
         {{- end }}
         {{- if not .persistence.enabled }}
         - name: root

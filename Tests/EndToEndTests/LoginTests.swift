@@ -1,0 +1,165 @@
+internal import Foundation
+internal import RegistryFixtures
+internal import Testing
+
+/// The exchange of OIDC tokens, and the revocation of identities.
+extension EndToEnd {
+    @Suite struct Logins {
+        /// Prints a token with the header $1 and the payload $2, signed with the key $3.
+        private static let signScript = """
+            encode() { openssl base64 -A | tr +/ -_ | tr -d =; }
+            text=$(printf %s "$1" | encode).$(printf %s "$2" | encode)
+            printf %s "$text.$(printf %s "$text" | openssl dgst -sha256 -sign "$3" | encode)"
+            """
+
+        /// Starts an issuer with the key `issuer.key`; `other.key` is a stranger's.
+        private static func startIssuer(in workspace: Workspace) async throws -> LoopbackHTTPServer {
+            let script = """
+                set -e; cd \(workspace.path)
+                openssl genrsa -out issuer.key 2048; openssl genrsa -out other.key 2048
+                openssl rsa -in issuer.key -noout -modulus | cut -d= -f2 | basenc -d --base16 | basenc --base64url -w0
+                """
+            let modulus = try await workspace.check(["sh", "-c", script]).filter { $0 != "=" && !$0.isWhitespace }
+            return try await LoopbackHTTPServer.start { request in
+                guard request.header("Authorization") == "Bearer node-token" else { return .init(401) }
+                let url = "http://" + (request.header("Host") ?? "")
+                let body =
+                    request.target == "/keys"
+                    ? #"{"keys":[{"kty":"RSA","kid":"1","use":"sig","alg":"RS256","e":"AQAB","n":"\#(modulus)"}]}"#
+                    : #"{"issuer":"\#(url)","jwks_uri":"\#(url)/keys"}"#
+                return .init(200, body: Array(body.utf8))
+            }
+        }
+
+        private static func flags(_ directory: String) -> [String] {
+            [
+                "--tlscacert", directory + "/ca.pem", "--tlscert", directory + "/cert.pem", "--tlskey",
+                directory + "/key.pem",
+            ]
+        }
+
+        @Test func `a job logs in at a node without the CA's key, until its identity is revoked`() async throws {
+            try await withWorkspace { workspace in
+                let issuer = try await Self.startIssuer(in: workspace)
+                let release = DispatchSemaphore(value: 0)
+                let download = try await LoopbackHTTPServer.start { _ in
+                    _ = release.wait(timeout: .now() + 25)
+                    release.signal()
+                    return .init(200, body: Array("content".utf8))
+                }
+                var failure: (any Error)?
+                do { try await scenario(workspace, issuer, download, release) } catch { failure = error }
+                release.signal()
+                for server in [issuer, download] { try await server.stop() }
+                if let failure { throw failure }
+            }
+        }
+
+        private func scenario(
+            _ workspace: Workspace, _ issuer: LoopbackHTTPServer, _ download: LoopbackHTTPServer,
+            _ release: DispatchSemaphore
+        ) async throws {
+            let (peerbuild, path) = (try TestNode.binary(), workspace.path)
+            try await workspace.check([peerbuild, "cert", "init", "127.0.0.1", "--ca-dir", path + "/ca"])
+            let rules = """
+                [login]
+                ca-key = "\(path)/ca/ca-key.pem"
+                guest-scope = "shop/main/guests"
+                [[login.rule]]
+                provider = "github"
+                issuer = "http://\(issuer.host)"
+                token-file = "\(try workspace.write("node-token\n", to: "node-token"))"
+                claims = { repository_id = "1" }
+                scope = "shop/{branch}"
+                """
+            let key = try await TestCluster.writeKey(in: workspace)
+            let signer = try TestNode(
+                "a", in: workspace, keyFile: key,
+                more: Self.flags(path + "/ca/node") + ["--config", try workspace.write(rules, to: "a.toml")])
+            try await signer.start()
+            let (port, address) = (try DockerRegistry.freePort(), "tcp://127.0.0.1:\(try DockerRegistry.freePort())")
+            let node = try TestNode(
+                "b", in: workspace, join: [try await signer.peerAddress()], keyFile: key,
+                more: Self.flags(path + "/ca/node") + ["--addr", address, "--http", "0.0.0.0:\(port)"])
+            try await node.start()
+
+            func token(
+                _ changes: [String: String] = [:], lifetime: Int = 300, algorithm: String = "RS256", key: String = "issuer"
+            ) async throws -> String {
+                let claims = [
+                    "iss": "http://" + issuer.host, "aud": "peerbuild", "repository": "acme/shop", "repository_id": "1",
+                    "event_name": "push", "ref": "refs/heads/main", "run_id": "9",
+                ].merging(changes) { $1 }.map { "\"\($0.key)\":\"\($0.value)\"," }
+                let payload = "{\(claims.joined())\"exp\":\(Int(Date().timeIntervalSince1970) + lifetime)}"
+                let header = #"{"alg":"\#(algorithm)","kid":"1"}"#
+                return try await workspace.check(["sh", "-c", Self.signScript, "-", header, payload, "\(path)/\(key).key"])
+            }
+            func login(_ token: String, as client: String = "job") async throws -> Command.Result {
+                try await workspace.run(
+                    [peerbuild, "login", "https://127.0.0.1:\(port)", "--tlscacert", path + "/ca/ca.pem"]
+                        + ["--out", "\(path)/\(client)", "--allow-guest"],
+                    environment: ["PEERBUILD_ID_TOKEN": token, "ACTIONS_ID_TOKEN_REQUEST_URL": ""])
+            }
+            func names(of client: String) async throws -> String {
+                try await workspace.check(
+                    ["openssl", "x509", "-noout", "-ext", "subjectAltName", "-in", "\(path)/\(client)/cert.pem"])
+            }
+            let connection = ["--addr", address] + Self.flags(path + "/job")
+
+            // The command retries until the nodes know each other.
+            let first = try await login(token())
+            try #require(first.status == 0 && first.output.hasPrefix("docker buildx create"), "\(first.errors)")
+            #expect(try await names(of: "job").contains("role=build&scope=shop/main"))
+            #expect(signer.log.contains("identity=github:acme/shop"))
+            #expect(try await login("", as: "guest").status == 0)
+            #expect(try await names(of: "guest").contains("scope=shop/main/guests/guest-"))
+
+            let refused = [
+                (try await token(["aud": "other"]), "audience"), (try await token(["iss": "https://other"]), "issuer"),
+                (try await token(["repository_id": "2"]), "no login.rule matches"),
+                (try await token(lifetime: -600), "expired"), (try await token(algorithm: "HS256"), "algorithm"),
+                (try await token(key: "other"), "has signed"), ("a.b", "signed OIDC token"),
+            ]
+            for (token, reason) in refused {
+                let result = try await login(token, as: "refused")
+                #expect(result.status == 1 && result.errors.contains(reason), "\(reason): \(result.errors)")
+            }
+
+            // The keys are cached, and curl and openssl are enough.
+            try await issuer.stop()
+            let script = """
+                set -e; mkdir \(path)/curl; cd \(path)/curl
+                openssl genpkey -algorithm EC -pkeyopt ec_paramgen_curve:P-256 -out key.pem
+                curl -sS --fail --noproxy '*' --cacert ../ca/ca.pem -o cert.pem -H "Authorization: Bearer $0" \\
+                    -H "Public-Key: $(openssl pkey -in key.pem -pubout -outform DER | openssl base64 -A)" \\
+                    https://127.0.0.1:\(port)/api/v1/login
+                """
+            try await workspace.check(["sh", "-c", script, try await token(["event_name": "pull_request_target"])])
+            #expect(try await names(of: "curl").contains("scope=shop/main/run-9"))
+
+            let context = try workspace.context("FROM scratch\nADD http://\(download.host)/file /\n")
+            let build = try workspace.start([peerbuild, "build", "-o", path + "/out", context] + connection)
+            try await eventually("the download", state: { build.errors }) { !download.requests.isEmpty }
+            #expect(try await signer.command(["cert", "revoke", "github:acme/*"]).status == 0)
+            #expect(try await workspace.run([peerbuild, "status"] + connection).errors.contains("is revoked"))
+            #expect(try await login(token(), as: "refused").errors.contains("is revoked"))
+            release.signal()
+            let built = try await build.end()
+            #expect(built.status == 0, "\(built.errors)")
+
+            // A node keeps the list across a crash, and receives what it has missed.
+            try await node.crash()
+            _ = try await signer.command(["cert", "revoke", "guest:*"])
+            try await signer.crash()
+            try await node.start()
+            #expect(try await node.command(["cert", "revoke", "--list"]).output.contains("github:acme/*"))
+            try await node.crash()
+            try await signer.start()
+            let returned = try TestNode("b", in: workspace, join: [try await signer.peerAddress()], keyFile: key)
+            try await returned.start()
+            try await eventually("the missed revocation", state: { returned.log }) {
+                try await returned.command(["cert", "revoke", "--list"]).output.contains("guest:*")
+            }
+        }
+    }
+}
