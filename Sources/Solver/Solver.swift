@@ -120,6 +120,17 @@ package struct Solver: Sendable {
         return Lineage([Lineage.Run(key: key, id: run)])
     }
 
+    /// Returns all runs that the results of a build derive from, or whose files they read.
+    package func lineage(of build: BuildID) -> Lineage {
+        var runs: Set<Lineage.Run> = []
+        for id in verticesByBuild[build] ?? [] {
+            guard let vertex = live[id] else { continue }
+            runs.formUnion(vertex.reads.runs)
+            runs.formUnion(vertex.result?.lineage.runs ?? [])
+        }
+        return Lineage(Array(runs))
+    }
+
     /// Returns the builds that hold a vertex, in the order in which they joined.
     package func builds(of id: VertexID) -> [BuildID] { live[id]?.builds ?? [] }
 
@@ -128,6 +139,7 @@ package struct Solver: Sendable {
         switch event {
         case .requested(let build, let session, let graph, let edges, let scope):
             request(edges, of: graph, for: build, session: session, in: scope)
+        case .expires(let build, let expiry): setExpiry(expiry, of: build)
         case .expected(let build, let seconds):
             if let vertices = verticesByBuild[build] {
                 forecasts[build, default: .init()].expect(seconds, of: vertices, in: live)

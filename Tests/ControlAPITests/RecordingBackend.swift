@@ -1,3 +1,4 @@
+import ClusterModel
 import Foundation
 import Interfaces
 import LLB
@@ -25,6 +26,8 @@ final class RecordingBackend: BuildBackend, LocalCache {
         platforms: [Platform(os: "linux", architecture: "amd64")], version: "0.1.0")
     let behaviour: Behaviour
     private let state = Mutex((builds: [RecordingBuild](), usage: [CacheUsage]()))
+
+    func revoke(_ selection: ResultSelection) -> Int64 { 1 }
 
     init(_ behaviour: Behaviour = Behaviour(), usage: [CacheUsage] = []) {
         self.behaviour = behaviour
@@ -75,6 +78,7 @@ final class RecordingBuild: BuildHandle {
     var timelineText: [UInt8]? { nil }
     func recordProvenance(of result: BuildResult) async throws -> [String: RecordedStatement] { [:] }
     func recordInputs() -> RecordedInputs? { nil }
+    var recordedLineage: [UInt8]? { nil }
 
     var calls: [String] { state.withLock { $0.calls } }
     var warnings: [BuildWarning] { state.withLock { $0.warnings } }

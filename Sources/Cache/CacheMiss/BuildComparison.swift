@@ -37,9 +37,16 @@ package struct BuildComparison: Sendable {
         guard !step.ignoresCache else {
             return (nil, [CacheMissReason(.noCache, "", "the cache was disabled with --no-cache or --no-cache-filter")])
         }
+        guard step.expiry != .own else {
+            return (nil, [CacheMissReason(.expired, "", "its cached result had expired (--cache-ttl)")])
+        }
         for (other, _) in earlier where !step.key.isEmpty {
             guard let same = other.inputs.steps.first(where: { $0.key == step.key && $0.outcome.hasResult }) else {
                 continue
+            }
+            guard step.expiry != .inherited else {
+                let text = "it is built on a step whose cached result had expired (--cache-ttl)"
+                return (other.reference, [CacheMissReason(.expired, "", text)])
             }
             // A very recent result is obtained through its claim, before the cache map advertises it.
             guard step.outcome != .unfinished, step.outcome != .shared else { return (other.reference, []) }

@@ -29,7 +29,8 @@ package struct BuildInputs: Sendable, Hashable {
         put(Self.version, "\(listings.count)")
         for listing in listings { put(listing.bytes) }
         for step in steps {
-            put(step.digest, step.name, step.key, step.outcome.rawValue, step.node, step.ignoresCache ? "1" : "0")
+            let cacheUse = step.ignoresCache ? "1" : step.expiry?.rawValue ?? "0"
+            put(step.digest, step.name, step.key, step.outcome.rawValue, step.node, cacheUse)
             put(step.kind, step.operation, "\(step.facts.count)")
             for fact in step.facts { put(fact.kind.rawValue, fact.subject, fact.fingerprint, fact.displayValue) }
             put("\(step.inputs.count)")
@@ -50,7 +51,9 @@ package struct BuildInputs: Sendable, Hashable {
             var step = StepRecord()
             (step.digest, step.name, step.key) = (fields.text(), fields.text(), fields.text())
             step.outcome = StepRecord.Outcome(rawValue: fields.text()) ?? .unfinished
-            (step.node, step.ignoresCache) = (fields.text(), fields.text() == "1")
+            step.node = fields.text()
+            let cacheUse = fields.text()
+            (step.ignoresCache, step.expiry) = (cacheUse == "1", StepRecord.Expiry(rawValue: cacheUse))
             (step.kind, step.operation) = (fields.text(), fields.text())
             for _ in 0..<fields.count() {
                 step.facts.append(

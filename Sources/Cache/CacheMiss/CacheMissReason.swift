@@ -10,6 +10,8 @@ package struct CacheMissReason: Sendable, Hashable {
         case noCache = "no-cache"
         /// Nothing changed, but no node still had the result.
         case collected
+        /// Its result, or one that it was built on, was older than the TTL.
+        case expired
         case neverBuilt = "never-built"
         /// A placeholder for omitted reasons.
         case more

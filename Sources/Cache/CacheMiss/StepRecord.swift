@@ -15,6 +15,14 @@ package struct StepRecord: Sendable, Hashable {
         var hasResult: Bool { self != .failed && self != .unfinished }
     }
 
+    /// The way in which the build's TTL affected a step; the raw values are stored.
+    package enum Expiry: String, Sendable {
+        /// Its cached result was too old.
+        case own = "2"
+        /// It is built on a step whose cached result was too old.
+        case inherited = "3"
+    }
+
     /// One property of a step's operation.
     struct Fact: Sendable, Hashable {
         var kind: CacheMissReason.Kind
@@ -52,6 +60,7 @@ package struct StepRecord: Sendable, Hashable {
     /// The node that ran the step or had its result; empty if unknown.
     package var node = ""
     var ignoresCache = false
+    package var expiry: Expiry?
     /// `exec`, `file`, `image`, `local` and so on.
     var kind = ""
     /// The fingerprint of the whole operation, which detects changes that no fact covers.

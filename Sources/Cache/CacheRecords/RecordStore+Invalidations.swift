@@ -61,7 +61,9 @@ extension RecordStore {
             // Comparing the lineage keeps a row that was replaced since the scan.
             for row in records { try connection.run("DELETE FROM records WHERE key = ? AND lineage = ?", row) }
             for row in aliases { try connection.run("DELETE FROM aliases WHERE alias = ? AND reads = ?", row) }
-            try connection.run("DELETE FROM invalidations WHERE generation <= ?", [.integer(horizon)])
+            try connection.run(
+                "DELETE FROM invalidations WHERE generation <= ? AND substr(key, 1, 8) != ?",
+                [.integer(horizon), .blob(Revocation.keyPrefix)])
             try connection.run("UPDATE invalidation_horizon SET generation = max(generation, ?)", [.integer(horizon)])
         }
         return deleted

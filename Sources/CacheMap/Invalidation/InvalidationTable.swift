@@ -33,6 +33,12 @@ package struct InvalidationTable: Sendable {
     /// Entries up to this generation were dropped, after the records that they invalidate were deleted.
     package private(set) var horizon: Int64
     private var newest: Int64
+    /// The entries that are rules of `peerbuild cache revoke`, by key.
+    ///
+    /// They are never dropped, because cache mounts and remote caches are not swept.
+    private var revocations: [CacheKey: Revocation] = [:]
+    /// The generation of the newest revocation; 0 if there is none.
+    package private(set) var revocationGeneration: Int64 = 0
 
     /// An empty table that ignores invalidations up to `horizon`.
     package init(horizon: Int64 = 0, capacity: Int = capacityDefault) {
@@ -53,12 +59,27 @@ package struct InvalidationTable: Sendable {
         return scope.readable.compactMap { entries[key.scoped($0)] }.max { $0.generation < $1.generation }
     }
 
-    /// Whether none of the runs was invalidated by `scope` or one of its ancestors.
+    /// Whether none of the runs was revoked, or invalidated by `scope` or one of its ancestors.
     package func isValid(_ lineage: Lineage, in scope: CacheScope = .root) -> Bool {
-        entries.isEmpty
+        guard !revocations.values.contains(where: { $0.covers(lineage) }) else { return false }
+        return entries.isEmpty
             || scope.readable.allSatisfy { scope in
                 lineage.runs.allSatisfy { $0.generation >= entries[$0.key.scoped(scope)]?.generation ?? 0 }
             }
+    }
+
+    /// Returns the generation of the newest revocation that affects a scope; 0 if there is none.
+    ///
+    /// Cache mounts do not record their writers, so each such revocation replaces them.
+    package func revocationGeneration(in scope: CacheScope) -> Int64 {
+        revocations.values.filter { $0.affects(scope) }.map(\.generation).max() ?? 0
+    }
+
+    /// Whether a remote cache's result from that Unix time in nanoseconds may be a revoked one.
+    ///
+    /// Remote caches do not record who made a result.
+    package func mayBeRevoked(remoteResultFrom time: Int64, in scope: CacheScope) -> Bool {
+        revocations.values.contains { time < $0.end && $0.affects(scope) }
     }
 
     /// Returns a generation above all known ones, even if this node's clock is behind.
@@ -71,8 +92,12 @@ package struct InvalidationTable: Sendable {
     /// Adds invalidations, and returns those that are newer than the table's.
     package mutating func merge(_ invalidations: [Invalidation]) -> [Invalidation] {
         invalidations.filter { entry in
-            guard entry.generation > horizon, entry.generation > entries[entry.key]?.generation ?? 0 else {
-                return false
+            let rule = Revocation(entry)
+            guard entry.generation > horizon || rule != nil, entry.generation > entries[entry.key]?.generation ?? 0
+            else { return false }
+            if let rule {
+                revocations[entry.key] = rule
+                revocationGeneration = max(revocationGeneration, rule.generation)
             }
             if let old = entries.updateValue(entry, forKey: entry.key) { toggle(old) }
             toggle(entry)
@@ -115,7 +140,7 @@ package struct InvalidationTable: Sendable {
     /// Drops the entries up to a generation, once the caller has deleted the records that they invalidate.
     package mutating func compact(to horizon: Int64) {
         guard horizon > self.horizon else { return }
-        for entry in entries.values.filter({ $0.generation <= horizon }) {
+        for entry in entries.values.filter({ $0.generation <= horizon && revocations[$0.key] == nil }) {
             toggle(entry)
             entries[entry.key] = nil
         }

@@ -2,6 +2,8 @@ package import ClusterModel
 
 /// The settings of one `[scope."PATTERN"]` table.
 package struct ScopePolicy: Sendable, Hashable {
+    /// The maximum age of the cached results that builds use; zero for no limit.
+    package var cacheTTL = Duration.zero
     /// Whether descendants may read what the scope's steps made with a secret or an SSH agent.
     package var sharesSecretResults = false
     /// Conditions on the labels of the nodes that run its programs, each `KEY=VALUE` or `KEY!=VALUE`.

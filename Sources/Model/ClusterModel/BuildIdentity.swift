@@ -10,6 +10,8 @@ package struct BuildIdentity: Hashable, Sendable {
     package var scope = CacheScope.root
     /// The verified name of the client; empty if it was not authenticated.
     package var client = ""
+    /// Nil if cached results of any age may be used.
+    package var expiry: CacheExpiry?
     /// The limit that its scope sets for each step and gateway container; nil for none.
     package var stepTimeout: Duration?
 

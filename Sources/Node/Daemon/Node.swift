@@ -1,3 +1,4 @@
+internal import Authorization
 internal import CacheMap
 internal import CacheRecords
 internal import Cluster
@@ -92,7 +93,8 @@ package final class Node: Sendable {
             frontends: settings.frontends, scopes: settings.scopes,
             logger: logger)
         builds = BuildController(
-            coordinator: coordinator, name: settings.name, worker: Self.worker(settings, id: root.selfID)
+            coordinator: coordinator, name: settings.name, worker: Self.worker(settings, id: root.selfID),
+            cacheTTLs: { scope in [settings.cacheTTL] + settings.scopes.applying(to: scope).map(\.policy.cacheTTL) }
         ) { [listing = CDIDeviceCache(settings.devices)] in
             listing.devices.map {
                 WorkerDescription.Device(name: $0.name, annotations: $0.annotations, isAllowed: $0.isAllowed)

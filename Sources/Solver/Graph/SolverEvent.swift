@@ -9,6 +9,8 @@ package enum SolverEvent: Sendable {
     ///
     /// Local sources that name no session belong to `session`. Only builds of the same scope share vertices.
     case requested(build: BuildID, session: String, graph: DefinitionGraph, edges: [Edge], scope: CacheScope = .root)
+    /// A build has a TTL; this precedes its first request.
+    case expires(build: BuildID, CacheExpiry)
     /// The known run times of the build's steps, in seconds.
     case expected(build: BuildID, [Digest: Double])
     /// A step ran for this many seconds.

@@ -1,3 +1,6 @@
+internal import Authorization
+internal import ClusterModel
+internal import CacheMap
 internal import FoundationEssentials
 internal import GRPCCore
 internal import Interfaces
@@ -28,6 +31,8 @@ struct BuildsService: Peerbuild_V1_Builds.SimpleServiceProtocol {
     let live: (any DashboardStream)?
     let gate: AdmissionGate
     let shutdown: ServerShutdown
+    let backend: any BuildBackend
+    let authorizer: ClientAuthorizer
 
     private var running: any RunningBuilds { cluster ?? local }
 
@@ -134,6 +139,28 @@ struct BuildsService: Peerbuild_V1_Builds.SimpleServiceProtocol {
         } catch let error as BuildError {
             throw RPCError(code: .notFound, message: error.message)
         }
+    }
+
+    func revoke(
+        request: Peerbuild_V1_RevokeRequest, context: ServerContext
+    ) async throws -> Peerbuild_V1_RevokeResponse {
+        let selection: ResultSelection
+        do { selection = try ResultSelection(request) } catch {
+            throw RPCError(code: .invalidArgument, message: error.message)
+        }
+        var generation = Int64.max
+        if !request.dryRun {
+            // The interceptor's entries name only the method.
+            let conditions = ClientIdentity.escaped(request.textFormatString().split(separator: "\n").joined(separator: " "))
+            authorizer.audit(
+                "revoking " + conditions, context.descriptor.fullyQualifiedMethod, by: try context.client,
+                from: context.remotePeer)
+            generation = await backend.revoke(selection)
+        }
+        let query = RevocationQuery(history: history, revocation: Revocation(selection, generation: generation))
+        var response = try await cancelledByClient(context, shutdown) { try await query.answer() }
+        response.revoked = !request.dryRun
+        return response
     }
 
     /// Looks a build up on the live nodes; the record is empty if it is unknown.

@@ -98,6 +98,7 @@ final class HistoryRecording: Sendable {
         await part("the log", &draft) { try await self.addEvents(to: &$0, completed: completed, status?.message) }
         await part("the timeline", &draft) { try self.addTimeline(to: &$0) }
         if let status { await part("the error", &draft) { try self.add(status, to: &$0) } }
+        await part("the lineage", &draft) { try self.addLineage(to: &$0) }
         await part("the step inputs", &draft) { try self.addInputs(to: &$0) }
         await part("the image", &draft) { try await self.addImages(to: &$0) }
         if let result { await part("the provenance", &draft) { try await self.addProvenance(of: result, to: &$0) } }
@@ -201,6 +202,12 @@ final class HistoryRecording: Sendable {
         draft.record.error = status
         // The details are in the blob.
         draft.record.error.details = []
+    }
+
+    private func addLineage(to draft: inout Draft) throws {
+        guard let blob = try build.recordedLineage.map(write) else { return }
+        draft.add(blob)
+        draft.record.exporterResponse[RecordedInputs.lineageKey] = blob.digest.description
     }
 
     private func addInputs(to draft: inout Draft) throws {

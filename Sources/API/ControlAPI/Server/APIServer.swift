@@ -68,6 +68,7 @@ package final class APIServer: Sendable {
             for socket in sockets { socket.removeName() }
             throw error
         }
+        let authorizer = ClientAuthorizer(roles: roles, logger: logger)
         let builds = BuildRegistry()
         let sessions = SessionRegistry()
         let shutdown = ServerShutdown()
@@ -81,7 +82,8 @@ package final class APIServer: Sendable {
             HealthService(gate: gate, isJoining: isJoining),
             ClusterService(cluster: cluster),
             BuildsService(
-                history: history, local: builds, cluster: running, live: live, gate: gate, shutdown: shutdown),
+                history: history, local: builds, cluster: running, live: live, gate: gate, shutdown: shutdown,
+                backend: backend, authorizer: authorizer),
         ]
         if let spans = telemetry.spans { services.append(TraceService(spans: spans)) }
         records = DashboardHistory(history: history, running: running ?? builds)
@@ -89,7 +91,6 @@ package final class APIServer: Sendable {
         self.builds = builds
         self.tls = secured
         self.shutdown = shutdown
-        let authorizer = ClientAuthorizer(roles: roles, logger: logger)
         self.servers = zip(transports, sockets).map { transport, socket in
             let isTCP = if case .tcp = socket.address { true } else { false }
             let authorization = AuthorizationInterceptor(

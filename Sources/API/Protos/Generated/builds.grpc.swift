@@ -87,13 +87,27 @@ package enum Peerbuild_V1_Builds: Sendable {
                 type: .unary
             )
         }
+        /// Namespace for "Revoke" metadata.
+        package enum Revoke: Sendable {
+            /// Request type for "Revoke".
+            package typealias Input = Peerbuild_V1_RevokeRequest
+            /// Response type for "Revoke".
+            package typealias Output = Peerbuild_V1_RevokeResponse
+            /// Descriptor for "Revoke".
+            package static let descriptor = GRPCCore.MethodDescriptor(
+                service: GRPCCore.ServiceDescriptor(fullyQualifiedService: "peerbuild.v1.Builds"),
+                method: "Revoke",
+                type: .unary
+            )
+        }
         /// Descriptors for all methods in the "peerbuild.v1.Builds" service.
         package static let descriptors: [GRPCCore.MethodDescriptor] = [
             HandOver.descriptor,
             Watch.descriptor,
             Attach.descriptor,
             Cancel.descriptor,
-            Why.descriptor
+            Why.descriptor,
+            Revoke.descriptor
         ]
     }
 }
@@ -209,6 +223,24 @@ extension Peerbuild_V1_Builds {
             request: GRPCCore.StreamingServerRequest<Peerbuild_V1_WhyRequest>,
             context: GRPCCore.ServerContext
         ) async throws -> GRPCCore.StreamingServerResponse<Peerbuild_V1_WhyResponse>
+
+        /// Handle the "Revoke" method.
+        ///
+        /// > Source IDL Documentation:
+        /// >
+        /// > Revokes cached results on all nodes, and lists the builds that used them.
+        ///
+        /// - Parameters:
+        ///   - request: A streaming request of `Peerbuild_V1_RevokeRequest` messages.
+        ///   - context: Context providing information about the RPC.
+        /// - Throws: Any error which occurred during the processing of the request. Thrown errors
+        ///     of type `RPCError` are mapped to appropriate statuses. All other errors are converted
+        ///     to an internal error.
+        /// - Returns: A streaming response of `Peerbuild_V1_RevokeResponse` messages.
+        func revoke(
+            request: GRPCCore.StreamingServerRequest<Peerbuild_V1_RevokeRequest>,
+            context: GRPCCore.ServerContext
+        ) async throws -> GRPCCore.StreamingServerResponse<Peerbuild_V1_RevokeResponse>
     }
 
     /// Service protocol for the "peerbuild.v1.Builds" service.
@@ -308,6 +340,24 @@ extension Peerbuild_V1_Builds {
             request: GRPCCore.ServerRequest<Peerbuild_V1_WhyRequest>,
             context: GRPCCore.ServerContext
         ) async throws -> GRPCCore.ServerResponse<Peerbuild_V1_WhyResponse>
+
+        /// Handle the "Revoke" method.
+        ///
+        /// > Source IDL Documentation:
+        /// >
+        /// > Revokes cached results on all nodes, and lists the builds that used them.
+        ///
+        /// - Parameters:
+        ///   - request: A request containing a single `Peerbuild_V1_RevokeRequest` message.
+        ///   - context: Context providing information about the RPC.
+        /// - Throws: Any error which occurred during the processing of the request. Thrown errors
+        ///     of type `RPCError` are mapped to appropriate statuses. All other errors are converted
+        ///     to an internal error.
+        /// - Returns: A response containing a single `Peerbuild_V1_RevokeResponse` message.
+        func revoke(
+            request: GRPCCore.ServerRequest<Peerbuild_V1_RevokeRequest>,
+            context: GRPCCore.ServerContext
+        ) async throws -> GRPCCore.ServerResponse<Peerbuild_V1_RevokeResponse>
     }
 
     /// Simple service protocol for the "peerbuild.v1.Builds" service.
@@ -407,6 +457,24 @@ extension Peerbuild_V1_Builds {
             request: Peerbuild_V1_WhyRequest,
             context: GRPCCore.ServerContext
         ) async throws -> Peerbuild_V1_WhyResponse
+
+        /// Handle the "Revoke" method.
+        ///
+        /// > Source IDL Documentation:
+        /// >
+        /// > Revokes cached results on all nodes, and lists the builds that used them.
+        ///
+        /// - Parameters:
+        ///   - request: A `Peerbuild_V1_RevokeRequest` message.
+        ///   - context: Context providing information about the RPC.
+        /// - Throws: Any error which occurred during the processing of the request. Thrown errors
+        ///     of type `RPCError` are mapped to appropriate statuses. All other errors are converted
+        ///     to an internal error.
+        /// - Returns: A `Peerbuild_V1_RevokeResponse` to respond with.
+        func revoke(
+            request: Peerbuild_V1_RevokeRequest,
+            context: GRPCCore.ServerContext
+        ) async throws -> Peerbuild_V1_RevokeResponse
     }
 }
 
@@ -469,6 +537,17 @@ extension Peerbuild_V1_Builds.StreamingServiceProtocol {
                 )
             }
         )
+        router.registerHandler(
+            forMethod: Peerbuild_V1_Builds.Method.Revoke.descriptor,
+            deserializer: GRPCProtobuf.ProtobufDeserializer<Peerbuild_V1_RevokeRequest>(),
+            serializer: GRPCProtobuf.ProtobufSerializer<Peerbuild_V1_RevokeResponse>(),
+            handler: { request, context in
+                try await self.revoke(
+                    request: request,
+                    context: context
+                )
+            }
+        )
     }
 }
 
@@ -524,6 +603,17 @@ extension Peerbuild_V1_Builds.ServiceProtocol {
         context: GRPCCore.ServerContext
     ) async throws -> GRPCCore.StreamingServerResponse<Peerbuild_V1_WhyResponse> {
         let response = try await self.why(
+            request: GRPCCore.ServerRequest(stream: request),
+            context: context
+        )
+        return GRPCCore.StreamingServerResponse(single: response)
+    }
+
+    package func revoke(
+        request: GRPCCore.StreamingServerRequest<Peerbuild_V1_RevokeRequest>,
+        context: GRPCCore.ServerContext
+    ) async throws -> GRPCCore.StreamingServerResponse<Peerbuild_V1_RevokeResponse> {
+        let response = try await self.revoke(
             request: GRPCCore.ServerRequest(stream: request),
             context: context
         )
@@ -600,6 +690,19 @@ extension Peerbuild_V1_Builds.SimpleServiceProtocol {
     ) async throws -> GRPCCore.ServerResponse<Peerbuild_V1_WhyResponse> {
         return GRPCCore.ServerResponse<Peerbuild_V1_WhyResponse>(
             message: try await self.why(
+                request: request.message,
+                context: context
+            ),
+            metadata: [:]
+        )
+    }
+
+    package func revoke(
+        request: GRPCCore.ServerRequest<Peerbuild_V1_RevokeRequest>,
+        context: GRPCCore.ServerContext
+    ) async throws -> GRPCCore.ServerResponse<Peerbuild_V1_RevokeResponse> {
+        return GRPCCore.ServerResponse<Peerbuild_V1_RevokeResponse>(
+            message: try await self.revoke(
                 request: request.message,
                 context: context
             ),
@@ -730,6 +833,29 @@ extension Peerbuild_V1_Builds {
             deserializer: some GRPCCore.MessageDeserializer<Peerbuild_V1_WhyResponse>,
             options: GRPCCore.CallOptions,
             onResponse handleResponse: @Sendable @escaping (GRPCCore.ClientResponse<Peerbuild_V1_WhyResponse>) async throws -> Result
+        ) async throws -> Result where Result: Sendable
+
+        /// Call the "Revoke" method.
+        ///
+        /// > Source IDL Documentation:
+        /// >
+        /// > Revokes cached results on all nodes, and lists the builds that used them.
+        ///
+        /// - Parameters:
+        ///   - request: A request containing a single `Peerbuild_V1_RevokeRequest` message.
+        ///   - serializer: A serializer for `Peerbuild_V1_RevokeRequest` messages.
+        ///   - deserializer: A deserializer for `Peerbuild_V1_RevokeResponse` messages.
+        ///   - options: Options to apply to this RPC.
+        ///   - handleResponse: A closure which handles the response and returns its result to
+        ///       the caller. Returning from the closure will cancel the RPC if it hasn't
+        ///       already finished.
+        /// - Returns: The result of `handleResponse`.
+        func revoke<Result>(
+            request: GRPCCore.ClientRequest<Peerbuild_V1_RevokeRequest>,
+            serializer: some GRPCCore.MessageSerializer<Peerbuild_V1_RevokeRequest>,
+            deserializer: some GRPCCore.MessageDeserializer<Peerbuild_V1_RevokeResponse>,
+            options: GRPCCore.CallOptions,
+            onResponse handleResponse: @Sendable @escaping (GRPCCore.ClientResponse<Peerbuild_V1_RevokeResponse>) async throws -> Result
         ) async throws -> Result where Result: Sendable
     }
 
@@ -914,6 +1040,40 @@ extension Peerbuild_V1_Builds {
                 onResponse: handleResponse
             )
         }
+
+        /// Call the "Revoke" method.
+        ///
+        /// > Source IDL Documentation:
+        /// >
+        /// > Revokes cached results on all nodes, and lists the builds that used them.
+        ///
+        /// - Parameters:
+        ///   - request: A request containing a single `Peerbuild_V1_RevokeRequest` message.
+        ///   - serializer: A serializer for `Peerbuild_V1_RevokeRequest` messages.
+        ///   - deserializer: A deserializer for `Peerbuild_V1_RevokeResponse` messages.
+        ///   - options: Options to apply to this RPC.
+        ///   - handleResponse: A closure which handles the response and returns its result to
+        ///       the caller. Returning from the closure will cancel the RPC if it hasn't
+        ///       already finished.
+        /// - Returns: The result of `handleResponse`.
+        package func revoke<Result>(
+            request: GRPCCore.ClientRequest<Peerbuild_V1_RevokeRequest>,
+            serializer: some GRPCCore.MessageSerializer<Peerbuild_V1_RevokeRequest>,
+            deserializer: some GRPCCore.MessageDeserializer<Peerbuild_V1_RevokeResponse>,
+            options: GRPCCore.CallOptions = .defaults,
+            onResponse handleResponse: @Sendable @escaping (GRPCCore.ClientResponse<Peerbuild_V1_RevokeResponse>) async throws -> Result = { response in
+                try response.message
+            }
+        ) async throws -> Result where Result: Sendable {
+            try await self.client.unary(
+                request: request,
+                descriptor: Peerbuild_V1_Builds.Method.Revoke.descriptor,
+                serializer: serializer,
+                deserializer: deserializer,
+                options: options,
+                onResponse: handleResponse
+            )
+        }
     }
 }
 
@@ -1056,6 +1216,35 @@ extension Peerbuild_V1_Builds.ClientProtocol {
             request: request,
             serializer: GRPCProtobuf.ProtobufSerializer<Peerbuild_V1_WhyRequest>(),
             deserializer: GRPCProtobuf.ProtobufDeserializer<Peerbuild_V1_WhyResponse>(),
+            options: options,
+            onResponse: handleResponse
+        )
+    }
+
+    /// Call the "Revoke" method.
+    ///
+    /// > Source IDL Documentation:
+    /// >
+    /// > Revokes cached results on all nodes, and lists the builds that used them.
+    ///
+    /// - Parameters:
+    ///   - request: A request containing a single `Peerbuild_V1_RevokeRequest` message.
+    ///   - options: Options to apply to this RPC.
+    ///   - handleResponse: A closure which handles the response and returns its result to
+    ///       the caller. Returning from the closure will cancel the RPC if it hasn't
+    ///       already finished.
+    /// - Returns: The result of `handleResponse`.
+    package func revoke<Result>(
+        request: GRPCCore.ClientRequest<Peerbuild_V1_RevokeRequest>,
+        options: GRPCCore.CallOptions = .defaults,
+        onResponse handleResponse: @Sendable @escaping (GRPCCore.ClientResponse<Peerbuild_V1_RevokeResponse>) async throws -> Result = { response in
+            try response.message
+        }
+    ) async throws -> Result where Result: Sendable {
+        try await self.revoke(
+            request: request,
+            serializer: GRPCProtobuf.ProtobufSerializer<Peerbuild_V1_RevokeRequest>(),
+            deserializer: GRPCProtobuf.ProtobufDeserializer<Peerbuild_V1_RevokeResponse>(),
             options: options,
             onResponse: handleResponse
         )
@@ -1220,6 +1409,39 @@ extension Peerbuild_V1_Builds.ClientProtocol {
             metadata: metadata
         )
         return try await self.why(
+            request: request,
+            options: options,
+            onResponse: handleResponse
+        )
+    }
+
+    /// Call the "Revoke" method.
+    ///
+    /// > Source IDL Documentation:
+    /// >
+    /// > Revokes cached results on all nodes, and lists the builds that used them.
+    ///
+    /// - Parameters:
+    ///   - message: request message to send.
+    ///   - metadata: Additional metadata to send, defaults to empty.
+    ///   - options: Options to apply to this RPC, defaults to `.defaults`.
+    ///   - handleResponse: A closure which handles the response and returns its result to
+    ///       the caller. Returning from the closure will cancel the RPC if it hasn't
+    ///       already finished.
+    /// - Returns: The result of `handleResponse`.
+    package func revoke<Result>(
+        _ message: Peerbuild_V1_RevokeRequest,
+        metadata: GRPCCore.Metadata = [:],
+        options: GRPCCore.CallOptions = .defaults,
+        onResponse handleResponse: @Sendable @escaping (GRPCCore.ClientResponse<Peerbuild_V1_RevokeResponse>) async throws -> Result = { response in
+            try response.message
+        }
+    ) async throws -> Result where Result: Sendable {
+        let request = GRPCCore.ClientRequest<Peerbuild_V1_RevokeRequest>(
+            message: message,
+            metadata: metadata
+        )
+        return try await self.revoke(
             request: request,
             options: options,
             onResponse: handleResponse

@@ -286,6 +286,145 @@ package nonisolated struct Peerbuild_V1_WhyResponse: Sendable {
   package init() {}
 }
 
+/// Selects the results that meet all given conditions; at least one is required.
+package nonisolated struct Peerbuild_V1_RevokeRequest: Sendable {
+  // SwiftProtobuf.Message conformance is added in an extension below. See the
+  // `Message` and `Message+*Additions` files in the SwiftProtobuf library for
+  // methods supported on all messages.
+
+  package var producer: Peerbuild_V1_RevokeRequest.OneOf_Producer? = nil
+
+  package var ref: String {
+    get {
+      if case .ref(let v)? = producer {return v}
+      return String()
+    }
+    set {producer = .ref(newValue)}
+  }
+
+  package var identity: String {
+    get {
+      if case .identity(let v)? = producer {return v}
+      return String()
+    }
+    set {producer = .identity(newValue)}
+  }
+
+  /// Includes its descendants.
+  package var scope: String {
+    get {_scope ?? String()}
+    set {_scope = newValue}
+  }
+  /// Returns true if `scope` has been explicitly set.
+  package var hasScope: Bool {self._scope != nil}
+  /// Clears the value of `scope`. Subsequent reads from it will return its default value.
+  package mutating func clearScope() {self._scope = nil}
+
+  /// Unix seconds.
+  package var since: Int64 {
+    get {_since ?? 0}
+    set {_since = newValue}
+  }
+  /// Returns true if `since` has been explicitly set.
+  package var hasSince: Bool {self._since != nil}
+  /// Clears the value of `since`. Subsequent reads from it will return its default value.
+  package mutating func clearSince() {self._since = nil}
+
+  package var before: Int64 {
+    get {_before ?? 0}
+    set {_before = newValue}
+  }
+  /// Returns true if `before` has been explicitly set.
+  package var hasBefore: Bool {self._before != nil}
+  /// Clears the value of `before`. Subsequent reads from it will return its default value.
+  package mutating func clearBefore() {self._before = nil}
+
+  package var dryRun: Bool = false
+
+  package var unknownFields = SwiftProtobuf.UnknownStorage()
+
+  package nonisolated enum OneOf_Producer: Equatable, Sendable {
+    case ref(String)
+    case identity(String)
+
+  }
+
+  package init() {}
+
+  fileprivate var _scope: String? = nil
+  fileprivate var _since: Int64? = nil
+  fileprivate var _before: Int64? = nil
+}
+
+package nonisolated struct Peerbuild_V1_RevokeResponse: Sendable {
+  // SwiftProtobuf.Message conformance is added in an extension below. See the
+  // `Message` and `Message+*Additions` files in the SwiftProtobuf library for
+  // methods supported on all messages.
+
+  /// False after a dry run.
+  package var revoked: Bool {
+    get {_revoked ?? false}
+    set {_revoked = newValue}
+  }
+  /// Returns true if `revoked` has been explicitly set.
+  package var hasRevoked: Bool {self._revoked != nil}
+  /// Clears the value of `revoked`. Subsequent reads from it will return its default value.
+  package mutating func clearRevoked() {self._revoked = nil}
+
+  /// The builds that made or used the results, newest first.
+  package var builds: [Peerbuild_V1_RevokeResponse.Build] = []
+
+  /// The builds that are running, or whose results are not recorded.
+  package var unchecked: [String] = []
+
+  package var buildsLeftOut: UInt32 = 0
+
+  package var unknownFields = SwiftProtobuf.UnknownStorage()
+
+  package nonisolated struct Image: Sendable {
+    // SwiftProtobuf.Message conformance is added in an extension below. See the
+    // `Message` and `Message+*Additions` files in the SwiftProtobuf library for
+    // methods supported on all messages.
+
+    package var digest: String = String()
+
+    package var names: [String] = []
+
+    package var unknownFields = SwiftProtobuf.UnknownStorage()
+
+    package init() {}
+  }
+
+  package nonisolated struct Build: Sendable {
+    // SwiftProtobuf.Message conformance is added in an extension below. See the
+    // `Message` and `Message+*Additions` files in the SwiftProtobuf library for
+    // methods supported on all messages.
+
+    package var ref: String = String()
+
+    package var created: SwiftProtobuf.Google_Protobuf_Timestamp {
+      get {_created ?? SwiftProtobuf.Google_Protobuf_Timestamp()}
+      set {_created = newValue}
+    }
+    /// Returns true if `created` has been explicitly set.
+    package var hasCreated: Bool {self._created != nil}
+    /// Clears the value of `created`. Subsequent reads from it will return its default value.
+    package mutating func clearCreated() {self._created = nil}
+
+    package var images: [Peerbuild_V1_RevokeResponse.Image] = []
+
+    package var unknownFields = SwiftProtobuf.UnknownStorage()
+
+    package init() {}
+
+    fileprivate var _created: SwiftProtobuf.Google_Protobuf_Timestamp? = nil
+  }
+
+  package init() {}
+
+  fileprivate var _revoked: Bool? = nil
+}
+
 // MARK: - Code below here is support for the SwiftProtobuf runtime.
 
 fileprivate nonisolated let _protobuf_package = "peerbuild.v1"
@@ -821,6 +960,211 @@ nonisolated extension Peerbuild_V1_WhyResponse.Step: SwiftProtobuf.Message, Swif
     if lhs.node != rhs.node {return false}
     if lhs.against != rhs.against {return false}
     if lhs.reasons != rhs.reasons {return false}
+    if lhs.unknownFields != rhs.unknownFields {return false}
+    return true
+  }
+}
+
+nonisolated extension Peerbuild_V1_RevokeRequest: SwiftProtobuf.Message, SwiftProtobuf._MessageImplementationBase, SwiftProtobuf._ProtoNameProviding {
+  package static let protoMessageName: String = _protobuf_package + ".RevokeRequest"
+  package static let _protobuf_nameMap = SwiftProtobuf._NameMap(bytecode: "\0\u{1}ref\0\u{1}identity\0\u{1}scope\0\u{1}since\0\u{1}before\0\u{3}dry_run\0")
+
+  package mutating func decodeMessage<D: SwiftProtobuf.Decoder>(decoder: inout D) throws {
+    while let fieldNumber = try decoder.nextFieldNumber() {
+      // The use of inline closures is to circumvent an issue where the compiler
+      // allocates stack space for every case branch when no optimizations are
+      // enabled. https://github.com/apple/swift-protobuf/issues/1034
+      switch fieldNumber {
+      case 1: try {
+        var v: String?
+        try decoder.decodeSingularStringField(value: &v)
+        if let v = v {
+          if self.producer != nil {try decoder.handleConflictingOneOf()}
+          self.producer = .ref(v)
+        }
+      }()
+      case 2: try {
+        var v: String?
+        try decoder.decodeSingularStringField(value: &v)
+        if let v = v {
+          if self.producer != nil {try decoder.handleConflictingOneOf()}
+          self.producer = .identity(v)
+        }
+      }()
+      case 3: try { try decoder.decodeSingularStringField(value: &self._scope) }()
+      case 4: try { try decoder.decodeSingularInt64Field(value: &self._since) }()
+      case 5: try { try decoder.decodeSingularInt64Field(value: &self._before) }()
+      case 6: try { try decoder.decodeSingularBoolField(value: &self.dryRun) }()
+      default: break
+      }
+    }
+  }
+
+  package func traverse<V: SwiftProtobuf.Visitor>(visitor: inout V) throws {
+    // The use of inline closures is to circumvent an issue where the compiler
+    // allocates stack space for every if/case branch local when no optimizations
+    // are enabled. https://github.com/apple/swift-protobuf/issues/1034 and
+    // https://github.com/apple/swift-protobuf/issues/1182
+    switch self.producer {
+    case .ref?: try {
+      guard case .ref(let v)? = self.producer else { preconditionFailure() }
+      try visitor.visitSingularStringField(value: v, fieldNumber: 1)
+    }()
+    case .identity?: try {
+      guard case .identity(let v)? = self.producer else { preconditionFailure() }
+      try visitor.visitSingularStringField(value: v, fieldNumber: 2)
+    }()
+    case nil: break
+    }
+    try { if let v = self._scope {
+      try visitor.visitSingularStringField(value: v, fieldNumber: 3)
+    } }()
+    try { if let v = self._since {
+      try visitor.visitSingularInt64Field(value: v, fieldNumber: 4)
+    } }()
+    try { if let v = self._before {
+      try visitor.visitSingularInt64Field(value: v, fieldNumber: 5)
+    } }()
+    if self.dryRun != false {
+      try visitor.visitSingularBoolField(value: self.dryRun, fieldNumber: 6)
+    }
+    try unknownFields.traverse(visitor: &visitor)
+  }
+
+  package static func ==(lhs: Peerbuild_V1_RevokeRequest, rhs: Peerbuild_V1_RevokeRequest) -> Bool {
+    if lhs.producer != rhs.producer {return false}
+    if lhs._scope != rhs._scope {return false}
+    if lhs._since != rhs._since {return false}
+    if lhs._before != rhs._before {return false}
+    if lhs.dryRun != rhs.dryRun {return false}
+    if lhs.unknownFields != rhs.unknownFields {return false}
+    return true
+  }
+}
+
+nonisolated extension Peerbuild_V1_RevokeResponse: SwiftProtobuf.Message, SwiftProtobuf._MessageImplementationBase, SwiftProtobuf._ProtoNameProviding {
+  package static let protoMessageName: String = _protobuf_package + ".RevokeResponse"
+  package static let _protobuf_nameMap = SwiftProtobuf._NameMap(bytecode: "\0\u{1}revoked\0\u{1}builds\0\u{1}unchecked\0\u{3}builds_left_out\0")
+
+  package mutating func decodeMessage<D: SwiftProtobuf.Decoder>(decoder: inout D) throws {
+    while let fieldNumber = try decoder.nextFieldNumber() {
+      // The use of inline closures is to circumvent an issue where the compiler
+      // allocates stack space for every case branch when no optimizations are
+      // enabled. https://github.com/apple/swift-protobuf/issues/1034
+      switch fieldNumber {
+      case 1: try { try decoder.decodeSingularBoolField(value: &self._revoked) }()
+      case 2: try { try decoder.decodeRepeatedMessageField(value: &self.builds) }()
+      case 3: try { try decoder.decodeRepeatedStringField(value: &self.unchecked) }()
+      case 4: try { try decoder.decodeSingularUInt32Field(value: &self.buildsLeftOut) }()
+      default: break
+      }
+    }
+  }
+
+  package func traverse<V: SwiftProtobuf.Visitor>(visitor: inout V) throws {
+    // The use of inline closures is to circumvent an issue where the compiler
+    // allocates stack space for every if/case branch local when no optimizations
+    // are enabled. https://github.com/apple/swift-protobuf/issues/1034 and
+    // https://github.com/apple/swift-protobuf/issues/1182
+    try { if let v = self._revoked {
+      try visitor.visitSingularBoolField(value: v, fieldNumber: 1)
+    } }()
+    if !self.builds.isEmpty {
+      try visitor.visitRepeatedMessageField(value: self.builds, fieldNumber: 2)
+    }
+    if !self.unchecked.isEmpty {
+      try visitor.visitRepeatedStringField(value: self.unchecked, fieldNumber: 3)
+    }
+    if self.buildsLeftOut != 0 {
+      try visitor.visitSingularUInt32Field(value: self.buildsLeftOut, fieldNumber: 4)
+    }
+    try unknownFields.traverse(visitor: &visitor)
+  }
+
+  package static func ==(lhs: Peerbuild_V1_RevokeResponse, rhs: Peerbuild_V1_RevokeResponse) -> Bool {
+    if lhs._revoked != rhs._revoked {return false}
+    if lhs.builds != rhs.builds {return false}
+    if lhs.unchecked != rhs.unchecked {return false}
+    if lhs.buildsLeftOut != rhs.buildsLeftOut {return false}
+    if lhs.unknownFields != rhs.unknownFields {return false}
+    return true
+  }
+}
+
+nonisolated extension Peerbuild_V1_RevokeResponse.Image: SwiftProtobuf.Message, SwiftProtobuf._MessageImplementationBase, SwiftProtobuf._ProtoNameProviding {
+  package static let protoMessageName: String = Peerbuild_V1_RevokeResponse.protoMessageName + ".Image"
+  package static let _protobuf_nameMap = SwiftProtobuf._NameMap(bytecode: "\0\u{1}digest\0\u{1}names\0")
+
+  package mutating func decodeMessage<D: SwiftProtobuf.Decoder>(decoder: inout D) throws {
+    while let fieldNumber = try decoder.nextFieldNumber() {
+      // The use of inline closures is to circumvent an issue where the compiler
+      // allocates stack space for every case branch when no optimizations are
+      // enabled. https://github.com/apple/swift-protobuf/issues/1034
+      switch fieldNumber {
+      case 1: try { try decoder.decodeSingularStringField(value: &self.digest) }()
+      case 2: try { try decoder.decodeRepeatedStringField(value: &self.names) }()
+      default: break
+      }
+    }
+  }
+
+  package func traverse<V: SwiftProtobuf.Visitor>(visitor: inout V) throws {
+    if !self.digest.isEmpty {
+      try visitor.visitSingularStringField(value: self.digest, fieldNumber: 1)
+    }
+    if !self.names.isEmpty {
+      try visitor.visitRepeatedStringField(value: self.names, fieldNumber: 2)
+    }
+    try unknownFields.traverse(visitor: &visitor)
+  }
+
+  package static func ==(lhs: Peerbuild_V1_RevokeResponse.Image, rhs: Peerbuild_V1_RevokeResponse.Image) -> Bool {
+    if lhs.digest != rhs.digest {return false}
+    if lhs.names != rhs.names {return false}
+    if lhs.unknownFields != rhs.unknownFields {return false}
+    return true
+  }
+}
+
+nonisolated extension Peerbuild_V1_RevokeResponse.Build: SwiftProtobuf.Message, SwiftProtobuf._MessageImplementationBase, SwiftProtobuf._ProtoNameProviding {
+  package static let protoMessageName: String = Peerbuild_V1_RevokeResponse.protoMessageName + ".Build"
+  package static let _protobuf_nameMap = SwiftProtobuf._NameMap(bytecode: "\0\u{1}ref\0\u{1}created\0\u{1}images\0")
+
+  package mutating func decodeMessage<D: SwiftProtobuf.Decoder>(decoder: inout D) throws {
+    while let fieldNumber = try decoder.nextFieldNumber() {
+      // The use of inline closures is to circumvent an issue where the compiler
+      // allocates stack space for every case branch when no optimizations are
+      // enabled. https://github.com/apple/swift-protobuf/issues/1034
+      switch fieldNumber {
+      case 1: try { try decoder.decodeSingularStringField(value: &self.ref) }()
+      case 2: try { try decoder.decodeSingularMessageField(value: &self._created) }()
+      case 3: try { try decoder.decodeRepeatedMessageField(value: &self.images) }()
+      default: break
+      }
+    }
+  }
+
+  package func traverse<V: SwiftProtobuf.Visitor>(visitor: inout V) throws {
+    // The use of inline closures is to circumvent an issue where the compiler
+    // allocates stack space for every if/case branch local when no optimizations
+    // are enabled. https://github.com/apple/swift-protobuf/issues/1034 and
+    // https://github.com/apple/swift-protobuf/issues/1182
+    if !self.ref.isEmpty {
+      try visitor.visitSingularStringField(value: self.ref, fieldNumber: 1)
+    }
+    try { if let v = self._created {
+      try visitor.visitSingularMessageField(value: v, fieldNumber: 2)
+    } }()
+    if !self.images.isEmpty {
+      try visitor.visitRepeatedMessageField(value: self.images, fieldNumber: 3)
+    }
+    try unknownFields.traverse(visitor: &visitor)
+  }
+
+  package static func ==(lhs: Peerbuild_V1_RevokeResponse.Build, rhs: Peerbuild_V1_RevokeResponse.Build) -> Bool {
+    if lhs.ref != rhs.ref {return false}
+    if lhs._created != rhs._created {return false}
+    if lhs.images != rhs.images {return false}
     if lhs.unknownFields != rhs.unknownFields {return false}
     return true
   }

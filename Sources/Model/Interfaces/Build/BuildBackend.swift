@@ -13,6 +13,10 @@ package protocol BuildBackend: Sendable {
     ///
     /// Nothing runs yet.
     func beginBuild(_ request: BuildRequest) async throws -> any BuildHandle
+    /// Revokes the selected results on all nodes, and returns the generation of the revocation.
+    ///
+    /// It returns when all live nodes have acknowledged, after at most 10 s.
+    func revoke(_ selection: ResultSelection) async -> Int64
 }
 
 /// A running build, from the `Control.Solve` request to its response.
@@ -81,6 +85,8 @@ package protocol BuildHandle: AnyObject, Sendable {
     ///
     /// Nil if there are none or too many.
     func recordInputs() -> RecordedInputs?
+    /// The encoded lineage of all results that the build made or used; nil until it has ended.
+    var recordedLineage: [UInt8]? { get }
 }
 
 /// An in-toto predicate that a history record refers to.

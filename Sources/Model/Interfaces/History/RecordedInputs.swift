@@ -4,6 +4,8 @@ package struct RecordedInputs: Sendable, Hashable {
     ///
     /// Its value is the blob's digest and the fingerprint, separated by spaces.
     package static let key = "peerbuild.inputs"
+    /// The key in `exporterResponse` for the digest of the blob with `BuildHandle.recordedLineage`.
+    package static let lineageKey = "peerbuild.lineage"
 
     /// The content of the blob.
     package let bytes: [UInt8]

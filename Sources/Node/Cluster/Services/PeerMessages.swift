@@ -271,6 +271,7 @@ package enum PeerMessage {
         message.priority = Int32(identity.priority.rawValue)
         message.entitlements = identity.entitlements.map(\.rawValue).sorted()
         (message.scope, message.client) = (identity.scope.path, identity.client)
+        (message.cacheTtl, message.started) = (identity.expiry?.ttl ?? 0, identity.expiry?.started ?? 0)
         message.stepTimeoutSeconds = UInt32(clamping: identity.stepTimeout?.components.seconds ?? 0)
         return message
     }
@@ -280,6 +281,7 @@ package enum PeerMessage {
             id: BuildID(message.id), priority: BuildPriority(code: message.priority),
             entitlements: Set(message.entitlements.map { Entitlement($0) }))
         (identity.scope, identity.client) = (try scope(message.scope), message.client)
+        identity.expiry = CacheExpiry(ttl: message.cacheTtl, started: message.started)
         if message.stepTimeoutSeconds > 0 { identity.stepTimeout = .seconds(message.stepTimeoutSeconds) }
         return identity
     }

@@ -1,3 +1,4 @@
+internal import CacheMap
 internal import Authorization
 internal import Cluster
 internal import ClusterCache
@@ -446,6 +447,9 @@ final class Build: BuildHandle {
         progress.log.end()
         await onEnd(self)
     }
+
+    /// Must be read before `recordInputs`, which releases the recording.
+    var recordedLineage: [UInt8]? { inputs.withLock { $0?.lineage.encoded } }
 
     func recordInputs() -> RecordedInputs? {
         inputs.withLock { $0.take() }?.recorded()

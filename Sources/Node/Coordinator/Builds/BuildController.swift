@@ -1,7 +1,8 @@
+internal import CacheMap
 internal import Authorization
 internal import Cluster
 internal import ClusterCache
-internal import ClusterModel
+package import ClusterModel
 package import DashboardModel
 internal import DockerfileFrontend
 internal import Execution
@@ -38,6 +39,7 @@ package final class BuildController: BuildBackend {
 
     private let description: WorkerDescription
     private let devices: @Sendable () -> [WorkerDescription.Device]
+    private let cacheTTLs: @Sendable (CacheScope) -> [Duration]
     private let coordinator: Coordinator
     /// The node's name in reports.
     private let name: String
@@ -46,14 +48,18 @@ package final class BuildController: BuildBackend {
     package let observer = Promise<any BuildObserver>()
 
     /// `worker` describes the node to clients, and `devices` returns the devices that are currently available.
+    ///
+    /// `cacheTTLs` returns the TTLs that the configuration sets for a scope.
     package init(
         coordinator: Coordinator, name: String, worker: WorkerDescription,
+        cacheTTLs: @escaping @Sendable (CacheScope) -> [Duration],
         devices: @escaping @Sendable () -> [WorkerDescription.Device]
     ) {
         var described = worker
         described.dockerfileVersion = DockerfileBuild.version
         description = described
         self.devices = devices
+        self.cacheTTLs = cacheTTLs
         self.coordinator = coordinator
         self.name = name
     }
@@ -93,9 +99,13 @@ package final class BuildController: BuildBackend {
         }
         guard isNew else { throw BuildError("build \(request.reference) is already running") }
         let imports = build.open(request.cacheImports)
+        var identity = request.identity
+        // After a failover, what the build made at its earlier coordinators is still its own.
+        let started = UnixTime.now() - Int64(clamping: max(.zero, request.client.elapsed).attoseconds / 1_000_000_000)
+        identity.expiry = CacheExpiry(shortestOf: cacheTTLs(identity.scope) + [limits.cacheTTL], started: max(1, started))
         await coordinator.solver.begin(
             SolverShell.Client(
-                identity: request.identity, session: request.session, progress: build.progress,
+                identity: identity, session: request.session, progress: build.progress,
                 findSession: request.findSession, imports: imports.map { [$0] } ?? [],
                 debugSnapshots: build.debugSnapshots,
                 antiAffinity: StepAntiAffinity(options: request.attributes), limits: limits, traits: request.client,
@@ -119,6 +129,14 @@ package final class BuildController: BuildBackend {
         if let denial = limits.denial(of: identity) { throw BuildError(denial) }
         limits.restrict(&identity)
         return limits
+    }
+
+    package func revoke(_ selection: ResultSelection) async -> Int64 {
+        let invalidations = coordinator.solver.records.invalidations
+        let revocation = Revocation(selection, generation: invalidations.nextGeneration())
+        await invalidations.publish([revocation.entry])
+        await invalidations.flush()
+        return revocation.generation
     }
 
     private func crashes(of build: Build) -> StepCrashes {

@@ -12,6 +12,8 @@ struct BuildLimits: Hashable, Sendable {
     var labels: [LabelConstraint] = []
     /// The time after which the build fails; nil for no limit.
     var timeout: Duration?
+    /// The maximum age of the cached results that it uses; zero for no limit.
+    var cacheTTL = Duration.zero
     /// The limits that the operator has set for the build's cache scope.
     var scope = ScopeLimits()
 
@@ -34,6 +36,13 @@ struct BuildLimits: Hashable, Sendable {
                 }
                 labels.append(label)
             }
+        }
+        if let option = BuildOption("cache-ttl", argument: "PEERBUILD_CACHE_TTL", in: options) {
+            guard let duration = GoDuration.parse(option.text), duration > .zero else {
+                throw option.error(
+                    "\"\(option.text)\" is not a positive duration; use a value such as 24h, or --no-cache")
+            }
+            cacheTTL = duration
         }
         if let option = BuildOption("timeout", argument: "PEERBUILD_TIMEOUT", in: options) {
             guard let duration = GoDuration.parse(option.text) else {

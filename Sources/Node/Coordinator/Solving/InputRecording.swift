@@ -20,6 +20,10 @@ struct InputRecording: Sendable {
     let graphs: [DefinitionGraph]
     let outcomes: [Digest: (key: CacheKey?, result: VertexResult?)]
     let contents: [Digest: [Int: Digest]]
+    /// All runs that the build made or relied on.
+    let lineage: Lineage
+    /// The keys of the steps whose results were too old.
+    let expired: [CacheKey: Int64]
     let progress: BuildProgress
     let snapshots: SnapshotStore
 
@@ -29,6 +33,8 @@ struct InputRecording: Sendable {
         graphs = build.graphs.sorted { ($0.key.count, $0.key) < ($1.key.count, $1.key) }.map(\.value)
         outcomes = await build.node.solver.outcomes(for: build.id)
         contents = await build.node.solver.contentDigests(for: build.id)
+        lineage = await build.node.solver.solver.lineage(of: build.id)
+        expired = await build.node.solver.expiredKeys[build.id] ?? [:]
     }
 
     /// Nil for a build without steps or beyond the limits of `BuildInputs`.
@@ -63,6 +69,13 @@ struct InputRecording: Sendable {
             }
             step.key = outcomes[vertex.digest]?.key.map { StepRecord.fingerprint($0.digest) } ?? ""
             (step.outcome, step.node) = progress.outcome(of: vertex.digest)
+            if !expired.isEmpty, let outcome = outcomes[vertex.digest] {
+                if outcome.key.flatMap({ expired[$0] }) != nil {
+                    step.expiry = .own
+                } else if outcome.result?.lineage.runs.contains(where: { expired[$0.key] != nil }) == true {
+                    step.expiry = .inherited
+                }
+            }
             inputs.steps.append(step)
         }
         inputs.listings = lister.listings

@@ -23,6 +23,8 @@ package actor SolverShell {
     private var broadcasters: [VertexID: ProgressBroadcaster] = [:]
     /// The remote cache hits of live vertices that were compared with running them.
     private(set) var offers: [VertexID: RemoteCacheHit] = [:]
+    /// For each build, the keys whose results had expired, with the generation of their replacements.
+    var expiredKeys: [BuildID: [CacheKey: Int64]] = [:]
     private var waiting: [BuildID: [Edge: [CheckedContinuation<Assignment.Input, any Error>]]] = [:]
 
     let records: any RecordProvider
@@ -56,6 +58,7 @@ package actor SolverShell {
         let build = client.identity.id
         clients[build] = client
         clients[build]?.generation = records.invalidations.nextGeneration()
+        if let expiry = client.identity.expiry { handle(.expires(build: build, expiry)) }
         for imports in client.imports { jobs.start(for: client.scope) { await imports.read() } }
         guard !isRenewingLeases else { return }
         isRenewingLeases = true
@@ -93,7 +96,8 @@ package actor SolverShell {
     ///
     /// If the build has refreshed results, all live nodes have the invalidations when this returns.
     package func end(_ build: BuildID) async {
-        let hasRefreshed = clients[build]?.refreshes == true
+        let hasExpired = expiredKeys.removeValue(forKey: build) != nil
+        let hasRefreshed = hasExpired || clients[build]?.refreshes == true
         let holders = leaseHolders(of: build)
         clients[build]?.crashes.close()
         handle(.released(build: build))

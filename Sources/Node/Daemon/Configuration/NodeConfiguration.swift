@@ -42,6 +42,8 @@ package struct NodeConfiguration: Sendable {
     /// The `[registry."HOST"]` tables, by host.
     package var registries: [String: RegistryHostConfiguration] = [:]
     package var scopes = ScopePolicies()
+    /// The maximum age of the cached results that builds use; zero for no limit.
+    package var cacheTTL = Duration.zero
     package var process = ProcessValues()
 
     package init() {}
@@ -339,6 +341,9 @@ package struct NodeConfiguration: Sendable {
 
     private static let cacheSettings: [NodeSetting] = [
         Setting(
+            \.cacheTTL, .duration(), .flag("cache-ttl"), key: "steps.cache-ttl",
+            help: "Run a step again if its cached result is older than this, or 0 for no limit"),
+        Setting(
             \.disk.collects, .boolean, .variable("PEERBUILD_GC"), key: "worker.oci.gc",
             help: "Apply the garbage collection policies; if false, only the hard limit is enforced"),
         Setting(
@@ -459,6 +464,9 @@ package struct NodeConfiguration: Sendable {
 
     /// The keys of a `[scope."PATTERN"]` table.
     package static let scopeSettings: [Setting<ScopePolicy>] = [
+        Setting(
+            \.cacheTTL, .duration(), .file, key: "cache-ttl",
+            help: "Run a step again if its cached result is older than this, or 0 for no limit"),
         Setting(
             \.constraints, .list(.labelConstraint), .file, key: "constraints",
             help: "Run the scope's programs only on nodes whose labels meet all of these conditions"),

@@ -24,6 +24,9 @@ extension BuildPlan {
         }
         try require("--priority", [options.priority], "low, normal or high") { ["low", "normal", "high"].contains($0) }
         try require("--max-parallelism", [options.maxParallelism], "1 or more") { Int($0) ?? 0 > 0 }
+        try require("--cache-ttl", [options.cacheTTL], "a positive time such as 24h") {
+            GoDuration.parse($0) ?? .zero > .zero
+        }
         try require("--timeout", [options.timeout], "a time such as 90s, 30m or 1h30m") {
             GoDuration.parse($0) != nil
         }

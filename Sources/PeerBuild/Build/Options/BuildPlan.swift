@@ -184,6 +184,7 @@ struct BuildPlan {
             request.attributes["peerbuild.constraint"] = options.constraints.joined(separator: ",")
         }
         request.attributes["peerbuild.timeout"] = options.timeout
+        request.attributes["peerbuild.cache-ttl"] = options.cacheTTL
     }
 
     private mutating func addArguments(_ options: BuildFlags, _ system: ClientSystem) throws {

@@ -1,0 +1,117 @@
+package import ClusterModel
+internal import OCI
+
+/// A rule that invalidates the selected results and all that derive from them (`peerbuild cache revoke`).
+///
+/// The rule is encoded in the key of an `Invalidation`, so it is stored and replicated like one. It is evaluated
+/// against the markers that `Lineage.markOrigin` adds. Keys consist of four 64-bit words:
+///
+/// | Key | Word 1 | Word 2 | Word 3 | Word 4 |
+/// | --- | --- | --- | --- | --- |
+/// | rule | `ruleTag` | hash of the producer, or 0 | hash of the scope, or 0 | `since` and `before` |
+/// | origin marker | `originTag` | hash of the build | hash of the identity | Unix second |
+/// | scope marker | `scopeTag` | hash of the scope | 0 | 0 |
+///
+/// A marker's generation is that of the newest revocation that preceded its step. A rule applies only to older markers,
+/// so the replacement of a revoked result is valid whatever the clocks say.
+package struct Revocation: Hashable, Sendable {
+    /// The first bytes of a rule's key.
+    package static let keyPrefix = Array(CacheKey(words: [ruleTag]).digest.bytes.prefix(8))
+
+    private static let ruleTag: UInt64 = 0x7062_2D72_756C_6531
+    fileprivate static let originTag: UInt64 = 0x7062_2D6F_7269_6731
+    private static let scopeTag: UInt64 = 0x7062_2D73_636F_7031
+    private static let second: Int64 = 1_000_000_000
+
+    package let generation: Int64
+    private let producer: UInt64
+    private let scope: UInt64
+    private let since: UInt32
+    private let before: UInt32
+
+    package init(_ selection: ResultSelection, generation: Int64) {
+        self.generation = generation
+        producer = selection.producer.map(Self.hash) ?? 0
+        scope = selection.scope.isRoot ? 0 : Self.hash(selection.scope)
+        (since, before) = (selection.since, selection.before)
+    }
+
+    /// Nil for the invalidation of a step's key.
+    package init?(_ entry: Invalidation) {
+        let key = entry.key
+        guard entry.holder == nil, key.word(0) == Self.ruleTag else { return nil }
+        (generation, producer, scope) = (entry.generation, key.word(1), key.word(2))
+        (since, before) = (UInt32(key.word(3) >> 32), UInt32(truncatingIfNeeded: key.word(3)))
+    }
+
+    /// The form for the invalidation table.
+    package var entry: Invalidation {
+        let key = CacheKey(words: [Self.ruleTag, producer, scope, UInt64(since) << 32 | UInt64(before)])
+        return Invalidation(key: key, generation: generation, holder: nil)
+    }
+
+    /// Whether a result of this lineage is selected, or derives from one that is.
+    package func covers(_ lineage: Lineage) -> Bool {
+        guard scope == 0 || lineage[Self.marker(ofScope: scope)]?.generation ?? .max < generation else { return false }
+        return lineage.runs.contains { run in
+            guard run.id == Lineage.Run.deterministic else {
+                // Results of release 0.1.0 have no markers, but their runs have times.
+                return producer == 0 && scope == 0 && run.id > Lineage.Run.remote && run.id < generation
+                    && includes(second: UInt64(run.id / Self.second))
+            }
+            return run.key.word(0) == Self.originTag && run.generation < generation && includes(second: run.key.word(3))
+                && (producer == 0 || producer == run.key.word(1) || producer == run.key.word(2))
+        }
+    }
+
+    /// Whether builds in `reader` can have used the selected results.
+    func affects(_ reader: CacheScope) -> Bool { scope == 0 || reader.readable.contains { Self.hash($0) == scope } }
+
+    /// The Unix time in nanoseconds before which all selected results were made.
+    var end: Int64 { min(generation, Int64(before) * Self.second) }
+
+    private func includes(second: UInt64) -> Bool { second >= since && second < before }
+
+    fileprivate static func marker(ofScope hash: UInt64) -> CacheKey { CacheKey(words: [scopeTag, hash]) }
+
+    fileprivate static func hash(_ scope: CacheScope) -> UInt64 { Lineage.marker("scope", scope.path).word(0) }
+
+    fileprivate static func hash(_ producer: ResultSelection.Producer) -> UInt64 {
+        switch producer {
+        case .build(let reference): Lineage.marker("build", reference).word(0)
+        case .identity(let name): Lineage.marker("identity", name).word(0)
+        }
+    }
+}
+
+extension Lineage {
+    /// Records that `build` made or imported the result at `time`, in Unix nanoseconds.
+    ///
+    /// `revocation` is `InvalidationTable.revocationGeneration` from before the step read anything. The steps of a
+    /// build that end in the same second share a marker, and all builds share those of their scopes.
+    package mutating func markOrigin(_ build: BuildIdentity, at time: Int64, after revocation: Int64) {
+        let words = [
+            Revocation.originTag, Revocation.hash(.build(build.id.rawValue)), Revocation.hash(.identity(build.client)),
+            UInt64(clamping: time / 1_000_000_000),
+        ]
+        mark(CacheKey(words: words), generation: revocation)
+        for scope in build.scope.readable where !scope.isRoot {
+            mark(Revocation.marker(ofScope: Revocation.hash(scope)), generation: revocation)
+        }
+    }
+}
+
+extension CacheKey {
+    /// Missing words are 0.
+    fileprivate init(words: [UInt64]) {
+        let bytes = (0..<Digest.byteCount).map { index in
+            UInt8(truncatingIfNeeded: index / 8 < words.count ? words[index / 8] >> (56 - index % 8 * 8) : 0)
+        }
+        guard let digest = Digest(bytes: bytes) else { preconditionFailure("a digest of \(bytes.count) bytes") }
+        self.init(digest)
+    }
+
+    fileprivate func word(_ index: Int) -> UInt64 {
+        digest.bytes[index * 8..<index * 8 + 8].reduce(0) { $0 << 8 | UInt64($1) }
+    }
+}
