@@ -26,6 +26,7 @@ package struct Solver: Sendable {
     fileprivate struct SharingGroup: Sendable {
         var scope: CacheScope
         var epoch: Int
+        var ttl: Int64?
     }
 
     struct Target: Sendable {
@@ -57,6 +58,7 @@ package struct Solver: Sendable {
     /// Only builds that started in the same epoch share vertices.
     var epochs: [CacheScope: Int] = [:]
     private var groups: [BuildID: SharingGroup] = [:]
+    var expiries: [BuildID: CacheExpiry] = [:]
 
     package init() {}
 
@@ -189,7 +191,7 @@ package struct Solver: Sendable {
     ) {
         failedBuilds.removeAll { $0 == build }
         requestCount += 1
-        let group = groups[build] ?? SharingGroup(scope: scope, epoch: epochs[scope] ?? 0)
+        let group = groups[build] ?? SharingGroup(scope: scope, epoch: epochs[scope] ?? 0, ttl: expiries[build]?.ttl)
         groups[build] = group
         let needed = graph.reachable(from: edges)
         var ids: [Digest: VertexID] = [:]
@@ -252,6 +254,7 @@ package struct Solver: Sendable {
         targets.removeAll { $0.build == build }
         failedBuilds.removeAll { $0 == build }
         forecasts[build] = nil
+        expiries[build] = nil
         if let scope = groups.removeValue(forKey: build)?.scope, !groups.values.contains(where: { $0.scope == scope }) {
             epochs[scope] = nil
         }
@@ -302,6 +305,7 @@ extension Vertex {
     fileprivate func salt(inputs: [LiveEdge], session: String, group: Solver.SharingGroup) -> String {
         var marks: Set<String> = inputs.isEmpty && group.epoch > 0 ? ["epoch:\(group.epoch)"] : []
         if inputs.isEmpty, !group.scope.isRoot { marks.insert("scope:" + group.scope.path) }
+        if inputs.isEmpty, let ttl = group.ttl { marks.insert("ttl:\(ttl)") }
         for input in inputs where !input.vertex.salt.isEmpty { marks.insert(input.vertex.salt) }
         if metadata.ignoreCache { marks.insert("uncached") }
         if case .source(let source) = operation.op,

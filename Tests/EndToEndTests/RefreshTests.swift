@@ -96,6 +96,47 @@ extension EndToEnd {
             }
         }
 
+        @Test func `an expired step runs again despite a remote cache, and why says so`() async throws {
+            try await withWorkspace { workspace in
+                let cluster = try await TestCluster.start(["a"], in: workspace)
+                let (node, context) = (try cluster["a"], try workspace.context(Self.dockerfile))
+                let cache = workspace.path + "/cache"
+                let old = try await Self.build(
+                    context, at: node, of: cluster, ["--cache-to", "type=local,mode=max,dest=" + cache])
+                let flags = ["--cache-ttl", "1ms", "--cache-from", "type=local,src=" + cache]
+                let fresh = try await Self.build(context, at: node, of: cluster, flags)
+                #expect(fresh["copied"] != old["copied"] && fresh["derived"] == fresh["copied"])
+                #expect(try await node.CLI(["why", "constant >"]).output.contains("expired"))
+            }
+        }
+
+        @Test func `a revocation reaches a node that was down, overrides remote caches and lists images`() async throws {
+            try await withWorkspace { workspace in
+                let cluster = try await TestCluster.start(["a", "b"], in: workspace)
+                let (admin, absent, context) = (try cluster["a"], try cluster["b"], try workspace.context(Self.dockerfile))
+                let cache = workspace.path + "/cache"
+                let old = try await Self.build(
+                    context, at: absent, of: cluster, ["--cache-to", "type=local,mode=max,dest=" + cache])
+                try await admin.mustBuild(
+                    context, base: cluster.base, ["-o", "type=oci,name=example.com/app:1,dest=\(workspace.path)/app.tar"])
+                #expect(try await admin.CLI(["cache", "revoke", "--identity", ""]).status != 0)
+                let revoke = ["cache", "revoke", "--since", "1h"]
+                #expect(try await admin.CLI(revoke + ["--dry-run"]).output.contains("example.com/app:1"))
+                #expect(try await Self.build(context, at: admin, of: cluster) == old)
+
+                try await absent.crash()
+                try await admin.waitForMember("b", "dead")
+                #expect(try await admin.CLI(revoke + ["--format", "json"]).output.contains(#""revoked":true"#))
+                try await admin.crash()
+                try await admin.start()
+                try await absent.start()
+                try await eventually("a new result at b", within: 30, state: { absent.log }) {
+                    let flags = ["--cache-from", "type=local,src=" + cache]
+                    return try await Self.build(context, at: absent, of: cluster, flags)["copied"] != old["copied"]
+                }
+            }
+        }
+
         @Test func `a failed refresh keeps the old result`() async throws {
             try await withWorkspace { workspace in
                 let cluster = try await TestCluster.start(["a", "b"], in: workspace)

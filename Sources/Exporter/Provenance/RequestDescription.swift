@@ -49,6 +49,7 @@ package struct RequestDescription: Sendable, Hashable, Codable {
     private static let omittedOptions: Set<String> = [
         "cgroup-parent", "image-resolve-mode", "platform", "cache-imports", "peerbuild.priority",
         "peerbuild.max-parallelism", "peerbuild.constraint", "peerbuild.timeout", "peerbuild.refuse-policy",
+        "peerbuild.cache-ttl",
     ]
 
     /// Returns whether an option is omitted, because it concerns the machine or the invocation and not the result.

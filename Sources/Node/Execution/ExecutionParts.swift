@@ -88,10 +88,11 @@ package struct ExecutionParts: Sendable {
         probe = RuntimeProbe(steps: steps, snapshots: snapshots)
         health = RuntimeHealth(logger: logger) { [probe] in try await probe.run() }
         claimServer = ClaimServer()
-        mounts = steps.synchronizeCacheMounts { [fetcher, disk, slots, claimServer] in
+        mounts = steps.synchronizeCacheMounts { [fetcher, disk, slots, claimServer, records] in
             ClusterMounts(
                 $0, mountSettings, fetcher: fetcher, disk: disk, slots: slots,
-                claims: ClaimClient(claimServer: claimServer, dialer: cluster, logger: logger), jobs: jobs,
+                claims: ClaimClient(claimServer: claimServer, dialer: cluster, logger: logger),
+                invalidations: records.invalidations, jobs: jobs,
                 logger: logger)
         }
         runner = WorkerStepRunner(

@@ -8,9 +8,13 @@ package import LLB
 extension Solver {
     mutating func setExpiry(_ expiry: CacheExpiry, of build: BuildID) {
         expiries[build] = expiry
-        let results = live.values.filter { $0.builds.contains { expiries[$0]?.ttl == expiry.ttl } }.compactMap(\.result)
-        let lineage = Lineage(merging: results.map(\.lineage) + live.values.map(\.reads))
-        if !expiredRuns(in: lineage, created: nil, by: expiry).isEmpty { epoch += 1 }
+        var runs: [CacheScope: Set<Lineage.Run>] = [:]
+        for vertex in live.values where vertex.builds.contains(where: { expiries[$0]?.ttl == expiry.ttl }) {
+            runs[vertex.scope, default: []].formUnion(vertex.reads.runs + (vertex.result?.lineage.runs ?? []))
+        }
+        for (scope, runs) in runs where !expired(Array(runs), created: 0, by: expiry).isEmpty {
+            epochs[scope, default: 0] += 1
+        }
     }
 
     /// Returns the expiry of the latest build that holds a vertex; nil if its builds have no TTL.
@@ -24,13 +28,13 @@ extension Solver {
     package func expiredRuns(in lineage: Lineage, created: Int64?, for id: VertexID, key: CacheKey) -> [Lineage.Run] {
         guard let expiry = expiry(of: id) else { return [] }
         let expires = live[id]?.vertex.operation.expires == true
-        return expiredRuns(in: lineage, created: created ?? 0, by: expiry).filter { expires || $0.key != key }
+        return expired(lineage.runs, created: created ?? 0, by: expiry).filter { expires || $0.key != key }
     }
 
-    private func expiredRuns(in lineage: Lineage, created: Int64?, by expiry: CacheExpiry) -> [Lineage.Run] {
-        let old = lineage.runs.filter { run in
+    private func expired(_ runs: [Lineage.Run], created: Int64, by expiry: CacheExpiry) -> [Lineage.Run] {
+        let old = runs.filter { run in
             guard run.id != Lineage.Run.deterministic else { return false }
-            return expiry.hasExpired(runEndedAt: run.id == Lineage.Run.remote ? created ?? 0 : run.id)
+            return expiry.hasExpired(runEndedAt: run.id == Lineage.Run.remote ? created : run.id)
         }
         guard !old.isEmpty else { return [] }
         let exempt = Set(live.values.lazy.filter { !$0.vertex.operation.expires }.compactMap(\.key))

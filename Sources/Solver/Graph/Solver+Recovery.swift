@@ -112,7 +112,9 @@ extension Solver {
     /// After a refresh or a `Revocation`, running builds keep their results, and later builds do not share their
     /// vertices. After the revocation of a key, running builds rebuild the results.
     mutating func invalidated(_ invalidations: [Invalidation]) {
-        if !live.isEmpty, invalidations.contains(where: { Revocation($0) != nil }) { epoch += 1 }
+        if invalidations.contains(where: { Revocation($0) != nil }) {
+            for scope in Set(live.values.map(\.scope)) { epochs[scope, default: 0] += 1 }
+        }
         let byKey = Dictionary(invalidations.map { ($0.key, $0) }) { $1 }
         func applying(to vertex: LiveVertex) -> [Invalidation] {
             guard let key = vertex.key else { return [] }

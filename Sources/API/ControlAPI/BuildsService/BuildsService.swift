@@ -151,9 +151,8 @@ struct BuildsService: Peerbuild_V1_Builds.SimpleServiceProtocol {
         var generation = Int64.max
         if !request.dryRun {
             // The interceptor's entries name only the method.
-            let conditions = ClientIdentity.escaped(request.textFormatString().split(separator: "\n").joined(separator: " "))
             authorizer.audit(
-                "revoking " + conditions, context.descriptor.fullyQualifiedMethod, by: try context.client,
+                "revoking " + selection.auditText, context.descriptor.fullyQualifiedMethod, by: try context.client,
                 from: context.remotePeer)
             generation = await backend.revoke(selection)
         }

@@ -1,3 +1,4 @@
+internal import Authorization
 internal import CacheMap
 internal import ClusterModel
 internal import Interfaces
@@ -71,6 +72,17 @@ struct RevocationQuery: Sendable {
 }
 
 extension ResultSelection {
+    /// The conditions for the audit log, such as `build:REF scope:/ seconds:0-4294967295`.
+    var auditText: String {
+        let made =
+            switch producer {
+            case .build(let reference): "build:\(ClientIdentity.escaped(reference)) "
+            case .identity(let name): "identity:\(ClientIdentity.escaped(name)) "
+            case nil: ""
+            }
+        return "\(made)scope:\(scope) seconds:\(since)-\(before)"
+    }
+
     /// Reads the conditions of a request.
     ///
     /// - Throws: `BuildError` if there is none, or if one is invalid. An empty value, as from an unset shell variable,

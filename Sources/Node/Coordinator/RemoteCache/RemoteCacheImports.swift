@@ -68,7 +68,7 @@ actor RemoteCacheImports {
     private let loader: ImageLoader
     private let fetcher: LayerFetcher
     private let invalidations: any InvalidationProvider
-    private let scope: CacheScope
+    private let importer: BuildIdentity
     private let progress: BuildProgress
     /// The caches of all backends, once they were read.
     private let caches = Promise<[Cache]>()
@@ -94,7 +94,7 @@ actor RemoteCacheImports {
         keys = build.keys
         (loader, fetcher, invalidations) = (node.exports.runner.loader, node.fetcher, node.solver.records.invalidations)
         progress = build.progress
-        scope = build.request.identity.scope
+        importer = build.request.identity
     }
 
     /// The vertices whose inputs need not be matched again while they have these keys.
@@ -124,9 +124,10 @@ actor RemoteCacheImports {
     /// Looks up the last vertex of `lineage`, whose key is `key`.
     ///
     /// `lineage` has the vertex's dependencies that are not matched yet. A result is skipped if it derives from a step
-    /// that was refreshed since, or if `admits` rejects its runs.
+    /// that was refreshed since, if it may be revoked, if `admits` rejects its runs, or if it has expired.
     func offer(
-        _ lineage: [Solver.View], key: CacheKey, admits: @Sendable (Lineage) async -> Bool
+        _ lineage: [Solver.View], key: CacheKey, admits: @Sendable (Lineage) async -> Bool,
+        hasExpired: @Sendable (Lineage, _ created: Int64?) async -> Bool
     ) async -> RemoteCacheHit? {
         guard let wanted = lineage.last, !wanted.inputs.isEmpty, !failed.contains(wanted.id),
             let caches = try? await caches.value, !caches.isEmpty
@@ -143,9 +144,12 @@ actor RemoteCacheImports {
                 continue
             }
             let created = found.values.compactMap(\.created).max()
-            guard let current = match.lineage.current(in: invalidations.table, scope: scope, created: created) else {
-                continue
-            }
+            let table = invalidations.table
+            guard var current = match.lineage.current(in: table, scope: importer.scope, created: created),
+                !table.mayBeRevoked(remoteResultFrom: created ?? 0, in: importer.scope),
+                table.isValid(current, in: importer.scope), await !hasExpired(current, created)
+            else { continue }
+            current.markOrigin(importer, at: UnixTime.now(), after: table.revocationGeneration)
             (offers[wanted.id], lineages[wanted.id]) = (found, current)
             let hasInput = { (edge: LiveEdge) in
                 lookup.records(of: edge).contains { Self.offer($0, in: cache) != nil }
@@ -294,7 +298,10 @@ actor RemoteCacheImports {
                 seen.insert(view.id)
                 await self.keys.learn(
                     lookup.matches.contents(of: records, inputs: keys.operations.first?.inputs ?? []), of: view.id)
-                guard view.result == nil, !found.isEmpty, !failed.contains(view.id) else { continue }
+                guard view.result == nil, !found.isEmpty, !failed.contains(view.id),
+                    !invalidations.table.mayBeRevoked(
+                        remoteResultFrom: found.values.compactMap(\.created).max() ?? 0, in: importer.scope)
+                else { continue }
                 offers[view.id] = found
                 results[view.id] = found
             }

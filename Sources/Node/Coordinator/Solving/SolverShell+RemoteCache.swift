@@ -21,13 +21,13 @@ extension SolverShell {
 
     private func buildVertices(of id: VertexID) -> [Solver.View] { Solver.View.buildVertices(of: id, in: solver) }
 
-    /// Accepts the records that derive from the same runs as the rest of the vertex's builds.
+    /// Accepts the unexpired records that derive from the same runs as the rest of the vertex's builds.
     private func filter(for id: VertexID) -> RecordIndex.Filter {
         { await self.admits($0, for: id) }
     }
 
     private func admits(_ record: FoundRecord, for id: VertexID) -> Bool {
-        AssumedRuns(of: record, for: id, in: solver) != nil
+        !hasExpired(record, for: id) && AssumedRuns(of: record, for: id, in: solver) != nil
     }
 
     private func admits(_ runs: Lineage, for id: VertexID) -> Bool { AssumedRuns(of: runs, for: id, in: solver) != nil }
@@ -55,6 +55,8 @@ extension SolverShell {
             isSpeculative = lineage.last?.isSpeculative == true
             let offer = await imports.offer(lineage, key: key) {
                 await self.admits($0, for: id)
+            } hasExpired: {
+                await self.hasExpired($0, created: $1, for: id, key: key)
             }
             guard let offer else { continue }
             let withEstimates = await dispatcher.scheduler.withEstimates(offer, step: solver.vertex(id)?.name ?? "")

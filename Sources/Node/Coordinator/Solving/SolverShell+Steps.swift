@@ -22,6 +22,7 @@ extension SolverShell {
         let sharers = owners(of: id).map(\.1)
         var build = client.identity
         build.priority = sharers.map(\.identity.priority).max() ?? .normal
+        build.expiry = solver.expiry(of: id)
         let widest = sharers.max { $0.limits.stepsMax ?? .max < $1.limits.stepsMax ?? .max } ?? client
         var step = StepRequest(
             requester: .vertex(id), build: build, coordinator: dialer.selfID, operation: pinned.operation,
@@ -53,7 +54,8 @@ extension SolverShell {
         let known = records.invalidations.table.newest(of: assignment.key, in: build.scope)
         // Only a revocation can be newer than the build and still apply to its own results.
         let generationMin = refreshes && known?.holder != nil ? 0 : known?.generation ?? 0
-        work.step.generation = max(generationMin, refreshes ? client.generation : 0)
+        let replacement = refreshes ? client.generation : generation(replacing: assignment.key, of: id)
+        work.step.generation = max(generationMin, replacement ?? 0)
         work.placed = { await self.placed(id, on: $0) }
         var outcome: SolverEvent =
             if let record = await prepareForFailover(&work, client) {
@@ -61,7 +63,7 @@ extension SolverShell {
             } else {
                 await dispatcher.run(work)
             }
-        if refreshes, case .finished(_, let result, _) = outcome,
+        if replacement != nil, case .finished(_, let result, _) = outcome,
             let refresh = result.refresh(of: assignment.key, in: build.scope)
         {
             await records.invalidations.publish([refresh])

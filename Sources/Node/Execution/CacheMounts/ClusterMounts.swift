@@ -42,16 +42,18 @@ package final class ClusterMounts: CacheMountSynchronizer {
     let jobs: TaskRegistry
     let logger: Logger
     private let claims: ClaimClient
+    private let invalidations: any InvalidationProvider
     private let table: Mutex<Table>
 
     init(
         _ shelf: CacheMountStore, _ settings: MountSettings, fetcher: LayerFetcher, disk: GarbageCollector,
-        slots: Slots, claims: ClaimClient, jobs: TaskRegistry, logger: Logger
+        slots: Slots, claims: ClaimClient, invalidations: any InvalidationProvider, jobs: TaskRegistry, logger: Logger
     ) {
         self.shelf = shelf
         self.settings = settings
         self.slots = slots
         self.claims = claims
+        self.invalidations = invalidations
         self.jobs = jobs
         self.logger = logger
         dialer = claims.dialer
@@ -151,6 +153,10 @@ package final class ClusterMounts: CacheMountSynchronizer {
     }
 
     // MARK: Steps
+
+    package func revocationGeneration(in scope: CacheScope) -> Int64 {
+        invalidations.table.revocationGeneration(in: scope)
+    }
 
     /// Acquires the mount's cluster-wide lock, and returns a function that releases it.
     package func lock(_ use: CacheMountUse) async throws -> @Sendable () -> Void {

@@ -241,6 +241,7 @@ package struct Executor: Sendable {
     ) async throws -> StepRequest.Outcome {
         var execution = execution
         // Read the generation before the step reads anything, so that a later invalidation applies to this run too.
+        execution.revocationGeneration = records.invalidations.table.revocationGeneration
         if !execution.refreshes {
             let newest = records.invalidations.table.newest(of: execution.key, in: execution.build.scope)
             execution.generation = max(execution.generation, newest?.generation ?? 0)
@@ -274,6 +275,12 @@ package struct Executor: Sendable {
         guard let record, !record.isKeyOnly, record.result.lineage.agrees(with: execution.lineage) else { return nil }
         // A record under the build-specific key is the build's own run from before a failover.
         guard execution.commonKey == nil else { return record }
+        // The coordinator has judged the inputs, but it may not have seen this record.
+        if execution.operation.expires, let run = record.result.lineage[execution.key], run.id > Lineage.Run.remote,
+            execution.build.expiry?.hasExpired(runEndedAt: run.id) == true
+        {
+            return nil
+        }
         let generation = record.result.lineage[execution.key]?.generation ?? execution.generation
         return generation >= execution.generation && records.isValid(record, in: execution.build.scope) ? record : nil
     }
@@ -286,6 +293,7 @@ package struct Executor: Sendable {
         if execution.secretUse.isMarked { lineage.markSecret() }
         if let run = execution.operation.run(of: key, generation: execution.generation, endedAt: now) {
             lineage[key] = run
+            lineage.markOrigin(execution.build, at: now, after: execution.revocationGeneration)
         }
         let result = VertexResult(
             outputs: Self.settingCreationTime(outputs, at: now), holders: [dialer.selfID], lineage: lineage)

@@ -30,6 +30,8 @@ package struct StepRequest: Sendable {
     package var refreshes = false
     /// The lowest generation that the result may have (`Invalidation`).
     package var generation: Int64 = 0
+    /// The executor's `InvalidationTable.revocationGeneration` when the run began.
+    var revocationGeneration: Int64 = 0
     /// See `Assignment.lineage`.
     package var lineage = Lineage()
     package var reads = Lineage()

@@ -20,8 +20,20 @@ package struct CacheMountUse: Sendable {
     /// The step's command and source files.
     package let sources: StepSources
 
+    /// For the step's scope and its ancestors, the generation of the newest revocation that affects them, or 0.
+    package let revocations: [CacheScope: Int64]
+
     /// The key of the mount in the step's scope.
-    package var key: String { scope.storageKey(rootKey).hex }
+    package var key: String { key(in: scope) }
+
+    /// Returns the key of the mount in the step's scope or an ancestor.
+    ///
+    /// A revocation changes the key, so that no replica on any node brings the earlier files back.
+    package func key(in scope: CacheScope) -> String {
+        let key = scope.storageKey(rootKey)
+        guard let generation = revocations[scope], generation > 0 else { return key.hex }
+        return Digest.of(Array("revocation \(generation) ".utf8) + key.bytes).hex
+    }
 }
 
 /// A `CacheMountSynchronizer`'s plan for a step, made before the step leases a directory.
@@ -55,6 +67,8 @@ package struct CacheMountStore: Sendable {
 
 /// Synchronizes the directories of cache mounts with other nodes.
 package protocol CacheMountSynchronizer: Sendable {
+    /// Returns the generation of the newest revocation that affects a scope; 0 if there is none.
+    func revocationGeneration(in scope: CacheScope) -> Int64
     /// Acquires the cluster-wide lock of a `locked` mount; the returned function releases it, once, after `leave`.
     func lock(_ use: CacheMountUse) async throws -> @Sendable () -> Void
     /// Finds the writes of finished steps that a step has to see.

@@ -1,0 +1,89 @@
+import CacheMap
+import ClusterModel
+import OCI
+import Testing
+
+@Suite struct RevocationTests {
+    private static let second: Int64 = 1_000_000_000
+    private static let generation = 1_000 * second
+
+    /// The lineage of a step that ends at Unix second `time`.
+    private static func step(
+        by build: String, client: String, in scope: String, at time: Int64, after revocation: Int64 = 0,
+        on base: Lineage = Lineage()
+    ) throws -> Lineage {
+        var identity = BuildIdentity(id: BuildID(build))
+        identity.client = client
+        identity.scope = try #require(CacheScope(scope))
+        var lineage = base
+        let key = CacheKey(Digest.of(Array(build.utf8)))
+        lineage[key] = Lineage.Run(key: key, id: time * second)
+        lineage.markOrigin(identity, at: time * second, after: revocation)
+        return lineage
+    }
+
+    private static func table(_ change: (inout ResultSelection) -> Void) -> InvalidationTable {
+        var (selection, table) = (ResultSelection(), InvalidationTable())
+        change(&selection)
+        _ = table.merge([Revocation(selection, generation: generation).entry])
+        return table
+    }
+
+    @Test func `a revocation covers the selected results and those derived from them`() throws {
+        let main = try Self.step(by: "m", client: "ci", in: "shop/main", at: 100)
+        let pull = try Self.step(by: "p", client: "guest", in: "shop/main/pr-7", at: 200, on: main)
+        let other = try Self.step(by: "o", client: "ci", in: "bank", at: 300)
+        let unmarked = Lineage([Lineage.Run(key: CacheKey(Digest.of([1])), id: 150 * Self.second)])
+        let (shop, seven) = (try #require(CacheScope("shop")), try #require(CacheScope("shop/main/pr-7")))
+        func revoked(_ change: (inout ResultSelection) -> Void) -> [Bool] {
+            let table = Self.table(change)
+            return [main, pull, other, unmarked].map { !table.isValid($0) }
+        }
+        #expect(revoked { $0.producer = .build("m") } == [true, true, false, false])
+        #expect(revoked { $0.producer = .build("p") } == [false, true, false, false])
+        #expect(revoked { $0.producer = .build("ci") } == [false, false, false, false])
+        #expect(revoked { $0.producer = .identity("ci") } == [true, true, true, false])
+        #expect(revoked { ($0.producer, $0.since) = (.identity("ci"), 101) } == [false, false, true, false])
+        #expect(revoked { $0.scope = shop } == [true, true, false, false])
+        #expect(revoked { $0.scope = seven } == [false, true, false, false])
+        #expect(revoked { $0.before = 100 } == [false, false, false, false])
+        #expect(revoked { $0.before = 151 } == [true, true, false, true])
+        #expect(revoked { $0.since = 200 } == [false, true, true, false])
+    }
+
+    @Test func `a step that knew the revocation is valid, even with a slow clock`() throws {
+        let table = Self.table { $0.producer = .identity("ci") }
+        #expect(table.isValid(try Self.step(by: "m", client: "ci", in: "", at: 5, after: table.revocationGeneration)))
+        #expect(!table.isValid(try Self.step(by: "m", client: "ci", in: "", at: 5_000)))
+    }
+
+    @Test func `a revocation of a scope leaves the cache mounts and remote caches of others alone`() throws {
+        let (main, pull) = (try #require(CacheScope("shop/main")), try #require(CacheScope("shop/main/pr-7")))
+        let table = Self.table { $0.scope = main }
+        let generations = [CacheScope.root, main, pull].map { table.revocationGeneration(in: $0) }
+        #expect(generations == [0, Self.generation, Self.generation])
+        #expect(table.mayBeRevoked(remoteResultFrom: Self.generation - 1, in: pull))
+        #expect(!table.mayBeRevoked(remoteResultFrom: Self.generation, in: pull))
+        #expect(!table.mayBeRevoked(remoteResultFrom: 1, in: .root))
+    }
+
+    @Test func `compaction keeps revocations, and they reach a node with a later horizon`() {
+        var table = Self.table { $0.since = 1 }
+        table.compact(to: 2 * Self.generation)
+        var other = InvalidationTable(horizon: 2 * Self.generation)
+        _ = other.merge(table.entries(in: Set(0..<InvalidationTable.bucketCount)))
+        #expect(other.revocationGeneration == Self.generation)
+    }
+
+    @Test func `a run expires within the last tenth of the TTL, at a time that differs between runs`() throws {
+        let ttl = 100 * Self.second
+        let expiry = try #require(CacheExpiry(shortestOf: [.zero, .seconds(500), .seconds(100)], started: 10 * ttl))
+        func expired(age: Int64) -> Int {
+            (Int64(1)...100).count { expiry.hasExpired(runEndedAt: expiry.started - age * Self.second - $0) }
+        }
+        #expect(expired(age: 89) == 0)
+        #expect((20...80).contains(expired(age: 95)))
+        #expect(expired(age: 100) == 100)
+        #expect(CacheExpiry(shortestOf: [.zero], started: 1) == nil)
+    }
+}

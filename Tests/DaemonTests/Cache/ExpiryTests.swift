@@ -1,0 +1,97 @@
+import ClusterModel
+import Foundation
+import Interfaces
+import LLB
+import OCI
+import Sodium
+import SwiftProtobuf
+import Testing
+
+@testable import Coordinator
+@testable import Daemon
+
+/// Expiry and revocation of results in real builds.
+@Suite(.serialized, .timeLimit(.minutes(3))) struct ExpiryTests {
+    private static let random = "cat /proc/sys/kernel/random/uuid"
+    /// Every earlier result is older than this.
+    private static let instant = "1ns"
+
+    /// Builds a step with a random output and one that derives from it, and returns that output.
+    private static func build(
+        _ reference: String, at node: Int, _ cluster: TestCluster, ttl: String? = nil, scope: String = "",
+        script: String = "\(random) > /value", change: (inout Pb_Op) -> Void = { _ in }
+    ) async throws -> String {
+        var graph = TestGraph()
+        let root = graph.directory()
+        let first = graph.run(script, on: root, change: change)
+        let last = graph.run("cat /value > /out", on: first, change: change)
+        var request = BuildRequest(reference: reference, session: cluster.session(reference))
+        request.attributes["build-arg:PEERBUILD_CACHE_TTL"] = ttl
+        request.identity.scope = try #require(CacheScope(scope))
+        let handle = try await cluster.nodes[node].builds.beginBuild(request)
+        let bytes = try await handle.readFile(handle.load(graph.definition(for: last)), path: "/out", range: nil)
+        await handle.abandon(reason: "the test is over")
+        return String(decoding: bytes, as: UTF8.self)
+    }
+
+    @Test func `an expired step runs once for concurrent builds, and replaces the old result everywhere`() async throws {
+        try await TestCluster.with(2) { cluster in
+            // The step outlasts the start of both builds.
+            let script = "sleep 1; \(Self.random) > /value"
+            let old = try await Self.build("old", at: 0, cluster, script: script)
+            #expect(try await Self.build("young", at: 1, cluster, ttl: "1h", script: script) == old)
+            async let one = Self.build("one", at: 0, cluster, ttl: Self.instant, script: script)
+            async let two = Self.build("two", at: 1, cluster, ttl: Self.instant, script: script)
+            let fresh = try await [one, two]
+            #expect(fresh[0] != old && fresh[0] == fresh[1])
+            for node in 0..<2 {
+                #expect(try await Self.build("later\(node)", at: node, cluster, script: script) == fresh[0])
+            }
+            #expect(await cluster.executed() == 4)
+        }
+    }
+
+    @Test func `the TTL of a child scope changes nothing for its parent`() async throws {
+        try await TestCluster.with(1) { cluster in
+            let old = try await Self.build("main", at: 0, cluster, scope: "main")
+            let fresh = try await Self.build("pull", at: 0, cluster, ttl: Self.instant, scope: "main/pr-7")
+            #expect(fresh != old)
+            #expect(try await Self.build("main2", at: 0, cluster, scope: "main") == old)
+            #expect(try await Self.build("pull2", at: 0, cluster, scope: "main/pr-7") == fresh)
+        }
+    }
+
+    @Test func `the node's TTL applies despite a longer one, except to steps without network`() async throws {
+        let change: (inout NodeConfiguration) -> Void = { $0.cacheTTL = .nanoseconds(1) }
+        try await TestCluster.with(1, change: change) { cluster in
+            let old = try await Self.build("a", at: 0, cluster)
+            #expect(try await Self.build("b", at: 0, cluster, ttl: "1h") != old)
+            let offline = try await Self.build("c", at: 0, cluster) { $0.exec.network = .none }
+            let again = try await Self.build("d", at: 0, cluster) { $0.exec.network = .none }
+            #expect(again == offline)
+        }
+    }
+
+    @Test func `a revocation discards a build's results and cache mounts on all nodes`() async throws {
+        try await TestCluster.with(2) { cluster in
+            let script = "[ -e /cache/value ] || \(Self.random) > /cache/value; cat /cache/value > /value"
+            func build(_ reference: String, at node: Int) async throws -> String {
+                try await Self.build(reference, at: node, cluster, script: script) { operation in
+                    operation.exec.mounts.append(
+                        .with {
+                            ($0.dest, $0.input, $0.output, $0.mountType) = ("/cache", -1, -1, .cache)
+                            $0.cacheOpt.id = "values"
+                        })
+                }
+            }
+            let old = try await build("bad", at: 0)
+            _ = await cluster.nodes[1].builds.revoke(ResultSelection(producer: .build("unrelated")))
+            #expect(try await build("cached", at: 1) == old)
+            _ = await cluster.nodes[1].builds.revoke(ResultSelection(producer: .build("bad")))
+            let fresh = try await build("fresh", at: 0)
+            #expect(fresh != old)
+            #expect(try await build("again", at: 1) == fresh)
+            #expect(await cluster.executed() == 4)
+        }
+    }
+}
