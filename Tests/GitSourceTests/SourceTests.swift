@@ -119,6 +119,7 @@ import Testing
             try repository.git("reset", "--hard", first)
             try repository.git("reflog", "expire", "--expire=now", "--all")
             try repository.git("prune", "--expire=now")
+            try repository.publish()
             await #expect(throws: GitError.self) { try await node.files(repository, "#" + removed, scope: other) }
             #expect(try await node.files(repository, "#" + removed, scope: owner)["note"] == "removed")
         }

@@ -7,6 +7,7 @@ import Transfer
     /// A replica whose directory is a map of file paths to contents; `=PATH` is a hard link to that file.
     private struct Node {
         let writer: UInt64
+        var scope = CacheScope.root
         var replica = MountReplica()
 
         var files: [String: String] {
@@ -23,7 +24,8 @@ import Transfer
         mutating func write(at time: UInt64, _ change: (inout [String: String]) -> Void) throws {
             var files = files
             change(&files)
-            _ = replica.record(try tree(files), at: replica.vector.nextStamp(writer: writer, unixMilliseconds: time))
+            let stamp = replica.vector.nextStamp(writer: writer, unixMilliseconds: time, scope: scope)
+            _ = replica.record(try tree(files), at: stamp)
         }
 
         /// Merges another replica through its encoded form, as nodes do.
@@ -67,6 +69,30 @@ import Transfer
         try b.merge(before)
         #expect(a.files == b.files)
         return a.files
+    }
+
+    @Test func `a scope keeps its own changes, and follows its parent on all other paths`() throws {
+        var (parent, child) = (Node(writer: 1), Node(writer: 2, scope: try #require(CacheScope("a"))))
+        try parent.write(at: 10) { $0 = ["changed": "1", "deleted": "1", "untouched": "1"] }
+        try child.merge(parent)
+        try child.write(at: 20) { ($0["changed"], $0["deleted"]) = ("2", nil) }
+        try parent.write(at: 30) { $0 = ["changed": "3", "deleted": "3", "untouched": "3", "new": "3"] }
+        try child.merge(parent)
+        #expect(child.files == ["changed": "2", "untouched": "3", "new": "3"])
+    }
+
+    @Test(arguments: [WriteStamp.writer(7, isSecret: true), 0x1234_5678_9abc_def0])
+    func `a secret write, or one of release 0.1.0, is remembered after any number of writers`(writer: UInt64) throws {
+        var (first, clean) = (Node(writer: writer), Node(writer: WriteStamp.writer(0, isSecret: false)))
+        try first.write(at: 1) { $0["f"] = "1" }
+        try clean.write(at: 2) { $0["f"] = "2" }
+        #expect(first.replica.vector.isSecret && !clean.replica.vector.isSecret)
+        var replica = first.replica
+        for id in UInt64(1)...1_050 {
+            let stamp = replica.vector.nextStamp(writer: WriteStamp.writer(id, isSecret: false), unixMilliseconds: 0)
+            _ = replica.record(try Self.tree(["f": "\(id + 1)"]), at: stamp)
+        }
+        #expect(replica.vector.isSecret)
     }
 
     @Test func `disjoint changes are all kept, and the later step wins every conflict`() throws {

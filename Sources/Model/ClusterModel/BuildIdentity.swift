@@ -10,6 +10,8 @@ package struct BuildIdentity: Hashable, Sendable {
     package var scope = CacheScope.root
     /// The verified name of the client; empty if it was not authenticated.
     package var client = ""
+    /// The ancestors of its scope that share cache mounts with secrets, according to the coordinator.
+    package var secretSharingScopes: Set<CacheScope> = []
     /// The limit that its scope sets for each step and gateway container; nil for none.
     package var stepTimeout: Duration?
 

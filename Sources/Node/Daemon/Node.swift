@@ -76,10 +76,12 @@ package final class Node: Sendable {
         registry = RegistryClient(
             configuration: RegistryConfiguration(hosts: settings.registries, limits: limits), logger: logger)
         steps = try Self.stepExecutor(settings, root.stores, logger)
+        var mounts = settings.mounts
+        mounts.scopes = settings.scopes
         executing = try ExecutionParts(
             slotCount: settings.worker.slots, spareSlots: settings.worker.spareSlots,
             leaseRenewalInterval: settings.process.leaseRenewalInterval, hasClusterKey: hasClusterKey,
-            trees: settings.process.treeSender, diskLimits: settings.disk, mountSettings: settings.mounts,
+            trees: settings.process.treeSender, diskLimits: settings.disk, mountSettings: mounts,
             stores: root.stores, steps: steps, capabilities: settings.capabilities(of: root.selfID, steps: steps),
             registry: registry, cluster: peers.cluster, digests: peers.digests, jobs: jobs, logger: logger)
 

@@ -16,7 +16,7 @@ package final class CheckpointReplicator: Sendable {
     private let executor: Executor
     private let mounts: ClusterMounts
     /// The ids of the cache mounts that the build's steps have used on this node.
-    private let usedMounts = Mutex<Set<String>>([])
+    private let usedMounts = Mutex<[CacheScope: Set<String>]>([:])
     private let results = Mutex(CheckpointPolicy())
     /// The completion of the last checkpoint, and the time until which a step waits for it.
     private let last = Mutex<(end: Promise<Void>, until: ContinuousClock.Instant)?>(nil)
@@ -33,7 +33,7 @@ package final class CheckpointReplicator: Sendable {
     ///
     /// The step's result will be recorded under `key`; `mountIDs` are the ids of its cache mounts.
     package func running(
-        _ key: CacheKey, mountIDs: [String], _ step: () async throws -> StepRequest.Outcome
+        _ key: CacheKey, mountIDs: [String], in scope: CacheScope, _ step: () async throws -> StepRequest.Outcome
     ) async throws -> StepRequest.Outcome {
         var made: (key: CacheKey, seconds: Double)?
         begin(results.withLock { $0.placed() })
@@ -42,7 +42,7 @@ package final class CheckpointReplicator: Sendable {
             _ = try await withTimeout(until - .now) { try await end.value }
         }
         let outcome = try await step()
-        usedMounts.withLock { $0.formUnion(mountIDs) }
+        usedMounts.withLock { $0[scope, default: []].formUnion(mountIDs) }
         if case .finished(_, merged: false, _, let seconds) = outcome { made = (key, seconds) }
         return outcome
     }

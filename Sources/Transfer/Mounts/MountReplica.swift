@@ -39,8 +39,8 @@ package struct MountReplica: Sendable {
 
     /// Records the differences between a scan of the replica's directory and the replica.
     ///
-    /// Returns false if there are none.
-    package mutating func record(_ tree: LayerManifest, at stamp: WriteStamp) -> Bool {
+    /// Returns false if there are none, unless `always` is set.
+    package mutating func record(_ tree: LayerManifest, at stamp: WriteStamp, always: Bool = false) -> Bool {
         var changed: Set<[UInt8]> = []
         for entry in tree.entries {
             var isChanged = records[entry.path]?.entry != entry
@@ -52,7 +52,7 @@ package struct MountReplica: Sendable {
         }
         let deleted = records.filter { $1.entry != nil && tree.entry(at: $0) == nil }.map(\.key)
         for path in deleted { records[path] = Record(stamp: stamp) }
-        guard !changed.isEmpty || !deleted.isEmpty else { return false }
+        guard always || !changed.isEmpty || !deleted.isEmpty else { return false }
         vector.add(stamp)
         dropOldTombstones()
         return true

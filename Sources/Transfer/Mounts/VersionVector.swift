@@ -5,10 +5,24 @@ package struct WriteStamp: Hashable, Comparable, Sendable {
     /// The stamp of a mount's initial content, which precedes every write.
     package static let initial = WriteStamp(time: 0, writer: 0)
 
+    /// The upper bits of a writer that had no access to secrets.
+    ///
+    /// The writers of release 0.1.0, which does not track secrets, are random in all bits and so count as secret.
+    private static let withoutSecrets: UInt64 = 0x70_7562
+    private static let randomBits = 40
+
+    /// Returns the writer under which a replica with a random id records its writes.
+    package static func writer(_ id: UInt64, isSecret: Bool) -> UInt64 {
+        (isSecret ? ~withoutSecrets : withoutSecrets) << randomBits | id & (1 << randomBits - 1)
+    }
+
     /// A hybrid logical clock: Unix milliseconds, raised above the time of every write that the writer had seen.
     let time: UInt64
     /// The replica that recorded the write.
     let writer: UInt64
+
+    /// Whether the write may contain a secret.
+    var isSecret: Bool { writer >> Self.randomBits != Self.withoutSecrets }
 
     package static func < (left: WriteStamp, right: WriteStamp) -> Bool {
         (left.time, left.writer) < (right.time, right.writer)
@@ -32,8 +46,10 @@ extension WriteStamp {
 package struct VersionVector: Hashable, Sendable {
     /// The number of writers tracked, which bounds a vector to 16 KiB.
     ///
-    /// The least recent writers are dropped.
+    /// The least recent writers are dropped, except the last one with access to secrets.
     static let writersMax = 1_024
+    /// The time that each level of a cache scope adds to its writes: about 9,000 years.
+    private static let millisecondsPerDepth: UInt64 = 1 << 48
 
     private var times: [UInt64: UInt64] = [:]
 
@@ -44,6 +60,9 @@ package struct VersionVector: Hashable, Sendable {
 
     /// The last write of each writer, the newest first.
     private var stamps: [WriteStamp] { times.map { WriteStamp(time: $1, writer: $0) }.sorted(by: >) }
+
+    /// Whether one of the writes may contain a secret.
+    package var isSecret: Bool { times.contains { WriteStamp(time: $1, writer: $0).isSecret } }
 
     /// The time of the newest write; 0 if there is none.
     package var latest: UInt64 { times.values.max() ?? 0 }
@@ -56,14 +75,19 @@ package struct VersionVector: Hashable, Sendable {
         var merged = self
         merged.times.merge(other.times, uniquingKeysWith: max)
         if merged.times.count > Self.writersMax {
-            for stamp in merged.stamps.dropFirst(Self.writersMax) { merged.times[stamp.writer] = nil }
+            var stamps = merged.stamps
+            if let index = stamps.firstIndex(where: \.isSecret) { stamps.insert(stamps.remove(at: index), at: 0) }
+            for stamp in stamps.dropFirst(Self.writersMax) { merged.times[stamp.writer] = nil }
         }
         return merged
     }
 
     /// Returns a stamp for a write at `unixMilliseconds` that follows all writes of this vector, despite clock skew.
-    package func nextStamp(writer: UInt64, unixMilliseconds: UInt64) -> WriteStamp {
-        WriteStamp(time: max(unixMilliseconds, latest + 1), writer: writer)
+    ///
+    /// It also follows every write, earlier or later, of the ancestors of `scope`.
+    package func nextStamp(writer: UInt64, unixMilliseconds: UInt64, scope: CacheScope = .root) -> WriteStamp {
+        let time = unixMilliseconds + UInt64(scope.components.count) * Self.millisecondsPerDepth
+        return WriteStamp(time: max(time, latest + 1), writer: writer)
     }
 
     mutating func add(_ stamp: WriteStamp) {

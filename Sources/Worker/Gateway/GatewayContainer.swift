@@ -264,6 +264,8 @@ extension ContainerExecutor {
             if let tree { inputs.append(tree) }
             op.mounts.append(mount)
         }
+        // The client may pass secrets to any later process, and the origin of the trees is not tracked.
+        context.secretUse.mark()
         let request = try await resolveRequest(op, resources: nil, inputs: inputs, context: context)
         do {
             return try await BlockingThread.run { [self] in

@@ -269,6 +269,7 @@ package enum PeerMessage {
         message.id = identity.id.rawValue
         message.priority = Int32(identity.priority.rawValue)
         message.entitlements = identity.entitlements.map(\.rawValue).sorted()
+        message.secretSharingScopes = identity.secretSharingScopes.map(\.path).sorted()
         (message.scope, message.client) = (identity.scope.path, identity.client)
         message.stepTimeoutSeconds = UInt32(clamping: identity.stepTimeout?.components.seconds ?? 0)
         return message
@@ -278,6 +279,7 @@ package enum PeerMessage {
         var identity = BuildIdentity(
             id: BuildID(message.id), priority: BuildPriority(code: message.priority),
             entitlements: Set(message.entitlements.map { Entitlement($0) }))
+        identity.secretSharingScopes = Set(try message.secretSharingScopes.map(scope))
         (identity.scope, identity.client) = (try scope(message.scope), message.client)
         if message.stepTimeoutSeconds > 0 { identity.stepTimeout = .seconds(message.stepTimeoutSeconds) }
         return identity

@@ -65,6 +65,8 @@ package final class BuildController: BuildBackend {
     package func beginBuild(_ request: BuildRequest) async throws -> any BuildHandle {
         var request = request
         let scopeLimits = try admit(&request.identity)
+        request.identity.secretSharingScopes = Set(
+            request.identity.scope.readable.dropFirst().filter(coordinator.capabilities.scopes.sharesSecretResults))
         // Devices need only the client's consent.
         for name in request.identity.entitlements.sorted()
         where !name.isDevice && !coordinator.scheduler.isAllowed(name) {

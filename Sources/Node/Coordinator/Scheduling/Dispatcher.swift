@@ -255,7 +255,7 @@ package final class Dispatcher: Sendable {
             return try await executor.executeInSpan(execution, observer(of: work))
         }
         let mountIDs = work.vertex.operation.cacheMounts.map(\.id)
-        return try await checkpoints.running(work.step.keyInBuild ?? work.assignment.key, mountIDs: mountIDs) {
+        return try await checkpoints.running(work.step.keyInBuild ?? work.assignment.key, mountIDs: mountIDs, in: work.step.build.scope) {
             try await executor.executeInSpan(execution, observer(of: work))
         }
     }

@@ -80,14 +80,14 @@ package final class ClusterMounts: CacheMountSynchronizer {
     var all: [TrackedMount] { table.withLock { Array($0.mounts.values) } }
 
     /// Returns the replica of a directory that the caller has leased.
-    func mount(of directory: CacheMountDirectory, id: String) -> TrackedMount {
+    func mount(of directory: CacheMountDirectory, id: String, in scope: CacheScope) -> TrackedMount {
         let mount = table.withLock { table in
             let generation = table.generations[directory.key] ?? MountGeneration()
             let mount = table.mounts[directory] ?? TrackedMount(directory, generation: generation, layers: layers)
             table.mounts[directory] = mount
             return mount
         }
-        if mount.state.id != id { mount.change { $0.id = id } }
+        if (mount.state.id, mount.state.scope) != (id, scope) { mount.change { ($0.id, $0.scope) = (id, scope) } }
         return mount
     }
 
@@ -169,18 +169,20 @@ package final class ClusterMounts: CacheMountSynchronizer {
     package func prepare(_ use: CacheMountUse, _ context: OperationContext) async throws -> CacheMountPlan {
         let members = isExchanged(use.id) ? dialer.livePeers.map(\.id) : []
         let notice = "waiting for other nodes to save the cache mount \(use.id)"
-        let statuses = try await WaitNotice.during(notice, context.progress) { _ in
+        let (statuses, ancestors) = try await WaitNotice.during(notice, context.progress) { _ in
+            async let ancestors = findAncestors(of: use, at: members)
             let statuses = await peers.find(use.key, generation(of: use.key), at: members)
             let known = statuses.reduce(generation(of: use.key)) { $0.latest($1.1?.generation ?? $0) }
             let settled = adopt(known, of: use.key, resetBy: use.resetBy)
             // Announce a reset to all nodes at once, so that it survives the loss of this node.
             if settled != known { _ = await peers.find(use.key, settled, at: members) }
-            return statuses
+            return (statuses, await ancestors)
         }
         try Task.checkCancellation()
         return CacheMountPlan(reset: pendingReset(of: use.key)) { [self] directory, create in
             let entry = MountPreparation(
-                mounts: self, mount: mount(of: directory, id: use.id), use: use, context: context)
+                mounts: self, mount: mount(of: directory, id: use.id, in: use.scope), use: use, context: context,
+                ancestors: ancestors)
             try await entry.run(statuses, create)
         }
     }
@@ -191,9 +193,9 @@ package final class ClusterMounts: CacheMountSynchronizer {
     package func leave(_ directory: CacheMountDirectory, _ use: CacheMountUse) {
         guard let mount = table.withLock({ $0.mounts[directory] }) else { return }
         mount.change {
-            $0.users -= 1
+            if let index = $0.steps.firstIndex(where: { $0.secretUse === use.secretUse }) { $0.steps.remove(at: index) }
             guard use.writes else { return }
-            ($0.writers, $0.ended, $0.written) = ($0.writers - 1, $0.ended + 1, UnixTime.milliseconds)
+            ($0.ended, $0.written) = ($0.ended + 1, UnixTime.milliseconds)
             $0.sources.record(use.sources, unixNanoseconds: UnixTime.now())
         }
         guard use.writes, isExchanged(use.id) else { return }
@@ -309,8 +311,8 @@ package final class ClusterMounts: CacheMountSynchronizer {
                     await self.save(mount)
                 }
             }
-        case .replicate(let id, let bytes, let isUrgent):
-            let offer = Offer(key: key, id: id, bytes: bytes, holder: peer)
+        case .replicate(let id, let scope, let bytes, let isUrgent):
+            let offer = Offer(key: key, id: id, scope: scope, bytes: bytes, holder: peer)
             if !settings.isShared(id) {
                 refusal = "--local-cache-mount names the mount"
             } else if !isUrgent {

@@ -130,7 +130,7 @@ enum MountMessage: Hashable, Sendable {
     /// Requests a merge of the sender's replica: at once if it is urgent, otherwise when idle.
     ///
     /// The response is `done`.
-    case replicate(id: String, bytes: Int64, isUrgent: Bool)
+    case replicate(id: String, scope: CacheScope, bytes: Int64, isUrgent: Bool)
     /// The refusal is empty on success, and otherwise gives the reason.
     case done(refusal: String)
     /// A keepalive while the response is being prepared.
@@ -155,8 +155,9 @@ enum MountMessage: Hashable, Sendable {
             message.snapshot.layer = PeerMessage.layer(snapshot.layer)
             message.snapshot.vector = Self.data(snapshot.vector.encode)
         case .verify(let layer): message.verify = Data(layer.bytes)
-        case .replicate(let id, let bytes, let isUrgent):
+        case .replicate(let id, let scope, let bytes, let isUrgent):
             message.replicate = .with { ($0.id, $0.bytes, $0.urgent) = (Self.cut(id), bytes, isUrgent) }
+            message.replicate.scope = scope.path
         case .done(let refusal): message.done = Self.cut(refusal)
         case .working: message.working = true
         }
@@ -188,7 +189,8 @@ enum MountMessage: Hashable, Sendable {
             return .snapshot(.init(layer: try PeerMessage.layer(snapshot.layer), vector: vector))
         case .verify(let layer): return .verify(try PeerMessage.digest(layer))
         case .replicate(let offer) where (0...LayerDescriptor.bytesMax).contains(offer.bytes):
-            return .replicate(id: cut(offer.id), bytes: offer.bytes, isUrgent: offer.urgent)
+            return .replicate(
+                id: cut(offer.id), scope: try PeerMessage.scope(offer.scope), bytes: offer.bytes, isUrgent: offer.urgent)
         case .done(let refusal): return .done(refusal: cut(refusal))
         case .working: return .working
         case .replicate, nil: throw PeerCallError.malformed("an invalid message about a cache mount")

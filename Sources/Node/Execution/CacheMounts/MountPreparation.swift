@@ -1,3 +1,4 @@
+internal import Authorization
 internal import Cluster
 internal import ClusterCache
 internal import ClusterModel
@@ -21,6 +22,7 @@ struct MountPreparation {
     let mount: TrackedMount
     let use: CacheMountUse
     let context: OperationContext
+    let ancestors: [AncestorMount]
 
     /// `statuses` are the other members' responses to this step's query; nil where one did not respond.
     ///
@@ -30,6 +32,7 @@ struct MountPreparation {
         update.progress = context.progress
         let isExchanged = mounts.isExchanged(use.id)
         if isExchanged { try await pull(statuses, with: update) }
+        try await inherit(with: update)
         let notice = "waiting for the cache mount \(use.id), which is being saved or merged for another step"
         try await WaitNotice.during(notice, context.progress) { isOver in
             try await mount.withExclusiveAccess {
@@ -37,16 +40,19 @@ struct MountPreparation {
                 try await update.restoreIfNeeded()
                 if !mount.directory.exists {
                     try await create()
-                    if isExchanged, use.hasInitialContent { _ = try? await mounts.saveLocked(mount, isInitial: true) }
+                    if isExchanged || !ancestors.isEmpty, use.hasInitialContent {
+                        _ = try? await mounts.saveLocked(mount, isInitial: true)
+                    }
                 }
                 try Task.checkCancellation()
                 if use.writes { warnOfBackdatedSources() }
                 mount.change {
-                    $0.users += 1
+                    $0.steps.append((use.secretUse, use.writes))
                     guard use.writes else { return }
-                    ($0.writers, $0.written) = ($0.writers + 1, UnixTime.milliseconds)
+                    $0.written = UnixTime.milliseconds
                     $0.sources.record(use.sources, unixNanoseconds: UnixTime.now())
                 }
+                mounts.propagateSecrets()
             }
         }
     }
@@ -76,6 +82,34 @@ struct MountPreparation {
                     try refuse(for: node, "\(error)")
                 }
                 warn(missing: node, error is LayersUnavailable ? "the transfer failed" : "\(error)")
+            }
+        }
+    }
+
+    /// Merges the writes of ancestor scopes; a mount that `--no-cache` has reset inherits nothing.
+    private func inherit(with update: MountSync) async throws {
+        guard mount.state.generation == MountGeneration() else { return }
+        var update = update
+        for ancestor in ancestors {
+            let allowsSecrets =
+                context.build?.secretSharingScopes.contains(ancestor.scope) == true
+                && mounts.settings.scopes.sharesSecretResults(of: ancestor.scope)
+            guard allowsSecrets || !ancestor.holders.contains(where: \.status.vector.isSecret) else {
+                guard !mount.directory.exists else { continue }
+                warn(
+                    "does not start from that of scope \(ancestor.scope), which may contain secrets: a step with "
+                        + "access to one, a debug shell or release 0.1.0 wrote it. Empty that mount with --no-cache, "
+                        + "or set share-secret-results for that scope")
+                continue
+            }
+            update.source = MountSync.Source(
+                key: ancestor.key, generation: ancestor.generation.id, allowsSecrets: allowsSecrets)
+            for (node, status) in ancestor.holders {
+                if let failure = status.failure { warn(missing: node, failure.reason) }
+                do { try await update.pull(status.vector, from: node) } catch {
+                    try Task.checkCancellation()
+                    warn(missing: node, error is LayersUnavailable ? "the transfer failed" : "\(error)")
+                }
             }
         }
     }
@@ -123,17 +157,26 @@ struct MountSync {
     /// The maximum number of snapshots merged from one node, which has one per directory of the mount.
     private static let snapshotsMax = 256
 
+    /// The mount whose snapshots are merged: the directory's own, or that of an ancestor scope.
+    struct Source {
+        let key: String
+        let generation: UInt64
+        let allowsSecrets: Bool
+    }
+
     let mounts: ClusterMounts
     let mount: TrackedMount
+    var source: Source
     var snapshotter: MountSnapshotter
     var progress: OperationContext.Progress = { _ in }
     private let lockDeadline = ContinuousClock.now + MountSync.fileLockTimeout
 
     init(_ mount: TrackedMount, of mounts: ClusterMounts) {
         (self.mounts, self.mount, snapshotter) = (mounts, mount, mounts.snapshotter)
+        source = Source(key: mount.directory.key, generation: mount.state.generation.id, allowsSecrets: true)
     }
 
-    private var key: String { mount.directory.key }
+    private var key: String { source.key }
 
     /// Merges snapshots of a node, which may be this one, until the directory has the writes of `wanted`.
     ///
@@ -159,7 +202,7 @@ struct MountSync {
                 if let missing = error as? LayersUnavailable {
                     try? await mounts.peers.request(.verify(missing.layer), about: key, at: holder)
                 } else if case SnapshotError.corruptLayer = error {
-                    for replica in mounts.replicas(of: key) {
+                    for replica in Set([key, mount.directory.key]).flatMap(mounts.replicas) {
                         try await replica.withExclusiveAccess { await mounts.verifySnapshot(of: replica) }
                         await mounts.save(replica)
                     }
@@ -184,7 +227,7 @@ struct MountSync {
 
     /// Merges the holder's next snapshot; returns false if it has no more.
     private func mergeNext(from holder: PeerID) async throws -> Bool {
-        let (generation, vector) = (mount.state.generation.id, mount.state.vector)
+        let (generation, vector) = (source.generation, mount.state.vector)
         guard holder != mounts.dialer.selfID else {
             let held = LayerPins(mounts.layers.snapshots)
             defer { held.release() }
@@ -200,7 +243,7 @@ struct MountSync {
     }
 
     private func merge(_ snapshot: TrackedMount.Snapshot?, _ holder: PeerID) async throws -> Bool {
-        guard let snapshot else { return false }
+        guard let snapshot, source.allowsSecrets || !snapshot.vector.isSecret else { return false }
         let line = "cache mount \(mount.state.id): merging the changes of \(mounts.dialer.name(of: holder))"
         progress(.started(line))
         defer {
@@ -211,8 +254,12 @@ struct MountSync {
             guard !mount.state.vector.covers(snapshot.vector) else { return }
             try await restoreIfNeeded()
             let state = mount.state
-            let isSaved = state.snapshot == nil ? !mount.directory.exists : !state.hasUnsavedWrites && state.users == 0
+            let isSaved = state.snapshot == nil ? !mount.directory.exists : !state.hasUnsavedWrites && state.steps.isEmpty
             let inodes = isSaved ? [] : try await mounts.saveLocked(mount)
+            if snapshot.vector.isSecret {
+                mount.change { $0.isSecret = true }
+                mounts.propagateSecrets()
+            }
             try await snapshotter.merge(
                 snapshot.layer, from: [holder], into: mount, guarded: ContinuousClock.now < lockDeadline ? inodes : [])
             mounts.boundDigests(keeping: mount)

@@ -1,3 +1,5 @@
+package import Authorization
+
 /// The operator's settings for cache mounts.
 package struct MountSettings: Sendable, Hashable {
     /// The ids of mounts that this node neither replicates nor locks across the cluster; a trailing `*` matches any
@@ -9,6 +11,8 @@ package struct MountSettings: Sendable, Hashable {
     package var bytesMax: Int64 = 16 << 30
     /// The time after a mount's last write before it is replicated to idle nodes, so that this happens once per build.
     package var warmReplicaDelay = Duration.seconds(5)
+    /// This node's tables, which must also allow a scope to inherit a mount with secrets.
+    package var scopes = ScopePolicies()
 
     /// Creates settings that share all mounts.
     package init() {}

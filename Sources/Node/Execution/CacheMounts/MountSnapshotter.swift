@@ -57,7 +57,6 @@ struct MountSnapshotter: Sendable {
         defer { held.release() }
         let (previous, state, snapshots, limit) = (mount.snapshot(pinnedIn: held), mount.state, snapshots, limit)
         let time = state.writers > 0 ? UnixTime.milliseconds : state.written
-        let stamp = isInitial ? .initial : state.vector.nextStamp(writer: state.writer, unixMilliseconds: time)
         await disk.reclaimSpace()
         let (snapshot, scan) = try await Self.runCancellable { isStopped in
             try snapshots.withScratchDirectory { spool -> (TrackedMount.Snapshot?, DirectoryScan) in
@@ -67,7 +66,15 @@ struct MountSnapshotter: Sendable {
                     isStopped: isStopped)
                 var replica = try load(previous)
                 let old = replica.entries
-                guard replica.record(scan.manifest, at: stamp) else { return (previous, scan) }
+                // Read after the scan, because a running step may have seen a secret meanwhile.
+                let isSecret = mount.state.isSecret
+                let stamp = state.vector.nextStamp(
+                    writer: WriteStamp.writer(state.writer, isSecret: isSecret), unixMilliseconds: time,
+                    scope: state.scope)
+                let becomesSecret = isSecret && !replica.vector.isSecret
+                guard replica.record(scan.manifest, at: isInitial ? .initial : stamp, always: becomesSecret) else {
+                    return (previous, scan)
+                }
                 try checkSpace(for: Self.contents(of: scan.manifest.entries, missingIn: old).values.reduce(0, +))
                 replica.sources = state.sources
                 let layer = try snapshots.store(

@@ -1,5 +1,6 @@
 internal import ClusterCache
 internal import ClusterModel
+internal import Files
 internal import Foundation
 internal import Interfaces
 internal import OCI
@@ -40,15 +41,17 @@ final class TrackedMount: Sendable {
     struct State {
         /// The id by which steps refer to the mount.
         var id = ""
+        var scope = CacheScope.root
         var generation: MountGeneration
+        /// Whether the directory may contain a secret; it stays set until the directory is removed.
+        var isSecret = false
         var snapshot: Snapshot?
         /// Identifies this replica in version stamps.
         ///
         /// It changes whenever the history of its writes may be incomplete.
         var writer = UInt64.random(in: 1 ... .max)
-        /// The number of steps that use the directory, and of those that may write.
-        var users = 0
-        var writers = 0
+        /// The running steps that use the directory.
+        var steps: [(secretUse: SecretUse, writes: Bool)] = []
         /// The number of writing steps that have ended, and of those that the snapshot contains.
         var ended = 0
         var saved = 0
@@ -63,6 +66,7 @@ final class TrackedMount: Sendable {
         /// Whether the directory is being removed; its path may already belong to another one.
         var isRemoved = false
 
+        var writers: Int { steps.count { $0.writes } }
         var vector: VersionVector { snapshot?.vector ?? VersionVector() }
         /// Whether finished steps have writes that the snapshot lacks.
         var hasUnsavedWrites: Bool { ended > saved }
@@ -96,7 +100,10 @@ final class TrackedMount: Sendable {
     /// Without readable state, all its files count as unsaved writes.
     init(found directory: CacheMountDirectory, layers: MountSnapshotLayers) {
         (self.directory, self.layers) = (directory, layers)
-        current = Mutex((try? Self.read(directory.note, layers)) ?? State(generation: MountGeneration(), ended: 1))
+        var state =
+            (try? Self.read(directory.note, layers)) ?? State(generation: MountGeneration(), isSecret: true, ended: 1)
+        state.scope = CacheScope(PersistentDirectory(path: directory.path).scopePath) ?? .root
+        current = Mutex(state)
     }
 
     /// Changes and persists the state.
@@ -109,7 +116,9 @@ final class TrackedMount: Sendable {
             if state.isRemoved { state.snapshot = nil }
             if let new = state.snapshot?.layer.id, new != old, !layers.pin(new) { state.dropSnapshot() }
             if let old, old != state.snapshot?.layer.id { layers.unpin(old) }
-            if !state.isRemoved { directory.write(note: Self.note(of: state)) }
+            guard !state.isRemoved else { return }
+            directory.write(note: Self.note(of: state))
+            PersistentDirectory(path: directory.path).setScope(path: state.scope.path)
         }
     }
 
@@ -148,6 +157,7 @@ final class TrackedMount: Sendable {
         writer.append(UInt8(state.hasUnsavedWrites || state.writers > 0 ? 1 : 0))
         writer.append(UInt8(state.needsRestore ? 1 : 0))
         writer.appendBlock(state.snapshot?.layer.id.bytes ?? [])
+        writer.append(UInt8(state.isSecret ? 1 : 0))
         return writer.bytes
     }
 
@@ -161,13 +171,17 @@ final class TrackedMount: Sendable {
         state.ended = Int(try reader.read(UInt8.self))
         state.needsRestore = try (reader.read(UInt8.self) != 0 || !isSameBoot) && !state.hasUnsavedWrites
         let snapshots = layers.snapshots
-        guard let layer = Digest(bytes: try reader.readBlock("layer", limit: Digest.byteCount)),
+        let layer = Digest(bytes: try reader.readBlock("layer", limit: Digest.byteCount))
+        // Release 0.1.0 does not track secrets, and its note ends here.
+        state.isSecret = (try? reader.read(UInt8.self)) != 0
+        guard let layer,
             let replica = try? snapshots.replica(of: snapshots.manifest(of: layer), indexIn: layer),
             let descriptor = try? snapshots.descriptor(of: layer), layers.pin(layer)
         else {
             state.dropSnapshot()
             return state
         }
+        if replica.vector.isSecret { state.isSecret = true }
         (state.snapshot, state.sources) = (Snapshot(layer: descriptor, vector: replica.vector), replica.sources)
         return state
     }

@@ -1,6 +1,6 @@
 internal import Cluster
 internal import ClusterCache
-internal import ClusterModel
+package import ClusterModel
 internal import Files
 internal import Gossip
 internal import Interfaces
@@ -21,6 +21,7 @@ extension ClusterMounts {
     struct Offer: Hashable, Sendable {
         var key: String
         var id: String
+        var scope: CacheScope
         var bytes: Int64
         var holder: PeerID
     }
@@ -47,9 +48,10 @@ extension ClusterMounts {
             guard (try? await Task.sleep(for: settings.warmReplicaDelay)) != nil,
                 let snapshot = mount.state.snapshot
             else { return }
-            let (own, members) = (dialer.selfID, dialer.livePeers.map(\.id))
+            let (own, members) = (dialer.selfID, dialer.livePeers(for: mount.state.scope).map(\.id))
             let ranked = RendezvousHash.ranked(members + [own], for: Self.name(of: key))
-            let message = MountMessage.replicate(id: mount.state.id, bytes: snapshot.layer.bytes, isUrgent: false)
+            let message = MountMessage.replicate(
+                id: mount.state.id, scope: mount.state.scope, bytes: snapshot.layer.bytes, isUrgent: false)
             await withDiscardingTaskGroup { group in
                 for node in ranked.prefix(Self.nodesMax) where node != own {
                     group.addTask { try? await self.peers.request(message, about: key, at: node) }
@@ -119,7 +121,7 @@ extension ClusterMounts {
         else { return }
         let (directory, release) = try await shelf.lease(key, pendingReset(of: key))
         defer { release() }
-        var update = MountSync(mount(of: directory, id: offer.id), of: self)
+        var update = MountSync(mount(of: directory, id: offer.id, in: offer.scope), of: self)
         update.snapshotter.fetcher = snapshotter.fetcher.forReplication
         try await update.pull(status.vector, from: offer.holder)
         PersistentDirectory(path: directory.path).recordUse(
@@ -147,9 +149,9 @@ package actor MountReplicator {
 
     /// Offers each mount with unreplicated writes; ends early if the task is cancelled.
     ///
-    /// With `ids`, only the mounts with those ids are offered.
-    package func runPass(only ids: Set<String>? = nil) async {
-        let chosen = mounts.all.filter { ids?.contains($0.state.id) != false }
+    /// With `ids`, only the mounts with those ids in each scope are offered.
+    package func runPass(only ids: [CacheScope: Set<String>]? = nil) async {
+        let chosen = mounts.all.filter { ids?[$0.state.scope, default: []].contains($0.state.id) != false }
         for mount in chosen where mounts.isExchanged(mount.state.id) { await mounts.save(mount) }
         var (unreplicated, unsaved) = ([(key: String, vector: VersionVector)](), 0)
         for key in Set(chosen.map(\.directory.key)).sorted() {
@@ -168,10 +170,13 @@ package actor MountReplicator {
     private func replicate(_ key: String, _ vector: VersionVector) async {
         let replicas = mounts.replicas(of: key).map(\.state)
         let (id, bytes) = (replicas.first?.id ?? "", replicas.compactMap(\.snapshot?.layer.bytes).max() ?? 0)
+        let scope = replicas.first?.scope ?? .root
+        let targets = mounts.dialer.livePeers(for: scope).map(\.id).filter(self.targets.contains)
+        let offer = MountMessage.replicate(id: id, scope: scope, bytes: bytes, isUrgent: true)
         // These nodes are offered warm replicas, so the first one usually has the writes already.
         for target in RendezvousHash.ranked(targets, for: ClusterMounts.name(of: key)).prefix(Self.targetsMax) {
             do {
-                try await mounts.peers.request(.replicate(id: id, bytes: bytes, isUrgent: true), about: key, at: target)
+                try await mounts.peers.request(offer, about: key, at: target)
                 confirmed[key] = (target, vector)
                 remaining -= 1
                 return

@@ -19,6 +19,8 @@ package struct CacheMountUse: Sendable {
     package let resetBy: String?
     /// The step's command and source files.
     package let sources: StepSources
+    /// Whether the step has access to a secret; the synchronizer marks it if the mount may contain one.
+    package let secretUse: SecretUse
 
     /// The key of the mount in the step's scope.
     package var key: String { scope.storageKey(rootKey).hex }

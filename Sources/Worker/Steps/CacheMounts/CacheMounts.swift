@@ -239,6 +239,10 @@ extension CacheMounts {
             guard !pathsInUse(state).contains(directory.path), rename(directory.path, aside) == 0 || errno == ENOENT
             else { return false }
             synchronizer?.forget(directory)
+            // Scopes come and go, and each has its own keys.
+            if let volume = state.volumes[directory.key], volume.first == 0, volume.last == 0, volume.uses.isEmpty {
+                state.volumes[directory.key] = nil
+            }
             return true
         }
         guard isFree else { return false }

@@ -77,7 +77,8 @@ extension ContainerExecutor {
                 let use = CacheMountUse(
                     id: id, rootKey: key, scope: context.scope, writes: mounts.contains { !$0.readonly },
                     hasInitialContent: mounts[0].input >= 0,
-                    resetBy: isReset ? context.build?.id.rawValue : nil, sources: sources)
+                    resetBy: isReset ? context.build?.id.rawValue : nil, sources: sources,
+                    secretUse: context.secretUse)
                 let held = try await acquire(use, sharing, at: positions[0], context)
                 request.heldCaches.append(held)
                 for position in positions { request.caches[position] = held.lease }
@@ -164,7 +165,6 @@ extension ContainerExecutor {
     private func populate(_ held: HeldCache, of request: Request) throws {
         let mount = request.mounts[held.position]
         try caches.populate(held.lease) { path in
-            defer { PersistentDirectory(path: path).setScope(path: held.use.scope.path) }
             guard mount.input >= 0 else { return }
             let view = try snapshots.view(of: request.inputs[Int(mount.input)])
             defer { view.release() }

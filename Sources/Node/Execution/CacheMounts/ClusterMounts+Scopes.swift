@@ -1,0 +1,65 @@
+internal import Cluster
+internal import ClusterModel
+internal import Interfaces
+internal import OCI
+internal import Tasks
+internal import Transfer
+internal import Worker
+
+/// The replicas of a cache mount in an ancestor of a step's scope.
+struct AncestorMount: Sendable {
+    let scope: CacheScope
+    let key: String
+    let generation: MountGeneration
+    /// The nodes that have the current generation, this one first.
+    let holders: [(node: PeerID, status: MountStatus)]
+}
+
+/// Cache mounts in cache scopes.
+extension ClusterMounts {
+    /// Returns the mounts that a step's mount inherits from, nearest first, up to the first one that was reset.
+    ///
+    /// Their finished writes are in snapshots afterwards.
+    func findAncestors(of use: CacheMountUse, at members: [PeerID]) async -> [AncestorMount] {
+        guard let parent = use.scope.parent, settings.isShared(use.id) else { return [] }
+        let ancestors = await parent.readable.concurrentMap { [self] scope in
+            await findMount(scope.storageKey(use.rootKey).hex, in: scope, at: members)
+        }
+        guard let reset = ancestors.firstIndex(where: { $0.generation != MountGeneration() }) else { return ancestors }
+        return Array(ancestors[...reset])
+    }
+
+    private func findMount(_ key: String, in scope: CacheScope, at members: [PeerID]) async -> AncestorMount {
+        let others = await peers.find(key, generation(of: key), at: members)
+            .compactMap { node, status in status.map { (node: node, status: $0) } }
+            .sorted { $0.status.vector.latest > $1.status.vector.latest }
+        let current = adopt(others.reduce(MountGeneration()) { $0.latest($1.status.generation) }, of: key)
+        for replica in replicas(of: key) { await save(replica) }
+        let holders = [(node: dialer.selfID, status: status(of: key))] + others
+        return AncestorMount(
+            scope: scope, key: key, generation: current,
+            holders: holders.filter { $0.status.generation.id == current.id })
+    }
+
+    /// Marks every running step that can read a secret from a mount, and every mount that such a step can write to.
+    ///
+    /// Call it before a step starts or a secret appears in a directory.
+    func propagateSecrets() {
+        var hasChanged = true
+        while hasChanged {
+            hasChanged = false
+            for mount in all {
+                let state = mount.state
+                if state.isSecret {
+                    for step in state.steps where !step.secretUse.isMarked {
+                        step.secretUse.mark()
+                        hasChanged = true
+                    }
+                } else if state.steps.contains(where: { $0.writes && $0.secretUse.isMarked }) {
+                    mount.change { $0.isSecret = true }
+                    hasChanged = true
+                }
+            }
+        }
+    }
+}

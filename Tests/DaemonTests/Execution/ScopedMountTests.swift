@@ -1,0 +1,199 @@
+import Authorization
+import ClusterModel
+import Foundation
+import Interfaces
+import LLB
+import OCI
+import Snapshots
+import Testing
+import Worker
+
+@testable import Daemon
+@testable import Execution
+
+/// Cache mounts in cache scopes, between real nodes.
+@Suite(.serialized, .timeLimit(.minutes(3)))
+struct ScopedMountTests {
+    private typealias Mounts = ClusterMountTests
+
+    /// A build in one scope at one node.
+    private struct Client {
+        let cluster: TestCluster
+        let node: Node
+        var build = BuildIdentity(id: BuildID(UUID().uuidString))
+
+        init(_ scope: String, at number: Int, _ cluster: TestCluster) throws {
+            (self.cluster, node) = (cluster, cluster.nodes[number % cluster.nodes.count])
+            build.scope = try #require(CacheScope(scope))
+        }
+
+        /// Runs a step with the mount `id` at `/c`, and `other` at `/tmp`; returns its standard output.
+        @discardableResult
+        func run(
+            _ script: String, id: String = "/c", other: String? = nil, sharing: Pb_CacheSharingOpt = .shared,
+            noCache: Bool = false, secretUse: SecretUse = SecretUse(), output: Mounts.Output = Mounts.Output()
+        ) async throws -> String {
+            var op = Mounts.step(script, id: id, sharing: sharing)
+            op.mounts[0].output = -1
+            if let other {
+                op.mounts.append(op.mounts[1])
+                (op.mounts[2].dest, op.mounts[2].cacheOpt.id) = ("/tmp", other)
+            }
+            var context = OperationContext(
+                build: build, log: { if $0 == 1 { output.add(String(decoding: $1, as: UTF8.self)) } })
+            (context.ignoresCache, context.secretUse) = (noCache, secretUse)
+            _ = try await node.steps.execute(op, platform: nil, resources: nil, inputs: [try root], context: context)
+            return output.text
+        }
+
+        var root: LayerChain {
+            get throws { LayerChain([try node.stores.snapshots.importDirectory(cluster.context).layer]) }
+        }
+
+        /// Returns `NAME:CONTENT` for each file of a mount.
+        func files(id: String = "/c", secretUse: SecretUse = SecretUse()) async throws -> [Substring] {
+            try await run("busybox grep -H . * 2>/dev/null; true", id: id, secretUse: secretUse).split(separator: "\n")
+        }
+    }
+
+    @Test(arguments: [1, 3])
+    func `a scope inherits a mount from its ancestors and never writes back`(nodes: Int) async throws {
+        try await Mounts.with(nodes) { cluster in
+            let (root, main) = (try Client("", at: 0, cluster), try Client("a", at: 0, cluster))
+            let (pull, team) = (try Client("a/x/pr", at: 1, cluster), try Client("b", at: 2, cluster))
+            try await root.run("echo root > r; echo root > t")
+            try await main.run("echo main > m; echo main > t")
+            #expect(try await pull.files() == ["m:main", "r:root", "t:main"])
+            try await pull.run("echo pr > t; busybox rm r")
+            #expect(try await main.files() == ["m:main", "r:root", "t:main"])
+            #expect(try await team.files() == ["r:root", "t:root"])
+            #expect(try await root.files() == ["r:root", "t:root"])
+            // A step that the child finds in main's cache may have made these writes.
+            try await main.run("echo later > m; echo later > t")
+            #expect(try await Client("a/x/pr", at: 2, cluster).files() == ["m:later", "t:pr"])
+            #expect(try await Mounts.mounts(of: pull.node).contains { $0.scope == pull.build.scope })
+        }
+    }
+
+    @Test func `a reset and a lock stay in their scope`() async throws {
+        try await Mounts.with(2) { cluster in
+            let (main, pull) = (try Client("a", at: 0, cluster), try Client("a/pr", at: 1, cluster))
+            try await main.run("echo main > m")
+            let output = Mounts.Output()
+            let script = "busybox ls; echo begun; sleep 100"
+            let holder = Task { try await pull.run(script, sharing: .locked, noCache: true, output: output) }
+            defer { holder.cancel() }
+            try await TestCluster.wait("the step runs") { output.text.contains("begun") }
+            #expect(output.text == "begun\n")
+            #expect(try await main.run("cat m", sharing: .locked) == "main\n")
+            #expect(pull.node.executing.mounts.all.contains { $0.state.writers == 1 })
+            holder.cancel()
+            _ = await holder.result
+            // What main has discarded does not come back from the root.
+            try await Client("", at: 1, cluster).run("echo root > r")
+            try await main.run("echo new > n", noCache: true)
+            #expect(try await Client("a/other", at: 1, cluster).files() == ["n:new"])
+        }
+    }
+
+    @Test func `no id names the mount of another scope`() async throws {
+        try await Mounts.with(1) { cluster in
+            try await Client("a", at: 0, cluster).run("echo a > t")
+            let text = "scope a \(Digest.of("/c\0".utf8).hex)"
+            let key = try #require(cluster.nodes[0].executing.mounts.all.first).directory.key
+            #expect(Digest.of(text.utf8).hex == key)
+            for scope in ["", "b"] {
+                for id in [text, key, "a//c", "../a//c"] {
+                    #expect(try await Client(scope, at: 0, cluster).files(id: id).isEmpty)
+                }
+            }
+        }
+    }
+
+    @Test(arguments: [1, 3])
+    func `a mount with secrets is not inherited, and marks its readers and their mounts`(nodes: Int) async throws {
+        try await Mounts.with(nodes) { cluster in
+            let (main, pull) = (try Client("a", at: 0, cluster), try Client("a/pr", at: 2, cluster))
+            let (elsewhere, reader, clean) = (try Client("a", at: 1, cluster), SecretUse(), SecretUse())
+            try await Client("", at: 0, cluster).run("echo root > r")
+            try await main.run("echo TOKEN > t", secretUse: SecretUse(isMarked: true))
+            try await elsewhere.run("cat t > /tmp/t", other: "copy", secretUse: reader)
+            #expect(reader.isMarked)
+            #expect(try await pull.files(secretUse: clean) == ["r:root"])
+            #expect(try await pull.files(id: "copy", secretUse: clean).isEmpty)
+            #expect(!clean.isMarked)
+            // The executor's own tables must agree with the coordinator.
+            var allowed = pull
+            allowed.build.secretSharingScopes = [main.build.scope]
+            #expect(try await allowed.files() == ["r:root"])
+        }
+    }
+
+    @Test func `a secret that appears in a mount marks the steps that are running`() async throws {
+        try await Mounts.with(1) { cluster in
+            let (main, reader, output) = (try Client("a", at: 0, cluster), SecretUse(), Mounts.Output())
+            let script = "echo begun; until [ -s t ]; do sleep 0.02; done; cat t > /tmp/t"
+            async let copied = main.run(script, other: "copy", secretUse: reader, output: output)
+            try await TestCluster.wait("the step runs") { output.text.contains("begun") }
+            #expect(!reader.isMarked)
+            try await main.run("echo TOKEN > t", secretUse: SecretUse(isMarked: true))
+            _ = try await copied
+            #expect(reader.isMarked)
+            #expect(try await Client("a/pr", at: 0, cluster).files(id: "copy").isEmpty)
+        }
+    }
+
+    @Test func `share-secret-results lets children inherit a mount with secrets`() async throws {
+        var policy = ScopePolicy()
+        policy.sharesSecretResults = true
+        let tables = [try #require(ScopePattern("a")): policy]
+        try await Mounts.with(2, change: { $0.scopes.tables = tables }) { cluster in
+            let main = try Client("a", at: 0, cluster)
+            var pull = try Client("a/pr", at: 1, cluster)
+            try await main.run("echo TOKEN > t", secretUse: SecretUse(isMarked: true))
+            #expect(try await pull.files().isEmpty)
+            pull.build.secretSharingScopes = [main.build.scope]
+            let reader = SecretUse()
+            #expect(try await pull.files(secretUse: reader) == ["t:TOKEN"])
+            #expect(reader.isMarked)
+        }
+    }
+
+    @Test func `a gateway container uses the mount of its scope, which then counts as secret`() async throws {
+        try await Mounts.with(1) { cluster in
+            let main = try Client("a", at: 0, cluster)
+            try await main.run("echo main > m")
+            let container = try await main.node.steps.openContainer(
+                ContainerRequest(mounts: Mounts.step("").mounts.map { .init($0, tree: .none) }),
+                trees: [try main.root, nil], context: OperationContext(build: main.build))
+            try await container.release()
+            #expect(main.node.executing.mounts.all.map(\.state.scope) == [main.build.scope])
+            #expect(try await Client("a/pr", at: 0, cluster).files().isEmpty)
+        }
+    }
+
+    @Test func `the scope and the secret flag survive a restart, and a mount without the flag is secret`() async throws {
+        try await Mounts.with(1) { cluster in
+            let main = try Client("a", at: 0, cluster)
+            try await main.run("echo main > m")
+            let mounts = main.node.executing.mounts
+            let directory = try #require(mounts.all.first).directory
+            let (note, found) = (directory.note, TrackedMount(found: directory, layers: mounts.layers).state)
+            #expect(found.scope == main.build.scope && !found.isSecret)
+            for changed in [note.dropLast() + [1], note.dropLast(), []] {
+                directory.write(note: Array(changed))
+                #expect(TrackedMount(found: directory, layers: mounts.layers).state.isSecret)
+            }
+        }
+    }
+
+    @Test func `a warm replica belongs to the scope of its mount`() async throws {
+        try await Mounts.with(2, change: { $0.mounts.warmReplicaDelay = .zero }) { cluster in
+            let main = try Client("a", at: 0, cluster)
+            try await main.run("echo main > m")
+            try await TestCluster.wait("the other node has a replica") {
+                try await Mounts.mounts(of: cluster.nodes[1]).map(\.scope) == [main.build.scope]
+            }
+        }
+    }
+}
