@@ -321,11 +321,11 @@ let package = Package(
         tests(
             "DaemonTests",
             [
-                "CacheMap", "CacheRecords", "Cluster", "ClusterCache", "ClusterKeys", "ClusterModel", "ContentStore",
-                "Coordinator", "Daemon", "Execution", "Exporters", "Files", "GarbageCollection", "Gossip", "History",
-                "HTTP", "ImageSource", "Interfaces", "LLB", "OCI", "Provenance", "Registry", "RegistryFixtures",
-                "RemoteCache", "Scheduler", "Snapshots", "Sodium", "Solver", "SourcePolicies", "Tasks", "Wire",
-                "Worker", logging, protobuf,
+                "Authorization", "CacheMap", "CacheRecords", "Cluster", "ClusterCache", "ClusterKeys", "ClusterModel",
+                "ContentStore", "Coordinator", "Daemon", "Execution", "Exporters", "Files", "GarbageCollection",
+                "Gossip", "History", "HTTP", "ImageSource", "Interfaces", "LLB", "OCI", "Provenance", "Registry",
+                "RegistryFixtures", "RemoteCache", "Scheduler", "Snapshots", "Sodium", "Solver", "SourcePolicies",
+                "Tasks", "Wire", "Worker", logging, protobuf,
             ]),
         tests("DashboardModelTests", ["ClusterModel", "DashboardModel", "Interfaces", "OCI"]),
         tests("DockerfileFrontendTests", ["DockerfileFrontend", "LLB", "OCI"], exclude: ["Golden"]),

@@ -335,7 +335,7 @@ struct ClusterMountTests {
         let snapshot = TrackedMount.Snapshot(layer: LayerDescriptor(id: .of([2]), bytes: 3), vector: status.vector)
         for message: MountMessage in [
             .find(status.generation), .status(status), .open(generation: 7, beyond: status.vector), .snapshot(nil),
-            .snapshot(snapshot), .verify(.of([6])), 
+            .snapshot(snapshot), .verify(.of([6])),
             .replicate(id: "/c", scope: try #require(CacheScope("a/b")), bytes: 9, isUrgent: true),
             .done(refusal: "no"), .working,
         ] {

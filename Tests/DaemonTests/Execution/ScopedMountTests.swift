@@ -172,7 +172,8 @@ struct ScopedMountTests {
         }
     }
 
-    @Test func `the scope and the secret flag survive a restart, and a mount without the flag is secret`() async throws {
+    @Test func `the scope and the secret flag survive a restart, and a mount without the flag is secret`() async throws
+    {
         try await Mounts.with(1) { cluster in
             let main = try Client("a", at: 0, cluster)
             try await main.run("echo main > m")

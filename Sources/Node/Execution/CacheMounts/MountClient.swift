@@ -190,7 +190,8 @@ enum MountMessage: Hashable, Sendable {
         case .verify(let layer): return .verify(try PeerMessage.digest(layer))
         case .replicate(let offer) where (0...LayerDescriptor.bytesMax).contains(offer.bytes):
             return .replicate(
-                id: cut(offer.id), scope: try PeerMessage.scope(offer.scope), bytes: offer.bytes, isUrgent: offer.urgent)
+                id: cut(offer.id), scope: try PeerMessage.scope(offer.scope), bytes: offer.bytes, isUrgent: offer.urgent
+            )
         case .done(let refusal): return .done(refusal: cut(refusal))
         case .working: return .working
         case .replicate, nil: throw PeerCallError.malformed("an invalid message about a cache mount")

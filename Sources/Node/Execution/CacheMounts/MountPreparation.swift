@@ -254,7 +254,8 @@ struct MountSync {
             guard !mount.state.vector.covers(snapshot.vector) else { return }
             try await restoreIfNeeded()
             let state = mount.state
-            let isSaved = state.snapshot == nil ? !mount.directory.exists : !state.hasUnsavedWrites && state.steps.isEmpty
+            let isSaved =
+                state.snapshot == nil ? !mount.directory.exists : !state.hasUnsavedWrites && state.steps.isEmpty
             let inodes = isSaved ? [] : try await mounts.saveLocked(mount)
             if snapshot.vector.isSecret {
                 mount.change { $0.isSecret = true }
