@@ -2,6 +2,7 @@ package import CacheMap
 internal import CacheRecords
 internal import Cluster
 package import ClusterCache
+package import ClusterModel
 internal import Interfaces
 internal import OCI
 internal import Solver

@@ -1,4 +1,5 @@
 import Authorization
+import ClusterCache
 import ClusterModel
 import Foundation
 import Interfaces
