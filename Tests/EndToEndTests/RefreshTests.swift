@@ -106,7 +106,7 @@ extension EndToEnd {
                 let flags = ["--cache-ttl", "1ms", "--cache-from", "type=local,src=" + cache]
                 let fresh = try await Self.build(context, at: node, of: cluster, flags)
                 #expect(fresh["copied"] != old["copied"] && fresh["derived"] == fresh["copied"])
-                #expect(try await node.CLI(["why", "constant >"]).output.contains("expired"))
+                #expect(try await node.command(["why", "constant >"]).output.contains("expired"))
             }
         }
 
@@ -119,14 +119,14 @@ extension EndToEnd {
                     context, at: absent, of: cluster, ["--cache-to", "type=local,mode=max,dest=" + cache])
                 try await admin.mustBuild(
                     context, base: cluster.base, ["-o", "type=oci,name=example.com/app:1,dest=\(workspace.path)/app.tar"])
-                #expect(try await admin.CLI(["cache", "revoke", "--identity", ""]).status != 0)
+                #expect(try await admin.command(["cache", "revoke", "--identity", ""]).status != 0)
                 let revoke = ["cache", "revoke", "--since", "1h"]
-                #expect(try await admin.CLI(revoke + ["--dry-run"]).output.contains("example.com/app:1"))
+                #expect(try await admin.command(revoke + ["--dry-run"]).output.contains("example.com/app:1"))
                 #expect(try await Self.build(context, at: admin, of: cluster) == old)
 
                 try await absent.crash()
                 try await admin.waitForMember("b", "dead")
-                #expect(try await admin.CLI(revoke + ["--format", "json"]).output.contains(#""revoked":true"#))
+                #expect(try await admin.command(revoke + ["--format", "json"]).output.contains(#""revoked":true"#))
                 try await admin.crash()
                 try await admin.start()
                 try await absent.start()

@@ -12,6 +12,8 @@ package struct BuildIdentity: Hashable, Sendable {
     package var client = ""
     /// Nil if cached results of any age may be used.
     package var expiry: CacheExpiry?
+    /// The ancestors of its scope that share cache mounts with secrets, according to the coordinator.
+    package var secretSharingScopes: Set<CacheScope> = []
     /// The limit that its scope sets for each step and gateway container; nil for none.
     package var stepTimeout: Duration?
 

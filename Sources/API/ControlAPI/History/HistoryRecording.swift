@@ -205,7 +205,10 @@ final class HistoryRecording: Sendable {
     }
 
     private func addLineage(to draft: inout Draft) throws {
-        guard let blob = try build.recordedLineage.map(write) else { return }
+        guard let lineage = build.recordedLineage else { return }
+        draft.record.exporterResponse[RecordedInputs.lineageKey] = ""
+        guard !lineage.isEmpty else { return }
+        let blob = try write(lineage)
         draft.add(blob)
         draft.record.exporterResponse[RecordedInputs.lineageKey] = blob.digest.description
     }

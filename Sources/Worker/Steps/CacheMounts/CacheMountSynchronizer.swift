@@ -19,7 +19,8 @@ package struct CacheMountUse: Sendable {
     package let resetBy: String?
     /// The step's command and source files.
     package let sources: StepSources
-
+    /// Whether the step has access to a secret; the synchronizer marks it if the mount may contain one.
+    package let secretUse: SecretUse
     /// For the step's scope and its ancestors, the generation of the newest revocation that affects them, or 0.
     package let revocations: [CacheScope: Int64]
 
