@@ -1,3 +1,4 @@
+import ClusterModel
 import Foundation
 import Interfaces
 import LLB
@@ -222,6 +223,7 @@ struct LoneNode: ClusterView {
         [.with { ($0.name, $0.id, $0.address, $0.state) = ("n1", "1", "127.0.0.1:7946", "alive") }]
     }
     func builds() async -> [BuildView] { [] }
+    func scopes(within scope: CacheScope) async -> [ScopeView] { [] }
     func counters() async -> NodeCounters { NodeCounters() }
     func gossip() async -> GossipView { GossipView() }
     func links() async -> LinksView { LinksView() }

@@ -63,6 +63,7 @@ extension EndToEnd {
                     let allowed = try await run(command, as: "admin")
                     #expect(allowed.status == 0, "\(allowed.errors)")
                 }
+                #expect(try await run(["prune", "--scope", "shop"], as: "admin").status == 0)
                 for (name, outcome) in [("build-user", "denied"), ("admin-user", "succeeded")] {
                     let record = "identity=\(name) method=peerbuild.v1.Cluster/Keys outcome=\(outcome) remote=ipv4:"
                     try await eventually("an audit record", state: { node.log }) { node.log.contains(record) }

@@ -159,7 +159,7 @@ extension RecordStore {
     }
 
     /// Opens a connection that sorts in memory, so it needs no disk space.
-    private func reader() throws(RecordStoreError) -> SQLiteConnection {
+    func reader() throws(RecordStoreError) -> SQLiteConnection {
         let connection = try SQLiteConnection(path: path)
         try connection.run("PRAGMA busy_timeout=5000")
         try connection.run("PRAGMA temp_store=MEMORY")

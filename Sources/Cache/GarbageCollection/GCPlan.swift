@@ -1,3 +1,5 @@
+internal import ClusterModel
+package import Authorization
 package import GoFormats
 package import Interfaces
 
@@ -51,12 +53,53 @@ package struct GCPlan: Sendable {
     /// - Throws: `FilterError` if one of its filters is invalid.
     package mutating func apply(_ policy: GCPolicy) throws(FilterError) {
         let filter = try UsageFilter(policy.filters)
-        guard !policy.isSatisfied(total: total, free: free) else { return }
+        evict(policy) { filter.matches($0) }
+    }
+
+    /// Evicts the scopes that have expired, and then what exceeds the `max-used-space` of a scope.
+    package mutating func enforce(_ policies: ScopePolicies) {
+        let expired = expiredScopes(policies)
+        if !expired.isEmpty { evict(GCPolicy(includesAll: true)) { expired.contains($0.scope) } }
+        var sizes = DiskUsageReport(records: records, freeBytes: free).bytesByScope
+        sizes[.root] = total
+        // Descendants come first, because their evictions may already satisfy an ancestor.
+        for (scope, size) in sizes.sorted(by: { $0.key > $1.key }) {
+            guard let limit = policies.matching(scope).compactMap(\.bytesMax).min(), size > limit else { continue }
+            var policy = GCPolicy(includesAll: true, bytesMax: limit)
+            policy.scope = scope
+            evict(policy) { _ in true }
+        }
+    }
+
+    /// Returns the scopes that have been unused for too long, and whose descendants have all expired too.
+    private func expiredScopes(_ policies: ScopePolicies) -> Set<CacheScope> {
+        var lastUsed: [CacheScope: Int64] = [:]
+        for record in records where !record.scope.isRoot {
+            let time = record.isInUse ? now : record.lastUsed ?? record.created
+            lastUsed[record.scope] = max(time, lastUsed[record.scope] ?? time)
+        }
+        var expired = Set(lastUsed.keys)
+        for (scope, time) in lastUsed {
+            var isKept = false
+            for ancestor in scope.readable where lastUsed[ancestor] != nil {
+                let limit = ScopeLimits(of: ancestor, in: policies).expiresAfter
+                if limit.map({ Duration.nanoseconds(now - time) < $0 }) ?? true { isKept = true }
+                if isKept { expired.remove(ancestor) }
+            }
+        }
+        return expired
+    }
+
+    private mutating func evict(_ policy: GCPolicy, where matches: (CacheUsage) -> Bool) {
+        let foreign = records.indices.reduce(Int64(0)) {
+            $0 + (isRemoved[$1] || policy.scope.contains(records[$1].scope) ? 0 : records[$1].size)
+        }
+        guard !policy.isSatisfied(total: total - foreign, free: free) else { return }
         let kept = graph.withAncestors(
-            of: records.indices.filter { !isRemoved[$0] && !isEvictable($0, policy, filter) })
+            of: records.indices.filter { !isRemoved[$0] && !(isEvictable($0, policy) && matches(records[$0])) })
         let candidates = records.indices.filter { !isRemoved[$0] && !kept.contains($0) }
         for index in candidates.sorted(by: isEvictedBefore) {
-            guard !policy.isSatisfied(total: total, free: free) else { return }
+            guard !policy.isSatisfied(total: total - foreign, free: free) else { return }
             isRemoved[index] = true
             removals.append(records[index])
             total -= records[index].size
@@ -100,9 +143,9 @@ package struct GCPlan: Sendable {
     /// space.
     package func total(whenFree free: Int64) -> Int64 { total + max(0, self.free - free) }
 
-    private func isEvictable(_ index: Int, _ policy: GCPolicy, _ filter: UsageFilter) -> Bool {
+    private func isEvictable(_ index: Int, _ policy: GCPolicy) -> Bool {
         let record = records[index]
-        guard !record.isInUse, filter.matches(record) else { return false }
+        guard !record.isInUse, policy.scope.contains(record.scope) else { return false }
         let isExempt = record.kind == "internal" || record.kind == "frontend" || record.isShared
         guard policy.includesAll || !isExempt else { return false }
         return policy.keepDuration == 0 || graph.lastUsed[index] <= now - policy.keepDuration

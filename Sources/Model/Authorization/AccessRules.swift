@@ -38,6 +38,9 @@ package enum AccessRules {
     /// buildx sends it before it reads a record's trace.
     package static let finalizeHistory = Role.read
 
+    /// The methods that need only the role `build` from a client with a cache scope, to which they are then limited.
+    package static let limitedToScope: Set<String> = ["moby.buildkit.v1.Control/Prune", "peerbuild.v1.Cluster/Prune"]
+
     /// The paths that need no client certificate, because Kubernetes probes have none.
     ///
     /// Their responses reveal nothing about builds.

@@ -39,6 +39,11 @@ package struct CacheScope: Hashable, Comparable, Sendable, CustomStringConvertib
     /// Whether `other` is this scope or one of its descendants.
     package func contains(_ other: CacheScope) -> Bool { other.components.starts(with: components) }
 
+    /// Returns the deepest scope that contains both.
+    package func commonAncestor(with other: CacheScope) -> CacheScope {
+        CacheScope(components: zip(components, other.components).prefix { $0 == $1 }.map(\.0))
+    }
+
     package static func < (left: CacheScope, right: CacheScope) -> Bool {
         left.components.lexicographicallyPrecedes(right.components)
     }

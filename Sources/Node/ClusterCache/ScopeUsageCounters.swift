@@ -23,7 +23,7 @@ package struct ScopeUsage: Sendable, Hashable {
 ///
 /// A scope's usage includes that of its descendants. The root scope is not counted.
 package final class ScopeUsageCounters: Sendable {
-    /// The number of scopes that are kept; the least recently active one is forgotten first.
+    /// The number of scopes that are kept; beyond it, the less recently active half is forgotten.
     package static let scopesMax = 1_000
     /// The number of top-level scopes with a metric label of their own.
     package static let teamsMax = 100
@@ -56,9 +56,8 @@ package final class ScopeUsageCounters: Sendable {
                 state.updates += 1
                 state.scopes[counted] = (sum, state.updates)
                 guard state.scopes.count > Self.scopesMax else { continue }
-                if let oldest = state.scopes.min(by: { $0.value.updated < $1.value.updated }) {
-                    state.scopes[oldest.key] = nil
-                }
+                let median = state.scopes.values.map(\.updated).sorted()[Self.scopesMax / 2]
+                state.scopes = state.scopes.filter { $0.value.updated >= median }
             }
         }
     }

@@ -29,6 +29,8 @@ extension Node: LocalCache {
     ///
     /// An ID of only hex digits is a complete layer.
     static let pullPrefix = "pull:"
+    /// The ID prefix of the entry that stands for the records of a cache scope.
+    private static let scopePrefix = "scope:"
     /// The number of keys that are looked up in the cache map at once, so that builds are not blocked for long.
     private static let keyBatchSize = 1_024
     /// Holders are determined only for layers with at most this many records.
@@ -47,13 +49,41 @@ extension Node: LocalCache {
         return try await BlockingThread.run { [self] in
             let versions = executing.mounts.snapshotLayers
             let directories = directoryUsage(contexts, repositories)
-            let records =
-                try layerUsage(awaited: awaited, keepers: keepers) + blobUsage() + directories + pullUsage()
-                + internalUsage()
+            let records = try withScopes(
+                layerUsage(awaited: awaited, keepers: keepers) + blobUsage() + directories + pullUsage()
+                    + internalUsage())
             let disk = FileSystem.space(at: settings.root)
-            return DiskUsageReport(
+            let report = DiskUsageReport(
                 records: Self.folding(versions, in: records), freeBytes: disk?.free ?? 0, diskBytes: disk?.total ?? 0)
+            executing.counters.scopes.measured(report.bytesByScope)
+            return report
         }
+    }
+
+    /// Gives each layer the scope of the records and directories that need it, and adds an entry for each scope.
+    ///
+    /// That entry stands for the records that no eviction of the scope's own layers would delete.
+    private func withScopes(_ entries: [CacheUsage]) throws -> [CacheUsage] {
+        let scopes = try stores.records.scopes()
+        guard !scopes.isEmpty || entries.contains(where: { !$0.scope.isRoot }) else { return entries }
+        var owners = Dictionary(try stores.records.layerScopes().map { ($0.key.hex, $0.value) }) { first, _ in first }
+        for directory in entries where directory.isMutable {
+            for layer in directory.parents {
+                owners[layer] = owners[layer]?.commonAncestor(with: directory.scope) ?? directory.scope
+            }
+        }
+        var entries = entries
+        for index in entries.indices where !entries[index].isMutable {
+            if let owner = owners[entries[index].id] { entries[index].scope = owner }
+        }
+        for (scope, times) in scopes.sorted(by: { $0.key < $1.key }) {
+            var usage = CacheUsage(
+                id: Self.scopePrefix + scope.path, kind: "regular", size: 0, created: times.created * Self.second)
+            (usage.scope, usage.lastUsed) = (scope, times.lastUsed * Self.second)
+            usage.text = "cache records of scope \(scope) whose layers other scopes need too"
+            entries.append(usage)
+        }
+        return entries
     }
 
     /// Counts the snapshot layer of a cache mount as part of its directory, because they are evicted together.
@@ -239,6 +269,8 @@ extension Node: CollectedStorage {
         _ records: [CacheUsage], leasedUntil: ContinuousClock.Instant?,
         removed: @escaping @Sendable (CacheUsage) async throws -> Void
     ) async throws {
+        // The next scan updates the sizes of the scopes.
+        if records.contains(where: { !$0.scope.isRoot }) { await executing.disk.recordActivity() }
         var layers: [(Digest, CacheUsage)] = []
         // Remove other entries before layers, so that a full disk has space for the changes to the records.
         for usage in records {
@@ -262,6 +294,7 @@ extension Node: CollectedStorage {
         if usage.kind == "exec.cachemount" {
             return try await BlockingThread.run { [steps] in steps.removeCacheMount(usage.id) }
         }
+        if !usage.isMutable, usage.id.hasPrefix(Self.scopePrefix) { return try await removeRecords(of: usage.scope) }
         if usage.id.hasPrefix(RepositoryStore.namePrefix) {
             return await executing.repositories.store.remove(usage.id)
         }
@@ -271,6 +304,17 @@ extension Node: CollectedStorage {
         }
         guard let blob = Digest(usage.id) else { return false }
         return try stores.blobs.evict(blob)
+    }
+
+    /// Deletes the records of a scope that have no layers of their own; returns whether there were any.
+    private func removeRecords(of scope: CacheScope) async throws -> Bool {
+        let keys = try await BlockingThread.run { [stores] in try stores.records.keysWithoutOwnLayers(in: scope) }
+        guard !keys.isEmpty else { return false }
+        await peers.digests.remove(try keys.flatMap { try [$0] + stores.records.aliases(of: $0) })
+        // This fails on a full disk, which must not prevent the eviction of layers.
+        let isDeleted = (try? stores.records.delete(keys, layers: [])) != nil
+        try await readvertise(Set(keys))
+        return isDeleted
     }
 
     /// Removes layers with their records, except those that are pinned, awaited or leased to a peer.
@@ -309,8 +353,10 @@ extension Node: CollectedStorage {
         try? stores.records.delete(stores.records.keysWithoutLayers(onlyStale: !isLast), layers: [])
         for start in stride(from: 0, to: layers.count, by: Self.removalBatchSize) {
             let areLeasesValid = leasedUntil.map { ContinuousClock.now < $0 } ?? true
-            let some = await unneeded(Array(layers[start..<min(layers.count, start + Self.removalBatchSize)]))
+            let some = try await unneeded(Array(layers[start..<min(layers.count, start + Self.removalBatchSize)]))
                 .filter { areLeasesValid || usages[$0]?.isElsewhere != true }
+                // Another scope may have stored a record with the layer since the report.
+                .filter { try !stores.records.isNeeded($0, outside: usages[$0]?.scope ?? .root) }
             let gone = try await BlockingThread.run { [stores] in try Self.remove(some, from: stores) }
             for layer in gone {
                 if let usage = usages[layer] { try await removed(usage) }

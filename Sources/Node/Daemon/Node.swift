@@ -187,7 +187,7 @@ package final class Node: Sendable {
         dashboard.show(self)
         if let damage = root.recordsDamage { executing.integrity.recordCorruption(.records, damage) }
         builds.observer.fulfil(dashboard)
-        await executing.disk.start(self)
+        await executing.disk.start(self, scopes: settings.scopes)
         await blockPorts()
         jobs.start { [weak self, listeners] in await listeners.forEach { [weak self] in await self?.blockPorts() } }
     }

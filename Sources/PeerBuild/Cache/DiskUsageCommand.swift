@@ -14,7 +14,9 @@ struct DiskUsageCommand: AsyncParsableCommand {
     @Option(help: "Format the output") var format = OutputFormat.table
 
     func run() async throws {
-        let request = Peerbuild_V1_ClusterUsageRequest.with { ($0.nodes, $0.filter) = (nodes.node, filter) }
+        let request = Peerbuild_V1_ClusterUsageRequest.with {
+            ($0.nodes, $0.filter, $0.scope) = (nodes.node, filter, nodes.scope ?? "")
+        }
         let printer = UsagePrinter(format, of: .kept)
         try await printer.show(requestedNodes: nodes.node) {
             try await options.call("du") {
@@ -24,8 +26,14 @@ struct DiskUsageCommand: AsyncParsableCommand {
     }
 }
 
-/// Selects the nodes whose cache a command works on.
+/// Selects the nodes and the scope whose cache a command works on.
 struct NodeSelectionFlags: ParsableArguments {
     @Option(help: "Select a node by name (repeatable; default: all nodes)") var node: [String] =
         []
+    @Option(help: "Select a cache scope and its descendants (default: the scope of the client)") var scope: String?
+
+    func validate() throws {
+        // An empty value, as from an unset shell variable, must not select everything.
+        if scope == "" { throw ValidationError("--scope must name a cache scope, or / for all") }
+    }
 }

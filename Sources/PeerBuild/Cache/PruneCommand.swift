@@ -1,3 +1,4 @@
+internal import SwiftProtobuf
 internal import ArgumentParser
 internal import Client
 internal import Protos
@@ -27,10 +28,17 @@ struct PruneCommand: AsyncParsableCommand {
         request.prune.reservedSpace = reservedSpace?.bytes ?? 0
         request.prune.minFreeSpace = minFreeSpace?.bytes ?? 0
         request.nodes = nodes.node
+        request.scope = nodes.scope ?? ""
         let printer = UsagePrinter(format, of: .removed)
         try await printer.show(requestedNodes: nodes.node) {
             try await options.call("prune") { [request] in
-                try await $0.cluster.prune(request, options: $1, onResponse: printer.receive)
+                if !request.scope.isEmpty {
+                    // An old node would ignore the scope, and prune everything.
+                    guard try await $0.cluster.status(.init(), options: $1).supportsScopes else {
+                        throw CommandError("the node is too old for --scope; upgrade it, or connect to another node")
+                    }
+                }
+                return try await $0.cluster.prune(request, options: $1, onResponse: printer.receive)
             }
         }
     }

@@ -23,9 +23,15 @@ extension Peerbuild_V1_StatusResponse {
                 "bytesOut": $0.bytesOut, "bytesIn": $0.bytesIn,
             ])
         }
+        let scopes = scopes.map {
+            JSONValue([
+                "scope": $0.scope, "cpuSeconds": $0.cpuSeconds.roundedToThousandths, "bytes": $0.bytes,
+                "cacheHits": $0.cacheHits,
+            ])
+        }
         return JSONValue([
             "members": members.map(\.json), "builds": builds, "counters": counters.json,
-            "gossip": JSONValue(nesting: gossip.counters) + lists, "links": links,
+            "gossip": JSONValue(nesting: gossip.counters) + lists, "links": links, "scopes": scopes,
         ])
     }
 
@@ -41,6 +47,7 @@ extension Peerbuild_V1_StatusResponse {
         for paragraph in (counters.moved.map { [$0] } ?? []) + gossip.warnings.map({ "warning: \($0)" }) {
             text += "\n\n" + TextTable.paragraph(paragraph, columns: columns)
         }
+        if !scopes.isEmpty { text += "\n\n" + scopeTable(columns: columns) }
         guard !builds.isEmpty else { return text }
         let buildRows = builds.map { build in
             [
@@ -52,6 +59,18 @@ extension Peerbuild_V1_StatusResponse {
         return text + "\n\n"
             + TextTable.format(
                 header, buildRows, overflowing: [.below("STARTED"), .below("COORDINATOR")], columns: columns)
+    }
+
+    private static let scopeRowsMax = 20
+
+    /// Lists the scopes that have used the most CPU time.
+    private func scopeTable(columns: Int) -> String {
+        let rows = scopes.sorted { $0.cpuSeconds > $1.cpuSeconds }.prefix(Self.scopeRowsMax)
+            .sorted { $0.scope < $1.scope }
+            .map { [$0.scope, String(format: "%.1fs", $0.cpuSeconds), ByteSize.format($0.bytes), "\($0.cacheHits)"] }
+        let header = ["SCOPE ON THIS NODE", "CPU TIME", "CACHE", "CACHE HITS"]
+        let rest = scopes.count > rows.count ? "\n\(scopes.count - rows.count) more scopes; use --format json" : ""
+        return TextTable.format(header, rows, overflowing: [], columns: columns) + rest
     }
 }
 

@@ -1,3 +1,5 @@
+internal import ClusterModel
+internal import Authorization
 internal import GRPCCore
 internal import GarbageCollection
 internal import Interfaces
@@ -15,6 +17,9 @@ struct ClusterService: Peerbuild_V1_Cluster.SimpleServiceProtocol {
         response.members = await cluster.members()
         response.builds = await cluster.builds()
         response.counters = await cluster.counters()
+        let caller = try context.client
+        response.supportsScopes = true
+        response.scopes = await cluster.scopes(within: caller.role == .admin ? .root : caller.scope)
         response.gossip = await cluster.gossip()
         let links = await cluster.links()
         response.counters.links = links.counters
@@ -160,15 +165,30 @@ extension ClusterService {
         request: Peerbuild_V1_ClusterUsageRequest, response: RPCWriter<Peerbuild_V1_NodeUsage>, context: ServerContext
     ) async throws {
         try RPCError.validatingFilter { try UsageFilter(request.filter) }
-        try await send(.list(filters: request.filter), at: request.nodes, response)
+        let scope = try Self.selectedScope(request.scope, of: context.client)
+        try await send(.list(filters: request.filter, scope: scope), at: request.nodes, response)
     }
 
     func prune(
         request: Peerbuild_V1_ClusterPruneRequest, response: RPCWriter<Peerbuild_V1_NodeUsage>, context: ServerContext
     ) async throws {
-        let policy = UsageMessage.policy(request.prune)
+        var policy = UsageMessage.policy(request.prune)
+        policy.scope = try Self.selectedScope(request.scope, of: context.client)
         try RPCError.validatingFilter { try UsageFilter(policy.filters) }
         try await send(.prune(policy), at: request.nodes, response)
+    }
+
+    /// Returns the scope that `--scope` names, by default the client's; only an administrator may leave that.
+    private static func selectedScope(_ text: String, of client: ClientIdentity) throws -> CacheScope {
+        guard let scope = text.isEmpty ? client.scope : CacheScope(text == "/" ? "" : text) else {
+            throw RPCError(code: .invalidArgument, message: "--scope must be / or \(CacheScope.syntax)")
+        }
+        guard client.role == .admin || client.scope.contains(scope) else {
+            throw RPCError(
+                code: .permissionDenied,
+                message: "permission denied: \(scope) is outside the client's scope; use \(client.scope) or a descendant")
+        }
+        return scope
     }
 
     private func send(

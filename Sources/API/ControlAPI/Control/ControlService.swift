@@ -1,3 +1,5 @@
+internal import ClusterModel
+internal import Authorization
 internal import FoundationEssentials
 internal import GRPCCore
 internal import GarbageCollection
@@ -40,11 +42,12 @@ struct ControlService: Moby_Buildkit_V1_Control.ServiceProtocol {
         request: ServerRequest<Moby_Buildkit_V1_DiskUsageRequest>, context: ServerContext
     ) async throws -> ServerResponse<Moby_Buildkit_V1_DiskUsageResponse> {
         let filters = try RPCError.validatingFilter { try UsageFilter(request.message.filter) }
+        let scope = try context.client.scope
         let report = try await ErrorStatus.translated { try await cache.diskUsage() }
         let oldest = UnixTime.now() - max(0, request.message.ageLimit)
         let records = report.records.filter { record in
             guard request.message.ageLimit == 0 || (record.lastUsed ?? record.created) <= oldest else { return false }
-            return filters.matches(record)
+            return scope.contains(record.scope) && filters.matches(record)
         }
         return ServerResponse(message: .with { $0.record = records.map(UsageMessage.record) })
     }
@@ -52,10 +55,11 @@ struct ControlService: Moby_Buildkit_V1_Control.ServiceProtocol {
     func prune(
         request: ServerRequest<Moby_Buildkit_V1_PruneRequest>, context: ServerContext
     ) async throws -> StreamingServerResponse<Moby_Buildkit_V1_UsageRecord> {
-        let policy = UsageMessage.policy(request.message)
+        var policy = UsageMessage.policy(request.message)
+        policy.scope = try context.client.scope
         // Validated before the stream starts, so that the client gets `InvalidArgument`.
         try RPCError.validatingFilter { try UsageFilter(policy.filters) }
-        return StreamingServerResponse { writer in
+        return StreamingServerResponse { [policy] writer in
             let report = try await ErrorStatus.translated { try await cache.diskUsage() }
             var plan = GCPlan(report, now: UnixTime.now())
             try plan.apply(policy)

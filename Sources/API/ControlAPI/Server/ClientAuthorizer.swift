@@ -1,3 +1,4 @@
+internal import ClusterModel
 internal import Authorization
 internal import FoundationEssentials
 internal import GRPCCore
@@ -66,7 +67,8 @@ struct AuthorizationInterceptor: ServerInterceptor {
             }
             request = StreamingServerRequest(single: single)
         }
-        if let denial = authorizer.denial(of: method, needing: role, by: identity, from: address) {
+        let isLimited = !identity.scope.isRoot && AccessRules.limitedToScope.contains(method)
+        if let denial = authorizer.denial(of: method, needing: isLimited ? .build : role, by: identity, from: address) {
             throw RPCError(code: .permissionDenied, message: denial)
         }
         var context = context

@@ -72,6 +72,18 @@ package nonisolated struct Peerbuild_V1_StatusResponse: @unchecked Sendable {
     set {_uniqueStorage()._links = newValue}
   }
 
+  /// The cache scopes that the client may see.
+  package var scopes: [Interfaces.Peerbuild_V1_ScopeStatus] {
+    get {_storage._scopes}
+    set {_uniqueStorage()._scopes = newValue}
+  }
+
+  /// False from release 0.1.0, which ignores the scope of a request.
+  package var supportsScopes: Bool {
+    get {_storage._supportsScopes}
+    set {_uniqueStorage()._supportsScopes = newValue}
+  }
+
   package var unknownFields = SwiftProtobuf.UnknownStorage()
 
   package init() {}
@@ -412,6 +424,9 @@ package nonisolated struct Peerbuild_V1_ClusterUsageRequest: Sendable {
   /// Filters as in BuildKit's DiskUsageRequest.
   package var filter: [String] = []
 
+  /// Selects a cache scope and its descendants; `/` is the root. Empty means the scope of the client.
+  package var scope: String = String()
+
   package var unknownFields = SwiftProtobuf.UnknownStorage()
 
   package init() {}
@@ -434,6 +449,9 @@ package nonisolated struct Peerbuild_V1_ClusterPruneRequest: Sendable {
   package var hasPrune: Bool {self._prune != nil}
   /// Clears the value of `prune`. Subsequent reads from it will return its default value.
   package mutating func clearPrune() {self._prune = nil}
+
+  /// Selects a cache scope and its descendants; `/` is the root. Empty means the scope of the client.
+  package var scope: String = String()
 
   package var unknownFields = SwiftProtobuf.UnknownStorage()
 
@@ -545,7 +563,7 @@ nonisolated extension Peerbuild_V1_StatusRequest: SwiftProtobuf.Message, SwiftPr
 
 nonisolated extension Peerbuild_V1_StatusResponse: SwiftProtobuf.Message, SwiftProtobuf._MessageImplementationBase, SwiftProtobuf._ProtoNameProviding {
   package static let protoMessageName: String = _protobuf_package + ".StatusResponse"
-  package static let _protobuf_nameMap = SwiftProtobuf._NameMap(bytecode: "\0\u{1}members\0\u{1}builds\0\u{1}counters\0\u{1}gossip\0\u{2}8links\0")
+  package static let _protobuf_nameMap = SwiftProtobuf._NameMap(bytecode: "\0\u{1}members\0\u{1}builds\0\u{1}counters\0\u{1}gossip\0\u{2}8links\0\u{2}\u{a}scopes\0\u{3}supports_scopes\0")
 
   fileprivate class _StorageClass {
     var _members: [Interfaces.Peerbuild_V1_Member] = []
@@ -553,6 +571,8 @@ nonisolated extension Peerbuild_V1_StatusResponse: SwiftProtobuf.Message, SwiftP
     var _counters: Interfaces.Peerbuild_V1_Counters? = nil
     var _gossip: Interfaces.Peerbuild_V1_Gossip? = nil
     var _links: [Interfaces.Peerbuild_V1_PeerLink] = []
+    var _scopes: [Interfaces.Peerbuild_V1_ScopeStatus] = []
+    var _supportsScopes: Bool = false
 
       // This property is used as the initial default value for new instances of the type.
       // The type itself is protecting the reference to its storage via CoW semantics.
@@ -568,6 +588,8 @@ nonisolated extension Peerbuild_V1_StatusResponse: SwiftProtobuf.Message, SwiftP
       _counters = source._counters
       _gossip = source._gossip
       _links = source._links
+      _scopes = source._scopes
+      _supportsScopes = source._supportsScopes
     }
   }
 
@@ -591,6 +613,8 @@ nonisolated extension Peerbuild_V1_StatusResponse: SwiftProtobuf.Message, SwiftP
         case 3: try { try decoder.decodeSingularMessageField(value: &_storage._counters) }()
         case 4: try { try decoder.decodeSingularMessageField(value: &_storage._gossip) }()
         case 60: try { try decoder.decodeRepeatedMessageField(value: &_storage._links) }()
+        case 70: try { try decoder.decodeRepeatedMessageField(value: &_storage._scopes) }()
+        case 71: try { try decoder.decodeSingularBoolField(value: &_storage._supportsScopes) }()
         default: break
         }
       }
@@ -618,6 +642,12 @@ nonisolated extension Peerbuild_V1_StatusResponse: SwiftProtobuf.Message, SwiftP
       if !_storage._links.isEmpty {
         try visitor.visitRepeatedMessageField(value: _storage._links, fieldNumber: 60)
       }
+      if !_storage._scopes.isEmpty {
+        try visitor.visitRepeatedMessageField(value: _storage._scopes, fieldNumber: 70)
+      }
+      if _storage._supportsScopes != false {
+        try visitor.visitSingularBoolField(value: _storage._supportsScopes, fieldNumber: 71)
+      }
     }
     try unknownFields.traverse(visitor: &visitor)
   }
@@ -632,6 +662,8 @@ nonisolated extension Peerbuild_V1_StatusResponse: SwiftProtobuf.Message, SwiftP
         if _storage._counters != rhs_storage._counters {return false}
         if _storage._gossip != rhs_storage._gossip {return false}
         if _storage._links != rhs_storage._links {return false}
+        if _storage._scopes != rhs_storage._scopes {return false}
+        if _storage._supportsScopes != rhs_storage._supportsScopes {return false}
         return true
       }
       if !storagesAreEqual {return false}
@@ -1247,7 +1279,7 @@ nonisolated extension Peerbuild_V1_LeaveResponse: SwiftProtobuf.Message, SwiftPr
 
 nonisolated extension Peerbuild_V1_ClusterUsageRequest: SwiftProtobuf.Message, SwiftProtobuf._MessageImplementationBase, SwiftProtobuf._ProtoNameProviding {
   package static let protoMessageName: String = _protobuf_package + ".ClusterUsageRequest"
-  package static let _protobuf_nameMap = SwiftProtobuf._NameMap(bytecode: "\0\u{1}nodes\0\u{1}filter\0")
+  package static let _protobuf_nameMap = SwiftProtobuf._NameMap(bytecode: "\0\u{1}nodes\0\u{1}filter\0\u{1}scope\0")
 
   package mutating func decodeMessage<D: SwiftProtobuf.Decoder>(decoder: inout D) throws {
     while let fieldNumber = try decoder.nextFieldNumber() {
@@ -1257,6 +1289,7 @@ nonisolated extension Peerbuild_V1_ClusterUsageRequest: SwiftProtobuf.Message, S
       switch fieldNumber {
       case 1: try { try decoder.decodeRepeatedStringField(value: &self.nodes) }()
       case 2: try { try decoder.decodeRepeatedStringField(value: &self.filter) }()
+      case 3: try { try decoder.decodeSingularStringField(value: &self.scope) }()
       default: break
       }
     }
@@ -1269,12 +1302,16 @@ nonisolated extension Peerbuild_V1_ClusterUsageRequest: SwiftProtobuf.Message, S
     if !self.filter.isEmpty {
       try visitor.visitRepeatedStringField(value: self.filter, fieldNumber: 2)
     }
+    if !self.scope.isEmpty {
+      try visitor.visitSingularStringField(value: self.scope, fieldNumber: 3)
+    }
     try unknownFields.traverse(visitor: &visitor)
   }
 
   package static func ==(lhs: Peerbuild_V1_ClusterUsageRequest, rhs: Peerbuild_V1_ClusterUsageRequest) -> Bool {
     if lhs.nodes != rhs.nodes {return false}
     if lhs.filter != rhs.filter {return false}
+    if lhs.scope != rhs.scope {return false}
     if lhs.unknownFields != rhs.unknownFields {return false}
     return true
   }
@@ -1282,7 +1319,7 @@ nonisolated extension Peerbuild_V1_ClusterUsageRequest: SwiftProtobuf.Message, S
 
 nonisolated extension Peerbuild_V1_ClusterPruneRequest: SwiftProtobuf.Message, SwiftProtobuf._MessageImplementationBase, SwiftProtobuf._ProtoNameProviding {
   package static let protoMessageName: String = _protobuf_package + ".ClusterPruneRequest"
-  package static let _protobuf_nameMap = SwiftProtobuf._NameMap(bytecode: "\0\u{1}nodes\0\u{1}prune\0")
+  package static let _protobuf_nameMap = SwiftProtobuf._NameMap(bytecode: "\0\u{1}nodes\0\u{1}prune\0\u{1}scope\0")
 
   package mutating func decodeMessage<D: SwiftProtobuf.Decoder>(decoder: inout D) throws {
     while let fieldNumber = try decoder.nextFieldNumber() {
@@ -1292,6 +1329,7 @@ nonisolated extension Peerbuild_V1_ClusterPruneRequest: SwiftProtobuf.Message, S
       switch fieldNumber {
       case 1: try { try decoder.decodeRepeatedStringField(value: &self.nodes) }()
       case 2: try { try decoder.decodeSingularMessageField(value: &self._prune) }()
+      case 3: try { try decoder.decodeSingularStringField(value: &self.scope) }()
       default: break
       }
     }
@@ -1308,12 +1346,16 @@ nonisolated extension Peerbuild_V1_ClusterPruneRequest: SwiftProtobuf.Message, S
     try { if let v = self._prune {
       try visitor.visitSingularMessageField(value: v, fieldNumber: 2)
     } }()
+    if !self.scope.isEmpty {
+      try visitor.visitSingularStringField(value: self.scope, fieldNumber: 3)
+    }
     try unknownFields.traverse(visitor: &visitor)
   }
 
   package static func ==(lhs: Peerbuild_V1_ClusterPruneRequest, rhs: Peerbuild_V1_ClusterPruneRequest) -> Bool {
     if lhs.nodes != rhs.nodes {return false}
     if lhs._prune != rhs._prune {return false}
+    if lhs.scope != rhs.scope {return false}
     if lhs.unknownFields != rhs.unknownFields {return false}
     return true
   }

@@ -7,6 +7,8 @@ package protocol ClusterView: Sendable {
     func members() async -> [MemberView]
     func builds() async -> [BuildView]
     func counters() async -> NodeCounters
+    /// Returns what a cache scope and its descendants have used on this node.
+    func scopes(within scope: CacheScope) async -> [ScopeView]
     func gossip() async -> GossipView
     func links() async -> LinksView
     /// Changes the cluster keys on all live members, and returns the key ring once all have the change.
@@ -48,6 +50,7 @@ package typealias GossipView = Peerbuild_V1_Gossip
 package typealias SeedView = Peerbuild_V1_Seed
 package typealias KeyView = Peerbuild_V1_Key
 package typealias BuildView = Peerbuild_V1_RunningBuild
+package typealias ScopeView = Peerbuild_V1_ScopeStatus
 package typealias NodeCounters = Peerbuild_V1_Counters
 
 extension MemberView {

@@ -8,6 +8,8 @@ package struct CacheUsage: Sendable, Hashable {
     package var kind: String
     package var text = ""
     package var parents: [String] = []
+    /// The deepest cache scope that contains all scopes which need it.
+    package var scope = CacheScope.root
     /// The bytes on disk that removing it frees.
     package var size: Int64
     /// Whether a build may still write to it, as to a cache mount.
@@ -46,6 +48,15 @@ package struct DiskUsageReport: Sendable {
         self.freeBytes = freeBytes
         self.diskBytes = diskBytes
     }
+
+    /// The size of each scope with its descendants, except for the root.
+    package var bytesByScope: [CacheScope: Int64] {
+        var own: [CacheScope: Int64] = [:]
+        for record in records where !record.scope.isRoot { own[record.scope, default: 0] += record.size }
+        return own.reduce(into: [:]) { sums, entry in
+            for scope in entry.key.readable.dropLast() { sums[scope, default: 0] += entry.value }
+        }
+    }
 }
 
 /// A node's cache, for `du` and `prune`.
@@ -64,10 +75,17 @@ package protocol LocalCache: Sendable {
 
 /// A `du` or `prune` request to a node.
 package enum UsageRequest: Sendable, Hashable {
-    /// Lists the entries that match one of the filters, or all entries without filters.
-    case list(filters: [String])
+    /// Lists the entries of a scope and its descendants that match one of the filters, or all without filters.
+    case list(filters: [String], scope: CacheScope = .root)
     /// Removes and reports the entries that the policy selects.
     case prune(GCPolicy)
+
+    package var scope: CacheScope {
+        switch self {
+        case .list(_, let scope): scope
+        case .prune(let policy): policy.scope
+        }
+    }
 }
 
 /// One event of a node's response to a `UsageRequest`.

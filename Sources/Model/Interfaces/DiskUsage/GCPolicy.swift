@@ -1,3 +1,5 @@
+package import ClusterModel
+
 /// One garbage collection rule: the entries that may be evicted, and the space to reach.
 ///
 /// The fields are those of BuildKit's GC policies.
@@ -14,6 +16,8 @@ package struct GCPolicy: Sendable, Hashable {
     package var bytesMax: Int64
     /// The free disk space to maintain; 0 for none.
     package var freeBytesMin: Int64
+    /// Only the entries of this scope and its descendants are evicted, and count towards the total size.
+    package var scope = CacheScope.root
 
     package init(
         filters: [String] = [], includesAll: Bool = false, keepDuration: Int64 = 0, reservedBytes: Int64 = 0,

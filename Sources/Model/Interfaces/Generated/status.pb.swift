@@ -268,6 +268,27 @@ package nonisolated struct Peerbuild_V1_Counters: Sendable {
   package init() {}
 }
 
+/// What a cache scope and its descendants have used on this node.
+package nonisolated struct Peerbuild_V1_ScopeStatus: Sendable {
+  // SwiftProtobuf.Message conformance is added in an extension below. See the
+  // `Message` and `Message+*Additions` files in the SwiftProtobuf library for
+  // methods supported on all messages.
+
+  package var scope: String = String()
+
+  package var cpuSeconds: Double = 0
+
+  /// As of the last scan of the disk.
+  package var bytes: Int64 = 0
+
+  /// Cached steps of the builds that this node coordinated.
+  package var cacheHits: UInt64 = 0
+
+  package var unknownFields = SwiftProtobuf.UnknownStorage()
+
+  package init() {}
+}
+
 /// One link to a peer, with totals since it was established.
 package nonisolated struct Peerbuild_V1_PeerLink: Sendable {
   // SwiftProtobuf.Message conformance is added in an extension below. See the
@@ -766,6 +787,51 @@ nonisolated extension Peerbuild_V1_Counters: SwiftProtobuf.Message, SwiftProtobu
     if lhs.layerBytesLeftOut != rhs.layerBytesLeftOut {return false}
     if lhs.layerBytesPrefetched != rhs.layerBytesPrefetched {return false}
     if lhs.links != rhs.links {return false}
+    if lhs.unknownFields != rhs.unknownFields {return false}
+    return true
+  }
+}
+
+nonisolated extension Peerbuild_V1_ScopeStatus: SwiftProtobuf.Message, SwiftProtobuf._MessageImplementationBase, SwiftProtobuf._ProtoNameProviding {
+  package static let protoMessageName: String = _protobuf_package + ".ScopeStatus"
+  package static let _protobuf_nameMap = SwiftProtobuf._NameMap(bytecode: "\0\u{1}scope\0\u{3}cpu_seconds\0\u{1}bytes\0\u{3}cache_hits\0")
+
+  package mutating func decodeMessage<D: SwiftProtobuf.Decoder>(decoder: inout D) throws {
+    while let fieldNumber = try decoder.nextFieldNumber() {
+      // The use of inline closures is to circumvent an issue where the compiler
+      // allocates stack space for every case branch when no optimizations are
+      // enabled. https://github.com/apple/swift-protobuf/issues/1034
+      switch fieldNumber {
+      case 1: try { try decoder.decodeSingularStringField(value: &self.scope) }()
+      case 2: try { try decoder.decodeSingularDoubleField(value: &self.cpuSeconds) }()
+      case 3: try { try decoder.decodeSingularInt64Field(value: &self.bytes) }()
+      case 4: try { try decoder.decodeSingularUInt64Field(value: &self.cacheHits) }()
+      default: break
+      }
+    }
+  }
+
+  package func traverse<V: SwiftProtobuf.Visitor>(visitor: inout V) throws {
+    if !self.scope.isEmpty {
+      try visitor.visitSingularStringField(value: self.scope, fieldNumber: 1)
+    }
+    if self.cpuSeconds.bitPattern != 0 {
+      try visitor.visitSingularDoubleField(value: self.cpuSeconds, fieldNumber: 2)
+    }
+    if self.bytes != 0 {
+      try visitor.visitSingularInt64Field(value: self.bytes, fieldNumber: 3)
+    }
+    if self.cacheHits != 0 {
+      try visitor.visitSingularUInt64Field(value: self.cacheHits, fieldNumber: 4)
+    }
+    try unknownFields.traverse(visitor: &visitor)
+  }
+
+  package static func ==(lhs: Peerbuild_V1_ScopeStatus, rhs: Peerbuild_V1_ScopeStatus) -> Bool {
+    if lhs.scope != rhs.scope {return false}
+    if lhs.cpuSeconds != rhs.cpuSeconds {return false}
+    if lhs.bytes != rhs.bytes {return false}
+    if lhs.cacheHits != rhs.cacheHits {return false}
     if lhs.unknownFields != rhs.unknownFields {return false}
     return true
   }

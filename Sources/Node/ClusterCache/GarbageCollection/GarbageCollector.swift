@@ -1,3 +1,4 @@
+package import Authorization
 package import Cluster
 internal import ClusterModel
 internal import ContentStore
@@ -73,6 +74,7 @@ package actor GarbageCollector {
     let disk: @Sendable () -> (free: Int64, total: Int64)?
     private weak var backend: (any CollectedStorage)?
     private var tracker = DiskUsageTracker()
+    private var scopes = ScopePolicies()
     /// Fulfilled when the current run ends; nil while none is in progress.
     private var currentRun: Promise<Void>?
     /// The largest request since the last run started.
@@ -98,7 +100,13 @@ package actor GarbageCollector {
     }
 
     /// Enables eviction.
-    package func start(_ backend: any CollectedStorage) { self.backend = backend }
+    package func start(_ backend: any CollectedStorage, scopes: ScopePolicies = ScopePolicies()) {
+        self.backend = backend
+        self.scopes = scopes
+    }
+
+    /// Shortens the time until the next periodic run.
+    package func recordActivity() { tracker.recordActivity() }
 
     /// Applies the policies periodically, and frees space while work writes, until the task is cancelled.
     package func run() async {
@@ -205,10 +213,13 @@ package actor GarbageCollector {
 
     private func reclaimSpace(_ request: SpaceRequest, _ backend: any CollectedStorage) async throws -> Bool {
         var (entries, freed, hasSpace) = (0, Int64(0), true)
-        for _ in 0..<Self.roundsMax {
+        for round in 0..<Self.roundsMax {
             tracker.record(layerBytes: backend.layerBytes)
             tracker.beginScan()
-            let report = withoutRunningWrites(try await backend.diskUsage())
+            var report = withoutRunningWrites(try await backend.diskUsage())
+            if round == 0, try await enforceScopeLimits(report, backend) {
+                report = withoutRunningWrites(try await backend.diskUsage())
+            }
             // Computed before the first lease request, so every lease lasts longer than this.
             let leasedUntil = ContinuousClock.now + Self.peerLeaseTTL
             let (plan, canReclaim) = try await Self.plan(limits, report, request, backend)
@@ -235,6 +246,22 @@ package actor GarbageCollector {
         }
         if !hasSpace { warn() }
         return hasSpace
+    }
+
+    /// Evicts the scopes that have expired and what exceeds a scope's disk limit; returns whether there was any.
+    @concurrent private nonisolated func enforceScopeLimits(
+        _ report: DiskUsageReport, _ backend: any CollectedStorage
+    ) async throws -> Bool {
+        let scopes = await scopes
+        guard !scopes.tables.isEmpty || report.records.contains(where: { !$0.scope.isRoot }) else { return false }
+        var plan = GCPlan(report, now: UnixTime.now())
+        plan.enforce(scopes)
+        guard !plan.removals.isEmpty else { return false }
+        try await backend.removeUsage(plan.removals, leasedUntil: nil) { _ in }
+        logger.notice(
+            "garbage collection evicted cache of scopes that have expired or exceed their max-used-space",
+            metadata: ["entries": "\(plan.removals.count)"])
+        return true
     }
 
     /// Counts cache mounts that are in use at their earlier size.
@@ -358,10 +385,10 @@ package actor GarbageCollector {
         // The node has not started yet.
         guard let backend = await backend else { throw CancellationError() }
         switch request {
-        case .list(let filters):
+        case .list(let filters, let scope):
             let filter = try UsageFilter(filters)
             let records = try await backend.diskUsage().records
-            for record in records where filter.matches(record) { try await onRecord(record) }
+            for record in records where scope.contains(record.scope) && filter.matches(record) { try await onRecord(record) }
         case .prune(let policy):
             _ = try UsageFilter(policy.filters)
             var plan = GCPlan(try await backend.diskUsage(), now: UnixTime.now())

@@ -30,8 +30,8 @@ package struct UsageService: Sendable {
     ///
     /// If the peer disconnects, a prune stops and the remaining entries are kept.
     package func serve(_ stream: any PeerStream) async throws {
-        let request = PeerMessage.usage(
-            try await stream.receive(Peerbuild_Peer_V1_UsageRequest.self, timeout: Self.firstMessageTimeout))
+        let request = try PeerMessage.usage(
+            await stream.receive(Peerbuild_Peer_V1_UsageRequest.self, timeout: Self.firstMessageTimeout))
         try await stream.send(Peerbuild_Peer_V1_UsageEvent.with { $0.working = true })
         try await withThrowingTaskGroup(of: Void.self) { group in
             defer { group.cancelAll() }
@@ -94,7 +94,9 @@ package struct UsageService: Sendable {
     private func call(
         _ member: Member, _ request: UsageRequest, onEvent: (CacheUsage) async throws -> Void
     ) async throws -> DiskBytes {
-        try await dialer.withStream(.usage, to: member.id) { stream in
+        // An old node would ignore the scope, and list or prune everything.
+        try dialer.requireSupport(of: request.scope, at: member.id)
+        return try await dialer.withStream(.usage, to: member.id) { stream in
             try await stream.send(PeerMessage.usage(request))
             _ = try await stream.receive(Peerbuild_Peer_V1_UsageEvent.self, timeout: Self.firstMessageTimeout)
             var count = 0
@@ -123,8 +125,9 @@ extension PeerMessage {
 
     static func usage(_ request: UsageRequest) -> Peerbuild_Peer_V1_UsageRequest {
         .with {
+            $0.scope = request.scope.path
             switch request {
-            case .list(let filters): $0.filters = filters
+            case .list(let filters, _): $0.filters = filters
             case .prune(let policy):
                 $0.filters = policy.filters
                 $0.prune.all = policy.includesAll
@@ -136,13 +139,15 @@ extension PeerMessage {
         }
     }
 
-    static func usage(_ message: Peerbuild_Peer_V1_UsageRequest) -> UsageRequest {
-        guard message.hasPrune else { return .list(filters: message.filters) }
+    static func usage(_ message: Peerbuild_Peer_V1_UsageRequest) throws -> UsageRequest {
+        let selected = try scope(message.scope)
+        guard message.hasPrune else { return .list(filters: message.filters, scope: selected) }
         let prune = message.prune
-        return .prune(
-            GCPolicy(
+        var policy = GCPolicy(
                 filters: message.filters, includesAll: prune.all, keepDuration: max(0, prune.keepDuration),
-                reservedBytes: prune.reservedBytes, bytesMax: prune.bytesMax, freeBytesMin: prune.freeBytesMin))
+                reservedBytes: prune.reservedBytes, bytesMax: prune.bytesMax, freeBytesMin: prune.freeBytesMin)
+        policy.scope = selected
+        return .prune(policy)
     }
 
     static func record(_ usage: CacheUsage) -> Peerbuild_Peer_V1_UsageEvent.Record {

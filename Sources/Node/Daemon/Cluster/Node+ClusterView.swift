@@ -1,6 +1,6 @@
 internal import Cluster
 internal import ClusterCache
-internal import ClusterModel
+package import ClusterModel
 internal import Coordinator
 internal import Execution
 internal import Foundation
@@ -88,6 +88,15 @@ extension Node: ClusterView {
     package func builds() async -> [BuildView] { builds.views }
 
     package func counters() async -> NodeCounters { executing.counters.current }
+
+    package func scopes(within scope: CacheScope) async -> [ScopeView] {
+        executing.counters.scopes.usage(within: scope).map { scope, usage in
+            var view = ScopeView()
+            (view.scope, view.cpuSeconds) = (scope.path, usage.cpuTime.inSeconds)
+            (view.bytes, view.cacheHits) = (usage.bytes, usage.cacheHits)
+            return view
+        }
+    }
 
     package func gossip() async -> GossipView {
         let (cluster, digests, keys) = (peers.cluster, peers.digests, peers.keys)

@@ -8,7 +8,7 @@ extension NodeConfiguration {
     /// The capabilities that follow from the settings alone.
     var configuredCapabilities: NodeCapabilities {
         NodeCapabilities(entitlements: Array(worker.entitlements)).union(.scopes)
-            .union(worker.networkMode == .none ? .noStepNetwork : [])
+            .union(worker.networkMode == .none ? .noStepNetwork : []).subtracting(process.hiddenCapabilities)
     }
 
     /// Returns the capabilities of a node with this configuration, including those that it detects.

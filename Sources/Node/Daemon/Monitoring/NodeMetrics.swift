@@ -1,3 +1,4 @@
+internal import ClusterModel
 internal import ClusterCache
 internal import Execution
 internal import HTTPServing
@@ -32,6 +33,7 @@ struct NodeMetrics: Sendable {
         }
         Self.addSavings(meters, counters, to: &text)
         addDisk(sizes, meters, to: &text)
+        Self.addScopes(node.executing.counters.scopes.teams, to: &text)
         text.add(
             "peerbuild_trace_dropped_bytes_total",
             "Bytes of spans that were dropped before they reached the collector.",
@@ -112,6 +114,20 @@ struct NodeMetrics: Sendable {
                 "deduplicated": counters.layerBytesDeduplicated, "resumed": counters.layerBytesResumed,
                 "not_read": counters.layerBytesLeftOut,
             ])
+    }
+
+    private static func addScopes(_ teams: [String: ScopeUsage], to text: inout MetricsText) {
+        let cpu = "peerbuild_scope_cpu_seconds_total"
+        text.family(cpu, "counter", "CPU time of the containers of a top-level scope on this node.")
+        for (team, usage) in teams.sorted(by: { $0.key < $1.key }) {
+            text.sample(cpu, ["scope": team], "\(usage.cpuTime.inSeconds)")
+        }
+        text.add(
+            "peerbuild_scope_cache_hits_total", "Cached steps of this node's builds in a top-level scope.", by: "scope",
+            teams.mapValues(\.cacheHits))
+        text.add(
+            "peerbuild_scope_store_bytes", "Bytes of this node's cache that only one top-level scope needs.",
+            by: "scope", teams.mapValues { UInt64(clamping: $0.bytes) })
     }
 
     private func addDisk(_ sizes: [String: UInt64], _ meters: MetricCounters.Readings, to text: inout MetricsText) {

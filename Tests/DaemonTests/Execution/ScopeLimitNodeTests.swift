@@ -1,0 +1,160 @@
+import Authorization
+import CacheRecords
+import Cluster
+import ClusterCache
+import ClusterModel
+import Coordinator
+import Interfaces
+import LLB
+import Synchronization
+import Testing
+
+@testable import Daemon
+@testable import Execution
+
+/// The limits, confinement, pruning and usage of cache scopes on real nodes.
+@Suite(.serialized, .timeLimit(.minutes(3)))
+struct ScopeLimitNodeTests {
+    private static func begin(
+        _ name: String, in path: String, _ cluster: TestCluster, entitlements: Set<Entitlement> = []
+    ) async throws -> any BuildHandle {
+        var request = BuildRequest(reference: name, session: cluster.session("s"))
+        request.identity.scope = try #require(CacheScope(path))
+        request.identity.entitlements = entitlements
+        return try await cluster.nodes[0].builds.beginBuild(request)
+    }
+
+    /// Builds one step with n0 as the coordinator, and returns the name of the node that ran it.
+    @discardableResult
+    private static func build(
+        _ name: String, in path: String, _ cluster: TestCluster, script: String? = nil, device: String? = nil
+    ) async throws -> String? {
+        let handle = try await begin(name, in: path, cluster)
+        var graph = TestGraph()
+        let directory = graph.directory()
+        let step = graph.run(script ?? "echo \(name) > /o", on: directory, device: device)
+        let reference = try await handle.load(try graph.definition(for: step))
+        _ = try await handle.run(exporting: BuildResult(references: .single(reference)))
+        return await cluster.nodes[0].report(ofBuild: name)?.vertices.first { $0.outcome == .executed }?.node
+    }
+
+    private static func set(_ text: String, in node: inout NodeConfiguration, _ change: (inout ScopePolicy) -> Void) {
+        if let pattern = ScopePattern(text) { change(&node.scopes.tables[pattern, default: ScopePolicy()]) }
+    }
+
+    private static func entries(_ request: UsageRequest, at node: Node) async throws -> [CacheUsage] {
+        let found = Mutex<[CacheUsage]>([])
+        try await node.usage(request, at: []) { _, event in
+            if case .record(let usage) = event { found.withLock { $0.append(usage) } }
+        }
+        return found.withLock(\.self)
+    }
+
+    @Test func `an old member blocks scoped builds, and is never asked to prune a scope`() async throws {
+        func change(_ node: inout NodeConfiguration) {
+            if node.name == "n1" { node.process.hiddenCapabilities = .scopes }
+        }
+        try await TestCluster.with(2, change: change) { cluster in
+            let error = await #expect(throws: BuildError.self) { try await Self.build("a", in: "shop", cluster) }
+            #expect(error?.message.contains("node n1") == true && error?.message.contains("too old") == true)
+            #expect(try await Self.build("b", in: "", cluster) != nil)
+            var policy = GCPolicy()
+            policy.scope = try #require(CacheScope("shop"))
+            let events = Mutex<[UsageEvent]>([])
+            try await cluster.nodes[0].usage(.prune(policy), at: ["n1"]) { _, event in
+                events.withLock { $0.append(event) }
+            }
+            #expect("\(events.withLock(\.self))".contains("too old"))
+        }
+    }
+
+    @Test func `a confined scope runs programs only on its nodes, and without entitlements`() async throws {
+        func change(_ node: inout NodeConfiguration) {
+            if node.name == "n1" { node.worker.labels = ["pool": "untrusted"] }
+            node.worker.entitlements = [.networkHost]
+            Self.set("shop/pr-*", in: &node) { $0.constraints = ["pool=untrusted"] }
+        }
+        try await TestCluster.with(2, change: change) { cluster in
+            #expect(try await Self.build("a", in: "shop/pr-7/narrowed", cluster) == "n1")
+            let handle = try await Self.begin("b", in: "shop/pr-7", cluster)
+            var error = await #expect(throws: BuildError.self) {
+                _ = try await handle.newContainer(ContainerRequest(mounts: []))
+            }
+            #expect(error?.message.contains("confined to nodes with pool=untrusted") == true)
+            error = await #expect(throws: BuildError.self) {
+                _ = try await Self.begin("c", in: "shop", cluster, entitlements: [.networkHost])
+            }
+            #expect(error?.message.contains("may not use the entitlement network.host") == true)
+            error = await #expect(throws: BuildError.self) {
+                try await Self.build("d", in: "shop", cluster, device: "example.com/device=one")
+            }
+            #expect(error?.message.contains("may not use the entitlement device") == true)
+        }
+    }
+
+    @Test func `an executor applies its own tables, and those of the coordinator`() async throws {
+        func change(_ node: inout NodeConfiguration) {
+            if node.name == "n0" {
+                node.worker.slots = 0
+                Self.set("slow", in: &node) { $0.stepTimeout = .seconds(1) }
+            } else {
+                Self.set("confined", in: &node) { $0.constraints = ["pool=untrusted"] }
+            }
+        }
+        try await TestCluster.with(2, change: change) { cluster in
+            var error = await #expect(throws: BuildError.self) { try await Self.build("a", in: "confined", cluster) }
+            #expect(error?.message.contains("n1 is not one of them") == true)
+            error = await #expect(throws: BuildError.self) {
+                try await Self.build("b", in: "slow", cluster, script: "sleep 100")
+            }
+            #expect(error?.message.contains("its scope's timeout of 1 s") == true)
+        }
+    }
+
+    @Test(arguments: [0, 1])
+    func `coordinators share the slots of a scope, and a waiting step says so`(first: Int) async throws {
+        try await TestCluster.with(2) { cluster in
+            let limits = [try #require(CacheScope("shop")): 1]
+            let held = try await cluster.nodes[first].executing.executor.scopeSlots.acquire(limits, priority: .normal)
+            let other = cluster.nodes[1 - first].executing.executor.scopeSlots
+            let lines = Mutex<[String]>([])
+            async let next = other.acquire(limits, priority: .normal) { status in
+                lines.withLock { $0.append("\(status)") }
+            }
+            try await TestCluster.wait("the wait is shown") {
+                lines.withLock { $0.contains { $0.contains("slots of scope shop") } }
+            }
+            await held.release()
+            try await next.release()
+        }
+    }
+
+    @Test func `du and prune stay within a scope, and keep layers that another one needs`() async throws {
+        try await TestCluster.with(1) { cluster in
+            let (node, shop) = (cluster.nodes[0], try #require(CacheScope("shop")))
+            try await Self.build("own", in: "shop/main", cluster)
+            try await Self.build("foreign", in: "other", cluster)
+            let listed = try await Self.entries(.list(filters: [], scope: shop), at: node)
+            #expect(listed.contains { $0.size > 0 } && listed.allSatisfy { shop.contains($0.scope) })
+            let usage = await node.scopes(within: shop)
+            #expect(usage.map(\.scope) == ["shop", "shop/main"] && usage.allSatisfy { $0.bytes > 0 && $0.cpuSeconds > 0 })
+
+            var policy = GCPolicy(includesAll: true)
+            policy.scope = shop
+            try await TestCluster.wait("the scope has no records") { [policy] in
+                _ = try await Self.entries(.prune(policy), at: node)
+                return try !node.store.scopes().keys.contains(where: shop.contains)
+            }
+            #expect(try await Self.build("again", in: "other", cluster, script: "echo foreign > /o") == nil)
+            #expect(await node.scopes(within: try #require(CacheScope("other"))).first?.cacheHits ?? 0 > 0)
+        }
+    }
+
+    @Test func `the usage of 10,000 scopes is bounded`() throws {
+        let counters = ScopeUsageCounters()
+        for number in 0..<10_000 { counters.add(ScopeUsage(cacheHits: 1), to: try #require(CacheScope("s\(number)"))) }
+        #expect(counters.usage(within: .root).count <= ScopeUsageCounters.scopesMax)
+        #expect(counters.teams.count == ScopeUsageCounters.teamsMax + 1)
+        #expect(counters.teams.values.reduce(0) { $0 + $1.cacheHits } == 10_000)
+    }
+}
