@@ -17,7 +17,7 @@ extension SolverShell {
     func run(_ assignment: Assignment) async {
         let id = assignment.vertex
         guard let vertex = solver.vertex(id), let client = owners(of: id).first?.1 else { return }
-        let pinned = await sources.pinned(vertex, key: assignment.key, session: client.session)
+        let pinned = await sources.serving(client.identity).pinned(vertex, key: assignment.key, session: client.session)
         // No build waits longer because it shares a step: the highest priority and the widest limit apply.
         let sharers = owners(of: id).map(\.1)
         var build = client.identity
@@ -50,7 +50,7 @@ extension SolverShell {
         }
         let refreshes = vertex.metadata.ignoreCache
         work.step.refreshes = refreshes
-        let known = records.invalidations.table[assignment.key]
+        let known = records.invalidations.table.newest(of: assignment.key, in: build.scope)
         // Only a revocation can be newer than the build and still apply to its own results.
         let generationMin = refreshes && known?.holder != nil ? 0 : known?.generation ?? 0
         work.step.generation = max(generationMin, refreshes ? client.generation : 0)
@@ -61,7 +61,9 @@ extension SolverShell {
             } else {
                 await dispatcher.run(work)
             }
-        if refreshes, case .finished(_, let result, _) = outcome, let refresh = result.refresh(of: assignment.key) {
+        if refreshes, case .finished(_, let result, _) = outcome,
+            let refresh = result.refresh(of: assignment.key, in: build.scope)
+        {
             await records.invalidations.publish([refresh])
         }
         guard !Task.isCancelled else { return }
@@ -81,7 +83,9 @@ extension SolverShell {
         }
         handle(outcome)
         // A revocation may have arrived before the result.
-        if case .finished = outcome, let entry = records.invalidations.table[assignment.key], entry.holder == nil {
+        if case .finished = outcome,
+            let entry = records.invalidations.table.newest(of: assignment.key, in: build.scope), entry.holder == nil
+        {
             invalidated([entry])
         }
     }
@@ -104,7 +108,8 @@ extension SolverShell {
         else { return nil }
         work.step.keyInBuild = key
         guard client.traits.hasFailedOver else { return nil }
-        return await records.find(key, queriesAll: true) { [inputs = work.assignment.lineage] in
+        return await records.find(key, in: [work.step.build.scope], queriesAll: true) {
+            [inputs = work.assignment.lineage] in
             $0.result.lineage.agrees(with: inputs)
         }
     }
