@@ -169,7 +169,9 @@ let package = Package(
         // Cache.
         target("CacheMiss", in: "Sources/Cache", ["LLB", "OCI", "Transfer", protobuf]),
         target("CacheRecords", in: "Sources/Cache", ["CacheMap", "ClusterModel", "CSQLite", "OCI"]),
-        target("GarbageCollection", in: "Sources/Cache", ["ClusterModel", "GoFormats", "Interfaces", "OCI"]),
+        target(
+            "GarbageCollection", in: "Sources/Cache",
+            ["Authorization", "ClusterModel", "GoFormats", "Interfaces", "OCI"]),
         target(
             "RemoteCache", in: "Sources/Cache",
             [
@@ -187,9 +189,10 @@ let package = Package(
         target(
             "ClusterCache", in: "Sources/Node",
             [
-                "CacheMap", "CacheRecords", "Cluster", "ClusterModel", "ContentStore", "DashboardModel", "Files",
-                "GarbageCollection", "Gossip", "ImageSource", "Interfaces", "OCI", "PathPatterns", "Registry",
-                "Scheduler", "Snapshots", "Solver", "Tasks", "Telemetry", "Transfer", "Worker", logging, protobuf,
+                "Authorization", "CacheMap", "CacheRecords", "Cluster", "ClusterModel", "ContentStore",
+                "DashboardModel", "Files", "GarbageCollection", "Gossip", "ImageSource", "Interfaces", "OCI",
+                "PathPatterns", "Registry", "Scheduler", "Snapshots", "Solver", "Tasks", "Telemetry", "Transfer",
+                "Worker", logging, protobuf,
             ]),
         target(
             "Coordinator", in: "Sources/Node",
@@ -302,7 +305,7 @@ let package = Package(
         tests("AdmissionTests", ["Admission"]),
         target("ArchiveFixtures", in: "Tests", ["Archive", "CZstd", "Snapshots", "Transfer"]),
         tests("ArchiveTests", ["Archive", "ArchiveFixtures", "ClusterModel", "OCI", "Transfer"]),
-        tests("AuthorizationTests", ["Authorization"]),
+        tests("AuthorizationTests", ["Authorization", "ClusterModel"]),
         tests("BuildSimulationTests", ["BuildSimulation"]),
         tests("CacheMapTests", ["CacheMap", "ClusterModel", "Gossip", "OCI", "Simulation"]),
         tests("CacheMissTests", ["CacheMiss", "LLB", "OCI", "Transfer", protobuf]),
@@ -321,11 +324,11 @@ let package = Package(
         tests(
             "DaemonTests",
             [
-                "CacheMap", "CacheRecords", "Cluster", "ClusterCache", "ClusterKeys", "ClusterModel", "ContentStore",
-                "Coordinator", "Daemon", "Execution", "Exporters", "Files", "GarbageCollection", "Gossip", "History",
-                "HTTP", "ImageSource", "Interfaces", "LLB", "OCI", "Provenance", "Registry", "RegistryFixtures",
-                "RemoteCache", "Scheduler", "Snapshots", "Sodium", "Solver", "SourcePolicies", "Tasks", "Wire",
-                "Worker", logging, protobuf,
+                "Authorization", "CacheMap", "CacheRecords", "Cluster", "ClusterCache", "ClusterKeys", "ClusterModel",
+                "ContentStore", "Coordinator", "Daemon", "Execution", "Exporters", "Files", "GarbageCollection",
+                "Gossip", "History", "HTTP", "ImageSource", "Interfaces", "LLB", "OCI", "Provenance", "Registry",
+                "RegistryFixtures", "RemoteCache", "Scheduler", "Snapshots", "Sodium", "Solver", "SourcePolicies",
+                "Tasks", "Wire", "Worker", logging, protobuf,
             ]),
         tests("DashboardModelTests", ["ClusterModel", "DashboardModel", "Interfaces", "OCI"]),
         tests("DockerfileFrontendTests", ["DockerfileFrontend", "LLB", "OCI"], exclude: ["Golden"]),
@@ -336,7 +339,7 @@ let package = Package(
         tests("FileSyncTests", ["Files", "FileSync", "Protos", protobuf]),
         tests(
             "GarbageCollectionTests",
-            ["CacheMap", "ClusterModel", "GarbageCollection", "GoFormats", "Interfaces", "OCI"]),
+            ["Authorization", "CacheMap", "ClusterModel", "GarbageCollection", "GoFormats", "Interfaces", "OCI"]),
         tests(
             "GitSourceTests",
             ["ClusterModel", "Files", "GitSource", "HTTP", "Interfaces", "OCI", "RegistryFixtures", "Snapshots"]),

@@ -32,7 +32,8 @@ struct ScopeLimitsTests {
     @Test func `narrowing a scope escapes none of its limits`() throws {
         let limits = try Self.limits("shop/main/pr-7/deeper")
         #expect(limits.constraints == ["pool=untrusted"])
-        #expect(limits.slots.sorted { $0.key < $1.key }.map { "\($0.key) \($0.value)" } == ["shop 8", "shop/main/pr-7 2"])
+        #expect(
+            limits.slots.sorted { $0.key < $1.key }.map { "\($0.key) \($0.value)" } == ["shop 8", "shop/main/pr-7 2"])
         var build = BuildIdentity(id: "b")
         #expect(limits.denial(of: build) == nil)
         limits.restrict(&build)

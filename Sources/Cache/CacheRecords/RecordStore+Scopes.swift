@@ -8,8 +8,8 @@ extension RecordStore {
     package func scopes() throws(RecordStoreError) -> [CacheScope: (created: Int64, lastUsed: Int64)] {
         var scopes: [CacheScope: (created: Int64, lastUsed: Int64)] = [:]
         for row in try reader().run(
-            "SELECT scope, min(created), max(last_used) FROM record_scopes CROSS JOIN records USING (key) GROUP BY scope")
-        {
+            "SELECT scope, min(created), max(last_used) FROM record_scopes CROSS JOIN records USING (key) GROUP BY scope"
+        ) {
             guard let scope = row[0].scope, let created = row[1].integer, let used = row[2].integer else { continue }
             scopes[scope] = (created, used)
         }

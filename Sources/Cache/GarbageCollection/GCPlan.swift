@@ -1,5 +1,5 @@
-internal import ClusterModel
 package import Authorization
+internal import ClusterModel
 package import GoFormats
 package import Interfaces
 

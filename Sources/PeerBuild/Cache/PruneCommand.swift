@@ -1,7 +1,7 @@
-internal import SwiftProtobuf
 internal import ArgumentParser
 internal import Client
 internal import Protos
+internal import SwiftProtobuf
 
 /// `peerbuild prune`.
 struct PruneCommand: AsyncParsableCommand {

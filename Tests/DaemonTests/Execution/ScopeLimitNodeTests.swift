@@ -137,7 +137,8 @@ struct ScopeLimitNodeTests {
             let listed = try await Self.entries(.list(filters: [], scope: shop), at: node)
             #expect(listed.contains { $0.size > 0 } && listed.allSatisfy { shop.contains($0.scope) })
             let usage = await node.scopes(within: shop)
-            #expect(usage.map(\.scope) == ["shop", "shop/main"] && usage.allSatisfy { $0.bytes > 0 && $0.cpuSeconds > 0 })
+            #expect(
+                usage.map(\.scope) == ["shop", "shop/main"] && usage.allSatisfy { $0.bytes > 0 && $0.cpuSeconds > 0 })
 
             var policy = GCPolicy(includesAll: true)
             policy.scope = shop

@@ -1,5 +1,5 @@
-internal import ClusterModel
 internal import Authorization
+internal import ClusterModel
 internal import GRPCCore
 internal import GarbageCollection
 internal import Interfaces
@@ -186,7 +186,8 @@ extension ClusterService {
         guard client.role == .admin || client.scope.contains(scope) else {
             throw RPCError(
                 code: .permissionDenied,
-                message: "permission denied: \(scope) is outside the client's scope; use \(client.scope) or a descendant")
+                message:
+                    "permission denied: \(scope) is outside the client's scope; use \(client.scope) or a descendant")
         }
         return scope
     }

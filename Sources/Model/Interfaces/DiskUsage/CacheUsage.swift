@@ -26,8 +26,6 @@ package struct CacheUsage: Sendable, Hashable {
     package var created: Int64
     package var lastUsed: Int64?
     package var useCount: Int64 = 0
-    /// The scope that owns it.
-    package var scope = CacheScope.root
 
     package init(id: String, kind: String, size: Int64, created: Int64) {
         self.id = id

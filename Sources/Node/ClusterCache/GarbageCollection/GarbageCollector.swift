@@ -388,7 +388,9 @@ package actor GarbageCollector {
         case .list(let filters, let scope):
             let filter = try UsageFilter(filters)
             let records = try await backend.diskUsage().records
-            for record in records where scope.contains(record.scope) && filter.matches(record) { try await onRecord(record) }
+            for record in records where scope.contains(record.scope) && filter.matches(record) {
+                try await onRecord(record)
+            }
         case .prune(let policy):
             _ = try UsageFilter(policy.filters)
             var plan = GCPlan(try await backend.diskUsage(), now: UnixTime.now())

@@ -144,8 +144,8 @@ extension PeerMessage {
         guard message.hasPrune else { return .list(filters: message.filters, scope: selected) }
         let prune = message.prune
         var policy = GCPolicy(
-                filters: message.filters, includesAll: prune.all, keepDuration: max(0, prune.keepDuration),
-                reservedBytes: prune.reservedBytes, bytesMax: prune.bytesMax, freeBytesMin: prune.freeBytesMin)
+            filters: message.filters, includesAll: prune.all, keepDuration: max(0, prune.keepDuration),
+            reservedBytes: prune.reservedBytes, bytesMax: prune.bytesMax, freeBytesMin: prune.freeBytesMin)
         policy.scope = selected
         return .prune(policy)
     }

@@ -1,5 +1,5 @@
-internal import ClusterModel
 internal import ClusterCache
+internal import ClusterModel
 internal import Execution
 internal import HTTPServing
 internal import Interfaces
