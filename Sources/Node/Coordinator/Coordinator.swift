@@ -39,7 +39,6 @@ package struct Coordinator: Sendable {
     let steps: ContainerExecutor
     let capabilities: LocalCapabilities
     let usage: ScopeUsageCounters
-    let scopeSlots: ScopeSlots
     package let scheduler: SchedulerShell
     let disk: GarbageCollector
     let jobs: TaskRegistry
@@ -74,7 +73,7 @@ package struct Coordinator: Sendable {
         self.jobs = jobs
         (steps, disk) = (executing.runner.steps, executing.disk)
         capabilities = executing.runner.capabilities
-        (usage, scopeSlots) = (executing.counters.scopes, executing.executor.scopeSlots)
+        usage = executing.counters.scopes
         makeCheckpointReplicator = {
             replicatesContexts
                 ? CheckpointReplicator(

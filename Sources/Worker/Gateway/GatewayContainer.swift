@@ -113,7 +113,8 @@ package final class GatewayContainer: BuildContainer {
                 let (run, specification) = try parts.container.prepareRun(runtime, hasTerminal: request.hasTerminal)
                 let command = ["run", "--bundle", run.bundle]
                 // The node's step timeout does not apply: the container holds none of its slots, and ends with its build.
-                let subject = parts.container.limit(timeout: .zero)
+                var subject = parts.container.limit(timeout: .zero)
+                subject.mayIdle = true
                 try begin(
                     process, request, run: run, command: command, name: name, sockets: parts.container.mounts.sockets,
                     monitoring: subject)

@@ -20,6 +20,8 @@ final class ResourceMonitor {
         var disk: DiskUsageMeter?
         var scopeTimeout: Duration?
         var reportCPUTime: (@Sendable (Duration) -> Void)?
+        /// Whether `scopeTimeout` limits the CPU time: a frontend waits for the steps of its build.
+        var mayIdle = false
     }
 
     /// The exit code of a process that was killed.
@@ -72,7 +74,9 @@ final class ResourceMonitor {
         if violation == nil, subject.timeout > .zero, start.duration(to: now) >= subject.timeout {
             violation = .timeout(subject.timeout)
         }
-        if violation == nil, let limit = subject.scopeTimeout, start.duration(to: now) >= limit {
+        if violation == nil, let limit = subject.scopeTimeout,
+            (subject.mayIdle ? reportedCPUTime : start.duration(to: now)) >= limit
+        {
             violation = .scopeTimeout(limit)
         }
         return violation != nil
@@ -95,10 +99,12 @@ final class ResourceMonitor {
 
     /// Reports while the container runs, so that a step that is cancelled or killed counts too.
     private func reportCPUTime() {
-        guard let report = subject.reportCPUTime, let used = subject.cgroup.cpuTime, used > reportedCPUTime else {
+        guard subject.reportCPUTime != nil || subject.scopeTimeout != nil, let used = subject.cgroup.cpuTime,
+            used > reportedCPUTime
+        else {
             return
         }
-        report(used - reportedCPUTime)
+        subject.reportCPUTime?(used - reportedCPUTime)
         reportedCPUTime = used
     }
 

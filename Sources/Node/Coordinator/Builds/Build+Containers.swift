@@ -12,29 +12,23 @@ internal import Worker
 ///
 /// They run on the coordinator, wherever their mounts were built.
 extension Build {
-    private static let scopeSlotTimeout = Duration.seconds(60)
-
     func newContainer(_ wanted: ContainerRequest) async throws -> any BuildContainer {
         // The build's entitlements were checked when it began.
         if let denial = node.capabilities.denial(ofProgramIn: request.identity.scope, using: []) {
-            throw BuildError("gateway containers run on the build's coordinator, but \(denial); connect to such a node")
+            throw BuildError(
+                "frontend images and gateway containers run on the build's coordinator, but \(denial); "
+                    + "connect to such a node")
         }
         return try await untilStopped { [self] in
-            // A container has no vertex that could show a long wait.
-            let slots = try await node.scopeSlots.acquire(
-                scopeLimits.slots, priority: request.identity.priority, timeout: Self.scopeSlotTimeout)
             let held = LayerPins(node.snapshots)
-            do { return try await openContainer(wanted, in: held, slots) } catch {
+            do { return try await openContainer(wanted, in: held) } catch {
                 held.release()
-                await slots.release()
                 throw error
             }
         }
     }
 
-    private func openContainer(
-        _ wanted: ContainerRequest, in held: LayerPins, _ slots: ScopeSlots.Held
-    ) async throws -> GatewayContainer {
+    private func openContainer(_ wanted: ContainerRequest, in held: LayerPins) async throws -> GatewayContainer {
         var trees: [LayerChain?] = []
         for mount in wanted.mounts {
             switch mount.tree {
@@ -53,8 +47,7 @@ extension Build {
         context.diskLimit = await node.disk.stepLimit
         context.reportCPUTime = node.usage.cpuCounter(of: identity.scope)
         let container = try await node.steps.openContainer(wanted, trees: trees, context: context) {
-            [containers, jobs = node.jobs] container in
-            jobs.start { await slots.release() }
+            [containers] container in
             held.release()
             containers.remove(container)
         }

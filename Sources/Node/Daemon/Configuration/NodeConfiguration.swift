@@ -471,7 +471,7 @@ package struct NodeConfiguration: Sendable {
             help: "Highest priority of the scope's builds", default: "high"),
         Setting(
             \.stepTimeout, .optional(.duration(min: .seconds(1))), .file, key: "step-timeout",
-            help: "Time after which a step or gateway container of the scope is killed", default: "the node's"),
+            help: "Time after which a step of the scope is killed", default: "the node's"),
         Setting(
             \.slots, .optional(.integer(1...65_536)), .file, key: "slots",
             help: "Steps that the scope and its descendants run at once in the whole cluster", default: "no limit"),

@@ -39,9 +39,9 @@ package struct ScopeSlots: Sendable {
         queue = Slots(count: Self.stepsMax, waitingMax: Self.stepsMax, clock: clock)
     }
 
-    /// Waits for one slot of each of these scopes; `timeout` applies to each wait.
+    /// Waits for one slot of each of these scopes.
     package func acquire(
-        _ limits: [CacheScope: Int], priority: BuildPriority, timeout: Duration? = nil,
+        _ limits: [CacheScope: Int], priority: BuildPriority,
         progress: @escaping OperationContext.Progress = { _ in }
     ) async throws -> Held {
         var held = Held(queue: queue)
@@ -49,14 +49,9 @@ package struct ScopeSlots: Sendable {
             // Descendants come first, so that a step that waits for its own scope holds no slot of its team.
             for (scope, slots) in limits.sorted(by: { $0.key > $1.key }) {
                 let line = "waiting for one of the \(slots) slots of scope \(scope)"
-                let wait = { @Sendable (grant: @escaping @Sendable () async throws -> Void) async throws in
-                    try await WaitNotice.during(line, progress) { _ in
-                        guard let timeout else { return try await grant() }
-                        let error = BuildError("timed out \(line); try again when fewer of its steps run")
-                        try await withTimeout(timeout, orThrow: error, grant)
-                    }
+                try await WaitNotice.during(line, progress) { _ in
+                    try await acquire(scope, slots, priority, into: &held)
                 }
-                try await acquire(scope, slots, priority, into: &held, wait)
             }
         } catch {
             await held.release()
@@ -66,13 +61,12 @@ package struct ScopeSlots: Sendable {
     }
 
     private func acquire(
-        _ scope: CacheScope, _ slots: Int, _ priority: BuildPriority, into held: inout Held,
-        _ wait: (@escaping @Sendable () async throws -> Void) async throws -> Void
+        _ scope: CacheScope, _ slots: Int, _ priority: BuildPriority, into held: inout Held
     ) async throws {
         let (ticket, grant) = await queue.enter(
             SlotRequest(build: "coordinator \(scope)", priority: priority, stepsMax: slots))
         held.tickets.append(ticket)
-        try await wait { _ = try await grant.value }
+        _ = try await grant.value
 
         let message = Peerbuild_Peer_V1_ScopeSlotRequest.with {
             ($0.scope, $0.slots, $0.priority) = (scope.path, UInt32(clamping: slots), Int32(priority.rawValue))
@@ -82,14 +76,20 @@ package struct ScopeSlots: Sendable {
             guard arbiter != dialer.selfID else {
                 let (ticket, grant) = await queue.enter(try Self.request(message))
                 held.tickets.append(ticket)
-                return try await wait { _ = try await grant.value }
+                _ = try await grant.value
+                return
             }
             do {
                 let stream = try await dialer.open(.scopeSlots, to: arbiter)
                 held.streams.append(stream)
                 try await stream.send(message)
-                return try await wait { _ = try await stream.receive(Google_Protobuf_Empty.self) }
-            } catch let error where !(error is BuildError) {
+                _ = try await withTaskCancellationHandler {
+                    try await stream.receive(Google_Protobuf_Empty.self)
+                } onCancel: {
+                    stream.reset()
+                }
+                return
+            } catch {
                 try Task.checkCancellation()
             }
         }
