@@ -42,10 +42,12 @@ extension RecordStore {
     package func keysWithoutOwnLayers(in scope: CacheScope) throws(RecordStoreError) -> [CacheKey] {
         try reader().run(
             """
-            SELECT key FROM record_scopes AS own WHERE scope = ?1 AND NOT EXISTS (
-                SELECT 1 FROM record_layers AS used WHERE used.key = own.key AND NOT EXISTS (
-                    SELECT 1 FROM record_layers AS other LEFT JOIN record_scopes AS owner ON owner.key = other.key
-                    WHERE other.layer = used.layer AND owner.scope IS NOT ?1))
+            WITH used AS (SELECT DISTINCT layer FROM record_scopes JOIN record_layers USING (key) WHERE scope = ?1)
+            SELECT key FROM record_scopes WHERE scope = ?1 EXCEPT
+            SELECT key FROM record_layers WHERE layer IN (
+                SELECT layer FROM used WHERE NOT EXISTS (
+                    SELECT 1 FROM record_layers LEFT JOIN record_scopes USING (key)
+                    WHERE record_layers.layer = used.layer AND scope IS NOT ?1))
             """, [.text(scope.path)]
         ).compactMap { $0.first?.cacheKey }
     }

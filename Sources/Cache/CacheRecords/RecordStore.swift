@@ -68,6 +68,7 @@ package final class RecordStore: Sendable {
             }
         }
         try connection.run(scopesTable)
+        try connection.run("CREATE INDEX IF NOT EXISTS record_scopes_by_scope ON record_scopes (scope)")
     }
 
     /// The scopes of the records outside the root scope.
