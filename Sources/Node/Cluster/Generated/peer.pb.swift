@@ -728,6 +728,8 @@ package nonisolated struct Peerbuild_Peer_V1_BuildIdentity: Sendable {
 
   package var client: String = String()
 
+  package var secretSharingScopes: [String] = []
+
   package var unknownFields = SwiftProtobuf.UnknownStorage()
 
   package init() {}
@@ -2306,6 +2308,9 @@ package nonisolated struct Peerbuild_Peer_V1_MountMessage: Sendable {
 
     package var urgent: Bool = false
 
+    /// Empty for the root scope.
+    package var scope: String = String()
+
     package var unknownFields = SwiftProtobuf.UnknownStorage()
 
     package init() {}
@@ -3839,7 +3844,7 @@ nonisolated extension Peerbuild_Peer_V1_Constraints.Label: SwiftProtobuf.Message
 
 nonisolated extension Peerbuild_Peer_V1_BuildIdentity: SwiftProtobuf.Message, SwiftProtobuf._MessageImplementationBase, SwiftProtobuf._ProtoNameProviding {
   package static let protoMessageName: String = _protobuf_package + ".BuildIdentity"
-  package static let _protobuf_nameMap = SwiftProtobuf._NameMap(bytecode: "\0\u{1}id\0\u{1}priority\0\u{1}entitlements\0\u{1}scope\0\u{1}client\0\u{4}\u{19}step_timeout_seconds\0")
+  package static let _protobuf_nameMap = SwiftProtobuf._NameMap(bytecode: "\0\u{1}id\0\u{1}priority\0\u{1}entitlements\0\u{1}scope\0\u{1}client\0\u{4}\u{7}secret_sharing_scopes\0\u{4}\u{12}step_timeout_seconds\0")
 
   package mutating func decodeMessage<D: SwiftProtobuf.Decoder>(decoder: inout D) throws {
     while let fieldNumber = try decoder.nextFieldNumber() {
@@ -3852,6 +3857,7 @@ nonisolated extension Peerbuild_Peer_V1_BuildIdentity: SwiftProtobuf.Message, Sw
       case 3: try { try decoder.decodeRepeatedStringField(value: &self.entitlements) }()
       case 4: try { try decoder.decodeSingularStringField(value: &self.scope) }()
       case 5: try { try decoder.decodeSingularStringField(value: &self.client) }()
+      case 12: try { try decoder.decodeRepeatedStringField(value: &self.secretSharingScopes) }()
       case 30: try { try decoder.decodeSingularUInt32Field(value: &self.stepTimeoutSeconds) }()
       default: break
       }
@@ -3874,6 +3880,9 @@ nonisolated extension Peerbuild_Peer_V1_BuildIdentity: SwiftProtobuf.Message, Sw
     if !self.client.isEmpty {
       try visitor.visitSingularStringField(value: self.client, fieldNumber: 5)
     }
+    if !self.secretSharingScopes.isEmpty {
+      try visitor.visitRepeatedStringField(value: self.secretSharingScopes, fieldNumber: 12)
+    }
     if self.stepTimeoutSeconds != 0 {
       try visitor.visitSingularUInt32Field(value: self.stepTimeoutSeconds, fieldNumber: 30)
     }
@@ -3887,6 +3896,7 @@ nonisolated extension Peerbuild_Peer_V1_BuildIdentity: SwiftProtobuf.Message, Sw
     if lhs.stepTimeoutSeconds != rhs.stepTimeoutSeconds {return false}
     if lhs.scope != rhs.scope {return false}
     if lhs.client != rhs.client {return false}
+    if lhs.secretSharingScopes != rhs.secretSharingScopes {return false}
     if lhs.unknownFields != rhs.unknownFields {return false}
     return true
   }
@@ -6749,7 +6759,7 @@ nonisolated extension Peerbuild_Peer_V1_MountMessage.Snapshot: SwiftProtobuf.Mes
 
 nonisolated extension Peerbuild_Peer_V1_MountMessage.Replicate: SwiftProtobuf.Message, SwiftProtobuf._MessageImplementationBase, SwiftProtobuf._ProtoNameProviding {
   package static let protoMessageName: String = Peerbuild_Peer_V1_MountMessage.protoMessageName + ".Replicate"
-  package static let _protobuf_nameMap = SwiftProtobuf._NameMap(bytecode: "\0\u{1}id\0\u{1}bytes\0\u{1}urgent\0")
+  package static let _protobuf_nameMap = SwiftProtobuf._NameMap(bytecode: "\0\u{1}id\0\u{1}bytes\0\u{1}urgent\0\u{1}scope\0")
 
   package mutating func decodeMessage<D: SwiftProtobuf.Decoder>(decoder: inout D) throws {
     while let fieldNumber = try decoder.nextFieldNumber() {
@@ -6760,6 +6770,7 @@ nonisolated extension Peerbuild_Peer_V1_MountMessage.Replicate: SwiftProtobuf.Me
       case 1: try { try decoder.decodeSingularStringField(value: &self.id) }()
       case 2: try { try decoder.decodeSingularInt64Field(value: &self.bytes) }()
       case 3: try { try decoder.decodeSingularBoolField(value: &self.urgent) }()
+      case 4: try { try decoder.decodeSingularStringField(value: &self.scope) }()
       default: break
       }
     }
@@ -6775,6 +6786,9 @@ nonisolated extension Peerbuild_Peer_V1_MountMessage.Replicate: SwiftProtobuf.Me
     if self.urgent != false {
       try visitor.visitSingularBoolField(value: self.urgent, fieldNumber: 3)
     }
+    if !self.scope.isEmpty {
+      try visitor.visitSingularStringField(value: self.scope, fieldNumber: 4)
+    }
     try unknownFields.traverse(visitor: &visitor)
   }
 
@@ -6782,6 +6796,7 @@ nonisolated extension Peerbuild_Peer_V1_MountMessage.Replicate: SwiftProtobuf.Me
     if lhs.id != rhs.id {return false}
     if lhs.bytes != rhs.bytes {return false}
     if lhs.urgent != rhs.urgent {return false}
+    if lhs.scope != rhs.scope {return false}
     if lhs.unknownFields != rhs.unknownFields {return false}
     return true
   }
