@@ -1,14 +1,18 @@
 import Authorization
+import Cluster
 import ClusterCache
 import ClusterModel
+import Files
 import Foundation
 import Interfaces
 import LLB
 import OCI
 import Snapshots
+import SwiftProtobuf
 import Testing
 import Worker
 
+@testable import Coordinator
 @testable import Daemon
 @testable import Execution
 
@@ -155,8 +159,40 @@ struct ScopedMountTests {
             #expect(try await pull.files().isEmpty)
             pull.build.secretSharingScopes = [main.build.scope]
             let reader = SecretUse()
+            #expect(try PeerMessage.identity(PeerMessage.identity(pull.build)) == pull.build)
             #expect(try await pull.files(secretUse: reader) == ["t:TOKEN"])
             #expect(reader.isMarked)
+        }
+    }
+
+    @Test(arguments: [false, true])
+    func `a build gets a secret of its parent through a mount only if that is shared`(isShared: Bool) async throws {
+        var policy = ScopePolicy()
+        policy.sharesSecretResults = isShared
+        let tables = [try #require(ScopePattern("a")): policy]
+        try await Mounts.with(1, change: { $0.scopes.tables = tables }) { cluster in
+            func build(_ script: String, in scope: String, secret: String? = nil) async throws -> String {
+                var graph = TestGraph()
+                let root = graph.directory()
+                let step = graph.run(script + "; cat /c/t > /o; true", on: root, secret: secret) {
+                    $0.exec.mounts.append(Mounts.step("").mounts[1])
+                }
+                let session = cluster.session(UUID().uuidString, secrets: ["s": "TOKEN"], sharedKey: "key")
+                let identity = try Client(scope, at: 0, cluster).build
+                let handle = try await cluster.nodes[0].builds.beginBuild(BuildRequest(identity, session: session))
+                let result = try await handle.load(try graph.definition(for: step))
+                let output = try await handle.readFile(result, path: "/o", range: nil)
+                _ = try await handle.run(exporting: BuildResult(references: .single(result)))
+                return String(decoding: output, as: UTF8.self)
+            }
+            #expect(try await build("cat /run/secrets/s > /c/t", in: "a", secret: "s") == "TOKEN")
+            #expect(try await build("true", in: "a") == "TOKEN")
+            // The parent has a result of the first step, and none of the second.
+            for script in ["true", "echo"] {
+                #expect(try await build(script, in: "a/pr") == (isShared ? "TOKEN" : ""))
+            }
+            let contexts = await cluster.nodes[0].coordinator.local.usage()
+            #expect(contexts.map(\.directory.scopePath).sorted() == ["a", "a/pr"])
         }
     }
 
