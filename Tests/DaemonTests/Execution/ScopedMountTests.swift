@@ -185,7 +185,8 @@ struct ScopedMountTests {
                 _ = try await handle.run(exporting: BuildResult(references: .single(result)))
                 return String(decoding: output, as: UTF8.self)
             }
-            #expect(try await build("cat /run/secrets/s > /c/t", in: "a", secret: "s") == "TOKEN")
+            let written = try await build("cat /run/secrets/s > /c/t", in: "a", secret: "s")
+            #expect(written == "TOKEN")
             #expect(try await build("true", in: "a") == "TOKEN")
             // The parent has a result of the first step, and none of the second.
             for script in ["true", "echo"] {
