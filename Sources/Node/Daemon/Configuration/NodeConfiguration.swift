@@ -479,7 +479,7 @@ package struct NodeConfiguration: Sendable {
             help: "Highest priority of the scope's builds", default: "high"),
         Setting(
             \.stepTimeout, .optional(.duration(min: .seconds(1))), .file, key: "step-timeout",
-            help: "Time after which a step or gateway container of the scope is killed", default: "the node's"),
+            help: "Time after which a step of the scope is killed", default: "the node's"),
         Setting(
             \.slots, .optional(.integer(1...65_536)), .file, key: "slots",
             help: "Steps that the scope and its descendants run at once in the whole cluster", default: "no limit"),
@@ -554,6 +554,8 @@ package struct NodeConfiguration: Sendable {
         ///
         /// GC waits this long before it evicts.
         package var evictionDelay = Duration.milliseconds(500)
+        /// Capabilities that the node does not announce, so that tests can imitate an earlier release.
+        package var hiddenCapabilities: NodeCapabilities = []
 
         /// Whether only nodes with the key can join.
         ///
