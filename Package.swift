@@ -368,7 +368,8 @@ let package = Package(
                 "History", "HTTP", "ImageDiff", "Interfaces", "LLB", "OCI", "PeerBuild", "Protos", "Provenance",
                 "Registry", "SourcePolicies", "Worker", argumentParser, protobuf,
             ]),
-        tests("ProvenanceTests", ["ClusterModel", "GoFormats", "LLB", "OCI", "Provenance", "SourcePolicies", protobuf]),
+        tests(
+            "ProvenanceTests", ["ClusterModel", "GoFormats", "LLB", "OCI", "Provenance", "SourcePolicies", protobuf]),
         target("RegistryFixtures", in: "Tests", []),
         tests("RegistryTests", ["HTTP", "Interfaces", "OCI", "Registry", "RegistryFixtures", logging]),
         tests(

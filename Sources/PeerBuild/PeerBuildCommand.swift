@@ -31,7 +31,9 @@ struct PeerBuildCommand: AsyncParsableCommand {
                     NodeCommand.self, StatusCommand.self, TopCommand.self, DrainCommand.self, CordonCommand.self,
                     UncordonCommand.self, LeaveCommand.self, KeygenCommand.self, KeysCommand.self, CertCommand.self,
                 ]),
-            CommandGroup(name: "Cache", subcommands: [DiskUsageCommand.self, PruneCommand.self, CacheCommand.self, StoreCommand.self]),
+            CommandGroup(
+                name: "Cache",
+                subcommands: [DiskUsageCommand.self, PruneCommand.self, CacheCommand.self, StoreCommand.self]),
             CommandGroup(name: "Other", subcommands: [DoctorCommand.self, VersionCommand.self]),
         ])
 

@@ -110,15 +110,19 @@ extension EndToEnd {
             }
         }
 
-        @Test func `a revocation reaches a node that was down, overrides remote caches and lists images`() async throws {
+        @Test func `a revocation reaches a node that was down, overrides remote caches and lists images`() async throws
+        {
             try await withWorkspace { workspace in
                 let cluster = try await TestCluster.start(["a", "b"], in: workspace)
-                let (admin, absent, context) = (try cluster["a"], try cluster["b"], try workspace.context(Self.dockerfile))
+                let (admin, absent, context) = (
+                    try cluster["a"], try cluster["b"], try workspace.context(Self.dockerfile)
+                )
                 let cache = workspace.path + "/cache"
                 let old = try await Self.build(
                     context, at: absent, of: cluster, ["--cache-to", "type=local,mode=max,dest=" + cache])
                 try await admin.mustBuild(
-                    context, base: cluster.base, ["-o", "type=oci,name=example.com/app:1,dest=\(workspace.path)/app.tar"])
+                    context, base: cluster.base,
+                    ["-o", "type=oci,name=example.com/app:1,dest=\(workspace.path)/app.tar"])
                 #expect(try await admin.command(["cache", "revoke", "--identity", ""]).status != 0)
                 let revoke = ["cache", "revoke", "--since", "1h"]
                 #expect(try await admin.command(revoke + ["--dry-run"]).output.contains("example.com/app:1"))

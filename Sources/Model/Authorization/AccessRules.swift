@@ -25,7 +25,9 @@ package enum AccessRules {
         ],
         "opentelemetry.proto.collector.trace.v1.TraceService": [.build: ["Export"]],
         "grpc.health.v1.Health": [.read: ["Check", "List", "Watch"]],
-        "peerbuild.v1.Builds": [.read: ["Watch", "Attach", "Why"], .build: ["HandOver", "Cancel"], .admin: ["Revoke"]],
+        "peerbuild.v1.Builds": [
+            .read: ["Watch", "Attach", "Why"], .build: ["HandOver", "Cancel"], .admin: ["Revoke"],
+        ],
         "peerbuild.v1.Cluster": [
             .read: ["Status", "Explain", "DiskUsage"],
             .build: ["Diagnose"],

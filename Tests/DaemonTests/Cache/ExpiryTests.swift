@@ -34,7 +34,8 @@ import Testing
         return String(decoding: bytes, as: UTF8.self)
     }
 
-    @Test func `an expired step runs once for concurrent builds, and replaces the old result everywhere`() async throws {
+    @Test func `an expired step runs once for concurrent builds, and replaces the old result everywhere`() async throws
+    {
         try await TestCluster.with(2) { cluster in
             // The step outlasts the start of both builds.
             let script = "sleep 1; \(Self.random) > /value"

@@ -1,6 +1,6 @@
 internal import Authorization
-internal import ClusterModel
 internal import CacheMap
+internal import ClusterModel
 internal import FoundationEssentials
 internal import GRPCCore
 internal import Interfaces

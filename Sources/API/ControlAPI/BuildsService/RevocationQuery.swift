@@ -54,7 +54,8 @@ struct RevocationQuery: Sendable {
         guard let record = HistoryRecord.message(entry), let name = record.exporterResponse[RecordedInputs.lineageKey]
         else { return .unchecked(entry.reference) }
         guard !name.isEmpty else { return .unaffected }
-        guard let digest = Digest(name), let blob = entry.blobs.first(where: { $0.digest == digest }), let bytes = await history.contents(of: blob),
+        guard let digest = Digest(name), let blob = entry.blobs.first(where: { $0.digest == digest }),
+            let bytes = await history.contents(of: blob),
             Digest.of(bytes) == digest, let lineage = try? Lineage(decoding: bytes)
         else { return .unchecked(entry.reference) }
         guard revocation.covers(lineage) else { return .unaffected }

@@ -1,5 +1,5 @@
-internal import CacheMap
 internal import Authorization
+internal import CacheMap
 internal import Cluster
 internal import ClusterCache
 internal import ClusterModel

@@ -1,5 +1,5 @@
-internal import CacheMap
 internal import Authorization
+internal import CacheMap
 internal import Cluster
 internal import ClusterCache
 package import ClusterModel
@@ -104,7 +104,8 @@ package final class BuildController: BuildBackend {
         var identity = request.identity
         // After a failover, what the build made at its earlier coordinators is still its own.
         let started = UnixTime.now() - Int64(clamping: max(.zero, request.client.elapsed).attoseconds / 1_000_000_000)
-        identity.expiry = CacheExpiry(shortestOf: cacheTTLs(identity.scope) + [limits.cacheTTL], started: max(1, started))
+        identity.expiry = CacheExpiry(
+            shortestOf: cacheTTLs(identity.scope) + [limits.cacheTTL], started: max(1, started))
         await coordinator.solver.begin(
             SolverShell.Client(
                 identity: identity, session: request.session, progress: build.progress,

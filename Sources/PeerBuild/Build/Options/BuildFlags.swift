@@ -64,7 +64,8 @@ struct BuildFlags: ParsableArguments {
         name: .customLong("constraint"),
         help: "Run steps only on nodes whose labels match (format: KEY=VALUE or KEY!=VALUE)")
     var constraints: [String] = []
-    @Option(name: .customLong("cache-ttl"), help: "Run steps again whose cached results are older than this, such as 24h")
+    @Option(
+        name: .customLong("cache-ttl"), help: "Run steps again whose cached results are older than this, such as 24h")
     var cacheTTL: String?
     @Option(help: "Fail the build after this time, such as 30m (default: no timeout)") var timeout: String?
     @Option(

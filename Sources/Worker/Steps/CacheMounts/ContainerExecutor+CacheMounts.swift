@@ -68,7 +68,9 @@ extension ContainerExecutor {
         guard !wanted.isEmpty else { return }
         let (context, sources) = (request.context, sources(of: request))
         var revocations: [CacheScope: Int64] = [:]
-        for scope in context.scope.readable { revocations[scope] = caches.synchronizer?.revocationGeneration(in: scope) }
+        for scope in context.scope.readable {
+            revocations[scope] = caches.synchronizer?.revocationGeneration(in: scope)
+        }
         do {
             for (key, positions) in wanted.sorted(by: { $0.key.hex < $1.key.hex }) {
                 let mounts = positions.map { request.mounts[$0] }
