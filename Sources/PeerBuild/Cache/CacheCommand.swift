@@ -21,6 +21,9 @@ struct CacheCommand: ParsableCommand {
                 A time is an RFC 3339 timestamp, or a duration before now such as 48h.
                 """)
 
+        /// The revocation takes at most 10 s; the rest is for reading the whole history.
+        private static let timeout = Duration.seconds(600)
+
         @OptionGroup var node: ConnectionFlags
         @Option(help: "Select the results that this build made or imported") var build: String?
         @Option(help: "Select the results that builds of this client made or imported") var identity: String?
@@ -34,7 +37,11 @@ struct CacheCommand: ParsableCommand {
 
         func run() async throws {
             let request = try request(now: Int64(Date().timeIntervalSince1970))
-            let response = try await node.call("cache revoke") { try await $0.builds.revoke(request, options: $1) }
+            let response = try await node.withAnyNode { connection in
+                try await connection.call("cache revoke", timeout: Self.timeout) {
+                    try await $0.builds.revoke(request, options: $1)
+                }
+            }
             switch format {
             case .json: Terminal.printResult(try response.jsonString())
             case .table: Terminal.printResult(Self.text(response))
