@@ -75,10 +75,12 @@ package struct Solver: Sendable {
     package func vertex(_ id: VertexID) -> Vertex? { live[id]?.vertex }
 
     /// Returns the record and aliases of a build's vertex; nil until it has a result with all outputs.
+    ///
+    /// Also nil for the result of an ancestor scope, of which the build must not store a second record.
     package func completedRecord(_ digest: Digest, for build: BuildID) -> (record: FoundRecord, aliases: [CacheKey])? {
         for id in verticesByBuild[build] ?? [] where id.digest == digest {
             guard let vertex = live[id], let key = vertex.key, let result = vertex.result else { continue }
-            guard vertex.vertex.isComplete(result) else { return nil }
+            guard vertex.vertex.isComplete(result), !vertex.isInherited else { return nil }
             return (
                 FoundRecord(canonicalKey: key, result: result, reads: vertex.reads, scope: vertex.scope), vertex.aliases
             )

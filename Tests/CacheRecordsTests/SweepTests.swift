@@ -42,6 +42,21 @@ import Testing
         #expect(try Set(store.allKeys()) == Set(([4] + stride(from: 1_001, to: 1_600, by: 2)).map(key)))
     }
 
+    @Test func `a sweep applies an invalidation to its scope and the descendants only`() throws {
+        let scopes = ["", "main", "main/pr", "other"].compactMap { CacheScope($0) }
+        for scope in scopes {
+            var scoped = record(2, from: [1])
+            (scoped.key, scoped.scope) = (key(2).scoped(scope), scope)
+            try store.store(scoped)
+            try store.addAlias(key(3).scoped(scope), reads: lineage([9]), to: scoped.key)
+            #expect(try store.record(for: key(3).scoped(scope))?.scope == scope)
+        }
+        let invalidated = [key(1).scoped(scopes[1]), key(9).scoped(scopes[3])]
+        try store.store(invalidated.map { Invalidation(key: $0, generation: 7, holder: nil) })
+        _ = try store.sweep(store.invalidations(), horizon: 0)
+        #expect(try Set(store.allKeys()) == [key(2), key(3), key(2).scoped(scopes[3])])
+    }
+
     @Test(arguments: [true, false])
     func `a sweep deletes records older than the horizon only if the node missed invalidations`(hasMissed: Bool) throws
     {

@@ -45,6 +45,19 @@ import Testing
         #expect(copies.count == 2)
     }
 
+    @Test(arguments: [false, true])
+    func `builds of different scopes share no vertex and no run`(ignoring: Bool) throws {
+        var world = SolverHarness(seed: 1)
+        world.held = ["make id"]
+        for (build, path) in ["", "main", "main", "main/pr"].enumerated() {
+            let scope = try #require(CacheScope(path))
+            try world.request("b\(build)", try Self.uncachedGraph(ignoring: ignoring), scope: scope)
+        }
+        world.settle()
+        #expect(world.ran.count { $0 == "make id" } == 3)
+        #expect(Set(world.joined.map(\.1)) == ["b2"])
+    }
+
     private static func uncachedGraph(ignoring: Bool = true) throws -> DefinitionGraph {
         var builder = GraphBuilder()
         let id = builder.run("make id", on: builder.source("docker-image://base@1"), ignoreCache: ignoring)

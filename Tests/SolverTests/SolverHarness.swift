@@ -58,9 +58,11 @@ struct SolverHarness {
 
     init(seed: UInt64) { random = SplitMix64(seed: seed) }
 
-    mutating func request(_ build: BuildID, _ graph: DefinitionGraph, session: String = "s") throws {
+    mutating func request(
+        _ build: BuildID, _ graph: DefinitionGraph, session: String = "s", scope: CacheScope = .root
+    ) throws {
         guard let target = graph.target else { return }
-        send(.requested(build: build, session: session, graph: graph, edges: [target]))
+        send(.requested(build: build, session: session, graph: graph, edges: [target], scope: scope))
     }
 
     mutating func send(_ event: SolverEvent) { pending += solver.handle(event) }

@@ -62,6 +62,8 @@ struct LiveVertex: Sendable {
     var key: CacheKey?
     var contentDigests: [Int: Digest] = [:]
     var result: VertexResult?
+    /// Whether the result is that of an ancestor scope's record.
+    var isInherited = false
     /// While there is no result: the one on which other results were built, with the nodes that hold it as part of
     /// those.
     var inferredResult: VertexResult?

@@ -34,6 +34,7 @@ extension Solver {
                 if record.scope == vertex.scope { effects.append(.alias(definitionKey, record)) }
             }
             live[id]?.reads = record.reads
+            live[id]?.isInherited = record.scope != vertex.scope
             settle(id, record.result, record.result.holders.first.map { .cached(at: $0) })
             return
         }

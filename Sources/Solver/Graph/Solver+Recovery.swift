@@ -145,6 +145,7 @@ extension Solver {
             live[id]?.inferredResult = VertexResult(outputs: result.outputs, holders: [], lineage: result.lineage)
         }
         live[id]?.result = nil
+        live[id]?.isInherited = false
         live[id]?.isResultWanted = false
         live[id]?.isReported = false
         let fresh: LiveVertex.State = vertex.ignoresCache ? .awaitingInputs : .keyed

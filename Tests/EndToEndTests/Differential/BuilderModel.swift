@@ -31,6 +31,7 @@ struct BuilderModel {
         var mounts = MountModel(history: history, trace: trace)
         do {
             for round in history.rounds.indices {
+                try ScopeModel(history: history, trace: trace).check(round: round)
                 try model.check(round: round)
                 try mounts.check(round: round)
             }

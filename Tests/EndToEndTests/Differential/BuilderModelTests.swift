@@ -142,6 +142,20 @@ struct BuilderModelTests {
         #expect(scenario.verdict == verdict)
     }
 
+    @Test(arguments: [("main/pr", false), ("other", true)], [false, true])
+    func `the model rejects a file from outside a scope and its ancestors`(
+        hostile: (scope: String, isSibling: Bool), isUsedByTeam: Bool
+    ) {
+        var scenario = Scenario()
+        scenario.build { $0.scope = "main" }
+        let (first, _) = scenario.executeAll()
+        let action = Action(instruction: 1, revision: 0, input: ["i0": first.output])
+        let planted = Execution(id: History.hostileIDMin, round: 0, action: action, output: "i1", scope: hostile.scope)
+        scenario.trace.hostileExecutions = [planted]
+        if isUsedByTeam { scenario.output(first, planted) }
+        #expect(scenario.verdict == (hostile.isSibling || isUsedByTeam ? .scopes : nil))
+    }
+
     @Test func `the model rejects concurrent users of a locked mount`() {
         var scenario = Scenario(mount: .locked)
         scenario.build()

@@ -70,7 +70,9 @@ struct BuilderUnderTest: Sendable {
                 if let prune = round.prune { try await self.prune(prune) }
                 server.begin(round: index)
                 try await withThrowingTaskGroup(of: (Int, Trace.Outcome, [Int: Int]).self) { group in
-                    for build in round.builds { group.addTask { try await run(build, of: history, server) } }
+                    for build in round.hostileBuilds + round.builds {
+                        group.addTask { try await run(build, of: history, server) }
+                    }
                     for try await (id, outcome, nodes) in group {
                         (trace.outcomes[id], trace.nodes[id]) = (outcome, nodes)
                     }
@@ -81,7 +83,7 @@ struct BuilderUnderTest: Sendable {
             throw error
         }
         try await server.stop()
-        trace.executions = server.executions
+        (trace.executions, trace.hostileExecutions) = (server.executions, server.hostileExecutions)
         return trace
     }
 
@@ -181,6 +183,10 @@ struct BuilderUnderTest: Sendable {
         request.attributes = places.options
         request.attributes["context:base"] = "oci-layout://base:latest@" + baseDigest
         request.attributes["target"] = "s\(build.target)"
+        if !build.scope.isEmpty { request.attributes["build-arg:PEERBUILD_SCOPE"] = build.scope }
+        if build.id >= History.hostileIDMin {
+            request.attributes["build-arg:" + StepServer.buildArgument] = "\(build.id)"
+        }
         if !build.uncached.isEmpty {
             let names = build.uncached.sorted().map { "s\($0)" }
             request.attributes["no-cache"] = names.count == history.stages.count ? "" : names.joined(separator: ",")

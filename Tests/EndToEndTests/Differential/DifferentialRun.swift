@@ -39,6 +39,7 @@ final class DifferentialRun: Sendable {
             features = try value("FEATURES", parseFeatures) ?? features
             jobs = try value("JOBS", count) ?? jobs
             buildkitd = try value("BUILDKITD") { FileManager.default.isExecutableFile(atPath: $0) ? $0 : nil }
+            if buildkitd != nil { features.remove(.scopes) }
             violationsMax = try value("VIOLATIONS", count) ?? violationsMax
             shrinkTimeout = try value("SHRINK") { Int($0).map { .seconds($0) } } ?? shrinkTimeout
         }
@@ -116,8 +117,8 @@ final class DifferentialRun: Sendable {
         let summary = state.withLock { state in
             state.summary.histories += 1
             if isTolerated { state.summary.tolerated += 1 }
-            state.summary.builds += history.builds.count
-            state.summary.executions += trace.executions.count
+            state.summary.builds += history.builds.count + history.hostileBuilds.count
+            state.summary.executions += trace.executions.count + trace.hostileExecutions.count
             state.summary.placements += followed.count
             state.summary.placementsFollowed += followed.count { $0 }
             if let violation { state.summary.violations[violation.requirement, default: 0] += 1 }

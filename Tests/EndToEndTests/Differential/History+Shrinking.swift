@@ -27,6 +27,11 @@ extension History {
         for round in rounds.indices where rounds[round].builds.count > 1 {
             for build in rounds[round].builds.indices { changes.append { $0.rounds[round].builds.remove(at: build) } }
         }
+        for round in rounds.indices {
+            for build in rounds[round].hostileBuilds.indices {
+                changes.append { $0.rounds[round].hostileBuilds.remove(at: build) }
+            }
+        }
         for stage in stages.indices.reversed() {
             for (index, instruction) in stages[stage].instructions.enumerated().reversed() {
                 changes.append { $0.stages[stage].instructions.remove(at: index) }
@@ -75,18 +80,23 @@ extension History {
         }
         for var round in rounds {
             round.failing = round.failing.filter { valid.instruction($0) != nil }
-            round.builds = round.builds.filter { valid.stage($0.target) != nil }.map { build in
-                var build = build
-                build.revisions = build.revisions.filter { valid.instruction($0.key) != nil }
-                build.placement = build.placement.filter { valid.instruction($0.key) != nil }
-                build.uncached = build.uncached.filter { valid.stage($0) != nil }
-                if !valid.builds.contains(where: { $0.id == build.cacheFrom && $0.cacheTo != nil }) {
-                    build.cacheFrom = nil
-                }
-                return build
-            }
+            (round.builds, round.hostileBuilds) = (valid.repairing(round.builds), valid.repairing(round.hostileBuilds))
             if !round.builds.isEmpty { valid.rounds.append(round) }
         }
         self = valid
+    }
+
+    /// Returns the builds without their references to anything that this history lacks.
+    private func repairing(_ new: [Build]) -> [Build] {
+        new.filter { stage($0.target) != nil }.map { build in
+            var build = build
+            build.revisions = build.revisions.filter { instruction($0.key) != nil }
+            build.placement = build.placement.filter { instruction($0.key) != nil }
+            build.uncached = build.uncached.filter { stage($0) != nil }
+            if !(builds + hostileBuilds).contains(where: { $0.id == build.cacheFrom && $0.cacheTo != nil }) {
+                build.cacheFrom = nil
+            }
+            return build
+        }
     }
 }

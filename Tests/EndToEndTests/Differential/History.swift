@@ -70,6 +70,10 @@ struct History: Hashable, Sendable {
         var builds: [Build]
         /// `RUN` instructions that fail if they execute in this round, after they have written to their mount.
         var failing: Set<Int> = []
+        /// Builds of the same project in other scopes, submitted with the team's.
+        ///
+        /// Their steps produce other files than the team's steps would, and some fail.
+        var hostileBuilds: [Build] = []
     }
 
     struct Build: Hashable, Sendable {
@@ -92,13 +96,21 @@ struct History: Hashable, Sendable {
         /// The build of an earlier round whose exported cache this one imports.
         var cacheFrom: Int?
         var cacheTo: RemoteCacheExport?
+        /// The path of the cache scope; empty for the root.
+        var scope = ""
 
         func revision(of instruction: Instruction) -> Int { revisions[instruction.id] ?? 0 }
     }
 
     static let nodeCount = 3
 
+    /// The first id of hostile builds and of their executions.
+    static let hostileIDMin = 10_000
+
+    /// The team's builds, which all have one scope.
     var builds: [Build] { rounds.flatMap(\.builds) }
+    var teamScope: String { builds.first?.scope ?? "" }
+    var hostileBuilds: [Build] { rounds.flatMap(\.hostileBuilds) }
 
     func stage(_ id: Int) -> Stage? { stages.first { $0.id == id } }
 
@@ -154,7 +166,7 @@ extension History: CustomStringConvertible {
             if case .node(let node) = round.prune { header += " after a prune of n\(node)" }
             if round.prune == .everything { header += " after a prune of all nodes" }
             if !round.failing.isEmpty { header += " with failing " + Self.list("i", round.failing) }
-            lines += [header] + round.builds.map { "  " + Self.describe($0) }
+            lines += [header] + (round.builds + round.hostileBuilds).map { "  " + Self.describe($0) }
         }
         return lines.joined(separator: "\n")
     }
@@ -175,6 +187,7 @@ extension History: CustomStringConvertible {
 
     private static func describe(_ build: Build) -> String {
         var words = ["build \(build.id) at n\(build.node) --target s\(build.target)"]
+        if !build.scope.isEmpty { words.append("--scope " + build.scope) }
         if !build.uncached.isEmpty { words.append("--no-cache-filter " + list("s", build.uncached)) }
         if let source = build.cacheFrom { words.append("--cache-from build \(source)") }
         if let export = build.cacheTo { words.append("--cache-to \(export)") }

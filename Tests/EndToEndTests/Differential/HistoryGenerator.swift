@@ -9,7 +9,7 @@ struct HistoryGenerator {
         case remoteCache = "remote-cache"
         case mounts
         case noCache = "no-cache"
-        case concurrency, failures, prune
+        case concurrency, failures, prune, scopes
     }
 
     private var random: SplitMix64
@@ -23,12 +23,14 @@ struct HistoryGenerator {
     /// The same seed and features always give the same history.
     static func history(seed: UInt64, features: Set<Feature> = Set(Feature.allCases)) -> History {
         var generator = HistoryGenerator(random: SplitMix64(seed: seed))
-        for feature in Feature.allCases where generator.chance(55) && features.contains(feature) {
+        for feature in Feature.allCases where feature != .scopes && generator.chance(55) && features.contains(feature) {
             generator.features.insert(feature)
         }
         if generator.features.isEmpty { generator.features = features }
         generator.addStages()
         for _ in 0..<generator.number(3...4) { generator.addRound() }
+        // Last, so that a seed gives the same builds of the team with and without scopes.
+        if features.contains(.scopes), features.count == 1 || generator.chance(55) { generator.addScopes() }
         return generator.history
     }
 
@@ -128,6 +130,26 @@ struct HistoryGenerator {
             build.cacheTo = pick(History.Build.RemoteCacheExport.allCases)
         }
         return build
+    }
+
+    /// Gives the team a scope, and adds hostile builds that run the team's steps before, with and after it.
+    private mutating func addScopes() {
+        let team = pick(["", "shop/main", "shop/main"])
+        let others = team.isEmpty ? ["pr-1", "pr-2"] : [team + "/pr-1", team + "/pr-1", team + "/pr-2", "shop/other"]
+        let originals = history.builds
+        for round in history.rounds.indices {
+            for index in history.rounds[round].builds.indices { history.rounds[round].builds[index].scope = team }
+            let earlier = history.hostileBuilds
+            for _ in 0..<number(1...2) {
+                var build = pick(chance(50) ? history.rounds[round].builds : originals)
+                (build.id, build.node) = (History.hostileIDMin + history.hostileBuilds.count, anyNode())
+                build.scope = pick(others)
+                build.uncached = chance(35) ? Set(history.stages.map(\.id)) : []
+                build.cacheTo = chance(30) ? .registryMax : nil
+                build.cacheFrom = earlier.last { $0.scope == build.scope && $0.cacheTo != nil }?.id
+                history.rounds[round].hostileBuilds.append(build)
+            }
+        }
     }
 
     /// Changes one command or context file, or takes a change back.

@@ -8,11 +8,15 @@ internal import Synchronization
 ///
 /// A step posts the files that it sees, receives its output and exit code, and reports when it has written.
 final class StepServer: Sendable {
+    /// The build argument in which a hostile build passes its id to its steps.
+    ///
+    /// Proxy arguments are not part of cache keys, so those steps have the same keys as the team's.
+    static let buildArgument = "ftp_proxy"
     /// The time for which a step holds its cache mount, so that steps which can overlap often do.
     private static let mountHoldTime = DispatchTimeInterval.milliseconds(40)
 
     private final class Log: Sendable {
-        let state = Mutex<(round: Int, executions: [Execution])>((0, []))
+        let state = Mutex<(round: Int, executions: [Execution], hostile: [Execution])>((0, [], []))
     }
 
     /// The directory of all the history's files in a stage, which also makes its cache keys unique.
@@ -31,6 +35,8 @@ final class StepServer: Sendable {
     }
 
     var executions: [Execution] { log.state.withLock { $0.executions } }
+
+    var hostileExecutions: [Execution] { log.state.withLock { $0.hostile } }
 
     func begin(round: Int) { log.state.withLock { $0.round = round } }
 
@@ -59,7 +65,7 @@ final class StepServer: Sendable {
 
     func command(_ instruction: History.Instruction, of build: History.Build) -> String {
         let url = "http://\(server.host)\(directory)"
-        let begin = "\(url)/begin/\(instruction.id)/\(build.revision(of: instruction))"
+        let begin = "\(url)/begin/\(instruction.id)/\(build.revision(of: instruction))/b$\(Self.buildArgument)"
         var script = [
             "set -e", "reply=$(wget -qO- --post-data \"$(grep -rsH . \(directory) /m || true; echo .)\" \(begin))",
             "set -- $reply", "mkdir -p \(directory)", "echo $2 >\(directory)/\(instruction.path)",
@@ -95,24 +101,31 @@ final class StepServer: Sendable {
         guard parts.count >= 3, "/" + parts[0] == directory, let number = Int(parts[2]) else { return nil }
         if parts[1] == "end" {
             return log.state.withLock { state in
+                if let index = state.hostile.firstIndex(where: { $0.id == number }) {
+                    state.hostile[index].end = state.executions.count
+                    return ""
+                }
                 guard state.executions.indices.contains(number) else { return nil }
                 let count = state.executions.count
                 state.executions[number].end = count
                 return ""
             }
         }
-        guard parts.count == 4, let revision = Int(parts[3]),
+        guard parts.count == 5, let revision = Int(parts[3]),
             case .run(let kind, let mount) = history.instruction(number)?.operation
         else { return nil }
         let listing = String(decoding: request.body, as: UTF8.self)
         let action = Action(instruction: number, revision: revision, input: files(in: listing, below: directory))
+        let scope = history.hostileBuilds.first { "b\($0.id)" == parts[4] }?.scope
         let execution = log.state.withLock { state in
-            let id = state.executions.count
-            let execution = Execution(
-                id: id, round: state.round, action: action, output: output(kind, of: action, execution: id),
-                fails: history.rounds[state.round].failing.contains(number),
+            let id = scope == nil ? state.executions.count : History.hostileIDMin + state.hostile.count
+            var execution = Execution(
+                id: id, round: state.round, action: action,
+                output: output(scope == nil ? kind : .nondeterministic, of: action, execution: id),
+                fails: scope == nil ? history.rounds[state.round].failing.contains(number) : id % 10 == 9,
                 mount: files(in: listing, below: "/m").filter { !$0.key.hasPrefix(".") }.compactMapValues { Int($0) })
-            state.executions.append(execution)
+            execution.scope = scope
+            if scope == nil { state.executions.append(execution) } else { state.hostile.append(execution) }
             return execution
         }
         if mount != nil { _ = DispatchSemaphore(value: 0).wait(timeout: .now() + mountHoldTime) }

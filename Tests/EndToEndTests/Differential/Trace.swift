@@ -15,6 +15,8 @@ struct Action: Hashable, Sendable {
 /// One execution of a `RUN`, as the step itself reported it.
 struct Execution: Hashable, Sendable {
     /// Position in `Trace.executions`: the order in which executions began.
+    ///
+    /// Hostile executions count from `History.hostileIDMin`.
     var id: Int
     var round: Int
     var action: Action
@@ -27,6 +29,8 @@ struct Execution: Hashable, Sendable {
     var mount: [String: Int] = [:]
     /// The number of executions that had begun when it finished its writes; nil if it was cancelled before that.
     var end: Int?
+    /// The scope of a hostile execution; nil for the team's.
+    var scope: String?
 
     var hasSucceeded: Bool { end != nil && !fails }
 
@@ -43,7 +47,9 @@ struct Trace: Sendable {
         case failed(String)
     }
 
+    /// Those of the team's builds.
     var executions: [Execution] = []
+    var hostileExecutions: [Execution] = []
     /// By build.
     var outcomes: [Int: Outcome] = [:]
     /// The nodes on which the progress stream showed each `RUN`, by build and instruction.
@@ -93,6 +99,8 @@ struct Violation: Error, Hashable, Sendable, CustomStringConvertible {
         case once
         /// A cache mount has the writes of earlier steps, and a locked one has one user at a time.
         case mounts
+        /// Nothing that a step or build reads was written outside its own scope and its ancestors.
+        case scopes
     }
 
     var requirement: Requirement
@@ -104,10 +112,11 @@ struct Violation: Error, Hashable, Sendable, CustomStringConvertible {
 
 extension Trace: CustomStringConvertible {
     var description: String {
-        let steps = executions.map { execution in
+        let steps = (executions + hostileExecutions).map { execution in
             let (action, mount) = (execution.action, execution.mount.mapValues { "e\($0)" })
             let result = execution.end == nil ? "cancelled" : execution.fails ? "failed" : execution.output
-            return "e\(execution.id) in round \(execution.round): i\(action.instruction) v\(action.revision) on "
+            return "e\(execution.id)\(execution.scope.map { " of " + $0 } ?? "") in round \(execution.round): "
+                + "i\(action.instruction) v\(action.revision) on "
                 + Self.describe(action.input) + (mount.isEmpty ? "" : " mount " + Self.describe(mount))
                 + " -> \(result)"
         }

@@ -140,9 +140,7 @@ package actor SolverShell {
         guard let known = solver.completedRecord(edge.vertex, for: build) else { return }
         let record = known.record
         guard records.local(record.scopedKey) == nil,
-            record.result.outputs.layers.allSatisfy({ layers.contains($0.id) }),
-            readable(in: record.scope, isSecret: false).local(record.canonicalKey)?.result.outputs
-                != record.result.outputs
+            record.result.outputs.layers.allSatisfy({ layers.contains($0.id) })
         else { return }
         do {
             try await records.add(
