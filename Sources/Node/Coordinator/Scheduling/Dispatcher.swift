@@ -256,7 +256,7 @@ package final class Dispatcher: Sendable {
         }
         let mountIDs = work.vertex.operation.cacheMounts.map(\.id)
         let key = (work.step.keyInBuild ?? work.assignment.key).scoped(work.step.build.scope)
-        return try await checkpoints.running(key, mountIDs: mountIDs) {
+        return try await checkpoints.running(key, mountIDs: mountIDs, in: work.step.build.scope) {
             try await executor.executeInSpan(execution, observer(of: work))
         }
     }
