@@ -189,7 +189,8 @@ import Testing
             try await ImageFixture.with { other in
                 let source = OCILayoutSource(loader: other.loader)
                 let digest = Digest.of(base.manifest)
-                #expect(try await source.resolve(digest, platform: .host, in: provider).config == base.config)
+                let image = try await source.resolve(digest, platform: .host, in: provider, scope: .root)
+                #expect(image.config == base.config)
                 let chain = try await source.fetch(digest, platform: .host, in: provider)
                 #expect(chain.id == pulled.id)
                 // Garbage collection may evict the blobs and keep the layers.
@@ -197,6 +198,19 @@ import Testing
                 try other.content.delete(blob.digest)
                 await source.restoreBlobs(of: chain, from: provider) { _ in }
                 #expect(other.content.contains(blob.digest))
+                // A layout without layers gives access only in a scope whose client has sent them before.
+                let partial = MemoryContentStore()
+                for document in [base.config, base.manifest] { await partial.set(document) }
+                func verify(_ store: MemoryContentStore, in path: String) async throws {
+                    try await source.verifyLayers(
+                        digest, platform: .host, attributes: ImageAttributes(), in: SessionBlobs(store, name: "lib"),
+                        scope: try #require(CacheScope(path)), progress: { _ in })
+                }
+                try await verify(client, in: "a")
+                try await verify(partial, in: "a")
+                for path in ["a/pr-1", "b"] {
+                    await #expect(throws: (any Error).self) { try await verify(partial, in: path) }
+                }
             }
         }
     }

@@ -1,3 +1,4 @@
+internal import ClusterModel
 import Foundation
 import HTTP
 import ImageSource
@@ -23,7 +24,7 @@ import Testing
     private func stores(
         _ client: RegistryClient, _ reference: String, _ attributes: [String: String] = [:]
     ) throws -> (writer: any CacheWriter, reader: any CacheReader) {
-        let stores = CacheBackends(registry: client, session: nil)
+        let stores = CacheBackends(registry: client, session: nil, scope: .root)
         let all = attributes.merging(["ref": reference]) { $1 }
         let writer = try stores.writer(to: CacheTarget(exporting: CacheOption(type: "registry", attributes: all)))
         let reader = try stores.reader(
@@ -55,7 +56,7 @@ import Testing
             let (writer, reader) = try stores(client, "\(host)/cache:branch")
             let written = try #require(try await ExchangedCache().exchange(writer, reader)["cache.manifest"])
             let index = ImageIndex(manifests: [try JSONDecoder().decode(Descriptor.self, from: Data(written.utf8))])
-            try await client.repository(of: Reference(parsing: "\(host)/cache"), credentials: SessionCredentials(nil))
+            try await client.repository(of: Reference(parsing: "\(host)/cache"), credentials: AnonymousCredentials())
                 .putManifest([UInt8](JSONEncoder().encode(index)), mediaType: MediaType.ociIndex, as: "main")
             let found = try await stores(client, "\(host)/cache:main").reader.caches()
             #expect(found.map(\.config.records) == [ExchangedCache().config.records])
@@ -73,7 +74,7 @@ import Testing
     @Test func `each image of an index carries its own inline cache`() async throws {
         try await withRegistry { host, client in
             let reference = try Reference(parsing: "\(host)/image:latest")
-            let repository = client.repository(of: reference, credentials: SessionCredentials(nil))
+            let repository = client.repository(of: reference, credentials: AnonymousCredentials())
             let records =
                 #"[{"digest":"\#(Digest.of([1]))","layers":[{"layer":0,"createdAt":"2026-01-01T00:00:00Z"}]}]"#
             var manifests: [Descriptor] = []

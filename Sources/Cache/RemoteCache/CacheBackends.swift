@@ -1,5 +1,6 @@
+package import ClusterModel
 internal import HTTP
-internal import ImageSource
+package import ImageSource
 package import Interfaces
 internal import OCI
 package import Registry
@@ -11,8 +12,10 @@ package import Registry
 package struct CacheBackends: Sendable {
     private let registry: RegistryClient
     private let session: (any StepSession)?
+    private let scope: CacheScope
 
-    package init(registry: RegistryClient, session: (any StepSession)?) {
+    package init(registry: RegistryClient, session: (any StepSession)?, scope: CacheScope) {
+        self.scope = scope
         self.registry = registry
         self.session = session
     }
@@ -38,8 +41,17 @@ package struct CacheBackends: Sendable {
             }
         case .inline: throw CacheOptionError.unknownType("inline", isExport: false)
         case .github(let backend): return try GitHubCache(backend, limits: registry.limits)
-        case .bucket(let backend): return S3Cache(backend, limits: registry.limits)
+        case .bucket(let backend): return try bucket(backend)
         }
+    }
+
+    /// Returns the check that the blobs of a `--cache-from` must pass; nil in the root scope.
+    package func access(to reader: any CacheReader, of target: CacheTarget, loader: ImageLoader) -> BlobAccess? {
+        // Without verified TLS, any host can answer in the name of a repository.
+        guard case .registry(let reference, isInsecure: false) = target.backend else {
+            return BlobAccess(to: reader, repository: nil, in: scope, loader: loader)
+        }
+        return BlobAccess(to: reader, repository: reference, in: scope, loader: loader)
     }
 
     /// Opens the backend of a `--cache-to`.
@@ -52,12 +64,21 @@ package struct CacheBackends: Sendable {
         case .directory(let path, _): DirectoryCacheWriter(store: try directory(path), layout: target.layout)
         case .inline: nil
         case .github(let backend): try GitHubCache(backend, limits: registry.limits)
-        case .bucket(let backend): S3Cache(backend, limits: registry.limits)
+        case .bucket(let backend): try bucket(backend)
         }
     }
 
     private func repository(_ reference: Reference, _ isInsecure: Bool) -> Repository {
-        registry.repository(of: reference, credentials: SessionCredentials(session), isInsecure: isInsecure)
+        registry.repository(of: reference, credentials: SessionCredentials(session, scope: scope), isInsecure: isInsecure)
+    }
+
+    private func bucket(_ backend: S3Options) throws -> S3Cache {
+        guard backend.keys != nil || registry.allowsNodeCredentials(in: scope) else {
+            throw CacheOptionError.missing(
+                "the s3 cache has no credentials, and the scope \(scope) may not use the node's",
+                remedy: "add access_key_id and secret_access_key, or set node-credentials = true for the scope")
+        }
+        return S3Cache(backend, limits: registry.limits)
     }
 
     private func directory(_ path: String) throws -> any SessionContentStore {

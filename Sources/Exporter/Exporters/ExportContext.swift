@@ -3,7 +3,9 @@ package import Interfaces
 
 /// The services of the node that runs an export.
 package protocol ExportHost: Sendable {
-    func imageWriter(for session: (any StepSession)?, progress: @escaping OperationContext.Progress) -> ImageWriter
+    func imageWriter(
+        for session: (any StepSession)?, in scope: CacheScope, progress: @escaping OperationContext.Progress
+    ) -> ImageWriter
     func filesystemWriter(progress: @escaping OperationContext.Progress) -> FilesystemWriter
 
     /// Runs repeatable work that packs or pushes layers: frees disk space for it, and retries after corrupt blobs.
@@ -20,18 +22,23 @@ package struct ExportContext: Sendable {
     let host: any ExportHost
     /// Nil if the build has no client session.
     let session: (any StepSession)?
+    let scope: CacheScope
     /// The position among the build's exporters, by which the client finds the destination.
     let index: Int
     let progress: OperationContext.Progress
 
     package init(
-        host: any ExportHost, session: (any StepSession)?, index: Int, progress: @escaping OperationContext.Progress
+        host: any ExportHost, session: (any StepSession)?, scope: CacheScope, index: Int,
+        progress: @escaping OperationContext.Progress
     ) {
         self.host = host
         self.session = session
+        self.scope = scope
         self.index = index
         self.progress = progress
     }
+
+    func imageWriter() -> ImageWriter { host.imageWriter(for: session, in: scope, progress: progress) }
 
     /// The session that receives files and directories.
     func client() throws(BuildError) -> any ClientSession {

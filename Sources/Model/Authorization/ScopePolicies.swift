@@ -4,6 +4,8 @@ package import ClusterModel
 package struct ScopePolicy: Sendable, Hashable {
     /// Whether descendants may read what the scope's steps made with a secret or an SSH agent.
     package var sharesSecretResults = false
+    /// Whether the scope's builds may use the node's AWS credentials and registry client certificates.
+    package var usesNodeCredentials = false
 
     package init() {}
 }
@@ -36,6 +38,11 @@ package struct ScopePolicies: Sendable, Hashable {
     /// Returns the tables that match exactly this scope, ordered by their patterns.
     package func matching(_ scope: CacheScope) -> [ScopePolicy] {
         tables.filter { $0.key.matches(scope) }.sorted { $0.key.description < $1.key.description }.map(\.value)
+    }
+
+    /// Whether the builds of a scope may use the node's own credentials; descendants do not inherit the permission.
+    package func allowsNodeCredentials(in scope: CacheScope) -> Bool {
+        scope.isRoot || matching(scope).contains(where: \.usesNodeCredentials)
     }
 
     /// Returns the tables that match a scope or one of its ancestors, each with the scope that it matches, root first.

@@ -1,3 +1,4 @@
+internal import Authorization
 internal import CacheMap
 internal import CacheRecords
 internal import Cluster
@@ -73,8 +74,9 @@ package final class Node: Sendable {
         limits.egress = EgressPolicy(
             allowsMetadata: settings.worker.allowsCloudMetadata,
             ownPorts: Self.ownPorts(settings, boundPort: peers.boundPort))
-        registry = RegistryClient(
-            configuration: RegistryConfiguration(hosts: settings.registries, limits: limits), logger: logger)
+        var registries = RegistryConfiguration(hosts: settings.registries, limits: limits)
+        registries.allowsNodeCredentials = { [scopes = settings.scopes] in scopes.allowsNodeCredentials(in: $0) }
+        registry = RegistryClient(configuration: registries, logger: logger)
         steps = try Self.stepExecutor(settings, root.stores, logger)
         executing = try ExecutionParts(
             slotCount: settings.worker.slots, spareSlots: settings.worker.spareSlots,

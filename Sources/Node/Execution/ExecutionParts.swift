@@ -74,8 +74,8 @@ package struct ExecutionParts: Sendable {
             content: blobs, snapshots: snapshots, index: try LayerBlobIndex(directory: stores.root + "/layer-blobs"))
         let resolutions = ResolutionCache()
         sharing = ImageShare(
-            content: blobs, registry: registry, resolutions: resolutions, dialer: cluster, counters: counters,
-            reputation: fetcher.reputation, hasClusterKey: hasClusterKey, logger: logger)
+            content: blobs, registry: registry, resolutions: resolutions, proofs: loader.index.proofs,
+            dialer: cluster, counters: counters, reputation: fetcher.reputation, hasClusterKey: hasClusterKey, logger: logger)
         images = RegistryImageSource(registry: registry, loader: loader, resolutions: resolutions, sharing: sharing)
         repositories = try GitSource(
             snapshots: snapshots, directory: stores.root + "/git", limits: registry.limits,

@@ -22,10 +22,13 @@ package final class LayerBlobIndex: Sendable {
     }
 
     private let directory: String
+    /// The verified sources and diff IDs of blobs.
+    package let proofs: BlobProofs
 
     /// Opens the index in `directory`, which is created if necessary.
     package init(directory: String) throws {
         self.directory = directory
+        proofs = BlobProofs(path: directory + "/proofs")
         for kind in ["imported", "packed"] {
             try FileManager.default.createDirectory(
                 atPath: directory + "/" + kind, withIntermediateDirectories: true)

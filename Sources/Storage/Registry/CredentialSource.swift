@@ -1,3 +1,4 @@
+package import ClusterModel
 package import Interfaces
 package import OCI
 internal import Synchronization
@@ -10,10 +11,13 @@ package protocol CredentialSource: Sendable {
     func token(for request: RegistryTokenRequest) async throws -> RegistryToken?
     /// The client session that owns the credentials; registry responses are cached until it ends.
     var session: (any AnyObject & Sendable)? { get }
+    /// The scope of the build, which decides whether the node adds its own credentials.
+    var scope: CacheScope { get }
 }
 
 extension CredentialSource {
     package var session: (any AnyObject & Sendable)? { nil }
+    package var scope: CacheScope { .root }
 
     /// Provides no tokens.
     package func token(for request: RegistryTokenRequest) async throws -> RegistryToken? { nil }
@@ -67,6 +71,7 @@ package final class RecordingCredentials: CredentialSource {
     package init(_ base: any CredentialSource) { self.base = base }
 
     package var session: (any AnyObject & Sendable)? { base.session }
+    package var scope: CacheScope { base.scope }
 
     /// The hashes of all credentials that were returned; empty after anonymous access.
     package var credentialHashes: Set<CredentialsHash> { used.withLock(\.self) }

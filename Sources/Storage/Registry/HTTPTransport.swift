@@ -9,8 +9,12 @@ final class HTTPTransport: Sendable {
     let waiting: HTTPRequest.Notice?
     /// By host: the index of the variant that last got a response.
     private let preferredVariants = Mutex<[String: Int]>([:])
+    /// Whether the node's client certificates may be presented.
+    let mayUseKeyPairs: Bool
+    let hasUsedKeyPair = Atomic(false)
 
-    init(client: HTTPClient, waiting: HTTPRequest.Notice?) {
+    init(client: HTTPClient, waiting: HTTPRequest.Notice?, mayUseKeyPairs: Bool) {
+        self.mayUseKeyPairs = mayUseKeyPairs
         self.client = client
         self.waiting = waiting
     }
@@ -22,6 +26,10 @@ final class HTTPTransport: Sendable {
         var request = request
         request.set("User-Agent", "peerbuild")
         request.waiting = waiting
+        var endpoint = endpoint
+        endpoint.settings = endpoint.settings.includingDirectories
+        let withholdsKeyPairs = !mayUseKeyPairs && !endpoint.settings.keyPairs.isEmpty
+        if withholdsKeyPairs { endpoint.settings.keyPairs = [] }
         let variants = try Self.variants(of: request, for: endpoint, subject: subject)
         let preferred = preferredVariants.withLock { $0[host] }
         var failures: [HTTPError] = []
@@ -34,13 +42,17 @@ final class HTTPTransport: Sendable {
                 // A TLS port answers plain HTTP with 400.
                 if isFallback, response.status == 400, !failures.isEmpty { break }
                 if variants.count > 1 { preferredVariants.withLock { $0[host] = index } }
+                if variants[index].trust.certificate != nil { hasUsedKeyPair.store(true, ordering: .relaxed) }
                 return response
             } catch let failure as HTTPError {
                 failures.append(failure)
                 if failure.kind == .timedOut || failure.kind == .request { break }
             }
         }
-        throw Self.mapped(failures.first { $0.retryReason != nil } ?? failures[0], subject: subject, host: host)
+        let failure = Self.mapped(failures.first { $0.retryReason != nil } ?? failures[0], subject: subject, host: host)
+        guard withholdsKeyPairs, var error = failure as? RegistryError else { throw failure }
+        error.detail += " (the node's client certificate is used only for scopes with node-credentials = true)"
+        throw error
     }
 
     /// `error` as an error of a registry; cancellation stays what it is.
@@ -65,7 +77,7 @@ final class HTTPTransport: Sendable {
         of request: HTTPRequest, for endpoint: RegistryEndpoint, subject: String
     ) throws -> [HTTPRequest] {
         guard !request.url.hasPrefix("http://") else { return [request] }
-        let settings = endpoint.settings.includingDirectories
+        let settings = endpoint.settings
         var secure = request
         secure.trust.isInsecure = settings.insecure
         for path in settings.ca {

@@ -1,3 +1,4 @@
+package import ClusterModel
 package import HTTP
 package import Logging
 package import OCI
@@ -19,6 +20,9 @@ package final class RegistryClient: Sendable {
     /// The node's timeouts and retries, which remote caches and downloads share.
     package var limits: HTTPLimits { configuration.limits }
 
+    /// Whether the builds of a scope may use the node's own credentials for registries and remote caches.
+    package func allowsNodeCredentials(in scope: CacheScope) -> Bool { configuration.allowsNodeCredentials(scope) }
+
     /// Opens the repository of `reference` with a client's credentials.
     ///
     /// Tokens are stored only in the returned object. `isInsecure` allows HTTP and unverified TLS (the exporter
@@ -27,7 +31,8 @@ package final class RegistryClient: Sendable {
         of reference: Reference, credentials: any CredentialSource, isInsecure: Bool = false,
         waiting: (@Sendable (_ text: String, _ isOver: Bool) -> Void)? = nil
     ) -> Repository {
-        let transport = HTTPTransport(client: client, waiting: waiting)
+        let transport = HTTPTransport(
+            client: client, waiting: waiting, mayUseKeyPairs: allowsNodeCredentials(in: credentials.scope))
         var configuration = configuration
         if isInsecure {
             configuration.hosts[reference.host, default: RegistryHostConfiguration()].insecure = true

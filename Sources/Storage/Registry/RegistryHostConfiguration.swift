@@ -1,3 +1,4 @@
+package import ClusterModel
 package import HTTP
 
 /// The configuration of one registry host (`[registry."HOST"]` in buildkitd.toml).
@@ -45,6 +46,8 @@ package struct RegistryConfiguration: Sendable {
     package var hosts: [String: RegistryHostConfiguration]
     /// Timeouts and retries.
     package var limits: HTTPLimits
+    /// Whether the builds of a scope may use the node's own credentials, such as the client certificates in `hosts`.
+    package var allowsNodeCredentials: @Sendable (CacheScope) -> Bool = { $0.isRoot }
 
     package init(hosts: [String: RegistryHostConfiguration] = [:], limits: HTTPLimits = HTTPLimits()) {
         self.hosts = hosts

@@ -118,6 +118,11 @@ package final class Repository: Sendable {
     /// The hosts to pull from: mirrors, then the registry itself.
     package var hosts: [String] { pullEndpoints.map(\.host) }
 
+    /// Whether requests may present the node's client certificates.
+    package var mayUseNodeCredentials: Bool { transport.mayUseKeyPairs }
+    /// Whether a request has done so.
+    package var hasUsedNodeCredentials: Bool { transport.hasUsedKeyPair.load(ordering: .relaxed) }
+
     // MARK: Requests
 
     /// The accepted manifest media types, in order of preference.

@@ -169,6 +169,7 @@ private struct Bench: Sendable {
             let dialer = BreakingDialer(cluster.nodes[0].cluster)
             let share = ImageShare(
                 content: cluster.nodes[0].parts.blobs, registry: registry, resolutions: ResolutionCache(),
+                proofs: cluster.nodes[0].executing.loader.index.proofs,
                 dialer: dialer, counters: RuntimeCounters(), reputation: PeerReputation(), hasClusterKey: false,
                 logger: logger)
             try await body(

@@ -56,7 +56,8 @@ struct KeylessClusterTests {
         defer { registry.shutdown() }
         let dialer = CredentialsProbingDialer()
         let share = ImageShare(
-            content: try ContentStore(root: root), registry: registry, resolutions: ResolutionCache(), dialer: dialer,
+            content: try ContentStore(root: root), registry: registry, resolutions: ResolutionCache(),
+            proofs: BlobProofs(path: root + "/proofs"), dialer: dialer,
             counters: RuntimeCounters(), reputation: PeerReputation(), hasClusterKey: hasKey, logger: logger)
         let registryCredentials = RegistryCredentials(username: "ann", secret: "word")
         let reference = try Reference(parsing: "registry.test/team/base:1")

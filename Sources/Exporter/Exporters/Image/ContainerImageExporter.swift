@@ -27,7 +27,7 @@ struct ContainerImageExporter: Exporter {
 
     func export(_ input: ExportInput, in context: ExportContext) async throws -> [String: String] {
         try await context.host.packing(input.chains, context.progress) {
-            try await context.host.imageWriter(for: context.session, progress: context.progress).exportImage(input)
+            try await context.imageWriter().exportImage(input)
         }
     }
 }

@@ -20,7 +20,7 @@ struct OCIExporter: Exporter {
     }
 
     func export(_ input: ExportInput, in context: ExportContext) async throws -> [String: String] {
-        let writer = context.host.imageWriter(for: context.session, progress: context.progress)
+        let writer = context.imageWriter()
         let image = try await context.host.packing(input.chains, context.progress) {
             let image = try await writer.assemble(input, kind: type)
             try await writer.requireAll(image)

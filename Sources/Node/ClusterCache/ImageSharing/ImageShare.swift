@@ -20,6 +20,8 @@ package final class ImageShare: ImageSharing {
     static let ownerIdleTimeout = Duration.seconds(30)
     /// The timeout for asking whether a node has a blob, to which it responds at once.
     private static let holderTimeout = Duration.seconds(5)
+    /// The timeout for asking a node for proofs; without its reply, a blob may be downloaded again.
+    private static let proofsTimeout = Duration.seconds(2)
     private static let keepaliveInterval = Duration.seconds(3)
     /// The maximum time that a peer waits for a node which is itself waiting for the blob's owner.
     ///
@@ -33,6 +35,7 @@ package final class ImageShare: ImageSharing {
     private let content: ContentStore
     private let registry: RegistryClient
     private let resolutions: ResolutionCache
+    private let proofs: BlobProofs
     private let dialer: any PeerDialer
     let counters: RuntimeCounters
     /// The nodes that have sent corrupt blobs or layers.
@@ -48,12 +51,13 @@ package final class ImageShare: ImageSharing {
     private let transfers = Mutex<[Digest: InFlightBlob]>([:])
 
     package init(
-        content: ContentStore, registry: RegistryClient, resolutions: ResolutionCache, dialer: any PeerDialer,
-        counters: RuntimeCounters, reputation: PeerReputation, hasClusterKey: Bool, logger: Logger
+        content: ContentStore, registry: RegistryClient, resolutions: ResolutionCache, proofs: BlobProofs,
+        dialer: any PeerDialer, counters: RuntimeCounters, reputation: PeerReputation, hasClusterKey: Bool, logger: Logger
     ) {
         self.content = content
         self.registry = registry
         self.resolutions = resolutions
+        self.proofs = proofs
         self.dialer = dialer
         self.counters = counters
         self.reputation = reputation
@@ -100,14 +104,15 @@ package final class ImageShare: ImageSharing {
     private var isBusy: Bool { transfers.withLock { $0.count >= Self.inFlightMax } }
 
     package func resolutionFromPeers(
-        of reference: Reference, to credentialsHashes: Set<CredentialsHash>
+        of reference: Reference, to reader: ResolutionCache.Client
     ) async -> CachedResolution? {
         // A credentials hash allows guessing passwords offline.
-        let hashes = hasClusterKey ? credentialsHashes.map(\.digest).sorted() : []
+        let hashes = hasClusterKey ? reader.credentialHashes.map(\.digest).sorted() : []
         var query = Peerbuild_Peer_V1_ImageMessage.Resolve()
-        query.reference = reference.description
+        (query.reference, query.scope) = (reference.description, reader.scope.path)
         query.credentialsHashes = hashes.prefix(ShareMessage.credentialsHashesMax).map { Data($0.bytes) }
-        for member in dialer.livePeers {
+        // A node that does not know scopes would also reveal what it resolved with its own certificate.
+        for member in dialer.livePeers where reader.scope.isRoot || member.metadata.capabilities.contains(.scopes) {
             let response = try? await dialer.withStream(.image, to: member.id) { stream in
                 try await stream.send(ShareMessage.resolve(query).proto)
                 return try await next(on: stream, within: Self.holderTimeout)
@@ -117,6 +122,29 @@ package final class ImageShare: ImageSharing {
                 descriptor: blob, age: .seconds(Int64(found.ageSeconds)), node: "node " + member.metadata.name)
         }
         return nil
+    }
+
+    package func fetchProofs(_ wanted: [BlobProof]) async {
+        let wanted = wanted.prefix(ShareMessage.proofsMax)
+        let query = ShareMessage.proofs(.with { $0.digests = wanted.map { Data($0.digest.bytes) } })
+        await withTaskGroup(of: ShareMessage?.self) { group in
+            for member in dialer.livePeers where member.metadata.capabilities.contains(.scopes) {
+                group.addTask {
+                    try? await withTimeout(Self.proofsTimeout) {
+                        try await self.dialer.withStream(.image, to: member.id) { stream in
+                            try await stream.send(query.proto)
+                            return try ShareMessage(decoding: await stream.receive())
+                        }
+                    }
+                }
+            }
+            for await reply in group {
+                guard case .proofs(let found) = reply else { continue }
+                let digests = Set(found.digests)
+                for proof in wanted where digests.contains(Data(proof.digest.bytes)) { proofs.insert(proof) }
+                if wanted.allSatisfy(proofs.contains) { group.cancelAll() }
+            }
+        }
     }
 
     // MARK: Pulling
@@ -252,6 +280,8 @@ package final class ImageShare: ImageSharing {
         } else {
             try await source.provider.read(blob) { try append($0) }
         }
+        // A repository verifies the digest of what it alone has sent, which includes the skipped bytes.
+        proofs.insert(.supplied(blob.digest, by: source.reference.name))
     }
 
     private static func isManifest(_ type: String) -> Bool {
@@ -271,6 +301,7 @@ package final class ImageShare: ImageSharing {
             var fetch = Peerbuild_Peer_V1_ImageMessage.Fetch()
             (fetch.pull, fetch.blob) = (isOwner, Peerbuild_Peer_V1_Blob(blob))
             (fetch.offset, fetch.repository) = (UInt64(transfer.written), source.reference.name)
+            fetch.scope = source.credentials.scope.path
             try await stream.send(ShareMessage.fetch(fetch).proto)
             var requests = 0
             while true {
@@ -318,12 +349,15 @@ package final class ImageShare: ImageSharing {
 
     // MARK: Serving peers
 
-    /// Serves one request for a blob or for a recent resolution of a reference.
+    /// Serves one request for a blob, for a recent resolution of a reference, or for proofs.
     package func serve(_ stream: any PeerStream) async throws {
         guard let first = try await stream.receive() else { return }
         switch try ShareMessage(decoding: first) {
         case .fetch(let fetch): try await serve(fetch, stream)
         case .resolve(let query): try await resolve(query, stream)
+        case .proofs(var query):
+            query.digests = try query.digests.filter { proofs.contains(BlobProof(digest: try PeerMessage.digest($0))) }
+            try await stream.send(ShareMessage.proofs(query).proto)
         default: throw PeerCallError.malformed("an unexpected message")
         }
         await stream.finish()
@@ -343,11 +377,11 @@ package final class ImageShare: ImageSharing {
         }
         guard fetch.pull else { return try await refuse("it does not have the blob", stream) }
         guard !isBusy else { return try await refuse("it is busy", stream) }
+        let reference = try Reference(parsing: "\(fetch.repository)@\(blob.digest)")
+        let credentials = RequesterCredentials(stream: stream, scope: try PeerMessage.scope(fetch.scope))
         let plan = plan(for: blob.digest, skipsOwners: true)
         let (transfer, isLeader) = try begin(blob, plan)
         guard isLeader else { return try await serve(fetch, stream) }
-        let reference = try Reference(parsing: "\(fetch.repository)@\(blob.digest)")
-        let credentials = RequesterCredentials(stream: stream)
         let source = SharedSource(
             reference: reference,
             provider: RegistryBlobs(registry.repository(of: reference, credentials: credentials)),
@@ -416,7 +450,10 @@ package final class ImageShare: ImageSharing {
     /// Sends a recent resolution of a reference that was public or used the requester's credentials.
     private func resolve(_ query: Peerbuild_Peer_V1_ImageMessage.Resolve, _ stream: any PeerStream) async throws {
         let hashes = try query.credentialsHashes.map { CredentialsHash(digest: try PeerMessage.digest($0)) }
-        guard let recent = await resolutions.recent(try Reference(parsing: query.reference), to: Set(hashes)) else {
+        let scope = try PeerMessage.scope(query.scope)
+        let reader = ResolutionCache.Client(
+            credentialHashes: Set(hashes), scope: scope, hasNodeCredentials: registry.allowsNodeCredentials(in: scope))
+        guard let recent = await resolutions.recent(try Reference(parsing: query.reference), to: reader) else {
             return try await refuse("it has not resolved the reference for these credentials", stream)
         }
         var reply = Peerbuild_Peer_V1_ImageMessage()
@@ -429,6 +466,7 @@ package final class ImageShare: ImageSharing {
 /// The credentials of the requesting peer's build, which are requested from that peer when the registry needs them.
 private struct RequesterCredentials: CredentialSource {
     let stream: any PeerStream
+    let scope: CacheScope
 
     func credentials(forHost host: String) async throws -> RegistryCredentials? {
         switch try await reply(to: .credentialsHost(host)) {

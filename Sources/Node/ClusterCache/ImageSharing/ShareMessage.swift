@@ -5,7 +5,7 @@ internal import SwiftProtobuf
 
 /// A message of the `image` peer service; `peer.proto` describes the cases.
 ///
-/// A call starts with `fetch` or `resolve`.
+/// A call starts with `fetch`, `resolve` or `proofs`.
 typealias ShareMessage = Peerbuild_Peer_V1_ImageMessage.OneOf_Kind
 
 extension ShareMessage {
@@ -13,6 +13,8 @@ extension ShareMessage {
     static let payloadBytesMax = 512 << 10
     /// The maximum number of credentials for one reference: those of a registry and its mirrors.
     static let credentialsHashesMax = 64
+    /// The maximum number of proofs in a message: two for each layer of the largest image.
+    static let proofsMax = 2048
 
     var proto: Peerbuild_Peer_V1_ImageMessage { .with { $0.kind = self } }
 
@@ -28,6 +30,7 @@ extension ShareMessage {
         case .resolve(let query):
             guard query.credentialsHashes.count <= Self.credentialsHashesMax else { throw invalid }
             text = query.reference
+        case .proofs(let proofs): guard proofs.digests.count <= Self.proofsMax else { throw invalid }
         default: break
         }
         _ = try PeerMessage.text(text, bytesMax: Self.shortTextBytesMax)

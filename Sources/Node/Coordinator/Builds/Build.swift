@@ -70,7 +70,9 @@ final class Build: BuildHandle {
     // MARK: Remote caches
 
     var imports: [RemoteCacheImports] { caches.withLock(\.imports) }
-    var cacheBackends: CacheBackends { CacheBackends(registry: node.exports.runner.registry, session: request.session) }
+    var cacheBackends: CacheBackends {
+        CacheBackends(registry: node.exports.runner.registry, session: request.session, scope: request.identity.scope)
+    }
 
     /// Starts importing the caches that are new to the build; nil if there are none.
     ///

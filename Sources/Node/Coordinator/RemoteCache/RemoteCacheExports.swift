@@ -191,13 +191,14 @@ extension RemoteCacheExports {
         _ entries: inout [Entry], without own: Set<Digest>, to writer: any CacheWriter,
         _ progress: @escaping OperationContext.Progress
     ) async throws -> [Descriptor] {
-        let exporter = node.exports.runner.imageWriter(for: build.request.session, progress: progress)
+        let exporter = node.exports.runner.imageWriter(
+            for: build.request.session, in: build.request.identity.scope, progress: progress)
         var seen = own
-        var pieces: [(blob: Descriptor, reader: any CacheReader)] = []
+        var pieces: [(blob: Descriptor, cache: RemoteCacheImports.Cache)] = []
         for result in entries.flatMap(\.imported.values) {
             for var layer in result.blobs where seen.insert(layer.digest).inserted {
                 layer.annotations = (layer.annotations ?? [:]).merging(result.cache.reader.layerAnnotations) { $1 }
-                pieces.append((layer, result.cache.reader))
+                pieces.append((layer, result.cache))
             }
         }
         let unread = try await pieces.concurrentMap(limit: Self.forwardsMax) { piece -> Digest? in
@@ -206,7 +207,10 @@ extension RemoteCacheExports {
             defer { progress(.done(id)) }
             do {
                 try await writer.write(piece.blob) {
-                    do { return try await exporter.source(of: piece.blob, from: piece.reader) } catch { throw Lost() }
+                    do {
+                        try await piece.cache.access?.require(blob: piece.blob, progress: progress)
+                        return try await exporter.source(of: piece.blob, from: piece.cache.reader)
+                    } catch { throw Lost() }
                 }
                 return nil
             } catch is Lost {

@@ -18,13 +18,16 @@ actor RemoteCacheImports {
         /// The backend's name.
         let backend: String
         let reader: any CacheReader
+        /// Nil in the root scope.
+        let access: BlobAccess?
         let found: ImportedCache
         /// The creation time of each snapshot's top layer, by the snapshot's name.
         let times: [Digest: Int64]
 
-        init(backend: String, reader: any CacheReader, found: ImportedCache) {
+        init(backend: String, reader: any CacheReader, access: BlobAccess?, found: ImportedCache) {
             self.backend = backend
             self.reader = reader
+            self.access = access
             self.found = found
             var times: [Digest: Int64] = [:]
             for record in found.config.records.indices {
@@ -108,11 +111,13 @@ actor RemoteCacheImports {
     ///
     /// A failure is shown as an error, and the build continues without that backend.
     func read() async {
-        let found = await options.concurrentMap { [progress, backends] option -> [Cache] in
+        let found = await options.concurrentMap { [progress, backends, loader] option -> [Cache] in
             let name = option.attributes["ref"] ?? option.attributes["src"] ?? option.type
             let found = try? await progress.around("importing cache manifest from \(name)") { _ in
-                let reader = try backends.reader(of: CacheTarget(importing: option))
-                return try await reader.caches().map { Cache(backend: name, reader: reader, found: $0) }
+                let target = try CacheTarget(importing: option)
+                let reader = try backends.reader(of: target)
+                let access = backends.access(to: reader, of: target, loader: loader)
+                return try await reader.caches().map { Cache(backend: name, reader: reader, access: access, found: $0) }
             }
             return found ?? []
         }
@@ -314,6 +319,7 @@ actor RemoteCacheImports {
             for (output, offer) in outputs.sorted(by: { $0.key < $1.key }) {
                 backend = offer.cache.backend
                 for blob in loader.missing(offer.layers) { bytes &+= blob.size }
+                try await offer.cache.access?.require(layers: offer.layers, progress: show)
                 var chain = try await loader.layers(offer.layers, from: offer.cache.reader, progress: show)
                 for index in chain.layers.indices { chain.layers[index].created = offer.times[index] }
                 chains[output] = chain

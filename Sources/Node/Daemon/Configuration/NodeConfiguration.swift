@@ -460,6 +460,9 @@ package struct NodeConfiguration: Sendable {
     /// The keys of a `[scope."PATTERN"]` table.
     package static let scopeSettings: [Setting<ScopePolicy>] = [
         Setting(
+            \.usesNodeCredentials, .boolean, .file, key: "node-credentials",
+            help: "Let builds use the node's AWS credentials and registry client certificates; not inherited"),
+        Setting(
             \.sharesSecretResults, .boolean, .file, key: "share-secret-results",
             help: "Let child scopes read the results and cache mounts of steps that used a secret or an SSH agent")
     ]

@@ -41,7 +41,8 @@ package struct WorkerStepRunner: StepRunner {
     package func refreshCapabilities(for constraints: PlacementConstraints) { capabilities.refresh(for: constraints) }
 
     package func hasCredentials(for image: Reference, session: (any StepSession)?) async -> Bool {
-        (try? await images.hasCredentials(for: image, credentials: SessionCredentials(session))) ?? true
+        // The scope is irrelevant, because no request is sent.
+        (try? await images.hasCredentials(for: image, credentials: SessionCredentials(session, scope: .root))) ?? true
     }
 
     package func warmUp() { steps.warmUp() }
@@ -187,7 +188,8 @@ package struct WorkerStepRunner: StepRunner {
             operation.hasPlatform && !operation.platform.architecture.isEmpty ? Platform(operation.platform) : .host
         return try await images.fetch(
             try Reference(parsing: String(source.identifier.dropFirst(prefix.count))), platform: platform,
-            attributes: try ImageAttributes(attributes: source.attrs), credentials: SessionCredentials(context.session),
+            attributes: try ImageAttributes(attributes: source.attrs),
+            credentials: SessionCredentials(context.session, scope: context.build?.scope ?? .root),
             isAuthorized: true, progress: context.progress)
     }
 }

@@ -42,16 +42,17 @@ package struct ExportRunner: ExportHost {
         let held = LayerPins(fetcher.snapshots)
         defer { held.release() }
         for item in request.input.items { try await fetcher.hold(item.chain, from: item.holders, in: held) }
-        let context = ExportContext(host: self, session: request.session, index: request.index, progress: progress)
+        let context = ExportContext(
+            host: self, session: request.session, scope: request.build.scope, index: request.index, progress: progress)
         return try await request.exporter.export(request.input, in: context)
     }
 
     /// Creates a writer that fetches missing blobs from peers, or from registries with the session's credentials.
     package func imageWriter(
-        for session: (any StepSession)?, progress: @escaping OperationContext.Progress
+        for session: (any StepSession)?, in scope: CacheScope, progress: @escaping OperationContext.Progress
     ) -> ImageWriter {
         ImageWriter(
-            loader: loader, registry: registry, credentials: SessionCredentials(session),
+            loader: loader, registry: registry, credentials: SessionCredentials(session, scope: scope),
             blobFetcher: { [fetcher] in try await fetcher.fetchBlob($0) }, progress: progress)
     }
 

@@ -33,6 +33,18 @@ package struct ImageLoader: Sendable {
         var manifestDigest: Digest
         var manifest: ImageManifest
         var config: [UInt8]
+
+        /// Returns the lowest `limit` blobs, each with the diff id that the config claims for it.
+        func layers(limit: Int?, of name: String) throws -> [(Descriptor, Digest)] {
+            let document = ImageDocument(image: name, digest: manifest.config.digest, bytes: config)
+            let diffIDs = try document.decode(ImageConfig.self).rootfs.diffIDs
+            guard diffIDs.count == manifest.layers.count else {
+                throw ImageError.malformed(
+                    name, manifestDigest,
+                    "\(manifest.layers.count) layers, but \(diffIDs.count) diff ids in the config")
+            }
+            return Array(zip(manifest.layers, diffIDs).prefix(limit ?? diffIDs.count))
+        }
     }
 
     /// A descriptor for an index or manifest of which only the digest is known; the size is the upper bound.
@@ -41,9 +53,11 @@ package struct ImageLoader: Sendable {
     }
 
     /// Reads the manifest for `platform` and its config, from the content store or else from `provider`.
-    func load(_ root: Descriptor, for platform: Platform, from provider: any BlobProvider) async throws -> Loaded {
+    func load(
+        _ root: Descriptor, for platform: Platform, from provider: any BlobProvider, access: BlobAccess? = nil
+    ) async throws -> Loaded {
         func read(_ descriptor: Descriptor) async throws -> ImageDocument {
-            let bytes = try await document(descriptor, from: provider)
+            let bytes = try await document(descriptor, from: provider, access: access)
             return ImageDocument(image: provider.name, digest: descriptor.digest, bytes: bytes)
         }
         var current = try await read(root)
@@ -62,12 +76,13 @@ package struct ImageLoader: Sendable {
         guard manifest.layers.count <= Self.layersMax else {
             throw current.malformed("more than \(Self.layersMax) layers")
         }
-        let config = try await document(manifest.config, from: provider)
+        let config = try await document(manifest.config, from: provider, access: access)
         return Loaded(manifestDigest: current.digest, manifest: manifest, config: config)
     }
 
     /// Reads a document from the content store, fetching it from `provider` first if necessary.
-    func document(_ descriptor: Descriptor, from provider: any BlobProvider) async throws -> [UInt8] {
+    func document(_ descriptor: Descriptor, from provider: any BlobProvider, access: BlobAccess?) async throws -> [UInt8] {
+        try await access?.require(document: descriptor)
         if try await content.hasIntact(descriptor.digest) {
             return try content.read(descriptor.digest, maximum: Int64(Self.documentBytesMax))
         }
@@ -83,29 +98,19 @@ package struct ImageLoader: Sendable {
         of image: Loaded, limit: Int?, from provider: any BlobProvider, blobFetcher: BlobFetcher?,
         progress: @escaping OperationContext.Progress
     ) async throws -> LayerChain {
-        let config = ImageDocument(image: provider.name, digest: image.manifest.config.digest, bytes: image.config)
-        let diffIDs = try config.decode(ImageConfig.self).rootfs.diffIDs
-        guard diffIDs.count == image.manifest.layers.count else {
-            throw ImageError.malformed(
-                provider.name, image.manifestDigest,
-                "\(image.manifest.layers.count) layers, but \(diffIDs.count) diff ids in the config")
-        }
-        return try await layers(
-            Array(zip(image.manifest.layers, diffIDs).prefix(limit ?? diffIDs.count)), from: provider,
-            blobFetcher: blobFetcher, progress: progress)
+        try await layers(
+            image.layers(limit: limit, of: provider.name), from: provider, blobFetcher: blobFetcher, progress: progress)
     }
 
     /// Unpacks a list of blobs as a chain of layers, lowest first, reusing those that exist.
     ///
-    /// Each blob is paired with its diff id, which is verified.
+    /// Each blob is paired with its diff id, which is verified only if the layer is new. A scoped build must pass
+    /// `BlobAccess` first.
     package func layers(
         _ wanted: [(Descriptor, Digest)], from provider: any BlobProvider, blobFetcher: BlobFetcher? = nil,
         progress: @escaping OperationContext.Progress
     ) async throws -> LayerChain {
-        for (blob, _) in wanted where LayerCompression.algorithm(ofMediaType: blob.mediaType) == nil {
-            throw ImageError.malformed(
-                provider.name, blob.digest, "a layer of type \(blob.mediaType); only tar layers are supported")
-        }
+        try Self.checkTypes(of: wanted, in: provider.name)
         let chainIDs = Self.chainIDs(wanted.map(\.1))
         // Pin the existing layers until the chain is complete: garbage collection may run at any time.
         let found = chainIDs.map(pinned)
@@ -132,11 +137,19 @@ package struct ImageLoader: Sendable {
                 try snapshots.pin([layer.id])
                 held.append(layer.id)
                 try self.index.record(layer, forChainID: chainIDs[index])
+                self.index.proofs.insert(.diffID(diffID, of: blob.digest))
             }
             layer.blob = named(blob, by: provider)
             chain = chain.appending(layer)
         }
         return chain
+    }
+
+    static func checkTypes(of layers: [(Descriptor, Digest)], in image: String) throws {
+        for (blob, _) in layers where LayerCompression.algorithm(ofMediaType: blob.mediaType) == nil {
+            throw ImageError.malformed(
+                image, blob.digest, "a layer of type \(blob.mediaType); only tar layers are supported")
+        }
     }
 
     /// Returns the blobs that `layers` would have to fetch.

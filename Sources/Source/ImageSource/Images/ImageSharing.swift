@@ -1,4 +1,4 @@
-internal import ContentStore
+package import ContentStore
 package import Interfaces
 package import OCI
 package import Registry
@@ -11,10 +11,10 @@ package protocol ImageSharing: Sendable {
     func fetchBlob(_ blob: Descriptor, from source: SharedSource) async throws
     /// Returns a peer's recent resolution of the reference, for use while the registry is unavailable.
     ///
-    /// Only resolutions that were anonymous or used the same credentials qualify.
-    func resolutionFromPeers(
-        of reference: Reference, to credentialHashes: Set<CredentialsHash>
-    ) async -> CachedResolution?
+    /// Only resolutions that `reader` may use qualify.
+    func resolutionFromPeers(of reference: Reference, to reader: ResolutionCache.Client) async -> CachedResolution?
+    /// Copies those of the proofs that a peer has to this node.
+    func fetchProofs(_ wanted: [BlobProof]) async
 }
 
 /// The registry and credentials from which a blob is pulled if no peer has it.

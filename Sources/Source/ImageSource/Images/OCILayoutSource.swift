@@ -15,6 +15,16 @@ package final class OCILayoutSource: Sendable {
         guard Digest.of(bytes) == digest else { throw ImageError.missing(provider.name, digest) }
     }
 
+    /// Verifies that a client of `scope` has supplied all blobs of the image, and requests those that none has.
+    package func verifyLayers(
+        _ digest: Digest, platform: Platform, attributes: ImageAttributes, in provider: any BlobProvider,
+        scope: CacheScope, progress: @escaping OperationContext.Progress
+    ) async throws {
+        try await BlobAccess(to: provider, repository: nil, in: scope, loader: loader)?.require(
+            image: ImageLoader.root(digest), platform: platform, limit: attributes.layerLimit, from: provider,
+            progress: progress)
+    }
+
     /// Downloads a blob from the client even if it is cached, which proves that the client has it.
     package func receive(
         _ digest: Digest, from blobs: SessionBlobs, progress: @escaping OperationContext.Progress
@@ -24,11 +34,11 @@ package final class OCILayoutSource: Sendable {
 
     /// Returns the config of the image with this digest for `platform`.
     package func resolve(
-        _ digest: Digest, platform: Platform, in provider: any BlobProvider
+        _ digest: Digest, platform: Platform, in provider: any BlobProvider, scope: CacheScope
     ) async throws -> ResolvedImage {
-        ResolvedImage(
-            digest: digest,
-            config: try await loader.load(ImageLoader.root(digest), for: platform, from: provider).config)
+        let access = BlobAccess(to: provider, repository: nil, in: scope, loader: loader)
+        let image = try await loader.load(ImageLoader.root(digest), for: platform, from: provider, access: access)
+        return ResolvedImage(digest: digest, config: image.config)
     }
 
     /// Unpacks the image with this digest and returns its layers.

@@ -28,7 +28,7 @@ extension RegistryImageSource {
             }
             var (size, count) = (0, 0)
             func read(_ descriptor: Descriptor) async throws -> AttestationChain.Blob {
-                let bytes = try await loader.document(descriptor, from: access.provider)
+                let bytes = try await loader.document(descriptor, from: access.provider, access: access.blobs)
                 size += bytes.count
                 count += 1
                 guard size <= Self.chainBytesMax, count <= Self.chainDocumentsMax else {

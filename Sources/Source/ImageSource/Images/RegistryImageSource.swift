@@ -38,7 +38,7 @@ package final class RegistryImageSource: Sendable {
         return try await Self.wrappingErrors(reference) {
             let access = access(reference, credentials, progress)
             let (root, warning) = try await root(mode, access)
-            let loaded = try await loader.load(root, for: platform, from: access.provider)
+            let loaded = try await loader.load(root, for: platform, from: access.provider, access: access.blobs)
             return ResolvedImage(digest: root.digest, config: loaded.config, warning: warning)
         }
     }
@@ -51,6 +51,21 @@ package final class RegistryImageSource: Sendable {
         try await Self.wrappingErrors(reference) {
             try await root(mode, access(reference, credentials, progress)).0.digest
         }
+    }
+
+    /// Like `digest`, but also proves that the repository supplies the image's layers.
+    ///
+    /// Only then may a scoped build use cached results of the image.
+    package func authorizedDigest(
+        of reference: Reference, platform: Platform, attributes: ImageAttributes, credentials: any CredentialSource,
+        progress: @escaping OperationContext.Progress
+    ) async throws -> Digest {
+        let access = access(reference, credentials, progress)
+        let root = try await Self.wrappingErrors(reference) { try await self.root(.standard, access).0 }
+        try attributes.check(root.digest, of: reference.description)
+        try await access.blobs?.require(
+            image: root, platform: platform, limit: attributes.layerLimit, from: access.provider, progress: progress)
+        return root.digest
     }
 
     /// Whether there are credentials for the reference's registry or one of its mirrors.
@@ -111,6 +126,9 @@ package final class RegistryImageSource: Sendable {
         }
         if let warning { progress(.done("warning: " + warning)) }
         try attributes.check(root.digest, of: reference.description)
+        // Checked again, because a tag may have moved since the coordinator's check.
+        try await access.blobs?.require(
+            image: root, platform: platform, limit: attributes.layerLimit, from: access.provider, progress: progress)
         let loaded = try await loader.load(root, for: platform, from: access.provider)
         progress(.done(id))
         var fetcher = blobFetcher
@@ -130,6 +148,8 @@ package final class RegistryImageSource: Sendable {
         var provider: any BlobProvider
         var source: SharedSource
         var credentials: RecordingCredentials
+        /// Nil in the root scope.
+        var blobs: BlobAccess?
 
         var reference: Reference { repository.reference }
 
@@ -138,6 +158,13 @@ package final class RegistryImageSource: Sendable {
             let all = RecordingCredentials(credentials)
             for host in repository.hosts { _ = try await all.credentials(forHost: host) }
             return all.credentialHashes
+        }
+
+        /// Returns all that the build can present to the registry.
+        func client() async throws -> ResolutionCache.Client {
+            ResolutionCache.Client(
+                credentialHashes: try await credentialHashes(), scope: credentials.scope,
+                hasNodeCredentials: repository.mayUseNodeCredentials)
         }
     }
 
@@ -152,14 +179,17 @@ package final class RegistryImageSource: Sendable {
         let source = SharedSource(
             reference: reference, provider: blobs, credentials: credentials, progress: progress)
         let shared = sharing.map { SharedBlobs(source: source, sharing: $0, loader: loader) }
-        return Access(repository: repository, provider: shared ?? blobs, source: source, credentials: credentials)
+        var check = BlobAccess(to: blobs, repository: reference, in: credentials.scope, loader: loader)
+        check?.cluster = sharing.map { ($0, source) }
+        return Access(
+            repository: repository, provider: shared ?? blobs, source: source, credentials: credentials, blobs: check)
     }
 
     /// Resolves a reference to its root descriptor, with a warning if a stale resolution was used.
     func root(_ mode: ImageResolveMode, _ access: Access) async throws -> (Descriptor, warning: String?) {
         let (reference, session) = (access.reference, access.credentials.session)
         if let known = await resolutions.answer(to: session, reference) { return (known, nil) }
-        if mode == .local, let known = await resolutions.known(reference, to: try await access.credentialHashes()),
+        if mode == .local, let known = await resolutions.known(reference, to: try await access.client()),
             loader.content.contains(known.digest)
         {
             return (known, nil)
@@ -167,8 +197,10 @@ package final class RegistryImageSource: Sendable {
         do {
             let root = try await access.repository.resolve()
             try await receive(root.digest, access)
-            await resolutions.set(
-                reference, root, session: session, credentialHashes: access.credentials.credentialHashes)
+            let client = ResolutionCache.Client(
+                credentialHashes: access.credentials.credentialHashes, scope: access.credentials.scope,
+                hasNodeCredentials: access.repository.hasUsedNodeCredentials)
+            await resolutions.set(reference, root, session: session, client: client)
             return (root, nil)
         } catch let error as RegistryError where error.isTransient && mode != .pull {
             return try await recent(access, instead: error)
@@ -187,6 +219,7 @@ package final class RegistryImageSource: Sendable {
         guard host != Self.hub, await !resolutions.hasServed(host, manifest) else { return }
         let bytes = try await access.repository.manifest(manifest).bytes
         try loader.content.put(bytes, expected: manifest)
+        loader.index.proofs.insert(.supplied(manifest, by: access.reference.name))
         await resolutions.markServed(host, manifest)
     }
 
@@ -194,9 +227,9 @@ package final class RegistryImageSource: Sendable {
     /// there is none.
     private func recent(_ access: Access, instead error: RegistryError) async throws -> (Descriptor, warning: String?) {
         let reference = access.reference
-        let credentialHashes = try await access.credentialHashes()
-        var known = await resolutions.recent(reference, to: credentialHashes)
-        if known == nil { known = await sharing?.resolutionFromPeers(of: reference, to: credentialHashes) }
+        let client = try await access.client()
+        var known = await resolutions.recent(reference, to: client)
+        if known == nil { known = await sharing?.resolutionFromPeers(of: reference, to: client) }
         guard let known else { throw error }
         // A reference with a digest cannot be stale.
         guard reference.digest == nil else { return (known.descriptor, nil) }

@@ -1,3 +1,4 @@
+package import ClusterModel
 internal import Interfaces
 package import OCI
 package import Registry
@@ -5,18 +6,39 @@ package import Registry
 /// Caches resolved references for the rest of a session, and as a fallback while a registry is down.
 ///
 /// An entry is valid for the session that resolved it, and for clients with the same credentials. All other clients
-/// must query the registry before they may use a cached image.
+/// must query the registry before they may use a cached image. A tag's entry is valid only in the scope that resolved
+/// it and in its descendants.
 package actor ResolutionCache {
     /// The maximum number of references; beyond it, the oldest half is evicted.
     private static let countMax = 4096
-    /// The maximum number of credential sets per reference.
-    private static let credentialSetsMax = 16
+    /// The maximum number of clients per reference.
+    private static let clientsMax = 16
     /// The maximum age of a tag's resolution that may replace an unavailable registry.
     package static let staleTagMaxAge = Duration.seconds(24 * 3600)
 
+    /// What a client has presented to a registry, or can present.
+    package struct Client: Sendable, Hashable {
+        /// Empty for anonymous access.
+        package var credentialHashes: Set<CredentialsHash>
+        package var scope: CacheScope
+        /// Whether the node's own client certificates are included.
+        var hasNodeCredentials: Bool
+
+        package init(credentialHashes: Set<CredentialsHash>, scope: CacheScope, hasNodeCredentials: Bool) {
+            self.credentialHashes = credentialHashes
+            self.scope = scope
+            self.hasNodeCredentials = hasNodeCredentials
+        }
+
+        /// Whether this client may use what `other` has resolved.
+        func mayUseResolution(of other: Client) -> Bool {
+            other.credentialHashes.isSubset(of: credentialHashes) && other.scope.contains(scope)
+                && (hasNodeCredentials || !other.hasNodeCredentials)
+        }
+    }
+
     private struct Entry {
-        /// The credentials that were presented; empty for a public image.
-        var credentialHashes: Set<CredentialsHash>
+        var client: Client
         var descriptor: Descriptor
         var at: ContinuousClock.Instant
     }
@@ -39,37 +61,40 @@ package actor ResolutionCache {
         sessions[session, reference]
     }
 
-    /// Returns the latest resolution that needed no credentials other than these.
-    func known(_ reference: Reference, to credentialHashes: Set<CredentialsHash>) -> Descriptor? {
-        newest(reference, credentialHashes)?.descriptor
+    /// Returns the latest resolution that needed no credentials other than the reader's.
+    func known(_ reference: Reference, to reader: Client) -> Descriptor? {
+        newest(reference, reader)?.descriptor
     }
 
     /// Whether the reference has been resolved, but never anonymously.
-    func isPrivate(_ reference: Reference) -> Bool { entries[reference] != nil && newest(reference, []) == nil }
+    func isPrivate(_ reference: Reference) -> Bool {
+        entries[reference]?.allSatisfy { !$0.client.credentialHashes.isEmpty } ?? false
+    }
 
     /// Like `known`, but only if the resolution is recent enough to replace an unavailable registry.
-    package func recent(_ reference: Reference, to credentialHashes: Set<CredentialsHash>) -> CachedResolution? {
-        guard let known = newest(reference, credentialHashes) else { return nil }
+    package func recent(_ reference: Reference, to reader: Client) -> CachedResolution? {
+        guard let known = newest(reference, reader) else { return nil }
         let age = known.at.duration(to: .now)
         guard reference.digest != nil || age <= Self.staleTagMaxAge else { return nil }
         return CachedResolution(descriptor: known.descriptor, age: age, node: "this node")
     }
 
-    private func newest(_ reference: Reference, _ credentialHashes: Set<CredentialsHash>) -> Entry? {
-        entries[reference]?.last { $0.credentialHashes.isSubset(of: credentialHashes) }
+    private func newest(_ reference: Reference, _ reader: Client) -> Entry? {
+        entries[reference]?.last { reader.mayUseResolution(of: $0.client) }
     }
 
     /// Records a resolution under both its tag and its digest.
     func set(
-        _ reference: Reference, _ descriptor: Descriptor, session: (any AnyObject & Sendable)?,
-        credentialHashes: Set<CredentialsHash>
+        _ reference: Reference, _ descriptor: Descriptor, session: (any AnyObject & Sendable)?, client: Client
     ) {
         var pinned = reference
         pinned.digest = descriptor.digest
         var bare = pinned
         bare.tag = nil
-        let answer = Entry(credentialHashes: credentialHashes, descriptor: descriptor, at: .now)
         for name in Set([reference, pinned, bare]) {
+            var answer = Entry(client: client, descriptor: descriptor, at: .now)
+            // A digest resolves to the same image for everyone.
+            if name.digest != nil { answer.client.scope = .root }
             sessions[session, name] = descriptor
             record(answer, for: name)
         }
@@ -77,9 +102,12 @@ package actor ResolutionCache {
 
     private func record(_ answer: Entry, for reference: Reference) {
         if entries[reference] == nil { order.append(reference) }
-        var all = entries[reference, default: []].filter { $0.credentialHashes != answer.credentialHashes }
+        var all = entries[reference, default: []].filter { $0.client != answer.client }
         all.append(answer)
-        entries[reference] = all.suffix(Self.credentialSetsMax)
+        // The oldest of the deepest scopes is evicted, so that many children cannot displace their parent.
+        let depths = all.map(\.client.scope.components.count)
+        if all.count > Self.clientsMax, let index = depths.max().flatMap(depths.firstIndex) { all.remove(at: index) }
+        entries[reference] = all
         guard order.count > Self.countMax else { return }
         for old in order.prefix(Self.countMax / 2) { entries[old] = nil }
         order.removeFirst(Self.countMax / 2)

@@ -1,11 +1,16 @@
+package import ClusterModel
 package import Interfaces
 internal import Registry
 
 /// The registry credentials of a build's client; anonymous if the build has no session.
 package struct SessionCredentials: CredentialSource {
     private let services: (any StepSession)?
+    package let scope: CacheScope
 
-    package init(_ session: (any StepSession)?) { services = session }
+    package init(_ session: (any StepSession)?, scope: CacheScope) {
+        services = session
+        self.scope = scope
+    }
 
     package var session: (any AnyObject & Sendable)? { services }
 

@@ -30,6 +30,11 @@ package struct LayerArchives: Sendable {
         try await BlockingThread.runPooled { try importTar(tar, over: chain, diffID: diffID) }
     }
 
+    /// Computes the digest of an archive's uncompressed bytes, without unpacking it.
+    package static func diffID(of tar: any ByteSource) async throws -> Digest {
+        try await BlockingThread.runPooled { try ArchiveStream(tar, .hashed).digest() }
+    }
+
     private func importTar(
         _ tar: any ByteSource, over chain: LayerChain, diffID: Digest?
     ) throws -> LayerDescriptor {

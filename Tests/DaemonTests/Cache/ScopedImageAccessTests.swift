@@ -1,0 +1,180 @@
+import Authorization
+import ClusterModel
+import ContentStore
+import Foundation
+import HTTP
+import Interfaces
+import LLB
+import Logging
+import OCI
+import Registry
+import RegistryFixtures
+import SwiftProtobuf
+import Testing
+
+@testable import Coordinator
+@testable import Daemon
+@testable import Execution
+@testable import ImageSource
+@testable import RemoteCache
+
+/// A scoped build uses stored blobs and layers only if its own source has supplied them.
+@Suite(.serialized, .timeLimit(.minutes(3))) struct ScopedImageAccessTests {
+    private typealias Pushed = ImageShareTests
+
+    /// Builds a definition that is only an image.
+    private static func pull(_ name: String, in scope: String, at node: Node) async throws {
+        var identity = BuildIdentity(id: BuildID(UUID().uuidString))
+        identity.scope = try #require(CacheScope(scope))
+        let source = try Pb_Op.with { $0.source.identifier = "docker-image://" + name }.serializedData()
+        let target = try Pb_Op.with { $0.inputs = [.with { $0.digest = Digest.of(source).description }] }
+        let definition = try Pb_Definition.with { $0.def = [source, try target.serializedData()] }
+        let handle = try await node.builds.beginBuild(BuildRequest(identity, session: nil))
+        do {
+            try await handle.evaluate(try await handle.load(definition))
+        } catch {
+            await handle.abandon(reason: "test")
+            throw error
+        }
+        await handle.abandon(reason: "test")
+    }
+
+    private static func credentials(_ scope: String) throws -> SessionCredentials {
+        SessionCredentials(nil, scope: try #require(CacheScope(scope)))
+    }
+
+    /// Runs `body` with a registry that confirms every HEAD request, but serves only `manifest` and `blobs`.
+    private static func withHostileRegistry(
+        manifest: [UInt8], blobs: [[UInt8]], _ body: (_ image: String) async throws -> Void
+    ) async throws {
+        let server = try await LoopbackHTTPServer.start { request in
+            if request.target.contains("/manifests/") {
+                let digest = ("Docker-Content-Digest", Digest.of(manifest).description)
+                return .init(200, headers: [("Content-Type", MediaType.ociManifest), digest], body: manifest)
+            }
+            let blob = blobs.first { request.target.hasSuffix(Digest.of($0).hex) }
+            return blob.map { .init(200, body: $0) } ?? .init(request.method == "HEAD" ? 200 : 404)
+        }
+        do { try await body(server.host + "/mine:1") } catch { Issue.record(error) }
+        try await server.stop()
+    }
+
+    @Test func `two teams pull a public image from its registry once`() async throws {
+        let registry = try await DockerRegistry.start()
+        defer { registry.stop() }
+        let blobs = try await Pushed.push(to: registry, AnonymousCredentials())
+        let name = registry.host + "/team/base:1"
+        try await TestCluster.with(3) { cluster in
+            async let first: Void = Self.pull(name, in: "a", at: cluster.nodes[0])
+            async let second: Void = Self.pull(name, in: "b", at: cluster.nodes[1])
+            _ = try await (first, second)
+            try await Self.pull(name, in: "c/main/pr-1", at: cluster.nodes[2])
+            try await Pushed.expectOnce(blobs, at: registry)
+        }
+    }
+
+    @Test(arguments: ["a", ""])
+    func `a registry that only names another image's digests gets nothing`(owner: String) async throws {
+        let registry = try await DockerRegistry.start()
+        defer { registry.stop() }
+        _ = try await Pushed.push(to: registry, AnonymousCredentials())
+        let name = registry.host + "/team/base:1"
+        try await TestCluster.with(2) { cluster in
+            let node = cluster.nodes[0]
+            let images = node.parts.metadata.images
+            try await Self.pull(name, in: owner, at: node)
+            let image = try await images.resolve(
+                try Reference(parsing: name), platform: .host, credentials: try Self.credentials(owner))
+            let original = try node.parts.blobs.read(image.digest)
+            let manifest = try JSONDecoder().decode(ImageManifest.self, from: Data(original))
+            // With an empty archive in place of each layer, only the config's diff IDs name the private layers.
+            let empty = [UInt8](repeating: 0, count: 1024)
+            let own = Descriptor(mediaType: manifest.layers[0].mediaType, digest: Digest.of(empty), size: 1024)
+            let forged = ImageManifest(config: manifest.config, layers: manifest.layers.map { _ in own })
+            for (bytes, reason) in [(original, "not found"), ([UInt8](try JSONEncoder().encode(forged)), "diff id")] {
+                try await Self.withHostileRegistry(manifest: bytes, blobs: [image.config, empty]) { hostile in
+                    for node in cluster.nodes {
+                        let error = await #expect(throws: BuildError.self) {
+                            try await Self.pull(hostile, in: "b", at: node)
+                        }
+                        #expect(error?.message.contains(reason) == true)
+                    }
+                }
+            }
+            // A config is returned to the client as it is, so it could be any stored blob.
+            try await Self.withHostileRegistry(manifest: original, blobs: []) { hostile in
+                await #expect(throws: ImageError.self) {
+                    try await images.resolve(
+                        try Reference(parsing: hostile), platform: .host, credentials: try Self.credentials("b"))
+                }
+                return
+            }
+            // A remote cache names blobs in the same way.
+            try await Self.withHostileRegistry(manifest: original, blobs: [image.config]) { hostile in
+                let runner = node.executing.exports.runner
+                let scope = try #require(CacheScope("b"))
+                let backends = CacheBackends(registry: runner.registry, session: nil, scope: scope)
+                let target = try CacheTarget(importing: CacheOption(type: "registry", attributes: ["ref": hostile]))
+                let access = backends.access(to: try backends.reader(of: target), of: target, loader: runner.loader)
+                await #expect(throws: RegistryError.self) {
+                    try await access?.require(layers: manifest.layers.map { ($0, $0.digest) }) { _ in }
+                }
+            }
+        }
+    }
+
+    @Test func `a tag's resolution replaces an unavailable registry only in its scope and below`() async throws {
+        let registry = try await DockerRegistry.start()
+        defer { registry.stop() }
+        _ = try await Pushed.push(to: registry, AnonymousCredentials())
+        let reference = try Reference(parsing: registry.host + "/team/base:1")
+        try await TestCluster.with(2) { cluster in
+            try await Self.pull("\(reference)", in: "a/main", at: cluster.nodes[0])
+            registry.halt()
+            try await Self.pull("\(reference)", in: "a/main/pr-1", at: cluster.nodes[1])
+            for (scope, node) in [("a", cluster.nodes[0]), ("b", cluster.nodes[1])] {
+                await #expect(throws: ImageError.self) {
+                    try await node.parts.metadata.images.digest(
+                        of: reference, mode: .local, credentials: try Self.credentials(scope))
+                }
+            }
+        }
+    }
+
+    @Test func `the node's credentials serve only the root scope and scopes that are granted them`() async throws {
+        let files = try DockerRegistry.certificates()
+        defer { try? FileManager.default.removeItem(atPath: files) }
+        let registry = try await DockerRegistry.start(tls: files)
+        defer { registry.stop() }
+        let host = RegistryHostConfiguration(
+            http: false, ca: [files + "/ca.pem"],
+            keyPairs: [.init(key: files + "/client.key", certificate: files + "/client.pem")])
+        let pattern = try #require(ScopePattern("a/main"))
+        let change = { (settings: inout NodeConfiguration) in
+            settings.registries[registry.host] = host
+            settings.scopes.tables[pattern, default: ScopePolicy()].usesNodeCredentials = true
+        }
+        try await TestCluster.with(1, change: change) { cluster in
+            let node = cluster.nodes[0]
+            let client = node.executing.exports.runner.registry
+            let reference = try Reference(parsing: registry.host + "/app:1")
+            let repository = client.repository(of: reference, credentials: AnonymousCredentials())
+            let config = Descriptor(mediaType: MediaType.ociConfig, digest: Digest.of("{}".utf8), size: 2)
+            try await repository.upload(config) { HTTPBody(Array("{}".utf8)) }
+            let manifest = [UInt8](try JSONEncoder().encode(ImageManifest(config: config, layers: [])))
+            try await repository.putManifest(manifest, mediaType: MediaType.ociManifest, as: "1")
+            let bucket = try CacheTarget(importing: CacheOption(type: "s3", attributes: ["bucket": "b", "region": "r"]))
+            for (scope, isAllowed) in [("", true), ("a/main", true), ("a/main/pr-1", false), ("a", false)] {
+                let credentials = try Self.credentials(scope)
+                // The mode `local` would reuse the root scope's resolution, which needed the certificate.
+                let digest = try? await node.parts.metadata.images.digest(
+                    of: reference, mode: .local, credentials: credentials)
+                let direct = try? await client.repository(of: reference, credentials: credentials).resolve()
+                let backends = CacheBackends(registry: client, session: nil, scope: credentials.scope)
+                let (reader, writer) = (try? backends.reader(of: bucket), try? backends.writer(to: bucket))
+                let granted = [digest != nil, direct != nil, reader != nil, writer != nil]
+                #expect(granted.allSatisfy { $0 == isAllowed }, "\(scope): \(granted)")
+            }
+        }
+    }
+}
