@@ -6,6 +6,18 @@ package struct ScopePolicy: Sendable, Hashable {
     package var sharesSecretResults = false
     /// Whether the scope's builds may use the node's AWS credentials and registry client certificates.
     package var usesNodeCredentials = false
+    /// Conditions on the labels of the nodes that run its programs, each `KEY=VALUE` or `KEY!=VALUE`.
+    package var constraints: [String] = []
+    /// The entitlements that its builds may ask for; nil leaves that to other tables.
+    package var entitlements: Set<Entitlement>?
+    package var priorityMax: BuildPriority?
+    package var stepTimeout: Duration?
+    /// The most concurrent `RUN` steps of the scope and its descendants in the whole cluster.
+    package var slots: Int?
+    /// The most cache of the scope and its descendants on each node.
+    package var bytesMax: Int64?
+    /// The time without use after which its cache is removed; zero is never.
+    package var expiresAfter: Duration?
 
     package init() {}
 }
@@ -43,6 +55,11 @@ package struct ScopePolicies: Sendable, Hashable {
     /// Whether the builds of a scope may use the node's own credentials; descendants do not inherit the permission.
     package func allowsNodeCredentials(in scope: CacheScope) -> Bool {
         scope.isRoot || matching(scope).contains(where: \.usesNodeCredentials)
+    }
+
+    /// Whether the descendants of `scope` may read what its steps made with a secret or an SSH agent.
+    package func sharesSecretResults(of scope: CacheScope) -> Bool {
+        tables.contains { $0.value.sharesSecretResults && $0.key.matches(scope) }
     }
 
     /// Returns the tables that match a scope or one of its ancestors, each with the scope that it matches, root first.

@@ -1,3 +1,4 @@
+package import Authorization
 package import Cluster
 package import ClusterCache
 internal import ClusterModel
@@ -37,6 +38,8 @@ package struct Coordinator: Sendable {
     /// Runs gateway containers next to the steps.
     let steps: ContainerExecutor
     let capabilities: LocalCapabilities
+    let usage: ScopeUsageCounters
+    let scopeSlots: ScopeSlots
     package let scheduler: SchedulerShell
     let disk: GarbageCollector
     let jobs: TaskRegistry
@@ -56,7 +59,7 @@ package struct Coordinator: Sendable {
         stores: NodeStores, executing: ExecutionParts, cluster: ClusterShell, jobs: TaskRegistry, platforms: [Platform],
         hasClusterKey: Bool, replicatesContexts: Bool, placementTimeout: Duration,
         provenanceFields: CustomProvenanceFields,
-        frontends: FrontendRestrictions,
+        frontends: FrontendRestrictions, scopes: ScopePolicies,
         logger: Logger
     ) throws {
         dialer = cluster
@@ -71,6 +74,7 @@ package struct Coordinator: Sendable {
         self.jobs = jobs
         (steps, disk) = (executing.runner.steps, executing.disk)
         capabilities = executing.runner.capabilities
+        (usage, scopeSlots) = (executing.counters.scopes, executing.executor.scopeSlots)
         makeCheckpointReplicator = {
             replicatesContexts
                 ? CheckpointReplicator(
@@ -100,7 +104,7 @@ package struct Coordinator: Sendable {
             sources: SourceIdentification(
                 metadata: metadata, local: local, contents: contents, dialer: cluster, records: executing.records,
                 disk: executing.disk),
-            leases: executing.leases)
+            leases: executing.leases, policies: scopes)
     }
 
     /// The steps of this node's builds that wait for a node, by the architecture that they need.

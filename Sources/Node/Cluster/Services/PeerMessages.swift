@@ -90,6 +90,7 @@ package enum PeerMessage {
             $0.holders = record.result.holders.map(\.rawValue)
             $0.lineage = Data(record.result.lineage.encoded)
             $0.reads = Data(record.reads.encoded)
+            $0.scope = record.scope.path
         }
     }
 
@@ -101,7 +102,7 @@ package enum PeerMessage {
             canonicalKey: CacheKey(try digest(message.canonicalKey)),
             result: VertexResult(
                 outputs: outputs, holders: try holders(message.holders), lineage: try lineage(message.lineage)),
-            reads: try lineage(message.reads))
+            reads: try lineage(message.reads), scope: try scope(message.scope))
     }
 
     /// Decodes a lineage; throws if it is truncated.
@@ -270,6 +271,7 @@ package enum PeerMessage {
         message.priority = Int32(identity.priority.rawValue)
         message.entitlements = identity.entitlements.map(\.rawValue).sorted()
         (message.scope, message.client) = (identity.scope.path, identity.client)
+        message.stepTimeoutSeconds = UInt32(clamping: identity.stepTimeout?.components.seconds ?? 0)
         return message
     }
 
@@ -278,6 +280,7 @@ package enum PeerMessage {
             id: BuildID(message.id), priority: BuildPriority(code: message.priority),
             entitlements: Set(message.entitlements.map { Entitlement($0) }))
         (identity.scope, identity.client) = (try scope(message.scope), message.client)
+        if message.stepTimeoutSeconds > 0 { identity.stepTimeout = .seconds(message.stepTimeoutSeconds) }
         return identity
     }
 

@@ -19,7 +19,7 @@ internal import Synchronization
 /// Directories, OCI layouts and downloads are read right away. Images are keyed by digest and pulled where they are
 /// needed.
 struct SourceIdentification: SourceResolver {
-    let metadata: SourceMetadata
+    var metadata: SourceMetadata
     let local: LocalSources
     let contents: ContentDigests
     let dialer: any PeerDialer
@@ -27,6 +27,14 @@ struct SourceIdentification: SourceResolver {
     let disk: GarbageCollector
     /// The most attempts if a snapshot is evicted right after it was created or found.
     private static let attemptsMax = 3
+
+    private var scope: CacheScope { metadata.build?.scope ?? .root }
+
+    func serving(_ build: BuildIdentity) -> SourceIdentification {
+        var copy = self
+        copy.metadata = metadata.serving(build)
+        return copy
+    }
 
     func digest(_ tree: Assignment.Input, _ selections: [ContentSelection]) async throws -> Digest {
         try await contents.digest(tree, selections)
@@ -50,7 +58,7 @@ struct SourceIdentification: SourceResolver {
         let scheme = parts.first.map(String.init) ?? ""
         let name = parts.count > 1 ? String(parts[1]) : ""
         switch scheme {
-        case "docker-image": return try await image(name, source, vertex, reader.owner)
+        case "docker-image": return try await image(name, source, vertex, reader, progress)
         case "local": return try await directory(name, source, reader, progress)
         case "oci-layout": return try await layout(name, source, vertex, reader, progress)
         case "http", "https": return try await download(source, reader, progress)
@@ -64,14 +72,22 @@ struct SourceIdentification: SourceResolver {
     }
 
     private func image(
-        _ name: String, _ source: Pb_SourceOp, _ vertex: Vertex, _ session: (any StepSession)?
+        _ name: String, _ source: Pb_SourceOp, _ vertex: Vertex, _ reader: SourceClients,
+        _ progress: @escaping OperationContext.Progress
     ) async throws -> SourceIdentity {
         let reference = try Reference(parsing: name)
         let platform = vertex.platform ?? .host
         let limit = source.attrs["image.layerlimit"] ?? ""
-        let digest = try await metadata.images.digest(of: reference, credentials: SessionCredentials(session))
+        let digest = try await metadata.images.digest(of: reference, credentials: metadata.credentials(of: reader.owner))
         // Checked here, where the image still has the name from the definition.
-        try ImageAttributes(attributes: source.attrs).check(digest, of: reference.description)
+        let attributes = try ImageAttributes(attributes: source.attrs)
+        try attributes.check(digest, of: reference.description)
+        // The key finds results of the image from any repository, so it must not be known any earlier.
+        try await disk.retryingOnDiskFull(progress) {
+            try await metadata.images.verifyLayers(
+                digest, of: reference, platform: platform, attributes: attributes,
+                credentials: metadata.credentials(of: reader.clients), progress: progress)
+        }
         let identity = [digest.description, platform.description, limit, source.attrs["image.checksum"] ?? ""]
         return SourceIdentity(key: CacheKeyDerivation.sourceKey(kind: "image", identity: identity))
     }
@@ -95,7 +111,7 @@ struct SourceIdentification: SourceResolver {
         let received = Mutex<Int64>(0)
         let hint = attributes["local.sharedkeyhint"] ?? name
         let chain = try await pinnedSnapshot(for: reader, progress) { [request] in
-            try await local.tree(request, hint: hint, session: session, waits: progress) { bytes in
+            try await local.tree(request, hint: hint, session: session, scope: scope, waits: progress) { bytes in
                 received.withLock { $0 = bytes }
                 progress(ProgressStatus(label, action: "transferring", current: bytes))
             }
@@ -160,7 +176,7 @@ struct SourceIdentification: SourceResolver {
         let key = CacheKeyDerivation.sourceKey(
             kind: "oci-layout",
             identity: [digest.description, platform.description, source.attrs["oci.layerlimit"] ?? ""])
-        if let record = records.local(key) {
+        if let record = records.local(key.scoped(reader.scope)) {
             for case let chain? in record.result.outputs {
                 await metadata.layouts.restoreBlobs(of: chain, from: blobs, progress: progress)
             }
@@ -168,13 +184,16 @@ struct SourceIdentification: SourceResolver {
         }
         let attributes = try ImageAttributes(attributes: source.attrs)
         let chain = try await pinnedSnapshot(for: reader, progress) {
-            try await metadata.layouts.fetch(
+            try await metadata.layouts.verifyLayers(
+                digest, platform: platform, attributes: attributes, in: blobs, scope: scope, progress: progress)
+            return try await metadata.layouts.fetch(
                 digest, platform: platform, attributes: attributes, in: blobs, progress: progress)
         }
         await metadata.layouts.restoreBlobs(of: chain, from: blobs, progress: progress)
         let result = VertexResult(outputs: [chain], holders: [dialer.selfID])
         try await records.add(
-            FoundRecord(canonicalKey: key, result: result), key: key, aliases: [], cost: 0, name: vertex.name)
+            FoundRecord(canonicalKey: key, result: result, scope: reader.scope), key: key.scoped(reader.scope),
+            aliases: [], cost: 0, name: vertex.name)
         return SourceIdentity(key: key, result: result)
     }
 
@@ -184,7 +203,8 @@ struct SourceIdentification: SourceResolver {
         let isUpload = source.identifier.hasPrefix("http://buildkit-session/")
         let file = try await metadata.downloads.resolve(
             source.identifier, attributes: try HTTPAttributes(attributes: source.attrs),
-            context: OperationContext(session: isUpload ? reader.owner : reader.clients, progress: progress),
+            context: OperationContext(
+                session: isUpload ? reader.owner : reader.clients, build: metadata.build, progress: progress),
             sessions: reader.sessions)
         let chain = try await pinnedSnapshot(for: reader, progress) { try await metadata.downloads.tree(of: file) }
         records.recordUse(of: chain, .regular, "http url \(source.identifier)")
@@ -244,7 +264,7 @@ extension SourceIdentification {
                 _ = try await metadata.images.digest(
                     of: try Reference(parsing: name),
                     mode: ImageResolveMode(attribute: source.attrs["image.resolvemode"]),
-                    credentials: SessionCredentials(session), progress: report)
+                    credentials: metadata.credentials(of: session), progress: report)
             }
         } catch {
             try Task.checkCancellation()
@@ -259,7 +279,7 @@ extension SourceIdentification {
         if let source = Self.repository(of: vertex) { return await pinned(vertex, source, key: key, session) }
         guard let name = vertex.source?.imageName, var reference = try? Reference(parsing: name),
             reference.digest == nil,
-            let digest = try? await metadata.images.digest(of: reference, credentials: SessionCredentials(session))
+            let digest = try? await metadata.images.digest(of: reference, credentials: metadata.credentials(of: session))
         else { return vertex }
         reference.digest = digest
         var vertex = vertex
@@ -280,9 +300,10 @@ extension SourceIdentification {
     ) async throws -> SourceIdentity {
         let found = try await metadata.repositories.identify(
             try GitRequest(identifier: source.identifier, attributes: source.attrs),
-            context: OperationContext(session: reader.clients, progress: progress), sessions: reader.sessions)
+            context: OperationContext(session: reader.clients, build: metadata.build, progress: progress),
+            sessions: reader.sessions)
         let key = try Self.key(of: found, source)
-        metadata.repositories.cache(found, as: "\(key)")
+        metadata.repositories.cache(found, as: "\(key.scoped(scope))")
         return SourceIdentity(key: key)
     }
 
@@ -297,8 +318,8 @@ extension SourceIdentification {
     private func pinned(
         _ vertex: Vertex, _ source: Pb_SourceOp, key: CacheKey, _ session: (any ClientSession)?
     ) async -> Vertex {
-        var revision = metadata.repositories.cachedRevision(as: "\(key)")
-        let context = OperationContext(session: session)
+        var revision = metadata.repositories.cachedRevision(as: "\(key.scoped(scope))")
+        let context = OperationContext(session: session, build: metadata.build)
         if revision == nil, let request = try? GitRequest(identifier: source.identifier, attributes: source.attrs),
             let found = try? await metadata.repositories.identify(request, context: context),
             (try? Self.key(of: found, source)) == key
@@ -334,6 +355,8 @@ package struct SourceClients: Sendable {
     var sessions: [any StepSession] = []
     /// Pins the source's snapshot until the solver has it.
     let held: LayerPins
+    /// The scope of the builds that share the source.
+    var scope: CacheScope
 }
 
 /// The session that a source names is not open.

@@ -1,3 +1,4 @@
+internal import ClusterModel
 internal import GitSource
 internal import ImageSource
 internal import Interfaces
@@ -12,6 +13,19 @@ struct SourceMetadata: Sendable {
     let layouts: OCILayoutSource
     let downloads: HTTPSource
     let repositories: GitSource
+    /// The build for which sources are read; set by `serving`.
+    var build: BuildIdentity?
+
+    /// Returns a copy that reads sources in a build's cache scope.
+    func serving(_ build: BuildIdentity) -> SourceMetadata {
+        var copy = self
+        copy.build = build
+        return copy
+    }
+
+    func credentials(of session: (any StepSession)?) -> SessionCredentials {
+        SessionCredentials(session, scope: build?.scope ?? .root)
+    }
 
     func resolve(
         _ source: Pb_SourceOp, platform: Platform, resolveMode: String, needsConfig: Bool,
@@ -26,7 +40,7 @@ struct SourceMetadata: Sendable {
             let mode = resolveMode.isEmpty ? source.attrs["image.resolvemode"] : resolveMode
             let image = try await images.resolve(
                 reference, platform: platform, mode: ImageResolveMode(attribute: mode),
-                credentials: SessionCredentials(session), progress: progress)
+                credentials: credentials(of: session), progress: progress)
             var resolved = ResolvedSource(source: source, digest: image.digest, config: image.config)
             resolved.warning = image.warning
             return resolved
@@ -36,12 +50,12 @@ struct SourceMetadata: Sendable {
             }
             let blobs = session.layout(of: source, named: source.identifier)
             try await layouts.verifyAccess(digest, in: blobs)
-            let image = try await layouts.resolve(digest, platform: platform, in: blobs)
+            let image = try await layouts.resolve(digest, platform: platform, in: blobs, scope: build?.scope ?? .root)
             return ResolvedSource(source: source, digest: image.digest, config: image.config)
         case "http", "https":
             let file = try await downloads.preview(
                 source.identifier, attributes: try HTTPAttributes(attributes: source.attrs),
-                context: OperationContext(session: session, progress: progress))
+                context: OperationContext(session: session, build: build, progress: progress))
             var resolved = ResolvedSource(source: source, digest: file.digest, config: [])
             resolved.filename = file.filename
             resolved.modified = file.modified
@@ -57,7 +71,7 @@ struct SourceMetadata: Sendable {
         _ progress: @escaping OperationContext.Progress
     ) async throws -> ResolvedSource {
         let (request, revision) = try await revision(of: source, session, progress)
-        let context = OperationContext(session: session, progress: progress)
+        let context = OperationContext(session: session, build: build, progress: progress)
         var commit = ResolvedSource.Commit(ref: revision.ref, object: revision.object, commit: revision.commit)
         var resolved = ResolvedSource(source: source, digest: nil, config: [])
         if needsObjects {
@@ -76,7 +90,7 @@ struct SourceMetadata: Sendable {
     ) async throws -> (GitRequest, GitRevision) {
         let request = try GitRequest(identifier: source.identifier, attributes: source.attrs)
         if let bundle = request.bundle { _ = try await receiveBlob(bundle.identifier, of: source, session, progress) }
-        let context = OperationContext(session: session, progress: progress)
+        let context = OperationContext(session: session, build: build, progress: progress)
         return (request, try await repositories.resolve(request, context: context))
     }
 
@@ -96,7 +110,7 @@ struct SourceMetadata: Sendable {
             try await layouts.receive(digest, from: session.layout(of: source, named: identifier), progress: progress)
         } else {
             try await images.receive(
-                digest, of: try Reference(parsing: name), credentials: SessionCredentials(session), progress: progress)
+                digest, of: try Reference(parsing: name), credentials: credentials(of: session), progress: progress)
         }
         return digest
     }
@@ -111,7 +125,7 @@ struct SourceMetadata: Sendable {
             let chain = try await images.attestationChain(
                 of: try Reference(parsing: name), platform: query.platform ?? .host,
                 mode: ImageResolveMode(attribute: mode), predicateTypes: types,
-                credentials: SessionCredentials(session))
+                credentials: credentials(of: session))
             // The tag may have moved, and another image's attestations must not be attributed to this one.
             guard chain.root == resolved.digest else {
                 throw BuildError(
@@ -125,7 +139,7 @@ struct SourceMetadata: Sendable {
             // So far a checksum in the definition was trusted; now the bytes are needed.
             let file = try await downloads.resolve(
                 source.identifier, attributes: try HTTPAttributes(attributes: source.attrs),
-                context: OperationContext(session: session))
+                context: OperationContext(session: session, build: build))
             resolved.digest = file.digest
             resolved.filename = file.filename
             resolved.modified = file.modified

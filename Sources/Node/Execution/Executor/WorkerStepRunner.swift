@@ -1,3 +1,5 @@
+internal import Authorization
+internal import CacheMap
 internal import CacheRecords
 internal import Cluster
 package import ClusterCache
@@ -28,6 +30,7 @@ package struct WorkerStepRunner: StepRunner {
     package let capabilities: LocalCapabilities
     let dialer: any PeerDialer
     let logger: Logger
+    let usage: ScopeUsageCounters
 
     package var node: NodeInfo { capabilities.node }
 
@@ -39,6 +42,10 @@ package struct WorkerStepRunner: StepRunner {
     }
 
     package func refreshCapabilities(for constraints: PlacementConstraints) { capabilities.refresh(for: constraints) }
+
+    package func restrict(_ build: inout BuildIdentity) {
+        ScopeLimits(of: build.scope, in: capabilities.scopes).restrict(&build)
+    }
 
     package func hasCredentials(for image: Reference, session: (any StepSession)?) async -> Bool {
         // The scope is irrelevant, because no request is sent.
@@ -53,6 +60,11 @@ package struct WorkerStepRunner: StepRunner {
         _ execution: StepRequest, _ observer: StepRequest.Observer, attempt: () async throws -> StepRequest.Outcome
     ) async throws -> StepRequest.Outcome {
         guard await capabilities.admits(execution, awaitsProbe: !dialer.livePeers.isEmpty) else { return rejection }
+        if case .exec(let exec) = execution.operation.op,
+            let denial = capabilities.denial(ofProgramIn: execution.build.scope, using: exec.scopeEntitlements)
+        {
+            return .failed(VertexFailure(denial, cause: .unknown))
+        }
         let admitted = ContinuousClock.now
         do {
             // Check devices first: a step may try many nodes, and each can reject it without fetching inputs.
@@ -131,7 +143,8 @@ package struct WorkerStepRunner: StepRunner {
         _ step: StepRequest, _ observer: StepRequest.Observer, _ share: StepResourceOptions
     ) async throws -> [LayerChain?] {
         try await fetcher.integrity.reading(
-            step.inputs.flatMap(\.chain.layers), for: [step.key, step.commonKey].compactMap(\.self),
+            step.inputs.flatMap(\.chain.layers),
+            for: [step.key, step.commonKey].compactMap { $0?.scoped(step.build.scope) },
             verifyingContextsOf: step.ignoresCache ? step.build.id : nil
         ) { try await operate(step, observer, share) }
     }
@@ -144,9 +157,11 @@ package struct WorkerStepRunner: StepRunner {
             session: execution.session, build: execution.build, log: observer.log,
             progress: observer.progress)
         context.ignoresCache = execution.refreshes
+        context.secretUse = execution.secretUse
         context.resetMounts = execution.resetMounts
         context.onFailure = execution.failedMounts?.handler
         context.diskLimit = await disk.stepLimit
+        context.reportCPUTime = usage.cpuCounter(of: execution.build.scope)
         let inputs = execution.inputs.map(\.chain)
         let operation = execution.operation
         switch operation.op {
@@ -189,7 +204,7 @@ package struct WorkerStepRunner: StepRunner {
         return try await images.fetch(
             try Reference(parsing: String(source.identifier.dropFirst(prefix.count))), platform: platform,
             attributes: try ImageAttributes(attributes: source.attrs),
-            credentials: SessionCredentials(context.session, scope: context.build?.scope ?? .root),
+            credentials: SessionCredentials(context.session, scope: context.scope),
             isAuthorized: true, progress: context.progress)
     }
 }

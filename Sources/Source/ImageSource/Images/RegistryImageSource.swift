@@ -53,19 +53,17 @@ package final class RegistryImageSource: Sendable {
         }
     }
 
-    /// Like `digest`, but also proves that the repository supplies the image's layers.
+    /// Verifies that the repository has supplied all blobs of an image, and pulls those that it has not.
     ///
-    /// Only then may a scoped build use cached results of the image.
-    package func authorizedDigest(
-        of reference: Reference, platform: Platform, attributes: ImageAttributes, credentials: any CredentialSource,
-        progress: @escaping OperationContext.Progress
-    ) async throws -> Digest {
+    /// Only then may a scoped build use cached results of the image. The build must have resolved `digest` there.
+    package func verifyLayers(
+        _ digest: Digest, of reference: Reference, platform: Platform, attributes: ImageAttributes,
+        credentials: any CredentialSource, progress: @escaping OperationContext.Progress
+    ) async throws {
         let access = access(reference, credentials, progress)
-        let root = try await Self.wrappingErrors(reference) { try await self.root(.standard, access).0 }
-        try attributes.check(root.digest, of: reference.description)
         try await access.blobs?.require(
-            image: root, platform: platform, limit: attributes.layerLimit, from: access.provider, progress: progress)
-        return root.digest
+            image: ImageLoader.root(digest), platform: platform, limit: attributes.layerLimit, from: access.provider,
+            progress: progress)
     }
 
     /// Whether there are credentials for the reference's registry or one of its mirrors.
@@ -87,9 +85,13 @@ package final class RegistryImageSource: Sendable {
             let access = access(reference, credentials, progress)
             let found = try await access.repository.blob(blob)
             let host = reference.host
-            if try await loader.content.hasIntact(blob), await resolutions.hasServed(host, blob) { return }
+            let proof = BlobProof.supplied(blob, by: reference.name)
+            let wasServed =
+                credentials.scope.isRoot ? await resolutions.hasServed(host, blob) : loader.index.proofs.contains(proof)
+            if wasServed, try await loader.content.hasIntact(blob) { return }
             try await loader.receive(found, from: RegistryBlobs(access.repository), progress: progress)
             await resolutions.markServed(host, blob)
+            loader.index.proofs.insert(proof)
         }
     }
 
