@@ -140,7 +140,7 @@ let package = Package(
         target("Archive", in: "Sources/Storage", ["CZlib", "CZstd", "Files", "OCI", "Transfer"]),
         target("ContentStore", in: "Sources/Storage", ["CDeflate", "ClusterModel", "Files", "OCI", "Tasks"]),
         target("ImageDiff", in: "Sources/Storage", ["Archive", "Files", "OCI", "Registry", "Transfer"]),
-        target("Registry", in: "Sources/Storage", ["GoFormats", "HTTP", "Interfaces", "OCI", logging]),
+        target("Registry", in: "Sources/Storage", ["ClusterModel", "GoFormats", "HTTP", "Interfaces", "OCI", logging]),
         target(
             "Snapshots", in: "Sources/Storage",
             ["Archive", "ClusterModel", "ContentStore", "CZstd", "Files", "OCI", "Tasks", "Transfer"]),
@@ -153,8 +153,8 @@ let package = Package(
         target(
             "ImageSource", in: "Sources/Source",
             [
-                "ClusterModel", "ContentStore", "Files", "GoFormats", "HTTP", "Interfaces", "OCI", "Registry",
-                "Signatures", "Snapshots", "Tasks", "Telemetry",
+                "Archive", "ClusterModel", "ContentStore", "Files", "GoFormats", "HTTP", "Interfaces", "OCI",
+                "Registry", "Signatures", "Snapshots", "Tasks", "Telemetry",
             ]),
         target(
             "Exporters", in: "Sources/Exporter",
@@ -173,8 +173,8 @@ let package = Package(
         target(
             "RemoteCache", in: "Sources/Cache",
             [
-                "ContentStore", "Exporters", "GitSource", "GoFormats", "HTTP", "ImageSource", "Interfaces", "LLB",
-                "OCI", "Registry", "Solver",
+                "ClusterModel", "ContentStore", "Exporters", "GitSource", "GoFormats", "HTTP", "ImageSource",
+                "Interfaces", "LLB", "OCI", "Registry", "Solver",
             ]),
 
         // The node.
@@ -321,11 +321,11 @@ let package = Package(
         tests(
             "DaemonTests",
             [
-                "CacheMap", "CacheRecords", "Cluster", "ClusterCache", "ClusterKeys", "ClusterModel", "ContentStore",
-                "Coordinator", "Daemon", "Execution", "Exporters", "Files", "GarbageCollection", "Gossip", "History",
-                "HTTP", "ImageSource", "Interfaces", "LLB", "OCI", "Provenance", "Registry", "RegistryFixtures",
-                "RemoteCache", "Scheduler", "Snapshots", "Sodium", "Solver", "SourcePolicies", "Tasks", "Wire",
-                "Worker", logging, protobuf,
+                "Authorization", "CacheMap", "CacheRecords", "Cluster", "ClusterCache", "ClusterKeys", "ClusterModel",
+                "ContentStore", "Coordinator", "Daemon", "Execution", "Exporters", "Files", "GarbageCollection",
+                "Gossip", "History", "HTTP", "ImageSource", "Interfaces", "LLB", "OCI", "Provenance", "Registry",
+                "RegistryFixtures", "RemoteCache", "Scheduler", "Snapshots", "Sodium", "Solver", "SourcePolicies",
+                "Tasks", "Wire", "Worker", logging, protobuf,
             ]),
         tests("DashboardModelTests", ["ClusterModel", "DashboardModel", "Interfaces", "OCI"]),
         tests("DockerfileFrontendTests", ["DockerfileFrontend", "LLB", "OCI"], exclude: ["Golden"]),
@@ -372,8 +372,8 @@ let package = Package(
         tests(
             "RemoteCacheTests",
             [
-                "ContentStore", "Exporters", "GitSource", "GoFormats", "HTTP", "ImageSource", "Interfaces", "LLB",
-                "OCI", "Registry", "RegistryFixtures", "RemoteCache", "Solver", logging, protobuf,
+                "ClusterModel", "ContentStore", "Exporters", "GitSource", "GoFormats", "HTTP", "ImageSource",
+                "Interfaces", "LLB", "OCI", "Registry", "RegistryFixtures", "RemoteCache", "Solver", logging, protobuf,
             ]),
         tests("SchedulerTests", ["CacheMap", "ClusterModel", "LLB", "OCI", "Scheduler", "Solver"]),
         tests(

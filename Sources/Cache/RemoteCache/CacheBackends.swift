@@ -69,7 +69,8 @@ package struct CacheBackends: Sendable {
     }
 
     private func repository(_ reference: Reference, _ isInsecure: Bool) -> Repository {
-        registry.repository(of: reference, credentials: SessionCredentials(session, scope: scope), isInsecure: isInsecure)
+        registry.repository(
+            of: reference, credentials: SessionCredentials(session, scope: scope), isInsecure: isInsecure)
     }
 
     private func bucket(_ backend: S3Options) throws -> S3Cache {

@@ -75,7 +75,8 @@ package struct ExecutionParts: Sendable {
         let resolutions = ResolutionCache()
         sharing = ImageShare(
             content: blobs, registry: registry, resolutions: resolutions, proofs: loader.index.proofs,
-            dialer: cluster, counters: counters, reputation: fetcher.reputation, hasClusterKey: hasClusterKey, logger: logger)
+            dialer: cluster, counters: counters, reputation: fetcher.reputation, hasClusterKey: hasClusterKey,
+            logger: logger)
         images = RegistryImageSource(registry: registry, loader: loader, resolutions: resolutions, sharing: sharing)
         repositories = try GitSource(
             snapshots: snapshots, directory: stores.root + "/git", limits: registry.limits,

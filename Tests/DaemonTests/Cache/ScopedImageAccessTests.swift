@@ -163,7 +163,8 @@ import Testing
             try await repository.upload(config) { HTTPBody(Array("{}".utf8)) }
             let manifest = [UInt8](try JSONEncoder().encode(ImageManifest(config: config, layers: [])))
             try await repository.putManifest(manifest, mediaType: MediaType.ociManifest, as: "1")
-            let bucket = try CacheTarget(importing: CacheOption(type: "s3", attributes: ["bucket": "b", "region": "r"]))
+            let bucket = try CacheTarget(
+                importing: CacheOption(type: "s3", attributes: ["bucket": "b", "region": "r"]))
             for (scope, isAllowed) in [("", true), ("a/main", true), ("a/main/pr-1", false), ("a", false)] {
                 let credentials = try Self.credentials(scope)
                 // The mode `local` would reuse the root scope's resolution, which needed the certificate.

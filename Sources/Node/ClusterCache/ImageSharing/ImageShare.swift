@@ -52,7 +52,8 @@ package final class ImageShare: ImageSharing {
 
     package init(
         content: ContentStore, registry: RegistryClient, resolutions: ResolutionCache, proofs: BlobProofs,
-        dialer: any PeerDialer, counters: RuntimeCounters, reputation: PeerReputation, hasClusterKey: Bool, logger: Logger
+        dialer: any PeerDialer, counters: RuntimeCounters, reputation: PeerReputation, hasClusterKey: Bool,
+        logger: Logger
     ) {
         self.content = content
         self.registry = registry

@@ -78,7 +78,8 @@ struct SourceIdentification: SourceResolver {
         let reference = try Reference(parsing: name)
         let platform = vertex.platform ?? .host
         let limit = source.attrs["image.layerlimit"] ?? ""
-        let digest = try await metadata.images.digest(of: reference, credentials: metadata.credentials(of: reader.owner))
+        let digest = try await metadata.images.digest(
+            of: reference, credentials: metadata.credentials(of: reader.owner))
         // Checked here, where the image still has the name from the definition.
         let attributes = try ImageAttributes(attributes: source.attrs)
         try attributes.check(digest, of: reference.description)
@@ -279,7 +280,8 @@ extension SourceIdentification {
         if let source = Self.repository(of: vertex) { return await pinned(vertex, source, key: key, session) }
         guard let name = vertex.source?.imageName, var reference = try? Reference(parsing: name),
             reference.digest == nil,
-            let digest = try? await metadata.images.digest(of: reference, credentials: metadata.credentials(of: session))
+            let digest = try? await metadata.images.digest(
+                of: reference, credentials: metadata.credentials(of: session))
         else { return vertex }
         reference.digest = digest
         var vertex = vertex

@@ -81,7 +81,9 @@ package struct ImageLoader: Sendable {
     }
 
     /// Reads a document from the content store, fetching it from `provider` first if necessary.
-    func document(_ descriptor: Descriptor, from provider: any BlobProvider, access: BlobAccess?) async throws -> [UInt8] {
+    func document(
+        _ descriptor: Descriptor, from provider: any BlobProvider, access: BlobAccess?
+    ) async throws -> [UInt8] {
         try await access?.require(document: descriptor)
         if try await content.hasIntact(descriptor.digest) {
             return try content.read(descriptor.digest, maximum: Int64(Self.documentBytesMax))
