@@ -78,10 +78,12 @@ package final class Node: Sendable {
         registries.allowsNodeCredentials = { [scopes = settings.scopes] in scopes.allowsNodeCredentials(in: $0) }
         registry = RegistryClient(configuration: registries, logger: logger)
         steps = try Self.stepExecutor(settings, root.stores, logger)
+        var mounts = settings.mounts
+        mounts.scopes = settings.scopes
         executing = try ExecutionParts(
             slotCount: settings.worker.slots, spareSlots: settings.worker.spareSlots,
             leaseRenewalInterval: settings.process.leaseRenewalInterval, hasClusterKey: hasClusterKey,
-            trees: settings.process.treeSender, diskLimits: settings.disk, mountSettings: settings.mounts,
+            trees: settings.process.treeSender, diskLimits: settings.disk, mountSettings: mounts,
             stores: root.stores, steps: steps, capabilities: settings.capabilities(of: root.selfID, steps: steps),
             registry: registry, cluster: peers.cluster, digests: peers.digests, jobs: jobs, logger: logger)
 

@@ -27,7 +27,7 @@ import Testing
         var identity = BuildIdentity(id: BuildID(UUID().uuidString))
         identity.scope = try #require(CacheScope(scope))
         let source = try Pb_Op.with { $0.source.identifier = "docker-image://" + name }.serializedData()
-        let target = try Pb_Op.with { $0.inputs = [.with { $0.digest = Digest.of(source).description }] }
+        let target = Pb_Op.with { $0.inputs = [.with { $0.digest = Digest.of(source).description }] }
         let definition = try Pb_Definition.with { $0.def = [source, try target.serializedData()] }
         let handle = try await node.builds.beginBuild(BuildRequest(identity, session: nil))
         do {
