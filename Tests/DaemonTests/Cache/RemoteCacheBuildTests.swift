@@ -1,7 +1,10 @@
+import ClusterModel
 import Foundation
 import Interfaces
 import LLB
+import Logging
 import OCI
+import Registry
 import RegistryFixtures
 import RemoteCache
 import Sodium
@@ -133,6 +136,34 @@ import Testing
         // That cluster has never run the step, so only the download has an estimate.
         #expect(second.places == [registry.host + "/cache:1"])
         #expect(second.stamp == first.stamp)
+    }
+
+    @Test func `a cache that lacks its layers does not get those that another scope has imported`() async throws {
+        let registry = try await DockerRegistry.start()
+        defer { registry.stop() }
+        let first = try await Self.build(exporting: [Self.option(registry, ["mode": "max"])])
+        let client = RegistryClient(configuration: RegistryConfiguration(), logger: Logger(label: "test"))
+        defer { client.shutdown() }
+        let repository = client.repository(
+            of: try Reference(parsing: registry.host + "/cache:1"), credentials: AnonymousCredentials())
+        let manifest = try await repository.manifest(try await repository.resolve().digest).bytes
+        let config = try await repository.readBlob(
+            try JSONDecoder().decode(ImageManifest.self, from: Data(manifest)).config)
+        try await LoopbackHTTPServer.withHostileRegistry(manifest: manifest, blobs: [config]) { hostile in
+            try await TestCluster.with(1) { cluster in
+                for (scope, cache) in [("a", registry.host + "/cache:1"), ("b", hostile)] {
+                    var identity = BuildIdentity(id: BuildID(scope))
+                    identity.scope = try #require(CacheScope(scope))
+                    var request = BuildRequest(identity, session: cluster.session(scope))
+                    request.cacheImports = [CacheOption(type: "registry", attributes: ["ref": cache])]
+                    let handle = try await cluster.nodes[0].builds.beginBuild(request)
+                    let reference = try await handle.load(try Self.definition())
+                    let stamp = try await handle.readFile(reference, path: "stamp", range: nil)
+                    #expect((stamp == first.stamp) == (scope == "a"))
+                    await handle.abandon(reason: "test")
+                }
+            }
+        }
     }
 
     @Test func `a cache is exported by the node that holds the layers`() async throws {

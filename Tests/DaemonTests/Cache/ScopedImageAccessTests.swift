@@ -43,22 +43,6 @@ import Testing
         SessionCredentials(nil, scope: try #require(CacheScope(scope)))
     }
 
-    /// Runs `body` with a registry that confirms every HEAD request, but serves only `manifest` and `blobs`.
-    private static func withHostileRegistry(
-        manifest: [UInt8], blobs: [[UInt8]], _ body: (_ image: String) async throws -> Void
-    ) async throws {
-        let server = try await LoopbackHTTPServer.start { request in
-            if request.target.contains("/manifests/") {
-                let digest = ("Docker-Content-Digest", Digest.of(manifest).description)
-                return .init(200, headers: [("Content-Type", MediaType.ociManifest), digest], body: manifest)
-            }
-            let blob = blobs.first { request.target.hasSuffix(Digest.of($0).hex) }
-            return blob.map { .init(200, body: $0) } ?? .init(request.method == "HEAD" ? 200 : 404)
-        }
-        do { try await body(server.host + "/mine:1") } catch { Issue.record(error) }
-        try await server.stop()
-    }
-
     @Test func `two teams pull a public image from its registry once`() async throws {
         let registry = try await DockerRegistry.start()
         defer { registry.stop() }
@@ -92,7 +76,7 @@ import Testing
             let own = Descriptor(mediaType: manifest.layers[0].mediaType, digest: Digest.of(empty), size: 1024)
             let forged = ImageManifest(config: manifest.config, layers: manifest.layers.map { _ in own })
             for (bytes, reason) in [(original, "not found"), ([UInt8](try JSONEncoder().encode(forged)), "diff id")] {
-                try await Self.withHostileRegistry(manifest: bytes, blobs: [image.config, empty]) { hostile in
+                try await LoopbackHTTPServer.withHostileRegistry(manifest: bytes, blobs: [image.config, empty]) { hostile in
                     for node in cluster.nodes {
                         let error = await #expect(throws: BuildError.self) {
                             try await Self.pull(hostile, in: "b", at: node)
@@ -102,22 +86,10 @@ import Testing
                 }
             }
             // A config is returned to the client as it is, so it could be any stored blob.
-            try await Self.withHostileRegistry(manifest: original, blobs: []) { hostile in
-                await #expect(throws: ImageError.self) {
+            try await LoopbackHTTPServer.withHostileRegistry(manifest: original, blobs: []) { hostile in
+                _ = await #expect(throws: ImageError.self) {
                     try await images.resolve(
                         try Reference(parsing: hostile), platform: .host, credentials: try Self.credentials("b"))
-                }
-                return
-            }
-            // A remote cache names blobs in the same way.
-            try await Self.withHostileRegistry(manifest: original, blobs: [image.config]) { hostile in
-                let runner = node.executing.exports.runner
-                let scope = try #require(CacheScope("b"))
-                let backends = CacheBackends(registry: runner.registry, session: nil, scope: scope)
-                let target = try CacheTarget(importing: CacheOption(type: "registry", attributes: ["ref": hostile]))
-                let access = backends.access(to: try backends.reader(of: target), of: target, loader: runner.loader)
-                await #expect(throws: RegistryError.self) {
-                    try await access?.require(layers: manifest.layers.map { ($0, $0.digest) }) { _ in }
                 }
             }
         }
