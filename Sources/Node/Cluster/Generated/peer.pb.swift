@@ -1670,6 +1670,9 @@ package nonisolated struct Peerbuild_Peer_V1_UsageRequest: Sendable {
   /// Clears the value of `prune`. Subsequent reads from it will return its default value.
   package mutating func clearPrune() {self._prune = nil}
 
+  /// Selects the entries of this cache scope and its descendants.
+  package var scope: String = String()
+
   package var unknownFields = SwiftProtobuf.UnknownStorage()
 
   /// One GC policy; 0 is no limit.
@@ -5613,7 +5616,7 @@ nonisolated extension Peerbuild_Peer_V1_CachePushEvent.Done: SwiftProtobuf.Messa
 
 nonisolated extension Peerbuild_Peer_V1_UsageRequest: SwiftProtobuf.Message, SwiftProtobuf._MessageImplementationBase, SwiftProtobuf._ProtoNameProviding {
   package static let protoMessageName: String = _protobuf_package + ".UsageRequest"
-  package static let _protobuf_nameMap = SwiftProtobuf._NameMap(bytecode: "\0\u{1}filters\0\u{1}prune\0")
+  package static let _protobuf_nameMap = SwiftProtobuf._NameMap(bytecode: "\0\u{1}filters\0\u{1}prune\0\u{1}scope\0")
 
   package mutating func decodeMessage<D: SwiftProtobuf.Decoder>(decoder: inout D) throws {
     while let fieldNumber = try decoder.nextFieldNumber() {
@@ -5623,6 +5626,7 @@ nonisolated extension Peerbuild_Peer_V1_UsageRequest: SwiftProtobuf.Message, Swi
       switch fieldNumber {
       case 1: try { try decoder.decodeRepeatedStringField(value: &self.filters) }()
       case 2: try { try decoder.decodeSingularMessageField(value: &self._prune) }()
+      case 3: try { try decoder.decodeSingularStringField(value: &self.scope) }()
       default: break
       }
     }
@@ -5639,12 +5643,16 @@ nonisolated extension Peerbuild_Peer_V1_UsageRequest: SwiftProtobuf.Message, Swi
     try { if let v = self._prune {
       try visitor.visitSingularMessageField(value: v, fieldNumber: 2)
     } }()
+    if !self.scope.isEmpty {
+      try visitor.visitSingularStringField(value: self.scope, fieldNumber: 3)
+    }
     try unknownFields.traverse(visitor: &visitor)
   }
 
   package static func ==(lhs: Peerbuild_Peer_V1_UsageRequest, rhs: Peerbuild_Peer_V1_UsageRequest) -> Bool {
     if lhs.filters != rhs.filters {return false}
     if lhs._prune != rhs._prune {return false}
+    if lhs.scope != rhs.scope {return false}
     if lhs.unknownFields != rhs.unknownFields {return false}
     return true
   }
