@@ -76,7 +76,8 @@ import Testing
             let own = Descriptor(mediaType: manifest.layers[0].mediaType, digest: Digest.of(empty), size: 1024)
             let forged = ImageManifest(config: manifest.config, layers: manifest.layers.map { _ in own })
             for (bytes, reason) in [(original, "not found"), ([UInt8](try JSONEncoder().encode(forged)), "diff id")] {
-                try await LoopbackHTTPServer.withHostileRegistry(manifest: bytes, blobs: [image.config, empty]) { hostile in
+                try await LoopbackHTTPServer.withHostileRegistry(manifest: bytes, blobs: [image.config, empty]) {
+                    hostile in
                     for node in cluster.nodes {
                         let error = await #expect(throws: BuildError.self) {
                             try await Self.pull(hostile, in: "b", at: node)
