@@ -468,6 +468,9 @@ package struct NodeConfiguration: Sendable {
             \.cacheTTL, .duration(), .file, key: "cache-ttl",
             help: "Run a step again if its cached result is older than this, or 0 for no limit"),
         Setting(
+            \.usesNodeCredentials, .boolean, .file, key: "node-credentials",
+            help: "Let builds use the node's AWS credentials and registry client certificates; not inherited"),
+        Setting(
             \.constraints, .list(.labelConstraint), .file, key: "constraints",
             help: "Run the scope's programs only on nodes whose labels meet all of these conditions"),
         Setting(
