@@ -141,7 +141,7 @@ let package = Package(
         target("Archive", in: "Sources/Storage", ["CZlib", "CZstd", "Files", "OCI", "Transfer"]),
         target("ContentStore", in: "Sources/Storage", ["CDeflate", "ClusterModel", "Files", "OCI", "Tasks"]),
         target("ImageDiff", in: "Sources/Storage", ["Archive", "Files", "OCI", "Registry", "Transfer"]),
-        target("Registry", in: "Sources/Storage", ["GoFormats", "HTTP", "Interfaces", "OCI", logging]),
+        target("Registry", in: "Sources/Storage", ["ClusterModel", "GoFormats", "HTTP", "Interfaces", "OCI", logging]),
         target(
             "Snapshots", in: "Sources/Storage",
             ["Archive", "ClusterModel", "ContentStore", "CZstd", "Files", "OCI", "Tasks", "Transfer"]),
@@ -154,8 +154,8 @@ let package = Package(
         target(
             "ImageSource", in: "Sources/Source",
             [
-                "ClusterModel", "ContentStore", "Files", "GoFormats", "HTTP", "Interfaces", "OCI", "Registry",
-                "Signatures", "Snapshots", "Tasks", "Telemetry",
+                "Archive", "ClusterModel", "ContentStore", "Files", "GoFormats", "HTTP", "Interfaces", "OCI",
+                "Registry", "Signatures", "Snapshots", "Tasks", "Telemetry",
             ]),
         target(
             "Exporters", in: "Sources/Exporter",
@@ -170,12 +170,14 @@ let package = Package(
         // Cache.
         target("CacheMiss", in: "Sources/Cache", ["LLB", "OCI", "Transfer", protobuf]),
         target("CacheRecords", in: "Sources/Cache", ["CacheMap", "ClusterModel", "CSQLite", "OCI"]),
-        target("GarbageCollection", in: "Sources/Cache", ["ClusterModel", "GoFormats", "Interfaces", "OCI"]),
+        target(
+            "GarbageCollection", in: "Sources/Cache",
+            ["Authorization", "ClusterModel", "GoFormats", "Interfaces", "OCI"]),
         target(
             "RemoteCache", in: "Sources/Cache",
             [
-                "ContentStore", "Exporters", "GitSource", "GoFormats", "HTTP", "ImageSource", "Interfaces", "LLB",
-                "OCI", "Registry", "Solver",
+                "ClusterModel", "ContentStore", "Exporters", "GitSource", "GoFormats", "HTTP", "ImageSource",
+                "Interfaces", "LLB", "OCI", "Registry", "Solver",
             ]),
 
         // The node.
@@ -188,9 +190,10 @@ let package = Package(
         target(
             "ClusterCache", in: "Sources/Node",
             [
-                "CacheMap", "CacheRecords", "Cluster", "ClusterModel", "ContentStore", "DashboardModel", "Files",
-                "GarbageCollection", "Gossip", "ImageSource", "Interfaces", "OCI", "PathPatterns", "Registry",
-                "Scheduler", "Snapshots", "Solver", "Tasks", "Telemetry", "Transfer", "Worker", logging, protobuf,
+                "Authorization", "CacheMap", "CacheRecords", "Cluster", "ClusterModel", "ContentStore",
+                "DashboardModel", "Files", "GarbageCollection", "Gossip", "ImageSource", "Interfaces", "OCI",
+                "PathPatterns", "Registry", "Scheduler", "Snapshots", "Solver", "Tasks", "Telemetry", "Transfer",
+                "Worker", logging, protobuf,
             ]),
         target(
             "Coordinator", in: "Sources/Node",
@@ -242,9 +245,9 @@ let package = Package(
         target(
             "ControlAPI", in: "Sources/API",
             [
-                "Authorization", "CacheMiss", "ClusterModel", "DashboardModel", "FileSync", "GarbageCollection",
-                "GoFormats", "GRPCTransport", "Interfaces", "LLB", "OCI", "Protos", "SourcePolicies", "Tasks",
-                "Telemetry", grpcCore, grpcProtobuf, logging, protobuf,
+                "Authorization", "CacheMap", "CacheMiss", "ClusterModel", "DashboardModel", "FileSync",
+                "GarbageCollection", "GoFormats", "GRPCTransport", "Interfaces", "LLB", "OCI", "Protos",
+                "SourcePolicies", "Tasks", "Telemetry", grpcCore, grpcProtobuf, logging, protobuf,
             ]),
         target("FileSync", in: "Sources/API", ["Files", "PathPatterns", "Protos", deque, protobuf]),
         target(
@@ -322,11 +325,11 @@ let package = Package(
         tests(
             "DaemonTests",
             [
-                "CacheMap", "CacheRecords", "Cluster", "ClusterCache", "ClusterKeys", "ClusterModel", "ContentStore",
-                "Coordinator", "Daemon", "Execution", "Exporters", "Files", "GarbageCollection", "Gossip", "History",
-                "HTTP", "ImageSource", "Interfaces", "LLB", "OCI", "Provenance", "Registry", "RegistryFixtures",
-                "RemoteCache", "Scheduler", "Snapshots", "Sodium", "Solver", "SourcePolicies", "Tasks", "Wire",
-                "Worker", logging, protobuf,
+                "Authorization", "CacheMap", "CacheRecords", "Cluster", "ClusterCache", "ClusterKeys", "ClusterModel",
+                "ContentStore", "Coordinator", "Daemon", "Execution", "Exporters", "Files", "GarbageCollection",
+                "Gossip", "History", "HTTP", "ImageSource", "Interfaces", "LLB", "OCI", "Provenance", "Registry",
+                "RegistryFixtures", "RemoteCache", "Scheduler", "Snapshots", "Sodium", "Solver", "SourcePolicies",
+                "Tasks", "Wire", "Worker", logging, protobuf,
             ]),
         tests("DashboardModelTests", ["ClusterModel", "DashboardModel", "Interfaces", "OCI"]),
         tests("DockerfileFrontendTests", ["DockerfileFrontend", "LLB", "OCI"], exclude: ["Golden"]),
@@ -337,7 +340,7 @@ let package = Package(
         tests("FileSyncTests", ["Files", "FileSync", "Protos", protobuf]),
         tests(
             "GarbageCollectionTests",
-            ["CacheMap", "ClusterModel", "GarbageCollection", "GoFormats", "Interfaces", "OCI"]),
+            ["Authorization", "CacheMap", "ClusterModel", "GarbageCollection", "GoFormats", "Interfaces", "OCI"]),
         tests(
             "GitSourceTests",
             ["ClusterModel", "Files", "GitSource", "HTTP", "Interfaces", "OCI", "RegistryFixtures", "Snapshots"]),
@@ -373,8 +376,8 @@ let package = Package(
         tests(
             "RemoteCacheTests",
             [
-                "ContentStore", "Exporters", "GitSource", "GoFormats", "HTTP", "ImageSource", "Interfaces", "LLB",
-                "OCI", "Registry", "RegistryFixtures", "RemoteCache", "Solver", logging, protobuf,
+                "ClusterModel", "ContentStore", "Exporters", "GitSource", "GoFormats", "HTTP", "ImageSource",
+                "Interfaces", "LLB", "OCI", "Registry", "RegistryFixtures", "RemoteCache", "Solver", logging, protobuf,
             ]),
         tests("SchedulerTests", ["CacheMap", "ClusterModel", "LLB", "OCI", "Scheduler", "Solver"]),
         tests(

@@ -32,7 +32,9 @@ struct PeerBuildCommand: AsyncParsableCommand {
                     UncordonCommand.self, LeaveCommand.self, KeygenCommand.self, KeysCommand.self, CertCommand.self,
                     LoginCommand.self,
                 ]),
-            CommandGroup(name: "Cache", subcommands: [DiskUsageCommand.self, PruneCommand.self, StoreCommand.self]),
+            CommandGroup(
+                name: "Cache",
+                subcommands: [DiskUsageCommand.self, PruneCommand.self, CacheCommand.self, StoreCommand.self]),
             CommandGroup(name: "Other", subcommands: [DoctorCommand.self, VersionCommand.self]),
         ])
 

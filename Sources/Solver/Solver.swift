@@ -26,6 +26,7 @@ package struct Solver: Sendable {
     fileprivate struct SharingGroup: Sendable {
         var scope: CacheScope
         var epoch: Int
+        var ttl: Int64?
     }
 
     struct Target: Sendable {
@@ -57,6 +58,7 @@ package struct Solver: Sendable {
     /// Only builds that started in the same epoch share vertices.
     var epochs: [CacheScope: Int] = [:]
     private var groups: [BuildID: SharingGroup] = [:]
+    var expiries: [BuildID: CacheExpiry] = [:]
 
     package init() {}
 
@@ -75,10 +77,12 @@ package struct Solver: Sendable {
     package func vertex(_ id: VertexID) -> Vertex? { live[id]?.vertex }
 
     /// Returns the record and aliases of a build's vertex; nil until it has a result with all outputs.
+    ///
+    /// Also nil for the result of an ancestor scope, of which the build must not store a second record.
     package func completedRecord(_ digest: Digest, for build: BuildID) -> (record: FoundRecord, aliases: [CacheKey])? {
         for id in verticesByBuild[build] ?? [] where id.digest == digest {
             guard let vertex = live[id], let key = vertex.key, let result = vertex.result else { continue }
-            guard vertex.vertex.isComplete(result) else { return nil }
+            guard vertex.vertex.isComplete(result), !vertex.isInherited else { return nil }
             return (
                 FoundRecord(canonicalKey: key, result: result, reads: vertex.reads, scope: vertex.scope), vertex.aliases
             )
@@ -120,6 +124,17 @@ package struct Solver: Sendable {
         return Lineage([Lineage.Run(key: key, id: run)])
     }
 
+    /// Returns all runs that the results of a build derive from, or whose files they read.
+    package func lineage(of build: BuildID) -> Lineage {
+        var runs: Set<Lineage.Run> = []
+        for id in verticesByBuild[build] ?? [] {
+            guard let vertex = live[id] else { continue }
+            runs.formUnion(vertex.reads.runs)
+            runs.formUnion(vertex.result?.lineage.runs ?? [])
+        }
+        return Lineage(Array(runs))
+    }
+
     /// Returns the builds that hold a vertex, in the order in which they joined.
     package func builds(of id: VertexID) -> [BuildID] { live[id]?.builds ?? [] }
 
@@ -128,6 +143,7 @@ package struct Solver: Sendable {
         switch event {
         case .requested(let build, let session, let graph, let edges, let scope):
             request(edges, of: graph, for: build, session: session, in: scope)
+        case .expires(let build, let expiry): setExpiry(expiry, of: build)
         case .expected(let build, let seconds):
             if let vertices = verticesByBuild[build] {
                 forecasts[build, default: .init()].expect(seconds, of: vertices, in: live)
@@ -177,7 +193,7 @@ package struct Solver: Sendable {
     ) {
         failedBuilds.removeAll { $0 == build }
         requestCount += 1
-        let group = groups[build] ?? SharingGroup(scope: scope, epoch: epochs[scope] ?? 0)
+        let group = groups[build] ?? SharingGroup(scope: scope, epoch: epochs[scope] ?? 0, ttl: expiries[build]?.ttl)
         groups[build] = group
         let needed = graph.reachable(from: edges)
         var ids: [Digest: VertexID] = [:]
@@ -240,6 +256,7 @@ package struct Solver: Sendable {
         targets.removeAll { $0.build == build }
         failedBuilds.removeAll { $0 == build }
         forecasts[build] = nil
+        expiries[build] = nil
         if let scope = groups.removeValue(forKey: build)?.scope, !groups.values.contains(where: { $0.scope == scope }) {
             epochs[scope] = nil
         }
@@ -290,6 +307,7 @@ extension Vertex {
     fileprivate func salt(inputs: [LiveEdge], session: String, group: Solver.SharingGroup) -> String {
         var marks: Set<String> = inputs.isEmpty && group.epoch > 0 ? ["epoch:\(group.epoch)"] : []
         if inputs.isEmpty, !group.scope.isRoot { marks.insert("scope:" + group.scope.path) }
+        if inputs.isEmpty, let ttl = group.ttl { marks.insert("ttl:\(ttl)") }
         for input in inputs where !input.vertex.salt.isEmpty { marks.insert(input.vertex.salt) }
         if metadata.ignoreCache { marks.insert("uncached") }
         if case .source(let source) = operation.op,

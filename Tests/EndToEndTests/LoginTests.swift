@@ -84,7 +84,8 @@ extension EndToEnd {
             try await node.start()
 
             func token(
-                _ changes: [String: String] = [:], lifetime: Int = 300, algorithm: String = "RS256", key: String = "issuer"
+                _ changes: [String: String] = [:], lifetime: Int = 300, algorithm: String = "RS256",
+                key: String = "issuer"
             ) async throws -> String {
                 let claims = [
                     "iss": "http://" + issuer.host, "aud": "peerbuild", "repository": "acme/shop", "repository_id": "1",
@@ -92,7 +93,9 @@ extension EndToEnd {
                 ].merging(changes) { $1 }.map { "\"\($0.key)\":\"\($0.value)\"," }
                 let payload = "{\(claims.joined())\"exp\":\(Int(Date().timeIntervalSince1970) + lifetime)}"
                 let header = #"{"alg":"\#(algorithm)","kid":"1"}"#
-                return try await workspace.check(["sh", "-c", Self.signScript, "-", header, payload, "\(path)/\(key).key"])
+                return try await workspace.check([
+                    "sh", "-c", Self.signScript, "-", header, payload, "\(path)/\(key).key",
+                ])
             }
             func login(_ token: String, as client: String = "job") async throws -> Command.Result {
                 try await workspace.run(

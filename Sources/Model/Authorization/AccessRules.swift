@@ -25,7 +25,9 @@ package enum AccessRules {
         ],
         "opentelemetry.proto.collector.trace.v1.TraceService": [.build: ["Export"]],
         "grpc.health.v1.Health": [.read: ["Check", "List", "Watch"]],
-        "peerbuild.v1.Builds": [.read: ["Watch", "Attach", "Why"], .build: ["HandOver", "Cancel"]],
+        "peerbuild.v1.Builds": [
+            .read: ["Watch", "Attach", "Why"], .build: ["HandOver", "Cancel"], .admin: ["Revoke"],
+        ],
         "peerbuild.v1.Cluster": [
             .read: ["Status", "Explain", "DiskUsage"],
             .build: ["Diagnose"],
@@ -37,6 +39,9 @@ package enum AccessRules {
     ///
     /// buildx sends it before it reads a record's trace.
     package static let finalizeHistory = Role.read
+
+    /// The methods that need only the role `build` from a client with a cache scope, to which they are then limited.
+    package static let limitedToScope: Set<String> = ["moby.buildkit.v1.Control/Prune", "peerbuild.v1.Cluster/Prune"]
 
     /// The path that exchanges an OIDC token for a certificate.
     package static let loginPath = "/api/v1/login"

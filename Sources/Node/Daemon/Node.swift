@@ -1,3 +1,4 @@
+internal import Authorization
 internal import CacheMap
 internal import CacheRecords
 internal import Cluster
@@ -73,13 +74,16 @@ package final class Node: Sendable {
         limits.egress = EgressPolicy(
             allowsMetadata: settings.worker.allowsCloudMetadata,
             ownPorts: Self.ownPorts(settings, boundPort: peers.boundPort))
-        registry = RegistryClient(
-            configuration: RegistryConfiguration(hosts: settings.registries, limits: limits), logger: logger)
+        var registries = RegistryConfiguration(hosts: settings.registries, limits: limits)
+        registries.allowsNodeCredentials = { [scopes = settings.scopes] in scopes.allowsNodeCredentials(in: $0) }
+        registry = RegistryClient(configuration: registries, logger: logger)
         steps = try Self.stepExecutor(settings, root.stores, logger)
+        var mounts = settings.mounts
+        mounts.scopes = settings.scopes
         executing = try ExecutionParts(
             slotCount: settings.worker.slots, spareSlots: settings.worker.spareSlots,
             leaseRenewalInterval: settings.process.leaseRenewalInterval, hasClusterKey: hasClusterKey,
-            trees: settings.process.treeSender, diskLimits: settings.disk, mountSettings: settings.mounts,
+            trees: settings.process.treeSender, diskLimits: settings.disk, mountSettings: mounts,
             stores: root.stores, steps: steps, capabilities: settings.capabilities(of: root.selfID, steps: steps),
             registry: registry, cluster: peers.cluster, digests: peers.digests, jobs: jobs, logger: logger)
 
@@ -92,7 +96,8 @@ package final class Node: Sendable {
             frontends: settings.frontends, scopes: settings.scopes,
             logger: logger)
         builds = BuildController(
-            coordinator: coordinator, name: settings.name, worker: Self.worker(settings, id: root.selfID)
+            coordinator: coordinator, name: settings.name, worker: Self.worker(settings, id: root.selfID),
+            cacheTTLs: { scope in [settings.cacheTTL] + settings.scopes.applying(to: scope).map(\.policy.cacheTTL) }
         ) { [listing = CDIDeviceCache(settings.devices)] in
             listing.devices.map {
                 WorkerDescription.Device(name: $0.name, annotations: $0.annotations, isAllowed: $0.isAllowed)
@@ -190,7 +195,7 @@ package final class Node: Sendable {
         dashboard.show(self)
         if let damage = root.recordsDamage { executing.integrity.recordCorruption(.records, damage) }
         builds.observer.fulfil(dashboard)
-        await executing.disk.start(self)
+        await executing.disk.start(self, scopes: settings.scopes)
         await blockPorts()
         jobs.start { [weak self, listeners] in await listeners.forEach { [weak self] in await self?.blockPorts() } }
     }

@@ -74,8 +74,9 @@ package struct ExecutionParts: Sendable {
             content: blobs, snapshots: snapshots, index: try LayerBlobIndex(directory: stores.root + "/layer-blobs"))
         let resolutions = ResolutionCache()
         sharing = ImageShare(
-            content: blobs, registry: registry, resolutions: resolutions, dialer: cluster, counters: counters,
-            reputation: fetcher.reputation, hasClusterKey: hasClusterKey, logger: logger)
+            content: blobs, registry: registry, resolutions: resolutions, proofs: loader.index.proofs,
+            dialer: cluster, counters: counters, reputation: fetcher.reputation, hasClusterKey: hasClusterKey,
+            logger: logger)
         images = RegistryImageSource(registry: registry, loader: loader, resolutions: resolutions, sharing: sharing)
         repositories = try GitSource(
             snapshots: snapshots, directory: stores.root + "/git", limits: registry.limits,
@@ -88,10 +89,11 @@ package struct ExecutionParts: Sendable {
         probe = RuntimeProbe(steps: steps, snapshots: snapshots)
         health = RuntimeHealth(logger: logger) { [probe] in try await probe.run() }
         claimServer = ClaimServer()
-        mounts = steps.synchronizeCacheMounts { [fetcher, disk, slots, claimServer] in
+        mounts = steps.synchronizeCacheMounts { [fetcher, disk, slots, claimServer, records] in
             ClusterMounts(
                 $0, mountSettings, fetcher: fetcher, disk: disk, slots: slots,
-                claims: ClaimClient(claimServer: claimServer, dialer: cluster, logger: logger), jobs: jobs,
+                claims: ClaimClient(claimServer: claimServer, dialer: cluster, logger: logger),
+                invalidations: records.invalidations, jobs: jobs,
                 logger: logger)
         }
         runner = WorkerStepRunner(

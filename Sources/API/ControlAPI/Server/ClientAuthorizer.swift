@@ -1,4 +1,5 @@
 internal import Authorization
+internal import ClusterModel
 internal import FoundationEssentials
 internal import GRPCCore
 internal import GRPCTransport
@@ -76,10 +77,11 @@ struct AuthorizationInterceptor: ServerInterceptor {
             }
             request = StreamingServerRequest(single: single)
         }
+        let isLimited = !identity.scope.isRoot && AccessRules.limitedToScope.contains(method)
         let authorize: @Sendable () throws -> Void = { [role, connection] in
-            let isBuilding = connection?.isBuilding == true
+            let isBuilding = !isLimited && connection?.isBuilding == true
             if let denial = authorizer.denial(
-                of: method, needing: role, by: identity, from: address, isBuilding: isBuilding)
+                of: method, needing: isLimited ? .build : role, by: identity, from: address, isBuilding: isBuilding)
             {
                 throw RPCError(code: .permissionDenied, message: denial)
             }

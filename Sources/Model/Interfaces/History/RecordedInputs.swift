@@ -4,6 +4,10 @@ package struct RecordedInputs: Sendable, Hashable {
     ///
     /// Its value is the blob's digest and the fingerprint, separated by spaces.
     package static let key = "peerbuild.inputs"
+    /// The key in `exporterResponse` for the digest of the blob with `BuildHandle.recordedLineage`.
+    ///
+    /// Its value is empty if the lineage is.
+    package static let lineageKey = "peerbuild.lineage"
 
     /// The content of the blob.
     package let bytes: [UInt8]

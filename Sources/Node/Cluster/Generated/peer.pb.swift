@@ -794,6 +794,13 @@ package nonisolated struct Peerbuild_Peer_V1_BuildIdentity: Sendable {
 
   package var client: String = String()
 
+  /// The age limit of cached results in nanoseconds, or 0; and the Unix time in nanoseconds at which it is measured.
+  package var cacheTtl: Int64 = 0
+
+  package var started: Int64 = 0
+
+  package var secretSharingScopes: [String] = []
+
   package var unknownFields = SwiftProtobuf.UnknownStorage()
 
   package init() {}
@@ -1428,38 +1435,62 @@ package nonisolated struct Peerbuild_Peer_V1_PullRequest: Sendable {
 
 /// Service "export": exports snapshots that the peer holds. It pushes images directly to the registry, and sends other
 /// outputs through the coordinator to the client.
-package nonisolated struct Peerbuild_Peer_V1_ExportRequest: Sendable {
+package nonisolated struct Peerbuild_Peer_V1_ExportRequest: @unchecked Sendable {
   // SwiftProtobuf.Message conformance is added in an extension below. See the
   // `Message` and `Message+*Additions` files in the SwiftProtobuf library for
   // methods supported on all messages.
 
   package var build: Peerbuild_Peer_V1_BuildIdentity {
-    get {_build ?? Peerbuild_Peer_V1_BuildIdentity()}
-    set {_build = newValue}
+    get {_storage._build ?? Peerbuild_Peer_V1_BuildIdentity()}
+    set {_uniqueStorage()._build = newValue}
   }
   /// Returns true if `build` has been explicitly set.
-  package var hasBuild: Bool {self._build != nil}
+  package var hasBuild: Bool {_storage._build != nil}
   /// Clears the value of `build`. Subsequent reads from it will return its default value.
-  package mutating func clearBuild() {self._build = nil}
+  package mutating func clearBuild() {_uniqueStorage()._build = nil}
 
-  package var coordinator: UInt64 = 0
+  package var coordinator: UInt64 {
+    get {_storage._coordinator}
+    set {_uniqueStorage()._coordinator = newValue}
+  }
 
-  package var hasSession_p: Bool = false
+  package var hasSession_p: Bool {
+    get {_storage._hasSession_p}
+    set {_uniqueStorage()._hasSession_p = newValue}
+  }
 
-  package var attributes: Dictionary<String,String> = [:]
+  package var attributes: Dictionary<String,String> {
+    get {_storage._attributes}
+    set {_uniqueStorage()._attributes = newValue}
+  }
 
-  package var metadata: Dictionary<String,Data> = [:]
+  package var metadata: Dictionary<String,Data> {
+    get {_storage._metadata}
+    set {_uniqueStorage()._metadata = newValue}
+  }
 
-  package var items: [Peerbuild_Peer_V1_ExportRequest.Item] = []
+  package var items: [Peerbuild_Peer_V1_ExportRequest.Item] {
+    get {_storage._items}
+    set {_uniqueStorage()._items = newValue}
+  }
 
   /// Type of the exporter.
-  package var exporter: String = String()
+  package var exporter: String {
+    get {_storage._exporter}
+    set {_uniqueStorage()._exporter = newValue}
+  }
 
   /// The position among the client's exporters.
-  package var index: UInt32 = 0
+  package var index: UInt32 {
+    get {_storage._index}
+    set {_uniqueStorage()._index = newValue}
+  }
 
   /// The result is multi-platform, even with one platform, so the image gets an index.
-  package var platforms: Bool = false
+  package var platforms: Bool {
+    get {_storage._platforms}
+    set {_uniqueStorage()._platforms = newValue}
+  }
 
   package var unknownFields = SwiftProtobuf.UnknownStorage()
 
@@ -1538,7 +1569,7 @@ package nonisolated struct Peerbuild_Peer_V1_ExportRequest: Sendable {
 
   package init() {}
 
-  fileprivate var _build: Peerbuild_Peer_V1_BuildIdentity? = nil
+  fileprivate var _storage = _StorageClass.defaultInstance
 }
 
 package nonisolated struct Peerbuild_Peer_V1_ExportEvent: Sendable {
@@ -1733,6 +1764,9 @@ package nonisolated struct Peerbuild_Peer_V1_UsageRequest: Sendable {
   package var hasPrune: Bool {self._prune != nil}
   /// Clears the value of `prune`. Subsequent reads from it will return its default value.
   package mutating func clearPrune() {self._prune = nil}
+
+  /// Selects the entries of this cache scope and its descendants.
+  package var scope: String = String()
 
   package var unknownFields = SwiftProtobuf.UnknownStorage()
 
@@ -2369,6 +2403,9 @@ package nonisolated struct Peerbuild_Peer_V1_MountMessage: Sendable {
 
     package var urgent: Bool = false
 
+    /// Empty for the root scope.
+    package var scope: String = String()
+
     package var unknownFields = SwiftProtobuf.UnknownStorage()
 
     package init() {}
@@ -2377,7 +2414,8 @@ package nonisolated struct Peerbuild_Peer_V1_MountMessage: Sendable {
   package init() {}
 }
 
-/// Service "image": both directions of a call about a registry blob or a tag. The first message is `fetch` or `resolve`.
+/// Service "image": both directions of a call about a registry blob or a tag. The first message is `fetch`, `resolve`
+/// or `proofs`.
 package nonisolated struct Peerbuild_Peer_V1_ImageMessage: Sendable {
   // SwiftProtobuf.Message conformance is added in an extension below. See the
   // `Message` and `Message+*Additions` files in the SwiftProtobuf library for
@@ -2492,6 +2530,15 @@ package nonisolated struct Peerbuild_Peer_V1_ImageMessage: Sendable {
     set {kind = .resolution(newValue)}
   }
 
+  /// Asks for proofs of blobs; the reply lists those of them that the peer has.
+  package var proofs: Peerbuild_Peer_V1_ImageMessage.Proofs {
+    get {
+      if case .proofs(let v)? = kind {return v}
+      return Peerbuild_Peer_V1_ImageMessage.Proofs()
+    }
+    set {kind = .proofs(newValue)}
+  }
+
   package var unknownFields = SwiftProtobuf.UnknownStorage()
 
   package nonisolated enum OneOf_Kind: Equatable, Sendable {
@@ -2511,6 +2558,8 @@ package nonisolated struct Peerbuild_Peer_V1_ImageMessage: Sendable {
     case end(Bool)
     case resolve(Peerbuild_Peer_V1_ImageMessage.Resolve)
     case resolution(Peerbuild_Peer_V1_ImageMessage.Resolution)
+    /// Asks for proofs of blobs; the reply lists those of them that the peer has.
+    case proofs(Peerbuild_Peer_V1_ImageMessage.Proofs)
 
   }
 
@@ -2535,6 +2584,9 @@ package nonisolated struct Peerbuild_Peer_V1_ImageMessage: Sendable {
 
     /// `HOST/REPOSITORY`.
     package var repository: String = String()
+
+    /// The scope of the build; empty for the root.
+    package var scope: String = String()
 
     package var unknownFields = SwiftProtobuf.UnknownStorage()
 
@@ -2580,6 +2632,20 @@ package nonisolated struct Peerbuild_Peer_V1_ImageMessage: Sendable {
 
     /// The peer also considers resolutions that it made with these credentials.
     package var credentialsHashes: [Data] = []
+
+    package var scope: String = String()
+
+    package var unknownFields = SwiftProtobuf.UnknownStorage()
+
+    package init() {}
+  }
+
+  package nonisolated struct Proofs: Sendable {
+    // SwiftProtobuf.Message conformance is added in an extension below. See the
+    // `Message` and `Message+*Additions` files in the SwiftProtobuf library for
+    // methods supported on all messages.
+
+    package var digests: [Data] = []
 
     package var unknownFields = SwiftProtobuf.UnknownStorage()
 
@@ -4052,7 +4118,7 @@ nonisolated extension Peerbuild_Peer_V1_Constraints.Label: SwiftProtobuf.Message
 
 nonisolated extension Peerbuild_Peer_V1_BuildIdentity: SwiftProtobuf.Message, SwiftProtobuf._MessageImplementationBase, SwiftProtobuf._ProtoNameProviding {
   package static let protoMessageName: String = _protobuf_package + ".BuildIdentity"
-  package static let _protobuf_nameMap = SwiftProtobuf._NameMap(bytecode: "\0\u{1}id\0\u{1}priority\0\u{1}entitlements\0\u{1}scope\0\u{1}client\0\u{4}\u{19}step_timeout_seconds\0")
+  package static let _protobuf_nameMap = SwiftProtobuf._NameMap(bytecode: "\0\u{1}id\0\u{1}priority\0\u{1}entitlements\0\u{1}scope\0\u{1}client\0\u{4}\u{7}secret_sharing_scopes\0\u{4}\u{12}step_timeout_seconds\0\u{4}\u{17}cache_ttl\0\u{1}started\0")
 
   package mutating func decodeMessage<D: SwiftProtobuf.Decoder>(decoder: inout D) throws {
     while let fieldNumber = try decoder.nextFieldNumber() {
@@ -4065,7 +4131,10 @@ nonisolated extension Peerbuild_Peer_V1_BuildIdentity: SwiftProtobuf.Message, Sw
       case 3: try { try decoder.decodeRepeatedStringField(value: &self.entitlements) }()
       case 4: try { try decoder.decodeSingularStringField(value: &self.scope) }()
       case 5: try { try decoder.decodeSingularStringField(value: &self.client) }()
+      case 12: try { try decoder.decodeRepeatedStringField(value: &self.secretSharingScopes) }()
       case 30: try { try decoder.decodeSingularUInt32Field(value: &self.stepTimeoutSeconds) }()
+      case 53: try { try decoder.decodeSingularInt64Field(value: &self.cacheTtl) }()
+      case 54: try { try decoder.decodeSingularInt64Field(value: &self.started) }()
       default: break
       }
     }
@@ -4087,8 +4156,17 @@ nonisolated extension Peerbuild_Peer_V1_BuildIdentity: SwiftProtobuf.Message, Sw
     if !self.client.isEmpty {
       try visitor.visitSingularStringField(value: self.client, fieldNumber: 5)
     }
+    if !self.secretSharingScopes.isEmpty {
+      try visitor.visitRepeatedStringField(value: self.secretSharingScopes, fieldNumber: 12)
+    }
     if self.stepTimeoutSeconds != 0 {
       try visitor.visitSingularUInt32Field(value: self.stepTimeoutSeconds, fieldNumber: 30)
+    }
+    if self.cacheTtl != 0 {
+      try visitor.visitSingularInt64Field(value: self.cacheTtl, fieldNumber: 53)
+    }
+    if self.started != 0 {
+      try visitor.visitSingularInt64Field(value: self.started, fieldNumber: 54)
     }
     try unknownFields.traverse(visitor: &visitor)
   }
@@ -4100,6 +4178,9 @@ nonisolated extension Peerbuild_Peer_V1_BuildIdentity: SwiftProtobuf.Message, Sw
     if lhs.stepTimeoutSeconds != rhs.stepTimeoutSeconds {return false}
     if lhs.scope != rhs.scope {return false}
     if lhs.client != rhs.client {return false}
+    if lhs.cacheTtl != rhs.cacheTtl {return false}
+    if lhs.started != rhs.started {return false}
+    if lhs.secretSharingScopes != rhs.secretSharingScopes {return false}
     if lhs.unknownFields != rhs.unknownFields {return false}
     return true
   }
@@ -5202,71 +5283,123 @@ nonisolated extension Peerbuild_Peer_V1_ExportRequest: SwiftProtobuf.Message, Sw
   package static let protoMessageName: String = _protobuf_package + ".ExportRequest"
   package static let _protobuf_nameMap = SwiftProtobuf._NameMap(bytecode: "\0\u{1}build\0\u{1}coordinator\0\u{3}has_session\0\u{1}attributes\0\u{1}metadata\0\u{1}items\0\u{1}exporter\0\u{1}index\0\u{1}platforms\0")
 
+  fileprivate class _StorageClass {
+    var _build: Peerbuild_Peer_V1_BuildIdentity? = nil
+    var _coordinator: UInt64 = 0
+    var _hasSession_p: Bool = false
+    var _attributes: Dictionary<String,String> = [:]
+    var _metadata: Dictionary<String,Data> = [:]
+    var _items: [Peerbuild_Peer_V1_ExportRequest.Item] = []
+    var _exporter: String = String()
+    var _index: UInt32 = 0
+    var _platforms: Bool = false
+
+      // This property is used as the initial default value for new instances of the type.
+      // The type itself is protecting the reference to its storage via CoW semantics.
+      // This will force a copy to be made of this reference when the first mutation occurs;
+      // hence, it is safe to mark this as `nonisolated(unsafe)`.
+      static nonisolated(unsafe) let defaultInstance = _StorageClass()
+
+    private init() {}
+
+    init(copying source: _StorageClass) {
+      _build = source._build
+      _coordinator = source._coordinator
+      _hasSession_p = source._hasSession_p
+      _attributes = source._attributes
+      _metadata = source._metadata
+      _items = source._items
+      _exporter = source._exporter
+      _index = source._index
+      _platforms = source._platforms
+    }
+  }
+
+  fileprivate mutating func _uniqueStorage() -> _StorageClass {
+    if !isKnownUniquelyReferenced(&_storage) {
+      _storage = _StorageClass(copying: _storage)
+    }
+    return _storage
+  }
+
   package mutating func decodeMessage<D: SwiftProtobuf.Decoder>(decoder: inout D) throws {
-    while let fieldNumber = try decoder.nextFieldNumber() {
-      // The use of inline closures is to circumvent an issue where the compiler
-      // allocates stack space for every case branch when no optimizations are
-      // enabled. https://github.com/apple/swift-protobuf/issues/1034
-      switch fieldNumber {
-      case 1: try { try decoder.decodeSingularMessageField(value: &self._build) }()
-      case 2: try { try decoder.decodeSingularFixed64Field(value: &self.coordinator) }()
-      case 3: try { try decoder.decodeSingularBoolField(value: &self.hasSession_p) }()
-      case 4: try { try decoder.decodeMapField(fieldType: SwiftProtobuf._ProtobufMap<SwiftProtobuf.ProtobufString,SwiftProtobuf.ProtobufString>.self, value: &self.attributes) }()
-      case 5: try { try decoder.decodeMapField(fieldType: SwiftProtobuf._ProtobufMap<SwiftProtobuf.ProtobufString,SwiftProtobuf.ProtobufBytes>.self, value: &self.metadata) }()
-      case 6: try { try decoder.decodeRepeatedMessageField(value: &self.items) }()
-      case 7: try { try decoder.decodeSingularStringField(value: &self.exporter) }()
-      case 8: try { try decoder.decodeSingularUInt32Field(value: &self.index) }()
-      case 9: try { try decoder.decodeSingularBoolField(value: &self.platforms) }()
-      default: break
+    _ = _uniqueStorage()
+    try withExtendedLifetime(_storage) { (_storage: _StorageClass) in
+      while let fieldNumber = try decoder.nextFieldNumber() {
+        // The use of inline closures is to circumvent an issue where the compiler
+        // allocates stack space for every case branch when no optimizations are
+        // enabled. https://github.com/apple/swift-protobuf/issues/1034
+        switch fieldNumber {
+        case 1: try { try decoder.decodeSingularMessageField(value: &_storage._build) }()
+        case 2: try { try decoder.decodeSingularFixed64Field(value: &_storage._coordinator) }()
+        case 3: try { try decoder.decodeSingularBoolField(value: &_storage._hasSession_p) }()
+        case 4: try { try decoder.decodeMapField(fieldType: SwiftProtobuf._ProtobufMap<SwiftProtobuf.ProtobufString,SwiftProtobuf.ProtobufString>.self, value: &_storage._attributes) }()
+        case 5: try { try decoder.decodeMapField(fieldType: SwiftProtobuf._ProtobufMap<SwiftProtobuf.ProtobufString,SwiftProtobuf.ProtobufBytes>.self, value: &_storage._metadata) }()
+        case 6: try { try decoder.decodeRepeatedMessageField(value: &_storage._items) }()
+        case 7: try { try decoder.decodeSingularStringField(value: &_storage._exporter) }()
+        case 8: try { try decoder.decodeSingularUInt32Field(value: &_storage._index) }()
+        case 9: try { try decoder.decodeSingularBoolField(value: &_storage._platforms) }()
+        default: break
+        }
       }
     }
   }
 
   package func traverse<V: SwiftProtobuf.Visitor>(visitor: inout V) throws {
-    // The use of inline closures is to circumvent an issue where the compiler
-    // allocates stack space for every if/case branch local when no optimizations
-    // are enabled. https://github.com/apple/swift-protobuf/issues/1034 and
-    // https://github.com/apple/swift-protobuf/issues/1182
-    try { if let v = self._build {
-      try visitor.visitSingularMessageField(value: v, fieldNumber: 1)
-    } }()
-    if self.coordinator != 0 {
-      try visitor.visitSingularFixed64Field(value: self.coordinator, fieldNumber: 2)
-    }
-    if self.hasSession_p != false {
-      try visitor.visitSingularBoolField(value: self.hasSession_p, fieldNumber: 3)
-    }
-    if !self.attributes.isEmpty {
-      try visitor.visitMapField(fieldType: SwiftProtobuf._ProtobufMap<SwiftProtobuf.ProtobufString,SwiftProtobuf.ProtobufString>.self, value: self.attributes, fieldNumber: 4)
-    }
-    if !self.metadata.isEmpty {
-      try visitor.visitMapField(fieldType: SwiftProtobuf._ProtobufMap<SwiftProtobuf.ProtobufString,SwiftProtobuf.ProtobufBytes>.self, value: self.metadata, fieldNumber: 5)
-    }
-    if !self.items.isEmpty {
-      try visitor.visitRepeatedMessageField(value: self.items, fieldNumber: 6)
-    }
-    if !self.exporter.isEmpty {
-      try visitor.visitSingularStringField(value: self.exporter, fieldNumber: 7)
-    }
-    if self.index != 0 {
-      try visitor.visitSingularUInt32Field(value: self.index, fieldNumber: 8)
-    }
-    if self.platforms != false {
-      try visitor.visitSingularBoolField(value: self.platforms, fieldNumber: 9)
+    try withExtendedLifetime(_storage) { (_storage: _StorageClass) in
+      // The use of inline closures is to circumvent an issue where the compiler
+      // allocates stack space for every if/case branch local when no optimizations
+      // are enabled. https://github.com/apple/swift-protobuf/issues/1034 and
+      // https://github.com/apple/swift-protobuf/issues/1182
+      try { if let v = _storage._build {
+        try visitor.visitSingularMessageField(value: v, fieldNumber: 1)
+      } }()
+      if _storage._coordinator != 0 {
+        try visitor.visitSingularFixed64Field(value: _storage._coordinator, fieldNumber: 2)
+      }
+      if _storage._hasSession_p != false {
+        try visitor.visitSingularBoolField(value: _storage._hasSession_p, fieldNumber: 3)
+      }
+      if !_storage._attributes.isEmpty {
+        try visitor.visitMapField(fieldType: SwiftProtobuf._ProtobufMap<SwiftProtobuf.ProtobufString,SwiftProtobuf.ProtobufString>.self, value: _storage._attributes, fieldNumber: 4)
+      }
+      if !_storage._metadata.isEmpty {
+        try visitor.visitMapField(fieldType: SwiftProtobuf._ProtobufMap<SwiftProtobuf.ProtobufString,SwiftProtobuf.ProtobufBytes>.self, value: _storage._metadata, fieldNumber: 5)
+      }
+      if !_storage._items.isEmpty {
+        try visitor.visitRepeatedMessageField(value: _storage._items, fieldNumber: 6)
+      }
+      if !_storage._exporter.isEmpty {
+        try visitor.visitSingularStringField(value: _storage._exporter, fieldNumber: 7)
+      }
+      if _storage._index != 0 {
+        try visitor.visitSingularUInt32Field(value: _storage._index, fieldNumber: 8)
+      }
+      if _storage._platforms != false {
+        try visitor.visitSingularBoolField(value: _storage._platforms, fieldNumber: 9)
+      }
     }
     try unknownFields.traverse(visitor: &visitor)
   }
 
   package static func ==(lhs: Peerbuild_Peer_V1_ExportRequest, rhs: Peerbuild_Peer_V1_ExportRequest) -> Bool {
-    if lhs._build != rhs._build {return false}
-    if lhs.coordinator != rhs.coordinator {return false}
-    if lhs.hasSession_p != rhs.hasSession_p {return false}
-    if lhs.attributes != rhs.attributes {return false}
-    if lhs.metadata != rhs.metadata {return false}
-    if lhs.items != rhs.items {return false}
-    if lhs.exporter != rhs.exporter {return false}
-    if lhs.index != rhs.index {return false}
-    if lhs.platforms != rhs.platforms {return false}
+    if lhs._storage !== rhs._storage {
+      let storagesAreEqual: Bool = withExtendedLifetime((lhs._storage, rhs._storage)) { (_args: (_StorageClass, _StorageClass)) in
+        let _storage = _args.0
+        let rhs_storage = _args.1
+        if _storage._build != rhs_storage._build {return false}
+        if _storage._coordinator != rhs_storage._coordinator {return false}
+        if _storage._hasSession_p != rhs_storage._hasSession_p {return false}
+        if _storage._attributes != rhs_storage._attributes {return false}
+        if _storage._metadata != rhs_storage._metadata {return false}
+        if _storage._items != rhs_storage._items {return false}
+        if _storage._exporter != rhs_storage._exporter {return false}
+        if _storage._index != rhs_storage._index {return false}
+        if _storage._platforms != rhs_storage._platforms {return false}
+        return true
+      }
+      if !storagesAreEqual {return false}
+    }
     if lhs.unknownFields != rhs.unknownFields {return false}
     return true
   }
@@ -5790,7 +5923,7 @@ nonisolated extension Peerbuild_Peer_V1_CachePushEvent.Done: SwiftProtobuf.Messa
 
 nonisolated extension Peerbuild_Peer_V1_UsageRequest: SwiftProtobuf.Message, SwiftProtobuf._MessageImplementationBase, SwiftProtobuf._ProtoNameProviding {
   package static let protoMessageName: String = _protobuf_package + ".UsageRequest"
-  package static let _protobuf_nameMap = SwiftProtobuf._NameMap(bytecode: "\0\u{1}filters\0\u{1}prune\0")
+  package static let _protobuf_nameMap = SwiftProtobuf._NameMap(bytecode: "\0\u{1}filters\0\u{1}prune\0\u{1}scope\0")
 
   package mutating func decodeMessage<D: SwiftProtobuf.Decoder>(decoder: inout D) throws {
     while let fieldNumber = try decoder.nextFieldNumber() {
@@ -5800,6 +5933,7 @@ nonisolated extension Peerbuild_Peer_V1_UsageRequest: SwiftProtobuf.Message, Swi
       switch fieldNumber {
       case 1: try { try decoder.decodeRepeatedStringField(value: &self.filters) }()
       case 2: try { try decoder.decodeSingularMessageField(value: &self._prune) }()
+      case 3: try { try decoder.decodeSingularStringField(value: &self.scope) }()
       default: break
       }
     }
@@ -5816,12 +5950,16 @@ nonisolated extension Peerbuild_Peer_V1_UsageRequest: SwiftProtobuf.Message, Swi
     try { if let v = self._prune {
       try visitor.visitSingularMessageField(value: v, fieldNumber: 2)
     } }()
+    if !self.scope.isEmpty {
+      try visitor.visitSingularStringField(value: self.scope, fieldNumber: 3)
+    }
     try unknownFields.traverse(visitor: &visitor)
   }
 
   package static func ==(lhs: Peerbuild_Peer_V1_UsageRequest, rhs: Peerbuild_Peer_V1_UsageRequest) -> Bool {
     if lhs.filters != rhs.filters {return false}
     if lhs._prune != rhs._prune {return false}
+    if lhs.scope != rhs.scope {return false}
     if lhs.unknownFields != rhs.unknownFields {return false}
     return true
   }
@@ -6957,7 +7095,7 @@ nonisolated extension Peerbuild_Peer_V1_MountMessage.Snapshot: SwiftProtobuf.Mes
 
 nonisolated extension Peerbuild_Peer_V1_MountMessage.Replicate: SwiftProtobuf.Message, SwiftProtobuf._MessageImplementationBase, SwiftProtobuf._ProtoNameProviding {
   package static let protoMessageName: String = Peerbuild_Peer_V1_MountMessage.protoMessageName + ".Replicate"
-  package static let _protobuf_nameMap = SwiftProtobuf._NameMap(bytecode: "\0\u{1}id\0\u{1}bytes\0\u{1}urgent\0")
+  package static let _protobuf_nameMap = SwiftProtobuf._NameMap(bytecode: "\0\u{1}id\0\u{1}bytes\0\u{1}urgent\0\u{1}scope\0")
 
   package mutating func decodeMessage<D: SwiftProtobuf.Decoder>(decoder: inout D) throws {
     while let fieldNumber = try decoder.nextFieldNumber() {
@@ -6968,6 +7106,7 @@ nonisolated extension Peerbuild_Peer_V1_MountMessage.Replicate: SwiftProtobuf.Me
       case 1: try { try decoder.decodeSingularStringField(value: &self.id) }()
       case 2: try { try decoder.decodeSingularInt64Field(value: &self.bytes) }()
       case 3: try { try decoder.decodeSingularBoolField(value: &self.urgent) }()
+      case 4: try { try decoder.decodeSingularStringField(value: &self.scope) }()
       default: break
       }
     }
@@ -6983,6 +7122,9 @@ nonisolated extension Peerbuild_Peer_V1_MountMessage.Replicate: SwiftProtobuf.Me
     if self.urgent != false {
       try visitor.visitSingularBoolField(value: self.urgent, fieldNumber: 3)
     }
+    if !self.scope.isEmpty {
+      try visitor.visitSingularStringField(value: self.scope, fieldNumber: 4)
+    }
     try unknownFields.traverse(visitor: &visitor)
   }
 
@@ -6990,6 +7132,7 @@ nonisolated extension Peerbuild_Peer_V1_MountMessage.Replicate: SwiftProtobuf.Me
     if lhs.id != rhs.id {return false}
     if lhs.bytes != rhs.bytes {return false}
     if lhs.urgent != rhs.urgent {return false}
+    if lhs.scope != rhs.scope {return false}
     if lhs.unknownFields != rhs.unknownFields {return false}
     return true
   }
@@ -6997,7 +7140,7 @@ nonisolated extension Peerbuild_Peer_V1_MountMessage.Replicate: SwiftProtobuf.Me
 
 nonisolated extension Peerbuild_Peer_V1_ImageMessage: SwiftProtobuf.Message, SwiftProtobuf._MessageImplementationBase, SwiftProtobuf._ProtoNameProviding {
   package static let protoMessageName: String = _protobuf_package + ".ImageMessage"
-  package static let _protobuf_nameMap = SwiftProtobuf._NameMap(bytecode: "\0\u{1}fetch\0\u{1}refused\0\u{3}credentials_host\0\u{1}credentials\0\u{1}anonymous\0\u{3}token_request\0\u{1}token\0\u{3}no_token\0\u{1}waiting\0\u{1}data\0\u{1}end\0\u{1}resolve\0\u{1}resolution\0")
+  package static let _protobuf_nameMap = SwiftProtobuf._NameMap(bytecode: "\0\u{1}fetch\0\u{1}refused\0\u{3}credentials_host\0\u{1}credentials\0\u{1}anonymous\0\u{3}token_request\0\u{1}token\0\u{3}no_token\0\u{1}waiting\0\u{1}data\0\u{1}end\0\u{1}resolve\0\u{1}resolution\0\u{1}proofs\0")
 
   package mutating func decodeMessage<D: SwiftProtobuf.Decoder>(decoder: inout D) throws {
     while let fieldNumber = try decoder.nextFieldNumber() {
@@ -7139,6 +7282,19 @@ nonisolated extension Peerbuild_Peer_V1_ImageMessage: SwiftProtobuf.Message, Swi
           self.kind = .resolution(v)
         }
       }()
+      case 14: try {
+        var v: Peerbuild_Peer_V1_ImageMessage.Proofs?
+        var hadOneofValue = false
+        if let current = self.kind {
+          hadOneofValue = true
+          if case .proofs(let m) = current {v = m}
+        }
+        try decoder.decodeSingularMessageField(value: &v)
+        if let v = v {
+          if hadOneofValue {try decoder.handleConflictingOneOf()}
+          self.kind = .proofs(v)
+        }
+      }()
       default: break
       }
     }
@@ -7202,6 +7358,10 @@ nonisolated extension Peerbuild_Peer_V1_ImageMessage: SwiftProtobuf.Message, Swi
       guard case .resolution(let v)? = self.kind else { preconditionFailure() }
       try visitor.visitSingularMessageField(value: v, fieldNumber: 13)
     }()
+    case .proofs?: try {
+      guard case .proofs(let v)? = self.kind else { preconditionFailure() }
+      try visitor.visitSingularMessageField(value: v, fieldNumber: 14)
+    }()
     case nil: break
     }
     try unknownFields.traverse(visitor: &visitor)
@@ -7216,7 +7376,7 @@ nonisolated extension Peerbuild_Peer_V1_ImageMessage: SwiftProtobuf.Message, Swi
 
 nonisolated extension Peerbuild_Peer_V1_ImageMessage.Fetch: SwiftProtobuf.Message, SwiftProtobuf._MessageImplementationBase, SwiftProtobuf._ProtoNameProviding {
   package static let protoMessageName: String = Peerbuild_Peer_V1_ImageMessage.protoMessageName + ".Fetch"
-  package static let _protobuf_nameMap = SwiftProtobuf._NameMap(bytecode: "\0\u{1}pull\0\u{1}blob\0\u{1}offset\0\u{1}repository\0")
+  package static let _protobuf_nameMap = SwiftProtobuf._NameMap(bytecode: "\0\u{1}pull\0\u{1}blob\0\u{1}offset\0\u{1}repository\0\u{1}scope\0")
 
   package mutating func decodeMessage<D: SwiftProtobuf.Decoder>(decoder: inout D) throws {
     while let fieldNumber = try decoder.nextFieldNumber() {
@@ -7228,6 +7388,7 @@ nonisolated extension Peerbuild_Peer_V1_ImageMessage.Fetch: SwiftProtobuf.Messag
       case 2: try { try decoder.decodeSingularMessageField(value: &self._blob) }()
       case 3: try { try decoder.decodeSingularUInt64Field(value: &self.offset) }()
       case 4: try { try decoder.decodeSingularStringField(value: &self.repository) }()
+      case 5: try { try decoder.decodeSingularStringField(value: &self.scope) }()
       default: break
       }
     }
@@ -7250,6 +7411,9 @@ nonisolated extension Peerbuild_Peer_V1_ImageMessage.Fetch: SwiftProtobuf.Messag
     if !self.repository.isEmpty {
       try visitor.visitSingularStringField(value: self.repository, fieldNumber: 4)
     }
+    if !self.scope.isEmpty {
+      try visitor.visitSingularStringField(value: self.scope, fieldNumber: 5)
+    }
     try unknownFields.traverse(visitor: &visitor)
   }
 
@@ -7258,6 +7422,7 @@ nonisolated extension Peerbuild_Peer_V1_ImageMessage.Fetch: SwiftProtobuf.Messag
     if lhs._blob != rhs._blob {return false}
     if lhs.offset != rhs.offset {return false}
     if lhs.repository != rhs.repository {return false}
+    if lhs.scope != rhs.scope {return false}
     if lhs.unknownFields != rhs.unknownFields {return false}
     return true
   }
@@ -7335,7 +7500,7 @@ nonisolated extension Peerbuild_Peer_V1_ImageMessage.Token: SwiftProtobuf.Messag
 
 nonisolated extension Peerbuild_Peer_V1_ImageMessage.Resolve: SwiftProtobuf.Message, SwiftProtobuf._MessageImplementationBase, SwiftProtobuf._ProtoNameProviding {
   package static let protoMessageName: String = Peerbuild_Peer_V1_ImageMessage.protoMessageName + ".Resolve"
-  package static let _protobuf_nameMap = SwiftProtobuf._NameMap(bytecode: "\0\u{1}reference\0\u{3}credentials_hashes\0")
+  package static let _protobuf_nameMap = SwiftProtobuf._NameMap(bytecode: "\0\u{1}reference\0\u{3}credentials_hashes\0\u{1}scope\0")
 
   package mutating func decodeMessage<D: SwiftProtobuf.Decoder>(decoder: inout D) throws {
     while let fieldNumber = try decoder.nextFieldNumber() {
@@ -7345,6 +7510,7 @@ nonisolated extension Peerbuild_Peer_V1_ImageMessage.Resolve: SwiftProtobuf.Mess
       switch fieldNumber {
       case 1: try { try decoder.decodeSingularStringField(value: &self.reference) }()
       case 2: try { try decoder.decodeRepeatedBytesField(value: &self.credentialsHashes) }()
+      case 3: try { try decoder.decodeSingularStringField(value: &self.scope) }()
       default: break
       }
     }
@@ -7357,12 +7523,46 @@ nonisolated extension Peerbuild_Peer_V1_ImageMessage.Resolve: SwiftProtobuf.Mess
     if !self.credentialsHashes.isEmpty {
       try visitor.visitRepeatedBytesField(value: self.credentialsHashes, fieldNumber: 2)
     }
+    if !self.scope.isEmpty {
+      try visitor.visitSingularStringField(value: self.scope, fieldNumber: 3)
+    }
     try unknownFields.traverse(visitor: &visitor)
   }
 
   package static func ==(lhs: Peerbuild_Peer_V1_ImageMessage.Resolve, rhs: Peerbuild_Peer_V1_ImageMessage.Resolve) -> Bool {
     if lhs.reference != rhs.reference {return false}
     if lhs.credentialsHashes != rhs.credentialsHashes {return false}
+    if lhs.scope != rhs.scope {return false}
+    if lhs.unknownFields != rhs.unknownFields {return false}
+    return true
+  }
+}
+
+nonisolated extension Peerbuild_Peer_V1_ImageMessage.Proofs: SwiftProtobuf.Message, SwiftProtobuf._MessageImplementationBase, SwiftProtobuf._ProtoNameProviding {
+  package static let protoMessageName: String = Peerbuild_Peer_V1_ImageMessage.protoMessageName + ".Proofs"
+  package static let _protobuf_nameMap = SwiftProtobuf._NameMap(bytecode: "\0\u{1}digests\0")
+
+  package mutating func decodeMessage<D: SwiftProtobuf.Decoder>(decoder: inout D) throws {
+    while let fieldNumber = try decoder.nextFieldNumber() {
+      // The use of inline closures is to circumvent an issue where the compiler
+      // allocates stack space for every case branch when no optimizations are
+      // enabled. https://github.com/apple/swift-protobuf/issues/1034
+      switch fieldNumber {
+      case 1: try { try decoder.decodeRepeatedBytesField(value: &self.digests) }()
+      default: break
+      }
+    }
+  }
+
+  package func traverse<V: SwiftProtobuf.Visitor>(visitor: inout V) throws {
+    if !self.digests.isEmpty {
+      try visitor.visitRepeatedBytesField(value: self.digests, fieldNumber: 1)
+    }
+    try unknownFields.traverse(visitor: &visitor)
+  }
+
+  package static func ==(lhs: Peerbuild_Peer_V1_ImageMessage.Proofs, rhs: Peerbuild_Peer_V1_ImageMessage.Proofs) -> Bool {
+    if lhs.digests != rhs.digests {return false}
     if lhs.unknownFields != rhs.unknownFields {return false}
     return true
   }

@@ -1,4 +1,5 @@
 internal import Authorization
+internal import CacheMap
 internal import Cluster
 internal import ClusterCache
 internal import ClusterModel
@@ -73,7 +74,9 @@ final class Build: BuildHandle {
     // MARK: Remote caches
 
     var imports: [RemoteCacheImports] { caches.withLock(\.imports) }
-    var cacheBackends: CacheBackends { CacheBackends(registry: node.exports.runner.registry, session: request.session) }
+    var cacheBackends: CacheBackends {
+        CacheBackends(registry: node.exports.runner.registry, session: request.session, scope: request.identity.scope)
+    }
 
     /// Starts importing the caches that are new to the build; nil if there are none.
     ///
@@ -446,6 +449,9 @@ final class Build: BuildHandle {
         progress.log.end()
         await onEnd(self)
     }
+
+    /// Must be read before `recordInputs`, which releases the recording.
+    var recordedLineage: [UInt8]? { inputs.withLock { $0?.lineage.encoded } }
 
     func recordInputs() -> RecordedInputs? {
         inputs.withLock { $0.take() }?.recorded()

@@ -18,13 +18,16 @@ actor RemoteCacheImports {
         /// The backend's name.
         let backend: String
         let reader: any CacheReader
+        /// Nil in the root scope.
+        let access: BlobAccess?
         let found: ImportedCache
         /// The creation time of each snapshot's top layer, by the snapshot's name.
         let times: [Digest: Int64]
 
-        init(backend: String, reader: any CacheReader, found: ImportedCache) {
+        init(backend: String, reader: any CacheReader, access: BlobAccess?, found: ImportedCache) {
             self.backend = backend
             self.reader = reader
+            self.access = access
             self.found = found
             var times: [Digest: Int64] = [:]
             for record in found.config.records.indices {
@@ -68,7 +71,7 @@ actor RemoteCacheImports {
     private let loader: ImageLoader
     private let fetcher: LayerFetcher
     private let invalidations: any InvalidationProvider
-    private let scope: CacheScope
+    private let importer: BuildIdentity
     private let progress: BuildProgress
     /// The caches of all backends, once they were read.
     private let caches = Promise<[Cache]>()
@@ -94,7 +97,7 @@ actor RemoteCacheImports {
         keys = build.keys
         (loader, fetcher, invalidations) = (node.exports.runner.loader, node.fetcher, node.solver.records.invalidations)
         progress = build.progress
-        scope = build.request.identity.scope
+        importer = build.request.identity
     }
 
     /// The vertices whose inputs need not be matched again while they have these keys.
@@ -110,11 +113,13 @@ actor RemoteCacheImports {
     ///
     /// A failure is shown as an error, and the build continues without that backend.
     func read() async {
-        let found = await options.concurrentMap { [progress, backends] option -> [Cache] in
+        let found = await options.concurrentMap { [progress, backends, loader] option -> [Cache] in
             let name = option.attributes["ref"] ?? option.attributes["src"] ?? option.type
             let found = try? await progress.around("importing cache manifest from \(name)") { _ in
-                let reader = try backends.reader(of: CacheTarget(importing: option))
-                return try await reader.caches().map { Cache(backend: name, reader: reader, found: $0) }
+                let target = try CacheTarget(importing: option)
+                let reader = try backends.reader(of: target)
+                let access = backends.access(to: reader, of: target, loader: loader)
+                return try await reader.caches().map { Cache(backend: name, reader: reader, access: access, found: $0) }
             }
             return found ?? []
         }
@@ -124,9 +129,10 @@ actor RemoteCacheImports {
     /// Looks up the last vertex of `lineage`, whose key is `key`.
     ///
     /// `lineage` has the vertex's dependencies that are not matched yet. A result is skipped if it derives from a step
-    /// that was refreshed since, or if `admits` rejects its runs.
+    /// that was refreshed since, if it may be revoked, if `admits` rejects its runs, or if it has expired.
     func offer(
-        _ lineage: [Solver.View], key: CacheKey, admits: @Sendable (Lineage) async -> Bool
+        _ lineage: [Solver.View], key: CacheKey, admits: @Sendable (Lineage) async -> Bool,
+        hasExpired: @Sendable (Lineage, _ created: Int64?) async -> Bool
     ) async -> RemoteCacheHit? {
         guard let wanted = lineage.last, !wanted.inputs.isEmpty, !failed.contains(wanted.id),
             let caches = try? await caches.value, !caches.isEmpty
@@ -143,9 +149,12 @@ actor RemoteCacheImports {
                 continue
             }
             let created = found.values.compactMap(\.created).max()
-            guard let current = match.lineage.current(in: invalidations.table, scope: scope, created: created) else {
-                continue
-            }
+            let table = invalidations.table
+            guard var current = match.lineage.current(in: table, scope: importer.scope, created: created),
+                !table.mayBeRevoked(remoteResultFrom: created ?? 0, in: importer.scope),
+                table.isValid(current, in: importer.scope), await !hasExpired(current, created)
+            else { continue }
+            current.markOrigin(importer, at: UnixTime.now(), after: table.revocationGeneration)
             (offers[wanted.id], lineages[wanted.id]) = (found, current)
             let hasInput = { (edge: LiveEdge) in
                 lookup.records(of: edge).contains { Self.offer($0, in: cache) != nil }
@@ -294,7 +303,10 @@ actor RemoteCacheImports {
                 seen.insert(view.id)
                 await self.keys.learn(
                     lookup.matches.contents(of: records, inputs: keys.operations.first?.inputs ?? []), of: view.id)
-                guard view.result == nil, !found.isEmpty, !failed.contains(view.id) else { continue }
+                guard view.result == nil, !found.isEmpty, !failed.contains(view.id),
+                    !invalidations.table.mayBeRevoked(
+                        remoteResultFrom: found.values.compactMap(\.created).max() ?? 0, in: importer.scope)
+                else { continue }
                 offers[view.id] = found
                 results[view.id] = found
             }
@@ -318,6 +330,7 @@ actor RemoteCacheImports {
             for (output, offer) in outputs.sorted(by: { $0.key < $1.key }) {
                 backend = offer.cache.backend
                 for blob in loader.missing(offer.layers) { bytes &+= blob.size }
+                try await offer.cache.access?.require(layers: offer.layers, progress: show)
                 var chain = try await loader.layers(offer.layers, from: offer.cache.reader, progress: show)
                 for index in chain.layers.indices { chain.layers[index].created = offer.times[index] }
                 chains[output] = chain

@@ -9,7 +9,7 @@ extension NodeConfiguration {
     var configuredCapabilities: NodeCapabilities {
         NodeCapabilities(entitlements: Array(worker.entitlements)).union(.scopes)
             .union(process.signCertificate == nil ? [] : .login)
-            .union(worker.networkMode == .none ? .noStepNetwork : [])
+            .union(worker.networkMode == .none ? .noStepNetwork : []).subtracting(process.hiddenCapabilities)
     }
 
     /// Returns the capabilities of a node with this configuration, including those that it detects.

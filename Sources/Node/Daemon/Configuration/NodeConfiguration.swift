@@ -43,6 +43,8 @@ package struct NodeConfiguration: Sendable {
     /// The `[registry."HOST"]` tables, by host.
     package var registries: [String: RegistryHostConfiguration] = [:]
     package var scopes = ScopePolicies()
+    /// The maximum age of the cached results that builds use; zero for no limit.
+    package var cacheTTL = Duration.zero
     package var process = ProcessValues()
 
     package init() {}
@@ -380,6 +382,9 @@ package struct NodeConfiguration: Sendable {
 
     private static let cacheSettings: [NodeSetting] = [
         Setting(
+            \.cacheTTL, .duration(), .flag("cache-ttl"), key: "steps.cache-ttl",
+            help: "Run a step again if its cached result is older than this, or 0 for no limit"),
+        Setting(
             \.disk.collects, .boolean, .variable("PEERBUILD_GC"), key: "worker.oci.gc",
             help: "Apply the garbage collection policies; if false, only the hard limit is enforced"),
         Setting(
@@ -501,6 +506,12 @@ package struct NodeConfiguration: Sendable {
     /// The keys of a `[scope."PATTERN"]` table.
     package static let scopeSettings: [Setting<ScopePolicy>] = [
         Setting(
+            \.cacheTTL, .duration(), .file, key: "cache-ttl",
+            help: "Run a step again if its cached result is older than this, or 0 for no limit"),
+        Setting(
+            \.usesNodeCredentials, .boolean, .file, key: "node-credentials",
+            help: "Let builds use the node's AWS credentials and registry client certificates; not inherited"),
+        Setting(
             \.constraints, .list(.labelConstraint), .file, key: "constraints",
             help: "Run the scope's programs only on nodes whose labels meet all of these conditions"),
         Setting(
@@ -512,7 +523,7 @@ package struct NodeConfiguration: Sendable {
             help: "Highest priority of the scope's builds", default: "high"),
         Setting(
             \.stepTimeout, .optional(.duration(min: .seconds(1))), .file, key: "step-timeout",
-            help: "Time after which a step or gateway container of the scope is killed", default: "the node's"),
+            help: "Time after which a step of the scope is killed", default: "the node's"),
         Setting(
             \.slots, .optional(.integer(1...65_536)), .file, key: "slots",
             help: "Steps that the scope and its descendants run at once in the whole cluster", default: "no limit"),
@@ -589,6 +600,8 @@ package struct NodeConfiguration: Sendable {
         ///
         /// GC waits this long before it evicts.
         package var evictionDelay = Duration.milliseconds(500)
+        /// Capabilities that the node does not announce, so that tests can imitate an earlier release.
+        package var hiddenCapabilities: NodeCapabilities = []
 
         /// Whether only nodes with the key can join.
         ///
