@@ -62,11 +62,11 @@ import Testing
     }
 
     @Test func `values of claims neither nest nor collide`() {
-        let values = ["a/b", "a_2fb", "a_b", "a-b", "A-b", "..", ".", "é", "pr-7", "_70r-7", "run-1", "guest-1"]
+        let values = ["a/b", "a_2fb", "a_b", "a-b", "A-b", "..", ".", "é", "pr-7", "_70r-7", "run-1", "guests"]
         let names = values.map(LoginRule.scopeName)
         #expect(Set(names).count == values.count)
         #expect(names.allSatisfy { CacheScope($0)?.components.count == 1 })
-        #expect(Set(names).isDisjoint(with: ["pr-7", "run-1", "guest-1"]))
+        #expect(Set(names).isDisjoint(with: ["pr-7", "run-1", "guests"]))
     }
 
     @Test func `the scope in an external certificate can only narrow the mapped one`() throws {

@@ -78,7 +78,7 @@ package struct LoginRule: Sendable, Hashable {
     ///
     /// Different values give different names, and none gives the name of a pull request, a run or a guest.
     static func scopeName(_ value: String) -> String {
-        let isReserved = ["pr-", "run-", "guest-", "."].contains { value.utf8.starts(with: $0.utf8) }
+        let isReserved = ["pr-", "run-", "guest", "."].contains { value.utf8.starts(with: $0.utf8) }
         return value.utf8.enumerated().map { index, byte in
             let character = Character(Unicode.Scalar(byte))
             let isPlain = byte < 0x80 && (character.isLetter || character.isNumber || "-.".contains(character))
