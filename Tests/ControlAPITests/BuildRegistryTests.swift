@@ -1,18 +1,36 @@
+internal import ClusterModel
+internal import Authorization
 internal import GRPCCore
 internal import Testing
 
 @testable import ControlAPI
 
 @Suite struct BuildRegistryTests {
+    private static func build(session: String, in scope: CacheScope = .root) -> ActiveBuild {
+        ActiveBuild(
+            reference: "b1", client: .unauthenticatedAdmin, cacheScope: scope, session: session, inputs: [:],
+            hasExporters: false)
+    }
+
+    @Test func `a cancellation reaches no build of another scope, not even after a failover`() async throws {
+        let (shop, bank) = (try #require(CacheScope("shop")), try #require(CacheScope("bank")))
+        let (registry, build) = (BuildRegistry(), Self.build(session: "", in: shop))
+        try registry.register(build)
+        await registry.cancel("b1", in: bank)
+        #expect(!build.isCancelled && !registry.wasCancelled(build))
+        await registry.cancel("b1", in: shop)
+        #expect(build.isCancelled && registry.wasCancelled(build))
+    }
+
     @Test func `a call that names its session does not reach an earlier attempt with the same reference`() async throws
     {
         let registry = BuildRegistry()
-        let first = ActiveBuild(reference: "b1", session: "first", inputs: [:], hasExporters: false)
-        let second = ActiveBuild(reference: "b1", session: "second", inputs: [:], hasExporters: false)
+        let first = Self.build(session: "first")
+        let second = Self.build(session: "second")
         try registry.register(first)
         first.end(CancellationError())
-        await #expect(throws: RPCError.self) { _ = try await registry.build("b1", session: "second", within: .zero) }
+        await #expect(throws: RPCError.self) { _ = try await registry.build("b1", session: "second", within: .zero, if: { _ in true }) }
         try registry.register(second)
-        #expect(try await registry.build("b1", session: "second", within: .zero) === second)
+        #expect(try await registry.build("b1", session: "second", within: .zero, if: { _ in true }) === second)
     }
 }

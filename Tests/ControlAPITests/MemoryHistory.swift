@@ -1,3 +1,4 @@
+import ClusterModel
 import Interfaces
 import OCI
 import Synchronization
@@ -65,7 +66,7 @@ final class MemoryHistory: BuildHistory {
         return true
     }
 
-    func delete(_ reference: String) -> Bool {
+    func delete(_ reference: String, in scope: CacheScope) -> Bool {
         guard var entry = entries(of: [reference]).first else { return false }
         entry.isDeleted = true
         put(entry)

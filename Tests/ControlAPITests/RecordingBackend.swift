@@ -1,3 +1,4 @@
+import ClusterModel
 import Foundation
 import Interfaces
 import LLB
@@ -221,12 +222,12 @@ struct LoneNode: ClusterView {
     func members() async -> [MemberView] {
         [.with { ($0.name, $0.id, $0.address, $0.state) = ("n1", "1", "127.0.0.1:7946", "alive") }]
     }
-    func builds() async -> [BuildView] { [] }
+    func builds(for viewer: BuildViewer) async -> [BuildView] { [] }
     func counters() async -> NodeCounters { NodeCounters() }
     func gossip() async -> GossipView { GossipView() }
     func links() async -> LinksView { LinksView() }
     func changeKeys(_ change: KeyChange) async throws -> [KeyView] { [] }
-    func report(ofBuild reference: String?) async -> BuildReport? { nil }
+    func report(ofBuild reference: String?, for viewer: BuildViewer) async -> BuildReport? { nil }
     func setDraining(node: String, _ draining: Bool) async throws { throw BuildError("no member is named \(node)") }
     func drain(
         node: String?, within timeout: Duration?, onProgress: @escaping @Sendable (DrainProgress) async throws -> Void

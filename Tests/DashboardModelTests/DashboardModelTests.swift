@@ -10,6 +10,28 @@ internal import Testing
         (table.changes(since: cursor)?.lines ?? []).map { String(decoding: $0, as: UTF8.self) }.sorted()
     }
 
+    @Test func `a viewer gets only the builds of its scope, also through another node`() throws {
+        let scopes = try ["", "shop", "shop/pr-7", "bank"].map { try #require(CacheScope($0)) }
+        let timelines = scopes.enumerated().map { index, scope in
+            var summary = BuildTimeline.Summary(reference: "\(index)", attributes: [:], imageNames: [], started: 1)
+            summary.scope = scope
+            return BuildTimeline(summary, steps: [])
+        }
+        var (tracker, table, copy) = (TimelineTracker(), ItemTable(number: 1), ItemTable(number: 2))
+        tracker.show(timelines, in: &table)
+        let lines = try #require(table.changes(since: nil)).lines
+        copy.merge(ArraySlice(lines.joined(separator: [10])), bytesAvailable: ItemTable.bytesMax)
+        func keys(_ changes: ItemTable.Changes?, _ viewer: BuildViewer) -> [String] {
+            (changes?.lines(for: viewer) ?? []).map { String(decoding: $0.prefix(3), as: UTF8.self) }.sorted()
+        }
+        let (all, cursor) = (copy.changes(since: nil), table.cursor)
+        #expect(keys(all, .unrestricted) == ["b/0", "b/1", "b/2", "b/3"])
+        #expect(keys(all, BuildViewer(scopes[1])) == ["b/1", "b/2"])
+        #expect(keys(all, BuildViewer(.root, includesDescendants: false)) == ["b/0"])
+        tracker.show([], in: &table)
+        #expect(keys(table.changes(since: cursor), BuildViewer(scopes[3])) == ["b/3"])
+    }
+
     @Test(arguments: UInt64(0)..<8) func `a reader's table converges after any number of changes`(seed: UInt64) {
         var random = SplitMix64(seed: seed)
         var (table, copy) = (ItemTable(number: 1), ItemTable(number: 2))

@@ -25,6 +25,17 @@ struct HistoryEntryTests {
         #expect(throws: CodecError.trailingBytes) { try HistoryEntry(decoding: bytes + [0]) }
     }
 
+    @Test func `only a scoped entry has the new format, and no other scope replaces it`() throws {
+        var (first, later) = (Self.entry("a", created: 1, completed: 2), Self.entry("a", created: 3))
+        #expect(first.encoded().first == 1)
+        (first.scope, later.scope) = (try #require(CacheScope("shop/main")), try #require(CacheScope("bank")))
+        #expect(first.encoded().first == 2)
+        #expect(try HistoryEntry(decoding: first.encoded()) == first)
+        #expect(HistoryMerge.merged([[first], [later]]) == [first])
+        #expect(HistoryMerge.merged([[later], [first]]) == [first])
+        #expect(Self.entry("a", created: 3).supersedes(first))
+    }
+
     @Test func `the newest entry for a reference wins a merge`() {
         let running = Self.entry("a", created: 1)
         let over = Self.entry("a", created: 1, completed: 2)

@@ -17,6 +17,9 @@ package struct BuildInvocation: Sendable {
     }
 
     package var id: String
+    /// The verified name of the client; empty if it was not authenticated.
+    package var client = ""
+    package var scope = CacheScope.root
     /// Nanoseconds since 1970.
     package var started: Int64
     package var finished: Int64

@@ -7,7 +7,9 @@ package struct CustomProvenanceFields: Sendable, Hashable {
     package static let bytesMax = 1 << 20
 
     /// Names that SLSA v1 or v0.2 predicates already use.
-    private static let reservedNames: Set<String> = ["buildConfig", "builderPlatform", "dockerfileVersion", "platform"]
+    private static let reservedNames: Set<String> = [
+        "buildConfig", "builderPlatform", "dockerfileVersion", "platform", "peerbuild_identity", "peerbuild_scope",
+    ]
 
     private(set) var members: [String: JSONValue] = [:]
 

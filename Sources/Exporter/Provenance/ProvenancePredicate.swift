@@ -98,7 +98,8 @@ package struct ProvenancePredicate: Sendable {
         let internalParameters = NamedFields(
             [
                 "buildConfig": steps, "builderPlatform": run.platform.description,
-                "dockerfileVersion": dockerfileVersion,
+                "dockerfileVersion": dockerfileVersion, "peerbuild_identity": run.client.nonEmpty,
+                "peerbuild_scope": run.scope.path.nonEmpty,
             ],
             custom: run.customFields)
         let definition = NamedFields([
@@ -120,7 +121,10 @@ package struct ProvenancePredicate: Sendable {
     private var v02: NamedFields {
         let source = parameters.configSource
         let environment = NamedFields(
-            ["platform": run.platform.description, "dockerfileVersion": dockerfileVersion], custom: run.customFields)
+            [
+                "platform": run.platform.description, "dockerfileVersion": dockerfileVersion,
+                "peerbuild_identity": run.client.nonEmpty, "peerbuild_scope": run.scope.path.nonEmpty,
+            ], custom: run.customFields)
         let invocation = NamedFields([
             "configSource": NamedFields(["uri": source.uri, "digest": source.digest, "entryPoint": source.path]),
             "parameters": parameters.request, "environment": environment,

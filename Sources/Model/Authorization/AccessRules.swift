@@ -8,8 +8,8 @@ package enum AccessRules {
     private static let services: [String: [Role: [String]]] = [
         "moby.buildkit.v1.Control": [
             .read: ["Info", "ListWorkers", "DiskUsage", "Status", "ListenBuildHistory"],
-            .build: ["Solve", "Session"],
-            .admin: ["Prune", "UpdateBuildHistory"],
+            .build: ["Solve", "Session", "UpdateBuildHistory"],
+            .admin: ["Prune"],
         ],
         "moby.buildkit.v1.frontend.LLBBridge": [
             .build: [
@@ -42,7 +42,8 @@ package enum AccessRules {
     ///
     /// Their responses reveal nothing about builds.
     package static let openPaths: Set<String> = ["/livez", "/readyz"]
-    private static let readPaths: Set<String> = [
+    /// The other paths, except for static files.
+    package static let readPaths: Set<String> = [
         "/", "/metrics", "/api/v1/load", "/live/events", "/live/builds", "/live/build", "/live/why", "/live/log",
     ]
     /// The extensions of the dashboard's static files.

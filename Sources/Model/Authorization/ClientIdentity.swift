@@ -16,6 +16,15 @@ package struct ClientIdentity: Sendable, Hashable {
     /// The parameters of its certificate, if this version does not know all of them.
     package var unknownParameters: String?
 
+    /// The name in records and provenance; empty if it was not verified.
+    package var verifiedName: String { self == .unauthenticatedAdmin ? "" : name }
+
+    /// The scope whose builds it may see and change, with those of its descendants.
+    package var visibleScope: CacheScope { role == .admin ? .root : scope }
+
+    /// Tells apart the clients that own sessions and builds; a renewed certificate has the same value.
+    package var owner: String { "\(role.rawValue) \(scope) \(name)" }
+
     /// Returns why the client may not call a method or request a path at a Unix time, or nil if it may.
     ///
     /// `needed` is nil for a method without a rule, which nobody may call.

@@ -149,7 +149,7 @@ package final class Node: Sendable {
             limits: settings.history, logger: logger)
         store.observeDamage { [integrity = executing.integrity] in integrity.recordCorruption(.blob, $0) }
         let own = LocalCoordinator(hasClusterKey: hasClusterKey) { [orphans = executing.executor.orphans] in
-            orphans.stop(of: $0)
+            orphans.stop(of: $0, within: $1)
         }
         return ClusterHistory(store: store, own: own, dialer: cluster, jobs: jobs, logger: logger) {
             [blobs = stores.blobs, fetcher = executing.fetcher] document in

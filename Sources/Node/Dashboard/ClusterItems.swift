@@ -46,12 +46,12 @@ final class ClusterItems: DashboardStream {
         subscribers = SubscriberCount(limit: Self.subscribersMax, jobs: jobs)
     }
 
-    func watch(_ write: @escaping @Sendable ([UInt8]) async throws -> Void) async throws {
+    func watch(for viewer: BuildViewer, _ write: @escaping @Sendable ([UInt8]) async throws -> Void) async throws {
         try await subscribers.during {
             var cursors: [String: ItemTable.Cursor] = [:]
             var samples = 0
             while true {
-                let lines = changes(since: &cursors)
+                let lines = changes(since: &cursors, for: viewer)
                 if !lines.isEmpty || samples.isMultiple(of: Self.samplesPerKeepalive) {
                     let time = Array("@ \(UnixTime.now() / 1_000_000) now".utf8)
                     try await ItemTable.Changes(lines + [time]).write(write)
@@ -67,7 +67,7 @@ final class ClusterItems: DashboardStream {
     /// Returns the lines that a viewer lacks.
     ///
     /// Each source's lines follow a line with its name.
-    private func changes(since cursors: inout [String: ItemTable.Cursor]) -> [[UInt8]] {
+    private func changes(since cursors: inout [String: ItemTable.Cursor], for viewer: BuildViewer) -> [[UInt8]] {
         state.withLock { state in
             var lines: [[UInt8]] = []
             for source in cursors.keys where state.tables[source] == nil {
@@ -78,7 +78,7 @@ final class ClusterItems: DashboardStream {
                 guard let changes = table.changes(since: cursors[source]) else { continue }
                 cursors[source] = table.cursor
                 lines.append(Array("@ \(source) \(changes.isReset ? "whole" : "more")".utf8))
-                lines += changes.lines
+                lines += changes.lines(for: viewer)
             }
             return lines
         }

@@ -1,3 +1,5 @@
+package import ClusterModel
+
 /// The dashboard's view of one running or finished build.
 package struct BuildTimeline: Sendable, Hashable {
     /// The maximum number of steps in a timeline.
@@ -10,6 +12,7 @@ package struct BuildTimeline: Sendable, Hashable {
         package var reference: String
         /// The display name, or empty if the request has no hint for one.
         package var name: String
+        package var scope = CacheScope.root
         package var coordinator = ""
         /// Nanoseconds since 1970.
         package var started: Int64
@@ -35,6 +38,7 @@ package struct BuildTimeline: Sendable, Hashable {
         package var line: ItemLine {
             var line = ItemLine("b/\(reference)")
             line.add("name", name)
+            line.add("scope", scope.path)
             line.add("home", coordinator)
             line.add("start", time: started)
             line.add("end", time: ended)

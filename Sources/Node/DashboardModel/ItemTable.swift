@@ -1,7 +1,12 @@
+package import ClusterModel
+
 /// The dashboard lines of one node by key, for readers of any speed.
 ///
 /// It keeps no state per reader. A reader presents its cursor and gets the current line of each key that has changed
 /// since. A reader that has fallen too far behind gets all lines again.
+///
+/// The key of an item outside the root scope starts with `@SCOPE` and a space. Release 0.1.0 drops such lines, and
+/// therefore cannot show them to other scopes.
 package struct ItemTable: Sendable {
     /// The maximum number of lines: four builds of the maximum size.
     package static let linesMax = 20_000
@@ -59,6 +64,26 @@ package struct ItemTable: Sendable {
         return true
     }
 
+    /// Sets the line of an item that belongs to a scope; returns false if the table is full.
+    package mutating func set(_ line: ItemLine, in scope: CacheScope) -> Bool {
+        let prefix = Self.prefix(of: scope)
+        return set(Array(prefix.utf8) + line.bytes, for: prefix + line.key)
+    }
+
+    /// Removes the line of an item that belongs to a scope.
+    package mutating func remove(_ key: String, in scope: CacheScope) { remove(Self.prefix(of: scope) + key) }
+
+    private static func prefix(of scope: CacheScope) -> String { scope.isRoot ? "" : "@\(scope.path) " }
+
+    /// Splits a line into its scope and the rest; nil if its prefix is invalid.
+    fileprivate static func split(_ line: ArraySlice<UInt8>) -> (scope: CacheScope, item: ArraySlice<UInt8>)? {
+        guard line.first == UInt8(ascii: "@") else { return (.root, line) }
+        guard let space = line.firstIndex(of: UInt8(ascii: " ")),
+            let scope = CacheScope(String(decoding: line[..<space].dropFirst(), as: UTF8.self)), !scope.isRoot
+        else { return nil }
+        return (scope, line[space...].dropFirst())
+    }
+
     /// Removes a line if it exists.
     package mutating func remove(_ key: String) {
         guard let old = lines.removeValue(forKey: key) else { return }
@@ -71,8 +96,9 @@ package struct ItemTable: Sendable {
         let limit = bytes + bytesAvailable
         for line in text.split(separator: UInt8(ascii: "\n")) {
             // A carriage return and a leading `@` have a special meaning in the stream.
-            guard let tab = line.firstIndex(of: UInt8(ascii: "\t")), line.first != UInt8(ascii: "@"),
-                !line.contains(UInt8(ascii: "\r")), tab - line.startIndex <= ItemLine.textBytesMax
+            guard let item = Self.split(line)?.item, let tab = item.firstIndex(of: UInt8(ascii: "\t")),
+                item.first != UInt8(ascii: "@"), !item.contains(UInt8(ascii: "\r")),
+                tab - item.startIndex <= ItemLine.textBytesMax
             else { continue }
             let key = String(decoding: line[..<tab], as: UTF8.self)
             guard key.utf8.elementsEqual(line[..<tab]) else { continue }
@@ -108,6 +134,11 @@ package struct ItemTable: Sendable {
 extension ItemTable.Changes {
     /// A chunk ends with the first line that makes it at least this long.
     package static let chunkBytes = 64 << 10
+
+    /// Returns the lines that a viewer may see, without their scope prefixes.
+    package func lines(for viewer: BuildViewer) -> [[UInt8]] {
+        lines.compactMap { line in ItemTable.split(line[...]).flatMap { viewer.sees($0.scope) ? Array($0.item) : nil } }
+    }
 
     /// Writes the newline-terminated lines in chunks, so that a slow reader holds only one chunk.
     package func write(_ write: (_ chunk: [UInt8]) async throws -> Void) async rethrows {

@@ -1,3 +1,5 @@
+internal import ClusterModel
+
 /// Keeps the lines of builds in a table in sync with their timelines, and writes only what has changed.
 package struct TimelineTracker: Sendable {
     /// The part of each timeline that is in the table.
@@ -15,14 +17,13 @@ package struct TimelineTracker: Sendable {
         let timelines = timelines.filter { seen.insert($0.summary.reference).inserted }
         let starts = Dictionary(uniqueKeysWithValues: timelines.map { ($0.summary.reference, $0.summary.started) })
         for (reference, old) in written where starts[reference] != old.summary.started {
-            for step in old.steps { table.remove(step.key(in: reference)) }
-            table.remove(old.summary.line.key)
+            for step in old.steps { table.remove(step.key(in: reference), in: old.summary.scope) }
+            table.remove(old.summary.line.key, in: old.summary.scope)
             written[reference] = nil
         }
         // Write all builds before any steps, so that a full table still lists them.
         for summary in timelines.map(\.summary) where written[summary.reference]?.summary != summary {
-            let line = summary.line
-            guard table.set(line.bytes, for: line.key) else { continue }
+            guard table.set(summary.line, in: summary.scope) else { continue }
             written[summary.reference, default: (summary, [])].summary = summary
         }
         for timeline in timelines { showSteps(of: timeline, in: &table) }
@@ -33,7 +34,7 @@ package struct TimelineTracker: Sendable {
         guard var steps = written[reference]?.steps, steps != timeline.steps else { return }
         for (index, step) in timeline.steps.enumerated() where index >= steps.count || steps[index] != step {
             let line = step.line(in: reference, index: index)
-            guard table.set(line.bytes, for: line.key) else { break }
+            guard table.set(line, in: timeline.summary.scope) else { break }
             if index < steps.count { steps[index] = step } else { steps.append(step) }
         }
         // Sharing the array's storage makes the next comparison cheap.

@@ -1,5 +1,5 @@
 package import Cluster
-internal import ClusterModel
+package import ClusterModel
 internal import ContentStore
 internal import Gossip
 package import Interfaces
@@ -106,7 +106,7 @@ package final class ClusterHistory: BuildHistory {
         // It may have been deleted or pinned meanwhile.
         guard let entry = store.entry(of: reference), !entry.isDeleted, entry.completed != nil else { return true }
         let key = Digest.of(reference.utf8)
-        let candidates = peers.dialer.livePeers.map(\.id).sorted {
+        let candidates = peers.dialer.livePeers(for: entry.scope).map(\.id).sorted {
             RendezvousHash.weight(of: $0, for: key) > RendezvousHash.weight(of: $1, for: key)
         }
         for peer in candidates.prefix(Self.candidatesMax) {
@@ -177,10 +177,11 @@ package final class ClusterHistory: BuildHistory {
         return await peers.change(isPinned ? .pin(reference) : .unpin(reference)) || isKnownHere
     }
 
-    package func delete(_ reference: String) async throws -> Bool {
+    package func delete(_ reference: String, in scope: CacheScope = .root) async throws -> Bool {
         let now = UnixTime.now()
-        let isKnownHere = try store.delete(reference, at: now)
-        return await peers.change(.delete(.with { ($0.reference, $0.time) = (reference, now) })) || isKnownHere
+        let isKnownHere = try store.delete(reference, in: scope, at: now)
+        let build = HistoryRequest.Build.with { ($0.reference, $0.time) = (reference, now) }
+        return await peers.change(.delete(build), in: scope) || isKnownHere
     }
 
     // MARK: Blobs
@@ -229,13 +230,13 @@ extension ClusterHistory: ClusterBuilds {
         own.addresses.fulfil(addresses)
     }
 
-    package func stopOrphans(of reference: String) async -> Bool {
-        let wereHere = own.stopOrphans(reference)
-        return await peers.change(.stopOrphans(reference)) || wereHere
+    package func stopOrphans(of reference: String, in scope: CacheScope) async -> Bool {
+        let wereHere = own.stopOrphans(reference, scope)
+        return await peers.change(.stopOrphans(reference), in: scope) || wereHere
     }
 
-    package func otherCoordinators() async -> [(id: String, address: String)] {
-        own.hasClusterKey ? await peers.clientAddresses() : []
+    package func otherCoordinators(for scope: CacheScope = .root) async -> [(id: String, address: String)] {
+        own.hasClusterKey ? await peers.clientAddresses(for: scope) : []
     }
 
     package func follow(_ reference: String, created: Int64, _ write: @escaping LogWriter) async throws {
@@ -245,9 +246,9 @@ extension ClusterHistory: ClusterBuilds {
         try await builds.follow(reference, created: created, write)
     }
 
-    package func cancel(_ reference: String) async {
-        try? await own.builds.outcome?.get().cancel(reference)
-        _ = await peers.change(.cancel(reference))
+    package func cancel(_ reference: String, in scope: CacheScope) async {
+        try? await own.builds.outcome?.get().cancel(reference, in: scope)
+        _ = await peers.change(.cancel(reference), in: scope)
     }
 }
 
@@ -258,12 +259,12 @@ package struct LocalCoordinator: Sendable {
     /// The addresses of the client API.
     let addresses = Promise<[String]>()
     let hasClusterKey: Bool
-    let stopOrphans: @Sendable (_ reference: String) -> Bool
+    let stopOrphans: @Sendable (_ reference: String, CacheScope) -> Bool
 
     /// Only with `hasClusterKey` are clients referred to other members, which would then receive their secrets.
     ///
     /// `stopOrphans` stops the local steps of a build that lost its coordinator, and returns whether there were any.
-    package init(hasClusterKey: Bool, stopOrphans: @escaping @Sendable (_ reference: String) -> Bool) {
+    package init(hasClusterKey: Bool, stopOrphans: @escaping @Sendable (_ reference: String, CacheScope) -> Bool) {
         self.hasClusterKey = hasClusterKey
         self.stopOrphans = stopOrphans
     }

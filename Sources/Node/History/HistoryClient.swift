@@ -69,9 +69,9 @@ struct HistoryClient: Sendable {
     }
 
     /// Sends `request` to all live nodes, and returns whether any of them knew the reference.
-    func change(_ request: HistoryRequest.OneOf_Request) async -> Bool {
+    func change(_ request: HistoryRequest.OneOf_Request, in scope: CacheScope = .root) async -> Bool {
         await callAll { _, stream in
-            try await stream.send(HistoryRequest.with { $0.request = request })
+            try await stream.send(HistoryRequest.with { ($0.request, $0.scope) = (request, scope.path) })
             return try await stream.receive(HistoryResponse.self).found
         }.contains { $0.answer }
     }
@@ -144,8 +144,9 @@ struct HistoryClient: Sendable {
     }
 
     /// Returns the client addresses of some nodes that are not draining, chosen at random so that builds spread.
-    func clientAddresses() async -> [(id: String, address: String)] {
-        let members = Array(dialer.livePeers.filter { !$0.load.isDraining }.shuffled().prefix(Self.coordinatorsMax))
+    func clientAddresses(for scope: CacheScope) async -> [(id: String, address: String)] {
+        let candidates = dialer.livePeers(for: scope).filter { !$0.load.isDraining }
+        let members = Array(candidates.shuffled().prefix(Self.coordinatorsMax))
         let answers = await callAll(members) { _, stream -> [String] in
             try await stream.send(HistoryRequest.with { $0.addresses = true })
             return try await stream.receive(HistoryResponse.self).addresses.prefix(Self.coordinatorsMax).map {

@@ -7,12 +7,16 @@ internal import OCI
 /// The encoding of an entry on disk and between nodes.
 extension HistoryEntry {
     private static let version: UInt8 = 1
+    /// The version with a scope, which release 0.1.0 rejects and therefore cannot show to other scopes.
+    private static let scopedVersion: UInt8 = 2
+    /// More than any valid scope has.
+    private static let scopeBytesMax = 1_024
     private static let (deletedFlag, pinnedFlag, completedFlag) = (UInt8(1), UInt8(2), UInt8(4))
 
     /// Encodes the entry after one byte of format version.
     package func encoded() -> [UInt8] {
         var writer = ByteWriter(capacity: document.count + 128 + blobs.count * 40)
-        writer.append(Self.version)
+        writer.append(scope.isRoot ? Self.version : Self.scopedVersion)
         writer.append(
             (isDeleted ? Self.deletedFlag : 0) | (isPinned ? Self.pinnedFlag : 0)
                 | (completed == nil ? 0 : Self.completedFlag))
@@ -26,13 +30,15 @@ extension HistoryEntry {
             writer.append(UInt64(max(0, blob.size)))
         }
         writer.appendBlock(document)
+        if !scope.isRoot { writer.appendBlock(Array(scope.path.utf8)) }
         return writer.bytes
     }
 
     /// Decodes an entry from a peer or from disk, and checks every length.
     package init(decoding bytes: [UInt8]) throws(CodecError) {
         var reader = ByteReader(bytes)
-        guard try reader.read(UInt8.self) == Self.version else { throw .invalid(field: "version") }
+        let version = try reader.read(UInt8.self)
+        guard version == Self.version || version == Self.scopedVersion else { throw .invalid(field: "version") }
         let flags = try reader.read(UInt8.self)
         let reference = try reader.readText("reference", limit: Self.referenceBytesMax)
         guard !reference.isEmpty else { throw .invalid(field: "reference") }
@@ -52,6 +58,11 @@ extension HistoryEntry {
             blobs.append(HistoryBlob(digest: digest, size: try Self.number(&reader, "size")))
         }
         document = try reader.readBlock("document", limit: Self.documentBytesMax)
+        if version == Self.scopedVersion {
+            let path = String(decoding: try reader.readBlock("scope", limit: Self.scopeBytesMax), as: UTF8.self)
+            guard let scope = CacheScope(path), !scope.isRoot else { throw .invalid(field: "scope") }
+            self.scope = scope
+        }
         try reader.finish()
     }
 

@@ -20,7 +20,9 @@ package struct HistoryServer: Sendable {
     /// Serves one request; throws if it is invalid or the disk fails.
     package func serve(_ stream: any PeerStream) async throws {
         var response = HistoryResponse()
-        switch try await stream.receive(HistoryRequest.self, timeout: Self.idleTimeout).request {
+        let message = try await stream.receive(HistoryRequest.self, timeout: Self.idleTimeout)
+        let scope = try PeerMessage.scope(message.scope)
+        switch message.request {
         case .outlines(let known):
             // Read before the list, so that a concurrent change is sent again next time.
             response.mark = store.mark
@@ -40,11 +42,11 @@ package struct HistoryServer: Sendable {
             )
         case .delete(let build):
             let reference = try PeerMessage.text(build.reference, bytesMax: HistoryEntry.referenceBytesMax)
-            response.found = try store.delete(reference, at: max(0, build.time))
+            response.found = try store.delete(reference, in: scope, at: max(0, build.time))
         case .pin(let reference): response.found = try store.pin(reference, true)
         case .unpin(let reference): response.found = try store.pin(reference, false)
-        case .cancel(let reference): try await own.builds.outcome?.get().cancel(reference)
-        case .stopOrphans(let reference): response.found = own.stopOrphans(reference)
+        case .cancel(let reference): try await own.builds.outcome?.get().cancel(reference, in: scope)
+        case .stopOrphans(let reference): response.found = own.stopOrphans(reference, scope)
         case .addresses: response.addresses = try own.addresses.outcome?.get() ?? []
         case .entries, .read, nil: throw PeerCallError.malformed("an invalid history request")
         }

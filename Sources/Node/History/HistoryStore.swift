@@ -1,3 +1,4 @@
+package import ClusterModel
 internal import ContentStore
 internal import Files
 internal import Glibc
@@ -171,11 +172,15 @@ package final class HistoryStore: Sendable {
     }
 
     /// Replaces a record with a tombstone, and returns whether the reference was known.
-    package func delete(_ reference: String, at time: Int64) throws -> Bool {
+    ///
+    /// A record outside `scope` is kept.
+    package func delete(_ reference: String, in scope: CacheScope = .root, at time: Int64) throws -> Bool {
         let known = entry(of: reference)
+        if let known, !scope.contains(known.scope) { return false }
         if let known, known.isDeleted { return true }
         var entry = HistoryEntry(reference: reference, created: max(time, (known?.created ?? 0) &+ 1))
         entry.isDeleted = true
+        entry.scope = scope
         try store(entry)
         return known != nil
     }

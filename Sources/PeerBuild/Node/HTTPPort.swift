@@ -67,14 +67,17 @@ struct HTTPPort {
         let routes = Routes(node: node, records: running.server.records) { running.server.certificateExpiry }
         let authorize: HTTPServer.Authorizer = { [hasTLS, api = running.server] request, certificate, client in
             guard let role = AccessRules.role(forPath: request.path) else { return .text("not found", status: 404) }
-            // Without client certificates, every client is an administrator.
+            // Without client certificates, every client may use every path.
             guard hasTLS else { return nil }
             return api.denial(ofPath: request.path, needing: role, certificate: certificate, from: client)
                 .map { .text($0, status: 403) }
         }
         let server = try HTTPServer(
             listening: socket.descriptor, access: access, openPaths: AccessRules.openPaths, authorize: authorize,
-            handler: { await routes.respond($0) })
+            handler: { [api = running.server] request in
+                let viewer = api.viewer(ofPath: request.path, certificate: request.certificate, from: request.address)
+                return await routes.respond(request, for: viewer)
+            })
         let moved = takenPort.map { "; port \($0) is in use; set another one with --http" } ?? ""
         logger.notice("the dashboard and metrics are at \(node.dashboardURL ?? "\(address)")\(moved)")
         return server

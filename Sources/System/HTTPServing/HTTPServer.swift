@@ -151,9 +151,7 @@ package final class HTTPServer: Sendable {
             return response
         }
         guard !openPaths.contains(request.path) else { return nil }
-        let certificate = peerbuild_http_certificate(connection).map {
-            Array(UnsafeBufferPointer(start: $0.pointee.data, count: Int($0.pointee.size)))
-        }
+        let certificate = Self.certificate(of: connection)
         let denial = authorize?(request, certificate, Self.address(of: connection))
         switch access {
         case .loopback where !request.hasLoopbackHost:
@@ -167,6 +165,12 @@ package final class HTTPServer: Sendable {
         }
     }
 
+    private static func certificate(of connection: OpaquePointer) -> [UInt8]? {
+        peerbuild_http_certificate(connection).map {
+            Array(UnsafeBufferPointer(start: $0.pointee.data, count: Int($0.pointee.size)))
+        }
+    }
+
     private static func address(of connection: OpaquePointer) -> String {
         var text = [CChar](repeating: 0, count: 96)
         peerbuild_http_address(connection, &text, text.count)
@@ -175,7 +179,9 @@ package final class HTTPServer: Sendable {
 
     private func handle(_ request: HTTPServerRequest, on connection: OpaquePointer) -> MHD_Result {
         guard let stream = ResponseStream(unsentBytesMax: limits.unsentBytesMax) else { return peerbuild_http_no }
-        let task = Task { await respond(to: request, by: stream) }
+        var request = request
+        (request.certificate, request.address) = (Self.certificate(of: connection), Self.address(of: connection))
+        let task = Task { [request] in await respond(to: request, by: stream) }
         let exchange = Exchange(stream: stream, task: task, connection: connection, of: self)
         let head = stream.head(socket: peerbuild_http_socket(connection), seconds: limits.responseTimeoutSeconds)
         exchange.restartIdleTime()

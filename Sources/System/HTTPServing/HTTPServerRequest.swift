@@ -7,6 +7,10 @@ package struct HTTPServerRequest: Sendable {
     package var query: [String: String]
     /// The headers, by lower-case name.
     package var headers: [String: String]
+    /// The client's verified certificate in DER; only a handler gets it.
+    package var certificate: [UInt8]?
+    /// The client's address; only a handler gets it.
+    package var address = ""
 
     /// Whether the `Host` header is `localhost` or a loopback address.
     ///

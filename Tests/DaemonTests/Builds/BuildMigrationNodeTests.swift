@@ -84,8 +84,10 @@ struct BuildMigrationNodeTests {
             let other = try #require(cluster.nodes.last)
             try await lead.untilBegun { await cluster.nodes[0].stop(leaving: false) }
             try await TestCluster.wait("its step is found") {
-                try #require(await !other.history.stopOrphans(of: "another"))
-                return await other.history.stopOrphans(of: "b")
+                try #require(await !other.history.stopOrphans(of: "another", in: .root))
+                let stranger = try #require(CacheScope("stranger"))
+                try #require(await !other.history.stopOrphans(of: "b", in: stranger))
+                return await other.history.stopOrphans(of: "b", in: .root)
             }
             try await TestCluster.wait("no step runs") { cluster.nodes.allSatisfy { $0.slots.current.running == 0 } }
         }

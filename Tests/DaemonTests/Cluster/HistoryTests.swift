@@ -1,3 +1,4 @@
+import ClusterModel
 import Cluster
 import Foundation
 import History
@@ -39,6 +40,8 @@ struct HistoryTests {
             var running = HistoryEntry(reference: "running", created: 1)
             running.completed = 2
             try await coordinator.history.finish(running)
+            let stranger = try #require(CacheScope("stranger"))
+            #expect(try await !other.history.delete("b", in: stranger))
             #expect(try await other.history.pin("b", true))
             #expect(await coordinator.history.entries(of: ["b"]).map(\.isPinned) == [true])
             #expect(try await other.history.delete("b"))

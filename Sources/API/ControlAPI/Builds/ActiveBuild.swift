@@ -1,3 +1,5 @@
+internal import ClusterModel
+internal import Authorization
 internal import GRPCCore
 internal import Interfaces
 internal import LLB
@@ -8,6 +10,9 @@ internal import Telemetry
 /// The state that the calls of one build share, from its `Solve` request to the end of its status stream.
 final class ActiveBuild: Sendable {
     let reference: String
+    /// The client that started it.
+    let client: ClientIdentity
+    let cacheScope: CacheScope
     /// The id of the client's session; empty when there is none.
     let session: String
     /// The frontend inputs of `Control.Solve`.
@@ -34,7 +39,12 @@ final class ActiveBuild: Sendable {
     private let cancellation = Promise<Void>()
     private let ended = Promise<Void>()
 
-    init(reference: String, session: String, inputs: [String: Pb_Definition], hasExporters: Bool) {
+    init(
+        reference: String, client: ClientIdentity, cacheScope: CacheScope, session: String,
+        inputs: [String: Pb_Definition], hasExporters: Bool
+    ) {
+        self.client = client
+        self.cacheScope = cacheScope
         self.reference = reference
         self.session = session
         self.inputs = inputs

@@ -1,3 +1,5 @@
+internal import ClusterModel
+internal import Authorization
 internal import GRPCCore
 internal import Interfaces
 internal import Protos
@@ -19,7 +21,7 @@ final class BuildRegistry: Sendable {
     /// The most cancelled references to remember; their clients may still fail over to this node.
     private static let cancelledMax = 256
 
-    private let cancelled = Mutex<[String]>([])
+    private let cancelled = Mutex<[(reference: String, scope: CacheScope)]>([])
     private let builds = AwaitableRegistry<ActiveBuild>()
     /// The same builds by reference and session, which distinguishes the attempts of a client that reconnects.
     private let attempts = AwaitableRegistry<ActiveBuild>()
@@ -48,12 +50,18 @@ final class BuildRegistry: Sendable {
         "\(session.utf8.count):\(session)\(reference)"
     }
 
-    /// Remembers that a build was cancelled, on whichever coordinator.
-    func recordCancelled(_ reference: String) {
-        cancelled.withLock { $0 = $0.filter { $0 != reference }.suffix(Self.cancelledMax - 1) + [reference] }
+    /// Remembers that a build in `scope` or a descendant was cancelled, on whichever coordinator.
+    private func recordCancelled(_ reference: String, in scope: CacheScope) {
+        cancelled.withLock { list in
+            list.removeAll { $0.reference == reference && $0.scope == scope }
+            list = Array(list.suffix(Self.cancelledMax - 1))
+            list.append((reference, scope))
+        }
     }
 
-    func wasCancelled(_ reference: String) -> Bool { cancelled.withLock { $0.contains(reference) } }
+    func wasCancelled(_ build: ActiveBuild) -> Bool {
+        cancelled.withLock { $0.contains { $0.reference == build.reference && $0.scope.contains(build.cacheScope) } }
+    }
 
     /// Removes a finished build after `delay`, so that a late `Status` still gets all events.
     func remove(_ build: ActiveBuild, after delay: Duration) { retired.yield((build, .now + delay)) }
@@ -69,29 +77,48 @@ final class BuildRegistry: Sendable {
 
     /// Returns the build with a reference, waiting up to `timeout` for it.
     ///
-    /// With `session`, an earlier attempt with the same reference and another session does not match.
+    /// With `session`, an earlier attempt with the same reference and another session does not match. A build for which
+    /// `isAllowed` is false gives the same error, after the same time, as one that does not exist.
     ///
     /// - Throws: `NotFound`, with BuildKit's message, if no `Solve` arrives.
-    func build(_ reference: String, session: String? = nil, within timeout: Duration) async throws -> ActiveBuild {
+    func build(
+        _ reference: String, session: String? = nil, within timeout: Duration, if isAllowed: (ActiveBuild) -> Bool
+    ) async throws -> ActiveBuild {
+        let deadline = ContinuousClock.now + timeout
         let (registry, name) = session.map { (attempts, Self.attempt(reference, $0)) } ?? (builds, reference)
-        guard let build = try await registry.value(named: name, within: timeout) else {
+        guard let build = try await registry.value(named: name, within: timeout), isAllowed(build) else {
+            try await Task.sleep(until: deadline)
             throw RPCError(code: .notFound, message: "no such job \(reference)")
         }
         return build
+    }
+
+    /// Returns a build that the client of a call has started itself.
+    ///
+    /// Seeing a build is not enough to control it, because its containers can read its client's secrets.
+    func ownBuild(
+        _ reference: String, session: String? = nil, within timeout: Duration, of context: ServerContext
+    ) async throws -> ActiveBuild {
+        let (owner, viewer) = (try context.client.owner, try context.viewer)
+        return try await build(reference, session: session, within: timeout) { build in
+            if build.client.owner != owner { viewer.auditDenial() }
+            return build.client.owner == owner
+        }
     }
 }
 
 /// Serves this node's builds to `attach` and `cancel` on any node.
 extension BuildRegistry: RunningBuilds {
     func follow(_ reference: String, created: Int64, _ write: @escaping LogWriter) async throws {
-        let build = try await build(reference, within: .zero)
+        // The caller has checked the history entry, which `created` ties to the build.
+        let build = try await build(reference, within: .zero) { _ in true }
         guard build.recording?.created == created else { throw BuildError("build \(reference) has been restarted") }
         try await StatusStream.write(try await build.handle.events()) { try await write(try StatusLog.encoded($0)) }
         try await build.waitUntilEnded()
     }
 
-    func cancel(_ reference: String) async {
-        recordCancelled(reference)
-        try? await build(reference, within: .zero).cancel()
+    func cancel(_ reference: String, in scope: CacheScope) async {
+        recordCancelled(reference, in: scope)
+        try? await build(reference, within: .zero) { scope.contains($0.cacheScope) }.cancel()
     }
 }

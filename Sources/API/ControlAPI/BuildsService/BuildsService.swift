@@ -1,3 +1,5 @@
+internal import Authorization
+internal import ClusterModel
 internal import FoundationEssentials
 internal import GRPCCore
 internal import Interfaces
@@ -36,10 +38,12 @@ struct BuildsService: Peerbuild_V1_Builds.SimpleServiceProtocol {
     ) async throws -> Peerbuild_V1_HandOverResponse {
         var response = Peerbuild_V1_HandOverResponse()
         if request.leaves {
-            try await local.build(request.ref, within: .zero).handOver()
+            try await local.ownBuild(request.ref, within: .zero, of: context).handOver()
         } else if gate.migratesBuilds {
             response.wanted = true
-            for (id, address) in await cluster?.otherCoordinators() ?? [] {
+            let build = try? await local.ownBuild(request.ref, within: .zero, of: context)
+            let scope = try build?.cacheScope ?? context.client.scope
+            for (id, address) in await cluster?.otherCoordinators(for: scope) ?? [] {
                 response.nodes.append(.with { ($0.id, $0.address) = (id, address) })
             }
         }
@@ -50,10 +54,11 @@ struct BuildsService: Peerbuild_V1_Builds.SimpleServiceProtocol {
         request: Peerbuild_V1_WatchRequest, response: RPCWriter<Peerbuild_V1_WatchResponse>, context: ServerContext
     ) async throws {
         guard let live else { throw RPCError(code: .unimplemented, message: "this server has no dashboard stream") }
+        let viewer = try context.viewer
         try await cancelledByClient(context, shutdown) {
             do {
                 try await firstToEnd {
-                    try await live.watch { lines in try await response.write(.with { $0.lines = Data(lines) }) }
+                    try await live.watch(for: viewer) { lines in try await response.write(.with { $0.lines = Data(lines) }) }
                 } or: {
                     // A stopping node does not wait for watchers.
                     _ = try await shutdown.grace
@@ -65,12 +70,13 @@ struct BuildsService: Peerbuild_V1_Builds.SimpleServiceProtocol {
     func attach(
         request: Peerbuild_V1_AttachRequest, response: RPCWriter<Peerbuild_V1_AttachEvent>, context: ServerContext
     ) async throws {
+        let history = VisibleHistory(history, to: try context.viewer)
         try await cancelledByClient(context, shutdown) {
             var state = AttachState(wasRunning: request.wasRunning)
             var logFailures = 0
             let start = ContinuousClock.now
             while true {
-                let (status, record) = try await observe(at: request.ref)
+                let (status, record) = try await observe(at: request.ref, in: history)
                 switch state.next(status, now: .now - start) {
                 case .follow(let created):
                     if await follow(request.ref, created: created, response) {
@@ -84,7 +90,7 @@ struct BuildsService: Peerbuild_V1_Builds.SimpleServiceProtocol {
                 case .wait: break
                 case .announceLoss: try await response.write(.with { $0.notice = Self.loss(of: request.ref) })
                 case .end(let showsLog): return try await end(record, showsLog: showsLog, response)
-                case .unknown: throw await unknown(request.ref)
+                case .unknown: throw await unknown(request.ref, in: history)
                 case .lost: throw Self.lost(request.ref)
                 }
                 try await Task.sleep(for: Self.pollInterval)
@@ -95,14 +101,16 @@ struct BuildsService: Peerbuild_V1_Builds.SimpleServiceProtocol {
     func cancel(
         request: Peerbuild_V1_CancelRequest, context: ServerContext
     ) async throws -> Peerbuild_V1_CancelResponse {
-        try await cancelledByClient(context, shutdown) {
+        let viewer = try context.viewer
+        let history = VisibleHistory(history, to: viewer)
+        return try await cancelledByClient(context, shutdown) {
             var state = AttachState(wasRunning: false)
             let start = ContinuousClock.now
             while true {
-                let (status, record) = try await observe(at: request.ref)
-                if status.isOrphaned, await cluster?.stopOrphans(of: request.ref) == true {
+                let (status, record) = try await observe(at: request.ref, in: history)
+                if status.isOrphaned, await cluster?.stopOrphans(of: request.ref, in: viewer.scope) == true {
                     // Makes the nodes reject the build if its client fails over later.
-                    await running.cancel(request.ref)
+                    await running.cancel(request.ref, in: viewer.scope)
                     return .init()
                 }
                 switch state.next(status, now: .now - start) {
@@ -112,13 +120,13 @@ struct BuildsService: Peerbuild_V1_Builds.SimpleServiceProtocol {
                             code: .deadlineExceeded, message: "build \(request.ref) is still running; try again")
                     }
                     // Repeated, because the build may have failed over and its earlier coordinator may be back.
-                    await running.cancel(request.ref)
+                    await running.cancel(request.ref, in: viewer.scope)
                 case .wait, .announceLoss: break
                 case .end:
                     guard record.error.code != RPCError.Code.cancelled.rawValue else { return .init() }
                     let end = record.hasError ? "failed" : "succeeded"
                     throw RPCError(code: .failedPrecondition, message: "build \(request.ref) has already \(end)")
-                case .unknown: throw await unknown(request.ref)
+                case .unknown: throw await unknown(request.ref, in: history)
                 case .lost: throw Self.lost(request.ref)
                 }
                 try await Task.sleep(for: Self.pollInterval)
@@ -128,7 +136,7 @@ struct BuildsService: Peerbuild_V1_Builds.SimpleServiceProtocol {
 
     func why(request: Peerbuild_V1_WhyRequest, context: ServerContext) async throws -> Peerbuild_V1_WhyResponse {
         do {
-            return try await CacheMissQuery(history: history).answer(
+            return try await CacheMissQuery(history: VisibleHistory(history, to: context.viewer)).answer(
                 step: request.step, build: request.ref.isEmpty ? nil : request.ref,
                 against: request.against.isEmpty ? nil : request.against)
         } catch let error as BuildError {
@@ -138,7 +146,7 @@ struct BuildsService: Peerbuild_V1_Builds.SimpleServiceProtocol {
 
     /// Looks a build up on the live nodes; the record is empty if it is unknown.
     private func observe(
-        at reference: String
+        at reference: String, in history: VisibleHistory
     ) async throws -> (AttachState.BuildStatus, Moby_Buildkit_V1_BuildHistoryRecord) {
         guard HistoryEntry.isReference(reference), !reference.isEmpty else {
             throw RPCError(
@@ -193,7 +201,7 @@ struct BuildsService: Peerbuild_V1_Builds.SimpleServiceProtocol {
         return try? Google_Rpc_Status(serializedBytes: bytes)
     }
 
-    private func unknown(_ reference: String) async -> RPCError {
+    private func unknown(_ reference: String, in history: VisibleHistory) async -> RPCError {
         let others = await history.outlines(noOlderThan: .zero).filter { $0.completed == nil && !$0.isDeleted }
         let names = others.suffix(Self.namedMax).map(\.reference).joined(separator: ", ")
         return RPCError(

@@ -1,3 +1,4 @@
+internal import ClusterModel
 internal import CacheMiss
 internal import Foundation
 internal import Interfaces
@@ -26,7 +27,7 @@ struct CacheMissQuery: Sendable {
         let arguments: [String: String?]
     }
 
-    let history: any BuildHistory
+    let history: VisibleHistory
 
     /// Explains the steps that match `step`: a vertex digest, part of a name, or empty for all steps that ran.
     ///
@@ -40,7 +41,8 @@ struct CacheMissQuery: Sendable {
         if let against {
             earlier = [try await read(try await self.record(of: against))]
         } else {
-            let before = outlines.filter { $0.created < record.entry.created }
+            // Only builds whose results it could read explain a miss.
+            let before = outlines.filter { $0.created < record.entry.created && $0.scope.contains(record.entry.scope) }
             let ranked = await records(of: before).compactMap { other in
                 record.fingerprint.rank(of: other.fingerprint).map { (rank: $0, record: other) }
             }.sorted { ($0.rank, $0.record.entry.created) > ($1.rank, $1.record.entry.created) }

@@ -1,3 +1,4 @@
+internal import ClusterModel
 internal import GRPCCore
 internal import GarbageCollection
 internal import Interfaces
@@ -13,7 +14,7 @@ struct ClusterService: Peerbuild_V1_Cluster.SimpleServiceProtocol {
     ) async throws -> Peerbuild_V1_StatusResponse {
         var response = Peerbuild_V1_StatusResponse()
         response.members = await cluster.members()
-        response.builds = await cluster.builds()
+        response.builds = await cluster.builds(for: try context.viewer)
         response.counters = await cluster.counters()
         response.gossip = await cluster.gossip()
         let links = await cluster.links()
@@ -25,7 +26,8 @@ struct ClusterService: Peerbuild_V1_Cluster.SimpleServiceProtocol {
     func explain(
         request: Peerbuild_V1_ExplainRequest, context: ServerContext
     ) async throws -> Peerbuild_V1_ExplainResponse {
-        guard let report = await cluster.report(ofBuild: request.ref.isEmpty ? nil : request.ref) else {
+        let viewer = try context.viewer
+        guard let report = await cluster.report(ofBuild: request.ref.isEmpty ? nil : request.ref, for: viewer) else {
             throw RPCError(
                 code: .notFound,
                 message: request.ref.isEmpty

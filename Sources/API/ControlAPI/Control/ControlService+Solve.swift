@@ -24,15 +24,21 @@ extension ControlService {
         _ request: Moby_Buildkit_V1_SolveRequest, of client: ClientTraits, _ context: ServerContext,
         _ steps: inout StepCounts?
     ) async throws -> ServerResponse<Moby_Buildkit_V1_SolveResponse> {
+        let (caller, viewer) = (try context.client, try context.viewer)
         let build = ActiveBuild(
-            reference: request.ref, session: request.session, inputs: request.frontendInputs,
+            reference: request.ref, client: caller, cacheScope: caller.scope(of: request), session: request.session,
+            inputs: request.frontendInputs,
             hasExporters: !Self.exporters(request).isEmpty || request.enableSessionExporter)
-        try builds.register(build)
+        do { try builds.register(build) } catch {
+            _ = try? await builds.build(request.ref, within: .zero) { viewer.mayAccess($0.cacheScope) }
+            throw error
+        }
         do {
             // Checked after registration, so that the status stream ends immediately.
             try Self.refuseUnknown(request)
             let response = try await cancelledByClient(context, shutdown, onCancel: { await Self.abandon(build) }) {
-                try await build.unlessCancelled { try await solve(request, of: client, context.client, as: build) }
+                try await checkScope(of: request, as: build, viewer)
+                return try await build.unlessCancelled { try await solve(request, of: client, caller, as: build) }
             }
             steps = await build.recording?.finish(nil)
             finish(build, with: CancellationError())
@@ -46,6 +52,24 @@ extension ControlService {
         }
     }
 
+    /// Rejects a build that asks for a scope outside its client's, or whose reference belongs to another scope.
+    private func checkScope(
+        of request: Moby_Buildkit_V1_SolveRequest, as build: ActiveBuild, _ viewer: BuildViewer
+    ) async throws {
+        // An invalid scope is an error, but not a denial.
+        _ = try CacheScope.root.narrowed(by: request.frontendAttrs)
+        do { _ = try build.client.scope.narrowed(by: request.frontendAttrs) } catch {
+            viewer.auditDenial()
+            throw error
+        }
+        // Clients of the root scope may replace any record, so their builds do not wait for the peers.
+        guard !build.cacheScope.isRoot, !request.internal, HistoryEntry.isReference(request.ref),
+            let known = await history.entries(of: [request.ref]).first, known.scope != build.cacheScope
+        else { return }
+        viewer.auditDenial()
+        throw BuildError("the build reference \(request.ref) is in use; start the build again with a new one")
+    }
+
     private func solve(
         _ request: Moby_Buildkit_V1_SolveRequest, of client: ClientTraits, _ caller: ClientIdentity,
         as build: ActiveBuild
@@ -53,11 +77,11 @@ extension ControlService {
         var identity = BuildIdentity(
             id: BuildID(request.ref), priority: try BuildPriority(attributes: request.frontendAttrs),
             entitlements: Set(request.entitlements.map { Entitlement($0) }))
-        identity.scope = try caller.scope.narrowed(by: request.frontendAttrs)
-        identity.client = caller == .unauthenticatedAdmin ? "" : caller.name
+        identity.scope = build.cacheScope
+        identity.client = caller.verifiedName
         var wanted = BuildRequest(identity)
-        if !request.session.isEmpty { wanted.session = try await sessions.session(request.session) }
-        wanted.findSession = { [sessions] id in try await sessions.open(id) }
+        if !request.session.isEmpty { wanted.session = try await sessions.session(request.session, of: caller) }
+        wanted.findSession = { [sessions] id in try await sessions.open(id, of: caller) }
         wanted.frontend = FrontendName.resolved(request.frontend, attributes: request.frontendAttrs)
         wanted.attributes = request.frontendAttrs
         wanted.inputs = request.frontendInputs
@@ -80,7 +104,7 @@ extension ControlService {
             wanted, frontend: request.frontend, handle, in: history, logger: logger)
         if let recording { build.record(recording) }
         do {
-            if client.hasFailedOver, builds.wasCancelled(request.ref) {
+            if client.hasFailedOver, builds.wasCancelled(build) {
                 build.cancel()
                 throw CancellationError()
             }
@@ -139,6 +163,13 @@ extension ControlService {
                 code: .unknown,
                 message: "the recording proxy is not supported; build without --proxy-network")
         }
+    }
+}
+
+extension ClientIdentity {
+    /// The scope of a build that this client requests; its own if the request names one that it may not use.
+    func scope(of request: Moby_Buildkit_V1_SolveRequest) -> CacheScope {
+        (try? scope.narrowed(by: request.frontendAttrs)) ?? scope
     }
 }
 

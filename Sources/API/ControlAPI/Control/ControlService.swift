@@ -1,3 +1,5 @@
+internal import ClusterModel
+internal import Authorization
 internal import FoundationEssentials
 internal import GRPCCore
 internal import GarbageCollection
@@ -77,12 +79,13 @@ extension ControlService {
         request: ServerRequest<Moby_Buildkit_V1_StatusRequest>, context: ServerContext
     ) async throws -> StreamingServerResponse<Moby_Buildkit_V1_StatusResponse> {
         let (reference, session) = (request.message.ref, BuildRegistry.session(in: request.metadata))
+        let viewer = try context.viewer
         let metadata: Metadata = ["buildkit-current-timestamp": .string(Date().ISO8601Format())]
         return StreamingServerResponse(metadata: metadata) { writer in
             try await cancelledByClient(context, shutdown) {
-                guard let build = try await build(reference, session: session, orReplayTo: writer) else { return }
+                let build = try await build(reference, session: session, for: viewer, orReplayTo: writer)
                 // A build that never started has no events.
-                guard let handle = try? await build.handle else { return }
+                guard let handle = try? await build?.handle else { return }
                 try await StatusStream.write(handle.events(), to: writer)
             }
             return [:]
@@ -91,17 +94,19 @@ extension ControlService {
 
     /// Returns the running build, or replays the log of a finished one from the history and returns nil.
     private func build(
-        _ reference: String, session: String?, orReplayTo writer: RPCWriter<Moby_Buildkit_V1_StatusResponse>
+        _ reference: String, session: String?, for viewer: BuildViewer,
+        orReplayTo writer: RPCWriter<Moby_Buildkit_V1_StatusResponse>
     ) async throws -> ActiveBuild? {
-        // A client that names its session wants that attempt, not the log of an earlier one.
-        if let session {
-            return try await builds.build(reference, session: session, within: BuildRegistry.statusTimeout)
+        func running(within timeout: Duration) async throws -> ActiveBuild {
+            try await builds.build(reference, session: session, within: timeout) { viewer.mayAccess($0.cacheScope) }
         }
+        // A client that names its session wants that attempt, not the log of an earlier one.
+        if session != nil { return try await running(within: BuildRegistry.statusTimeout) }
         // Clients send `Solve` and `Status` concurrently, so the history is queried only after a short wait.
-        if let build = try? await builds.build(reference, within: BuildRegistry.solveDelay) { return build }
+        if let build = try? await running(within: BuildRegistry.solveDelay) { return build }
         try Task.checkCancellation()
-        if try await replayStatus(of: reference, to: writer) { return nil }
-        return try await builds.build(reference, within: BuildRegistry.statusTimeout)
+        if try await replayStatus(of: reference, for: viewer, to: writer) { return nil }
+        return try await running(within: BuildRegistry.statusTimeout)
     }
 
     /// Serves the tunnel through which the client offers its files, secrets and SSH agents.
@@ -112,13 +117,14 @@ extension ControlService {
         guard let id = headers[stringValues: "x-docker-expose-session-uuid"].first(where: { !$0.isEmpty }) else {
             throw RPCError(code: .invalidArgument, message: "Session needs the header x-docker-expose-session-uuid")
         }
+        let client = try context.client
         let session = TunneledSession(id: id, headers: headers)
-        do { try sessions.register(session) } catch {
+        do { try sessions.register(session, of: client) } catch {
             session.close()
             throw error
         }
         return StreamingServerResponse { writer in
-            defer { sessions.remove(session) }
+            defer { sessions.remove(session, of: client) }
             try await cancelledByClient(context, shutdown) { await session.run(from: request.messages, to: writer) }
             return [:]
         }

@@ -99,7 +99,8 @@ struct FrontendImage: Sendable {
     /// Serves the frontend's calls until it exits, and returns its result.
     private func serve(_ process: any ContainerProcess) async throws -> BuildResult {
         let own = ActiveBuild(
-            reference: build.reference, session: build.session, inputs: inputs, hasExporters: build.hasExporters)
+            reference: build.reference, client: build.client, cacheScope: build.cacheScope, session: build.session,
+            inputs: inputs, hasExporters: build.hasExporters)
         own.begin(handle)
         let tunnel = HTTP2Tunnel(.server, limits: APIServer.limits)
         let service = GatewayService(

@@ -130,7 +130,7 @@ struct GatewayService: Moby_Buildkit_V1_Frontend_LLBBridge.ServiceProtocol {
         }
         let session = BuildRegistry.session(in: metadata)
         return try await cancelledByClient(context, shutdown) {
-            try await builds.build(reference, session: session, within: BuildRegistry.gatewayTimeout)
+            try await builds.ownBuild(reference, session: session, within: BuildRegistry.gatewayTimeout, of: context)
         }
     }
 }

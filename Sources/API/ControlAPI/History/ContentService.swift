@@ -1,3 +1,4 @@
+internal import ClusterModel
 internal import Foundation
 internal import GRPCCore
 internal import GarbageCollection
@@ -7,7 +8,7 @@ internal import OCI
 internal import Protos
 internal import SwiftProtobuf
 
-/// `containerd.services.content.v1.Content`: read-only access to the blobs of history records.
+/// `containerd.services.content.v1.Content`: read-only access to the blobs of visible history records.
 ///
 /// The node's other blobs are not served, because registry images require authorisation.
 struct ContentService: Containerd_Services_Content_V1_Content.SimpleServiceProtocol {
@@ -20,7 +21,7 @@ struct ContentService: Containerd_Services_Content_V1_Content.SimpleServiceProto
         request: Containerd_Services_Content_V1_InfoRequest, context: ServerContext
     ) async throws -> Containerd_Services_Content_V1_InfoResponse {
         let digest = try Self.digest(request.digest)
-        let size = try await size(of: digest)
+        let size = try await size(of: digest, for: context.viewer)
         return .with { $0.info = Self.info(HistoryBlob(digest: digest, size: size), created: nil) }
     }
 
@@ -30,6 +31,7 @@ struct ContentService: Containerd_Services_Content_V1_Content.SimpleServiceProto
     ) async throws {
         let filter = try RPCError.validatingFilter { try ContainerdFilter(request.filters) }
         try RPCError.validatingFilter { try filter.requireFields(in: ["digest", "size"]) }
+        let history = VisibleHistory(history, to: try context.viewer)
         var seen: Set<Digest> = []
         var infos: [Containerd_Services_Content_V1_Info] = []
         let references = await history.outlines(noOlderThan: .zero).filter { !$0.isDeleted }.map(\.reference)
@@ -50,7 +52,7 @@ struct ContentService: Containerd_Services_Content_V1_Content.SimpleServiceProto
         response: RPCWriter<Containerd_Services_Content_V1_ReadContentResponse>, context: ServerContext
     ) async throws {
         let digest = try Self.digest(request.digest)
-        let size = try await size(of: digest)
+        let size = try await size(of: digest, for: context.viewer)
         var offset = max(0, request.offset)
         guard offset <= size else {
             throw RPCError(code: .outOfRange, message: "read past object length \(size) bytes")
@@ -113,7 +115,8 @@ struct ContentService: Containerd_Services_Content_V1_Content.SimpleServiceProto
         return digest
     }
 
-    private func size(of digest: Digest) async throws(RPCError) -> Int64 {
+    private func size(of digest: Digest, for viewer: BuildViewer) async throws(RPCError) -> Int64 {
+        let history = VisibleHistory(history, to: viewer)
         guard let size = try await ErrorStatus.translated({ try await history.size(of: digest) }) else {
             throw RPCError(code: .notFound, message: "content \(digest): not found")
         }

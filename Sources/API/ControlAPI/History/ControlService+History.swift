@@ -1,3 +1,4 @@
+internal import ClusterModel
 internal import FoundationEssentials
 internal import GRPCCore
 internal import Interfaces
@@ -19,6 +20,7 @@ extension ControlService {
         }
         let filter = try RPCError.validatingFilter { try HistoryFilter(request.filter, now: UnixTime.now()) }
         let reference = request.ref.isEmpty ? nil : request.ref
+        let history = VisibleHistory(history, to: try context.viewer)
         let metadata: Metadata = ["buildkit-current-timestamp": .string(Date().ISO8601Format())]
         return StreamingServerResponse(metadata: metadata) { writer in
             try await cancelledByClient(context, shutdown) {
@@ -26,13 +28,13 @@ extension ControlService {
                 let changes = history.changes()
                 var listener = HistoryListener(isActiveOnly: request.activeOnly)
                 let limit = request.limit > 0 ? Int(request.limit) : Int.max
-                let first = listener.first(await builds(reference, noOlderThan: .zero), newestFirst: request.limit > 0)
-                listener.missed(try await send(first, filter, atMost: limit, to: writer))
+                let first = listener.first(await history.builds(reference, noOlderThan: .zero), newestFirst: request.limit > 0)
+                listener.missed(try await send(first, of: history, filter, atMost: limit, to: writer))
                 guard !request.earlyExit else { return }
                 try await withTicks(every: Self.historyPollInterval, and: changes) { ticks in
                     for await _ in ticks {
-                        let next = listener.next(await builds(reference, noOlderThan: Self.historyPollInterval))
-                        listener.missed(try await send(next, filter, atMost: .max, to: writer))
+                        let next = listener.next(await history.builds(reference, noOlderThan: Self.historyPollInterval))
+                        listener.missed(try await send(next, of: history, filter, atMost: .max, to: writer))
                     }
                 }
             }
@@ -40,17 +42,11 @@ extension ControlService {
         }
     }
 
-    /// Returns the outlines of all builds, or the entry of one.
-    private func builds(_ reference: String?, noOlderThan age: Duration) async -> [HistoryEntry] {
-        guard let reference else { return await history.outlines(noOlderThan: age) }
-        return HistoryEntry.isReference(reference) ? await history.entries(of: [reference]) : []
-    }
-
     /// Sends the records that match the filter, after reading the full entries of outlines.
     ///
     /// - Returns: the references whose records no node served.
     private func send(
-        _ builds: [HistoryEntry], _ filter: HistoryFilter, atMost limit: Int,
+        _ builds: [HistoryEntry], of history: VisibleHistory, _ filter: HistoryFilter, atMost limit: Int,
         to writer: RPCWriter<Moby_Buildkit_V1_BuildHistoryEvent>
     ) async throws -> [String] {
         var (rest, missed) = (limit, [String]())
@@ -109,6 +105,7 @@ extension ControlService {
         if request.finalize, !request.delete { return ServerResponse(message: .init()) }
         let unknown = RPCError(code: .notFound, message: "no live node has a record of build \(request.ref)")
         guard HistoryEntry.isReference(request.ref) else { throw unknown }
+        let history = VisibleHistory(history, to: try context.viewer)
         let isKnown = try await ErrorStatus.translated {
             try await request.delete
                 ? history.delete(request.ref) : history.pin(request.ref, request.pinned)
@@ -119,10 +116,19 @@ extension ControlService {
 
     /// Replays the status of a finished build; false if no node has its record.
     func replayStatus(
-        of reference: String, to writer: RPCWriter<Moby_Buildkit_V1_StatusResponse>
+        of reference: String, for viewer: BuildViewer, to writer: RPCWriter<Moby_Buildkit_V1_StatusResponse>
     ) async throws -> Bool {
+        let history = VisibleHistory(history, to: viewer)
         guard let (entry, record) = await history.record(of: reference), entry.completed != nil else { return false }
         try await StatusLog.replay(record, from: history) { try await writer.write($0) }
         return true
+    }
+}
+
+extension VisibleHistory {
+    /// Returns the outlines of all builds, or the entry of one.
+    fileprivate func builds(_ reference: String?, noOlderThan age: Duration) async -> [HistoryEntry] {
+        guard let reference else { return await outlines(noOlderThan: age) }
+        return HistoryEntry.isReference(reference) ? await entries(of: [reference]) : []
     }
 }

@@ -1,3 +1,4 @@
+internal import ClusterModel
 internal import DashboardModel
 internal import Interfaces
 internal import OCI
@@ -12,7 +13,7 @@ struct DashboardHistory: DashboardHistoryReader {
     /// Concurrent dashboards share a list of this age.
     private static let listMaxAge = Duration.seconds(1)
 
-    let history: any BuildHistory
+    let history: VisibleHistory
     let running: any RunningBuilds
 
     func newest() async -> [UInt8] {
@@ -67,7 +68,7 @@ struct DashboardHistory: DashboardHistoryReader {
             imageNames: record.exporters.compactMap { $0.attrs["name"] }, started: entry.created)
         (summary.ended, summary.error) = (entry.completed, record.hasError ? record.error.message : nil)
         (summary.total, summary.cached) = (Int(record.numTotalSteps), Int(record.numCachedSteps))
-        summary.completed = Int(record.numCompletedSteps)
+        (summary.completed, summary.scope) = (Int(record.numCompletedSteps), entry.scope)
         return summary.line.bytes + [UInt8(ascii: "\n")]
     }
 }

@@ -63,6 +63,10 @@ struct HistoryListener {
 
 /// Converts between history entries and BuildKit's records.
 enum HistoryRecord {
+    /// The keys in a record's `exporterResponse` for the build's scope and its client's verified name.
+    static let (scopeKey, identityKey) = ("peerbuild.scope", "peerbuild.identity")
+    static let ownerKeys = [scopeKey, identityKey]
+
     /// Returns the event for a build; nil if the filter excludes it.
     static func event(_ entry: HistoryEntry, _ filter: HistoryFilter) -> Moby_Buildkit_V1_BuildHistoryEvent? {
         if entry.isDeleted {
@@ -95,7 +99,7 @@ enum HistoryRecord {
         var record = record
         var bytes: [UInt8] = try record.serializedBytes()
         if bytes.count > HistoryEntry.documentBytesMax {
-            record.exporterResponse = [:]
+            record.exporterResponse = record.exporterResponse.filter { ownerKeys.contains($0.key) }
             bytes = try record.serializedBytes()
         }
         while bytes.count > HistoryEntry.documentBytesMax,
@@ -111,7 +115,7 @@ enum HistoryRecord {
     }
 }
 
-extension BuildHistory {
+extension BuildRecords {
     /// Returns a build's entry with its decoded record; nil if no live node has it or it was deleted.
     func record(of reference: String) async -> (HistoryEntry, Moby_Buildkit_V1_BuildHistoryRecord)? {
         guard HistoryEntry.isReference(reference), !reference.isEmpty,

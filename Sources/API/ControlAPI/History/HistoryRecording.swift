@@ -1,3 +1,4 @@
+internal import ClusterModel
 internal import Foundation
 internal import GRPCCore
 internal import Interfaces
@@ -31,6 +32,7 @@ final class HistoryRecording: Sendable {
     private let history: any BuildHistory
     private let logger: Logger
     private let isDetached: Bool
+    private let scope: CacheScope
     private let started: Moby_Buildkit_V1_BuildHistoryRecord
     /// The start of the build, in nanoseconds since 1970.
     let created: Int64
@@ -48,6 +50,7 @@ final class HistoryRecording: Sendable {
         }
         let recording = HistoryRecording(request, frontend, build, history, logger)
         var entry = HistoryEntry(reference: request.reference, created: recording.created)
+        entry.scope = recording.scope
         entry.document = (try? HistoryRecord.document(recording.started)) ?? []
         history.begin(entry)
         return recording
@@ -61,11 +64,16 @@ final class HistoryRecording: Sendable {
         self.history = history
         self.logger = logger
         isDetached = request.client.isDetached
+        scope = request.identity.scope
+        let owner = [
+            HistoryRecord.scopeKey: request.identity.scope.path, HistoryRecord.identityKey: request.identity.client,
+        ]
         let created = UnixTime.now()
         self.created = created
         started = .with {
             $0.ref = request.reference
             $0.frontend = frontend
+            $0.exporterResponse = owner.filter { !$0.value.isEmpty }
             $0.frontendAttrs = SecretRedaction.redactingSecrets(request.attributes)
             $0.exporters = request.exporters.map { exporter in
                 .with {
@@ -90,7 +98,7 @@ final class HistoryRecording: Sendable {
         var draft = Draft(record: started)
         draft.record.completedAt = StatusMessage.timestamp(completed)
         let result = self.result.withLock(\.self)
-        for (key, value) in result?.metadata ?? [:] {
+        for (key, value) in result?.metadata ?? [:] where !HistoryRecord.ownerKeys.contains(key) {
             draft.record.exporterResponse[key] = String(decoding: value, as: UTF8.self)
         }
         draft.record.exporterResponse[Self.interruptedKey] = isInterrupted ? "true" : nil
@@ -103,6 +111,7 @@ final class HistoryRecording: Sendable {
         if let result { await part("the provenance", &draft) { try await self.addProvenance(of: result, to: &$0) } }
         do {
             var entry = HistoryEntry(reference: started.ref, created: created)
+            entry.scope = scope
             entry.completed = completed
             entry.blobs = draft.blobs
             // If the record is still too large, the initial one is stored.

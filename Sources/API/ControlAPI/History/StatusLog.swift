@@ -24,7 +24,7 @@ enum StatusLog {
 
     /// Passes the messages of a record's log to `write`, from whichever node has it.
     static func replay(
-        _ record: Moby_Buildkit_V1_BuildHistoryRecord, from history: any BuildHistory,
+        _ record: Moby_Buildkit_V1_BuildHistoryRecord, from history: any BuildRecords,
         _ write: (Moby_Buildkit_V1_StatusResponse) async throws -> Void
     ) async throws {
         guard record.hasLogs, let log = Digest(record.logs.digest) else { return }

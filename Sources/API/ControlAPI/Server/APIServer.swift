@@ -1,3 +1,4 @@
+package import ClusterModel
 package import Authorization
 internal import GRPCCore
 internal import GRPCTransport
@@ -28,14 +29,15 @@ package final class APIServer: Sendable {
     /// The listening addresses, with their actual ports.
     package let addresses: [APIAddress]
 
-    /// The history of all nodes, for the dashboard.
-    package let records: any DashboardHistoryReader
+    /// Returns the history of all nodes as a viewer of the dashboard sees it.
+    package let records: @Sendable (BuildViewer) -> any DashboardHistoryReader
 
     private let sockets: [ListeningSocket]
     private let servers: [GRPCServer<HTTP2ServerTransport>]
     private let shutdown: ServerShutdown
     private let builds: BuildRegistry
     private let tls: CurrentTLS?
+    private let requiresCertificates: Bool
     private let services: [any RegistrableRPCService]
     private let authorizer: ClientAuthorizer
     private let handshakes: HandshakeLog
@@ -84,10 +86,11 @@ package final class APIServer: Sendable {
                 history: history, local: builds, cluster: running, live: live, gate: gate, shutdown: shutdown),
         ]
         if let spans = telemetry.spans { services.append(TraceService(spans: spans)) }
-        records = DashboardHistory(history: history, running: running ?? builds)
+        records = { DashboardHistory(history: VisibleHistory(history, to: $0), running: running ?? builds) }
         running?.include(builds, at: sockets.map(\.address.description))
         self.builds = builds
         self.tls = secured
+        requiresCertificates = tls?.authority != nil
         self.shutdown = shutdown
         let authorizer = ClientAuthorizer(roles: roles, logger: logger)
         self.servers = zip(transports, sockets).map { transport, socket in
@@ -123,6 +126,17 @@ package final class APIServer: Sendable {
             return "this node requires a client certificate signed by its --tlscacert"
         }
         return authorizer.denial(of: path, needing: role, by: authorizer.roles.identity(of: described), from: address)
+    }
+
+    /// Returns the builds that an allowed request on the HTTP port may see.
+    ///
+    /// Where the client API requires certificates, a request without one sees only the builds of the root scope.
+    package func viewer(ofPath path: String, certificate: [UInt8]?, from address: String) -> BuildViewer {
+        guard requiresCertificates else { return .unrestricted }
+        guard let certificate, let described = tls?.context.describe(verified: certificate) else {
+            return authorizer.viewer(.anonymous, of: path, from: address, includesDescendants: false)
+        }
+        return authorizer.viewer(authorizer.roles.identity(of: described), of: path, from: address)
     }
 
     /// Reads the TLS files again for new connections; established ones are not affected.

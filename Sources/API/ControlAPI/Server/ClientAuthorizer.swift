@@ -1,3 +1,5 @@
+internal import Synchronization
+internal import ClusterModel
 internal import Authorization
 internal import FoundationEssentials
 internal import GRPCCore
@@ -24,6 +26,17 @@ struct ClientAuthorizer: Sendable {
         return denial
     }
 
+    /// Returns the builds that a client sees in one request, which gets at most one audit record of a denial.
+    func viewer(
+        _ identity: ClientIdentity, of method: String, from address: String, includesDescendants: Bool = true
+    ) -> BuildViewer {
+        let isAudited = Atomic(false)
+        return BuildViewer(identity.visibleScope, includesDescendants: includesDescendants) {
+            guard !isAudited.exchange(true, ordering: .relaxed) else { return }
+            audit("denied", method, by: identity, from: address, level: .warning)
+        }
+    }
+
     func audit(
         _ outcome: String, _ method: String, by identity: ClientIdentity, from address: String,
         level: Logger.Level = .notice
@@ -33,7 +46,7 @@ struct ClientAuthorizer: Sendable {
             metadata: [
                 "identity": .string(ClientIdentity.escaped(identity.name)), "role": .string(identity.role.rawValue),
                 "remote": .string(address), "method": .string(ClientIdentity.escaped(method)),
-                "outcome": .string(outcome),
+                "outcome": .string(outcome), "scope": .string(identity.scope.description),
             ])
     }
 }
@@ -71,8 +84,10 @@ struct AuthorizationInterceptor: ServerInterceptor {
         }
         var context = context
         connection?.identity = identity
+        connection?.viewer = authorizer.viewer(identity, of: method, from: address)
         context.transportSpecific = connection
-        guard role == .admin else { return try await next(request, context) }
+        let changesHistory = Input.self == HistoryUpdate.self && role != AccessRules.finalizeHistory
+        guard role == .admin || changesHistory else { return try await next(request, context) }
 
         let audit: @Sendable (String) -> Void = { authorizer.audit($0, method, by: identity, from: address) }
         // Also recorded before the call, which may take long or stop the node.
@@ -107,6 +122,14 @@ extension ServerContext {
                 throw RPCError(code: .permissionDenied, message: "the call was not authorized; report this as a bug")
             }
             return identity
+        }
+    }
+
+    /// The builds that `client` may see.
+    var viewer: BuildViewer {
+        get throws(RPCError) {
+            let scope = try client.visibleScope
+            return (transportSpecific as? CallerConnection)?.viewer ?? BuildViewer(scope)
         }
     }
 }

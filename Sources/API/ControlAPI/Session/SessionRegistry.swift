@@ -1,9 +1,12 @@
+internal import Authorization
 internal import GRPCCore
 internal import Interfaces
 internal import LLB
 internal import OCI
 
-/// The open sessions of this node, by the id that the client chose.
+/// The open sessions of this node, by their client and the id that it chose.
+///
+/// Each client has its own ids, so it can neither use nor block the session of another.
 final class SessionRegistry: Sendable {
     /// The time that a build waits for its session.
     static let timeout = Duration.seconds(5)
@@ -11,22 +14,30 @@ final class SessionRegistry: Sendable {
     private let sessions = AwaitableRegistry<TunneledSession>()
 
     /// Registers a session; an id that is in use is rejected.
-    func register(_ session: TunneledSession) throws(RPCError) {
-        guard sessions.insert(session, named: session.id) else {
+    func register(_ session: TunneledSession, of client: ClientIdentity) throws(RPCError) {
+        guard sessions.insert(session, named: Self.name(session.id, client)) else {
             throw RPCError(code: .alreadyExists, message: "session \(session.id) is already open")
         }
     }
 
-    func remove(_ session: TunneledSession) { sessions.remove(session, named: session.id) }
+    func remove(_ session: TunneledSession, of client: ClientIdentity) {
+        sessions.remove(session, named: Self.name(session.id, client))
+    }
+
+    private static func name(_ id: String, _ client: ClientIdentity) -> String {
+        "\(id.utf8.count):\(id)\(client.owner)"
+    }
 
     /// Waits for the session with an id.
     ///
     /// If it does not open in time, returns a `MissingSession`.
-    func session(_ id: String) async throws -> any ClientSession { try await open(id) ?? MissingSession(id: id) }
+    func session(_ id: String, of client: ClientIdentity) async throws -> any ClientSession {
+        try await open(id, of: client) ?? MissingSession(id: id)
+    }
 
     /// Waits for the session with an id; nil if it does not open in time.
-    func open(_ id: String) async throws -> (any ClientSession)? {
-        try await sessions.value(named: id, within: Self.timeout)
+    func open(_ id: String, of client: ClientIdentity) async throws -> (any ClientSession)? {
+        try await sessions.value(named: Self.name(id, client), within: Self.timeout)
     }
 }
 

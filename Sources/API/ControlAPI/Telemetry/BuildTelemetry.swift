@@ -1,3 +1,5 @@
+internal import ClusterModel
+internal import Authorization
 internal import GRPCCore
 internal import GRPCTransport
 internal import Interfaces
@@ -54,6 +56,9 @@ struct BuildTelemetry: Sendable {
         var fields = Self.fields(of: request.message)
         fields["client"] = (context.transportSpecific as? CallerConnection)?.caller ?? context.remotePeer
         fields["home"] = telemetry.node
+        let caller = try context.client
+        let owner = ["identity": caller.verifiedName, "scope": caller.scope(of: request.message).path]
+        fields.merge(owner.filter { !$0.value.isEmpty }) { $1 }
         var span = scope.spans.map { Span("moby.buildkit.v1.Control/Solve", kind: .server, below: scope.span, in: $0) }
         scope.span = span?.context ?? scope.span
         span?.attributes = ["build.ref": scope.build, "rpc.system": "grpc"]
@@ -72,7 +77,7 @@ struct BuildTelemetry: Sendable {
             span?.end(error: failure?.message)
             if !isProbe { count(failure, steps, duration) }
             fields.merge(Self.fields(failure, steps, duration)) { $1 }
-            if let steps, let report = await cluster.report(ofBuild: request.message.ref) {
+            if let steps, let report = await cluster.report(ofBuild: request.message.ref, for: .unrestricted) {
                 fields.merge(Self.places(in: report, failed: failure == nil ? nil : steps.failed)) { $1 }
             }
             let verb = failure.map { $0.code == .cancelled ? "was cancelled" : "failed" } ?? "succeeded"

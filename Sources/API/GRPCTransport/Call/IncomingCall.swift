@@ -1,3 +1,4 @@
+package import ClusterModel
 package import Authorization
 internal import GRPCCore
 internal import Synchronization
@@ -85,6 +86,8 @@ package struct CallerConnection: ServerContext.TransportSpecific {
     let connection: HTTP2Connection
     /// The authorized client; nil until an interceptor has set it.
     package var identity: ClientIdentity?
+    /// The builds that the authorized client may see.
+    package var viewer: BuildViewer?
 
     /// Identifies the connection for as long as this value lives.
     package var id: ObjectIdentifier { ObjectIdentifier(connection) }

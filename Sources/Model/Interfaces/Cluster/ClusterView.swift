@@ -5,7 +5,7 @@ package import ClusterModel
 /// ControlAPI serves it as `peerbuild.v1.Cluster`; `Node` implements it.
 package protocol ClusterView: Sendable {
     func members() async -> [MemberView]
-    func builds() async -> [BuildView]
+    func builds(for viewer: BuildViewer) async -> [BuildView]
     func counters() async -> NodeCounters
     func gossip() async -> GossipView
     func links() async -> LinksView
@@ -13,8 +13,8 @@ package protocol ClusterView: Sendable {
     func changeKeys(_ change: KeyChange) async throws -> [KeyView]
     /// Returns the report of a build that this node coordinated, by default the last one.
     ///
-    /// Nil if it is unknown.
-    func report(ofBuild reference: String?) async -> BuildReport?
+    /// Nil if it is unknown, or hidden from the viewer.
+    func report(ofBuild reference: String?, for viewer: BuildViewer) async -> BuildReport?
     /// Cordons or uncordons a member.
     ///
     /// Throws if no member has that name or it does not respond.

@@ -1,11 +1,13 @@
+package import ClusterModel
+
 /// The stream of lines that the dashboard and `peerbuild top` display; see docs/dev/dashboard-stream.md.
 package protocol DashboardStream: Sendable {
     /// Writes the current state and then each change, until the task is cancelled.
     ///
-    /// Each chunk has whole lines. Changes that a slow `write` has missed are coalesced.
+    /// Each chunk has whole lines, and omits hidden builds. Changes that a slow `write` has missed are coalesced.
     ///
     /// - Throws: if there are too many subscribers, or `write` throws.
-    func watch(_ write: @escaping @Sendable ([UInt8]) async throws -> Void) async throws
+    func watch(for viewer: BuildViewer, _ write: @escaping @Sendable ([UInt8]) async throws -> Void) async throws
 }
 
 /// Reads the history of all nodes in the line format of `DashboardStream`.

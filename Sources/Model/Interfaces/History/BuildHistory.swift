@@ -1,3 +1,4 @@
+package import ClusterModel
 package import OCI
 
 /// One build in the history.
@@ -19,6 +20,8 @@ package struct HistoryEntry: Sendable, Hashable {
 
     /// The reference that the client chose.
     package var reference: String
+    /// The cache scope of the build, which decides who may see it.
+    package var scope = CacheScope.root
     /// The start of the build, or the time of the record's deletion, in nanoseconds since 1970.
     package var created: Int64
     /// The end of the build; nil while it runs.
@@ -49,7 +52,13 @@ package struct HistoryEntry: Sendable, Hashable {
     }
 
     /// Whether it is newer than `other`, which has the same reference.
+    ///
+    /// A reference stays with the scope that used it first. Only the root scope, whose clients see all builds, can take
+    /// it over.
     package func supersedes(_ other: HistoryEntry) -> Bool {
+        if scope != other.scope {
+            return scope.isRoot || !other.scope.isRoot && (created, scope) < (other.created, other.scope)
+        }
         if created != other.created { return created > other.created }
         if isDeleted != other.isDeleted { return isDeleted }
         if (completed == nil) != (other.completed == nil) { return completed != nil }
@@ -77,7 +86,7 @@ package protocol HistoryBlobWriter: Sendable {
 }
 
 /// The build history of the whole cluster: running and finished builds, with their blobs.
-package protocol BuildHistory: Sendable {
+package protocol BuildHistory: BuildRecords {
     /// Adds a running build.
     ///
     /// Blobs written from now on are kept at least until `finish`.
@@ -89,6 +98,14 @@ package protocol BuildHistory: Sendable {
     func finish(_ entry: HistoryEntry) async throws
     /// Like `finish`, but waits briefly for a replica, so that the record outlives this node.
     func finishReplicated(_ entry: HistoryEntry) async throws
+    /// Deletes a record of a scope or its descendants on all nodes; false if no node has it.
+    func delete(_ reference: String, in scope: CacheScope) async throws -> Bool
+    /// Pins or unpins a record; false if no node has it.
+    func pin(_ reference: String, _ isPinned: Bool) async throws -> Bool
+}
+
+/// Read access to the build history.
+package protocol BuildRecords: Sendable {
     /// Returns one outline per reference that a live node knows, oldest first, including tombstones.
     ///
     /// Outlines from other nodes may be as old as `age`, so that polling listeners share one query.
@@ -97,17 +114,13 @@ package protocol BuildHistory: Sendable {
     func entries(of references: [String]) async -> [HistoryEntry]
     /// Signals changes of this node's entries; unread signals are coalesced.
     func changes() -> AsyncStream<Void>
-    /// Pins or unpins a record; false if no node has it.
-    func pin(_ reference: String, _ isPinned: Bool) async throws -> Bool
-    /// Deletes a record on all nodes; false if no node has it.
-    func delete(_ reference: String) async throws -> Bool
     /// Returns the size of a record's blob; nil if no node has it.
     func size(of blob: Digest) async throws -> Int64?
     /// Reads at most `count` bytes of a blob.
     func read(_ blob: Digest, from offset: Int64, count: Int) async throws -> [UInt8]
 }
 
-extension BuildHistory {
+extension BuildRecords {
     /// The size of one `read`, which must fit into a message between nodes.
     package var readBytesMax: Int { 512 << 10 }
 

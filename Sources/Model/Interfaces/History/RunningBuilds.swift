@@ -1,3 +1,5 @@
+package import ClusterModel
+
 /// The running builds of one node or of the cluster, for `peerbuild attach` and `peerbuild cancel`.
 package protocol RunningBuilds: Sendable {
     /// Receives the next chunk of a build's log, in the format of the history record.
@@ -11,10 +13,10 @@ package protocol RunningBuilds: Sendable {
     /// - Throws: if no coordinator has that build, the coordinator is lost, or `write` throws.
     func follow(_ reference: String, created: Int64, _ write: @escaping LogWriter) async throws
 
-    /// Asks every coordinator of that reference to cancel the build.
+    /// Asks every coordinator of that reference to cancel the build, if it is in `scope` or a descendant.
     ///
     /// The history record shows the outcome.
-    func cancel(_ reference: String) async
+    func cancel(_ reference: String, in scope: CacheScope) async
 }
 
 /// The running builds of all nodes.
@@ -25,8 +27,10 @@ package protocol ClusterBuilds: RunningBuilds {
     func include(_ own: any RunningBuilds, at addresses: [String])
 
     /// Stops, on all nodes, the steps of a build that has lost its coordinator; false if there are none.
-    func stopOrphans(of reference: String) async -> Bool
+    ///
+    /// Only builds in `scope` and its descendants are affected.
+    func stopOrphans(of reference: String, in scope: CacheScope) async -> Bool
 
-    /// Returns the client addresses of some other nodes that are not draining, each with the node's id.
-    func otherCoordinators() async -> [(id: String, address: String)]
+    /// Returns the client addresses of some other nodes that can take a scope's builds, each with the node's id.
+    func otherCoordinators(for scope: CacheScope) async -> [(id: String, address: String)]
 }

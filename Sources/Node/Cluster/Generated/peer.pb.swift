@@ -1944,6 +1944,9 @@ package nonisolated struct Peerbuild_Peer_V1_HistoryRequest: Sendable {
   // `Message` and `Message+*Additions` files in the SwiftProtobuf library for
   // methods supported on all messages.
 
+  /// Limits `delete`, `cancel` and `stop_orphans` to the builds of this cache scope and its descendants.
+  package var scope: String = String()
+
   package var request: Peerbuild_Peer_V1_HistoryRequest.OneOf_Request? = nil
 
   /// The `mark` of an earlier response, or 0. Returns the current mark and, if it differs, summaries of all records.
@@ -6111,7 +6114,7 @@ nonisolated extension Peerbuild_Peer_V1_LiveResponse: SwiftProtobuf.Message, Swi
 
 nonisolated extension Peerbuild_Peer_V1_HistoryRequest: SwiftProtobuf.Message, SwiftProtobuf._MessageImplementationBase, SwiftProtobuf._ProtoNameProviding {
   package static let protoMessageName: String = _protobuf_package + ".HistoryRequest"
-  package static let _protobuf_nameMap = SwiftProtobuf._NameMap(bytecode: "\0\u{1}outlines\0\u{1}entries\0\u{1}store\0\u{1}read\0\u{1}delete\0\u{1}pin\0\u{1}unpin\0\u{1}follow\0\u{1}cancel\0\u{3}stop_orphans\0\u{1}addresses\0")
+  package static let _protobuf_nameMap = SwiftProtobuf._NameMap(bytecode: "\0\u{1}outlines\0\u{1}entries\0\u{1}store\0\u{1}read\0\u{1}delete\0\u{1}pin\0\u{1}unpin\0\u{1}follow\0\u{1}cancel\0\u{3}stop_orphans\0\u{1}addresses\0\u{2}\u{13}scope\0")
 
   package mutating func decodeMessage<D: SwiftProtobuf.Decoder>(decoder: inout D) throws {
     while let fieldNumber = try decoder.nextFieldNumber() {
@@ -6227,6 +6230,7 @@ nonisolated extension Peerbuild_Peer_V1_HistoryRequest: SwiftProtobuf.Message, S
           self.request = .addresses(v)
         }
       }()
+      case 30: try { try decoder.decodeSingularStringField(value: &self.scope) }()
       default: break
       }
     }
@@ -6284,10 +6288,14 @@ nonisolated extension Peerbuild_Peer_V1_HistoryRequest: SwiftProtobuf.Message, S
     }()
     case nil: break
     }
+    if !self.scope.isEmpty {
+      try visitor.visitSingularStringField(value: self.scope, fieldNumber: 30)
+    }
     try unknownFields.traverse(visitor: &visitor)
   }
 
   package static func ==(lhs: Peerbuild_Peer_V1_HistoryRequest, rhs: Peerbuild_Peer_V1_HistoryRequest) -> Bool {
+    if lhs.scope != rhs.scope {return false}
     if lhs.request != rhs.request {return false}
     if lhs.unknownFields != rhs.unknownFields {return false}
     return true

@@ -64,7 +64,7 @@ final class Build: BuildHandle {
         requests = RequestLog(
             RequestLog.Call(
                 frontend: request.frontend, attributes: request.attributes,
-                inputs: node.inputProvenance.requests(for: request.inputs)))
+                inputs: node.inputProvenance.requests(for: request.inputs, in: request.identity.scope)))
     }
 
     var id: BuildID { request.identity.id }
@@ -331,9 +331,9 @@ final class Build: BuildHandle {
         _ body: () async throws -> BuildResult
     ) async throws -> BuildResult {
         let call = RequestLog.Call(
-            frontend: name, attributes: attributes, inputs: node.inputProvenance.requests(for: inputs))
+            frontend: name, attributes: attributes, inputs: node.inputProvenance.requests(for: inputs, in: request.identity.scope))
         let result = try await requests.recording(call, body)
-        node.inputProvenance.add(result, of: call, by: request.reference)
+        node.inputProvenance.add(result, of: call, by: request.identity)
         return result
     }
 

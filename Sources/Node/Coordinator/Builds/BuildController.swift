@@ -1,7 +1,7 @@
 internal import Authorization
 internal import Cluster
 internal import ClusterCache
-internal import ClusterModel
+package import ClusterModel
 package import DashboardModel
 internal import DockerfileFrontend
 internal import Execution
@@ -25,7 +25,7 @@ package final class BuildController: BuildBackend {
         var running: [String: Build] = [:]
         /// The reason why new builds are rejected; nil while they are accepted.
         var stopReason: String?
-        var reports: [BuildReport] = []
+        var reports: [(report: BuildReport, scope: CacheScope)] = []
     }
 
     /// Computed on each call, because devices, emulators and peers change while the node runs.
@@ -164,7 +164,7 @@ package final class BuildController: BuildBackend {
             meters.stepsSavedByDeduplication += UInt64(report.vertices.count { $0.outcome == .merged })
         }
         state.withLock { state in
-            state.reports.append(report)
+            state.reports.append((report, build.request.identity.scope))
             if state.reports.count > Self.reportsMax { state.reports.removeFirst() }
         }
     }
@@ -183,19 +183,21 @@ package final class BuildController: BuildBackend {
     }
 
     /// The running builds, oldest first, without clients' probes.
-    package var views: [BuildView] {
-        let running = state.withLock { Array($0.running.values) }
+    package func views(for viewer: BuildViewer) -> [BuildView] {
+        let running = state.withLock { Array($0.running.values) }.filter { viewer.sees($0.request.identity.scope) }
         return running.filter { !$0.request.isInternal }.sorted { $0.progress.started < $1.progress.started }.map {
             $0.progress.view(reference: $0.request.reference, coordinator: name)
         }
     }
 
     /// Returns the placement report of a build, by default of the one that finished last.
-    package func report(of reference: String?) -> BuildReport? {
+    package func report(of reference: String?, for viewer: BuildViewer = .unrestricted) -> BuildReport? {
         state.withLock { state in
-            guard let reference, !reference.isEmpty else { return state.reports.last }
-            if let running = state.running[reference] { return report(of: running) }
-            return state.reports.last { $0.reference == reference }
+            guard let reference, !reference.isEmpty else { return state.reports.last { viewer.sees($0.scope) }?.report }
+            if let running = state.running[reference], viewer.mayAccess(running.request.identity.scope) {
+                return report(of: running)
+            }
+            return state.reports.last { $0.report.reference == reference && viewer.mayAccess($0.scope) }?.report
         }
     }
 }

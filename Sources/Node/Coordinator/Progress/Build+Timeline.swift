@@ -15,6 +15,7 @@ extension Build {
         var summary = BuildTimeline.Summary(
             reference: request.reference, attributes: request.attributes,
             imageNames: request.exporters.compactMap { $0.attributes["name"] }, started: progress.started)
+        summary.scope = request.identity.scope
         summary.coordinator = node.dialer.name(of: node.dialer.selfID)
         return progress.timeline(summary)
     }

@@ -1,3 +1,4 @@
+internal import ClusterModel
 internal import Interfaces
 internal import LLB
 internal import OCI
@@ -91,15 +92,17 @@ final class RequestLog: Sendable {
 }
 
 /// Maps the results of this node's running builds to their requests, for builds that use them as inputs.
+///
+/// A request has its build's arguments, so only builds of the same scope get it.
 final class InputProvenance: Sendable {
     private struct Entry {
-        var build: String
+        var build: BuildIdentity
         var request: RequestDescription
     }
 
     private let entries = Mutex<[Edge: [Entry]]>([:])
 
-    func add(_ result: BuildResult, of call: RequestLog.Call, by build: String) {
+    func add(_ result: BuildResult, of call: RequestLog.Call, by build: BuildIdentity) {
         let entry = Entry(build: build, request: call.description())
         for target in result.allReferences.compactMap({ Self.result(of: $0.definition) }) {
             entries.withLock { $0[target, default: []].append(entry) }
@@ -107,17 +110,17 @@ final class InputProvenance: Sendable {
     }
 
     /// Returns the request that produced a graph; nil if there is none, or several that differ.
-    func request(for definition: Pb_Definition) -> RequestDescription? {
+    func request(for definition: Pb_Definition, in scope: CacheScope) -> RequestDescription? {
         guard let result = Self.result(of: definition) else { return nil }
-        let found = entries.withLock { Set(($0[result] ?? []).map(\.request)) }
+        let found = entries.withLock { Set(($0[result] ?? []).filter { $0.build.scope == scope }.map(\.request)) }
         return found.count == 1 ? found.first : nil
     }
 
     /// Returns the requests that produced the inputs, by input name; nil if there are none or they are too large.
     ///
     /// The limit is needed because a client can nest each request twice in the next, which grows exponentially.
-    func requests(for inputs: [String: Pb_Definition]) -> [String: RequestDescription]? {
-        let found = inputs.compactMapValues(request(for:))
+    func requests(for inputs: [String: Pb_Definition], in scope: CacheScope) -> [String: RequestDescription]? {
+        let found = inputs.compactMapValues { request(for: $0, in: scope) }
         var rest = RequestDescription.bytesMax
         for request in found.values { rest -= request.size(upTo: rest) }
         return found.isEmpty || rest <= 0 ? nil : found
@@ -126,7 +129,7 @@ final class InputProvenance: Sendable {
     func forget(_ build: String) {
         entries.withLock { entries in
             entries = entries.compactMapValues { list in
-                let rest = list.filter { $0.build != build }
+                let rest = list.filter { $0.build.id.rawValue != build }
                 return rest.isEmpty ? nil : rest
             }
         }

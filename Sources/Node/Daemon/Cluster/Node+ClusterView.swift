@@ -1,6 +1,6 @@
 internal import Cluster
 internal import ClusterCache
-internal import ClusterModel
+package import ClusterModel
 internal import Coordinator
 internal import Execution
 internal import Foundation
@@ -85,7 +85,7 @@ extension Node: ClusterView {
         }
     }
 
-    package func builds() async -> [BuildView] { builds.views }
+    package func builds(for viewer: BuildViewer = .unrestricted) async -> [BuildView] { builds.views(for: viewer) }
 
     package func counters() async -> NodeCounters { executing.counters.current }
 
@@ -143,7 +143,9 @@ extension Node: ClusterView {
         return await peers.keys.view
     }
 
-    package func report(ofBuild reference: String?) async -> BuildReport? { builds.report(of: reference) }
+    package func report(ofBuild reference: String?, for viewer: BuildViewer = .unrestricted) async -> BuildReport? {
+        builds.report(of: reference, for: viewer)
+    }
 
     package func diagnose() async -> [Finding] { await server.doctor.diagnoseCluster() }
 

@@ -150,7 +150,7 @@ final class NodeDrain: Sendable {
 
     private func status(isReplicating: Bool) -> DrainState.Status {
         var status = DrainState.Status()
-        status.builds = max(builds.views.count, admissionGate.activeClients(at: .now))
+        status.builds = max(builds.views(for: .unrestricted).count, admissionGate.activeClients(at: .now))
         // Steps whose coordinator was lost have a slot but no stream.
         let slots = executing.slots.current
         status.steps = max(peerCalls.withLock { $0 }, slots.running + slots.queued)

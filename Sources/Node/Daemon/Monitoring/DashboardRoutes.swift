@@ -1,3 +1,4 @@
+internal import ClusterModel
 internal import DashboardAssets
 internal import HTTPServing
 internal import Interfaces
@@ -21,6 +22,7 @@ struct DashboardRoutes: Sendable {
 
     let cluster: any DashboardStream
     let records: any DashboardHistoryReader
+    let viewer: BuildViewer
 
     /// Returns nil for a path that does not belong to the dashboard.
     func respond(_ request: HTTPServerRequest) async -> HTTPServerResponse? {
@@ -58,7 +60,7 @@ struct DashboardRoutes: Sendable {
     }
 
     private func events(to stream: ResponseStream) async throws {
-        do { try await cluster.watch { try await stream.write($0) } } catch {
+        do { try await cluster.watch(for: viewer) { try await stream.write($0) } } catch {
             try Task.checkCancellation()
             try await stream.write("! \(error)\n")
         }

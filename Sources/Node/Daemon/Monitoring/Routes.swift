@@ -1,3 +1,4 @@
+package import ClusterModel
 internal import Dashboard
 package import HTTPServing
 package import Interfaces
@@ -6,28 +7,30 @@ package import Interfaces
 package struct Routes: Sendable {
     private let node: Node
     private let metrics: NodeMetrics
-    private let dashboard: DashboardRoutes
+    private let records: @Sendable (BuildViewer) -> any DashboardHistoryReader
 
     /// `records` provides the finished builds for the dashboard.
     ///
     /// `certificateExpiry` returns the Unix time at which the node's current TLS certificate expires, if it has one.
-    package init(node: Node, records: any DashboardHistoryReader, certificateExpiry: @escaping @Sendable () -> Int?) {
+    package init(node: Node, records: @escaping @Sendable (BuildViewer) -> any DashboardHistoryReader, certificateExpiry: @escaping @Sendable () -> Int?) {
         self.node = node
         metrics = NodeMetrics(node, certificateExpiry: certificateExpiry)
-        dashboard = DashboardRoutes(cluster: node.dashboard.cluster, records: records)
+        self.records = records
     }
 
     /// Responds to a request that the server has authorized.
     ///
     /// A new path needs a rule in `AccessRules`.
-    package func respond(_ request: HTTPServerRequest) async -> HTTPServerResponse {
+    package func respond(_ request: HTTPServerRequest, for viewer: BuildViewer) async -> HTTPServerResponse {
         switch request.path {
         case "/livez": return .text("ok")
         case "/readyz" where node.admissionGate.refusal != nil: return .text("draining", status: 503)
         case "/readyz": return node.isJoining ? .text("joining", status: 503) : .text("ok")
         case "/api/v1/load": return await node.clusterLoad().response(platform: request.query["platform"])
         case "/metrics": return await metrics.response()
-        default: return await dashboard.respond(request) ?? .text("not found", status: 404)
+        default:
+            let dashboard = DashboardRoutes(cluster: node.dashboard.cluster, records: records(viewer), viewer: viewer)
+            return await dashboard.respond(request) ?? .text("not found", status: 404)
         }
     }
 }

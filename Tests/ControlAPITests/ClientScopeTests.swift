@@ -1,0 +1,215 @@
+import OCI
+import Authorization
+import ClusterModel
+import Foundation
+import GRPCCore
+import GRPCTransport
+import Interfaces
+import Logging
+import Protos
+import SwiftProtobuf
+import Synchronization
+import Testing
+
+@testable import ControlAPI
+
+/// What clients with the certificates of different scopes can see and change of each other.
+@Suite(.timeLimit(.minutes(1)))
+struct ClientScopeTests {
+    private typealias Builds = Peerbuild_V1_Builds.Client<HTTP2ClientTransport>
+    private typealias Content = Containerd_Services_Content_V1_Content.Client<HTTP2ClientTransport>
+
+    /// Collects the audit log's denials as `IDENTITY SCOPE METHOD`.
+    private struct AuditLog: LogHandler {
+        final class Lines: Sendable {
+            let denials = Mutex<[String]>([])
+        }
+
+        let lines = Lines()
+        var metadata: Logger.Metadata = [:]
+        var logLevel = Logger.Level.critical
+
+        var denials: [String] { lines.denials.withLock { $0 } }
+
+        subscript(metadataKey key: String) -> Logger.Metadata.Value? {
+            get { metadata[key] }
+            set { metadata[key] = newValue }
+        }
+
+        func log(event: LogEvent) {
+            guard let fields = event.metadata, fields["outcome"]?.description == "denied" else { return }
+            let line = ["identity", "scope", "method"].compactMap { fields[$0]?.description }.joined(separator: " ")
+            lines.denials.withLock { $0.append(line) }
+        }
+    }
+
+    private struct Clients: Sendable {
+        let audit: AuditLog
+        let main: Harness
+        let pullRequest: Harness
+        let other: Harness
+        let admin: Harness
+    }
+
+    private static func run(_ body: (Clients) async throws -> Void) async throws {
+        let directory = NSTemporaryDirectory() + "pbscope-" + UUID().uuidString.prefix(8)
+        try FileManager.default.createDirectory(atPath: directory, withIntermediateDirectories: true)
+        defer { try? FileManager.default.removeItem(atPath: directory) }
+        func write(_ issued: CertificateAuthority.Issued, as name: String) throws -> (certificate: String, key: String) {
+            let path = "\(directory)/\(name)"
+            try issued.certificate.write(toFile: path + ".pem", atomically: false, encoding: .utf8)
+            try issued.key.write(toFile: path + ".key", atomically: false, encoding: .utf8)
+            return (path + ".pem", path + ".key")
+        }
+        let authority = try CertificateAuthority()
+        let root = try write(authority.export(), as: "ca").certificate
+        let node = try write(authority.issueServer(hosts: ["localhost"], seconds: 3_600), as: "node")
+        // The step's name makes each build's log a different blob.
+        let backend = RecordingBackend(
+            .init(finish: { build, _ in
+                build.emit(.vertex(VertexProgress(digest: .of([1]), inputs: [], name: build.request.reference)))
+                return [:]
+            }))
+        let (history, audit) = (MemoryHistory(), AuditLog())
+        let server = try APIServer(
+            addresses: [try APIAddress("tcp://127.0.0.1:0")],
+            tls: APITLS(authority: root, certificate: node.certificate, key: node.key), backend: backend,
+            cache: backend, history: history, cluster: LoneNode(), logger: Logger(label: "test") { _ in audit })
+        guard case .tcp(_, let port) = server.addresses[0] else { throw BuildError("the address is not TCP") }
+        func connect(_ name: String, _ role: Role, _ path: String, _ use: (Harness) async throws -> Void) async throws {
+            let scope = try #require(CacheScope(path))
+            let files = try write(authority.issueClient(name: name, role: role, scope: scope, seconds: 3_600), as: name)
+            let tls = try TLSContext.client(.init(authority: root, certificate: files.certificate, key: files.key))
+            let socket = try await Socket.connect(
+                host: "127.0.0.1", port: port, within: .seconds(5), on: try SocketPoller())
+            try await withGRPCClient(transport: HTTP2ClientTransport(socket, tls: tls, authority: "localhost")) {
+                try await use(
+                    Harness(client: $0, backend: backend, history: history, server: server, directory: directory))
+            }
+        }
+        try await withThrowingTaskGroup(of: Void.self) { group in
+            group.addTask { try await server.run() }
+            try await connect("main", .build, "shop/main") { main in
+                try await connect("pr", .build, "shop/main/pr-7") { pullRequest in
+                    try await connect("other", .build, "bank") { other in
+                        try await connect("admin", .admin, "ops") { admin in
+                            try await body(
+                                Clients(audit: audit, main: main, pullRequest: pullRequest, other: other, admin: admin))
+                        }
+                    }
+                }
+            }
+            server.stop(grace: .seconds(1))
+            try await group.waitForAll()
+        }
+    }
+
+    /// Runs a build; without a definition, it waits for the gateway's `Return`.
+    private static func solve(
+        _ client: Harness, _ reference: String, scope: String? = nil, session: String = "", hasDefinition: Bool = true
+    ) async throws {
+        _ = try await client.control.solve(
+            .with {
+                ($0.ref, $0.session) = (reference, session)
+                if hasDefinition { $0.definition.def = [Data([1])] }
+                $0.frontendAttrs["build-arg:PEERBUILD_SCOPE"] = scope
+            })
+    }
+
+    private static func records(_ client: Harness) async throws -> [Moby_Buildkit_V1_BuildHistoryRecord] {
+        try await client.control.listenBuildHistory(.with { $0.earlyExit = true }) { response in
+            try await response.messages.reduce(into: []) { $0.append($1.record) }
+        }
+    }
+
+    private static func failure(_ call: () async throws -> Void) async -> RPCError? {
+        do { try await call() } catch { return error as? RPCError }
+        return nil
+    }
+
+    @Test func `a client sees and changes the records of its own scope and its descendants only`() async throws {
+        try await Self.run { clients in
+            try await Self.solve(clients.main, "of-main")
+            try await Self.solve(clients.pullRequest, "of-pr")
+            #expect(try await Self.records(clients.main).map(\.ref) == ["of-main", "of-pr"])
+            #expect(try await Self.records(clients.admin).map(\.ref) == ["of-main", "of-pr"])
+            #expect(try await Self.records(clients.pullRequest).map(\.ref) == ["of-pr"])
+            #expect(try await Self.records(clients.other).isEmpty)
+            #expect(clients.audit.denials.isEmpty)
+            let record = try #require(try await Self.records(clients.main).first)
+            #expect(record.exporterResponse == ["peerbuild.identity": "main", "peerbuild.scope": "shop/main"])
+
+            let log = Containerd_Services_Content_V1_InfoRequest.with { $0.digest = record.logs.digest }
+            _ = try await Content(wrapping: clients.main.client).info(log)
+            let child = clients.pullRequest
+            let failures = [
+                await Self.failure { _ = try await Content(wrapping: child.client).info(log) },
+                await Self.failure { _ = try await Builds(wrapping: child.client).why(.with { $0.ref = "of-main" }) },
+                await Self.failure {
+                    _ = try await child.control.updateBuildHistory(.with { ($0.ref, $0.delete) = ("of-main", true) })
+                },
+                await Self.failure {
+                    _ = try await child.control.updateBuildHistory(.with { ($0.ref, $0.pinned) = ("of-main", true) })
+                },
+            ]
+            #expect(failures.allSatisfy { $0?.code == .notFound })
+            #expect(clients.audit.denials.count == failures.count)
+            _ = try await child.control.updateBuildHistory(.with { ($0.ref, $0.delete) = ("of-pr", true) })
+            #expect(try await Self.records(clients.admin) == [record])
+
+            let server = clients.main.server
+            let anonymous = server.records(server.viewer(ofPath: "/live/builds", certificate: nil, from: "test"))
+            #expect(await anonymous.newest().isEmpty)
+            #expect(await anonymous.timeline(of: "of-main") == nil)
+            #expect(await server.records(.unrestricted).timeline(of: "of-main") != nil)
+        }
+    }
+
+    @Test func `a build can neither widen its scope nor take the reference of another scope`() async throws {
+        try await Self.run { clients in
+            try await Self.solve(clients.main, "b", scope: "shop/main/nightly")
+            let widened = await Self.failure { try await Self.solve(clients.pullRequest, "w", scope: "shop/main") }
+            #expect(widened?.message.contains("outside the client's scope") == true)
+            #expect(await Self.failure { try await Self.solve(clients.other, "b") }?.message.contains("in use") == true)
+            let method = "moby.buildkit.v1.Control/Solve"
+            #expect(clients.audit.denials == ["pr shop/main/pr-7 " + method, "other bank " + method])
+            let scopes = try await Self.records(clients.admin).map { $0.exporterResponse["peerbuild.scope"] }
+            #expect(scopes == ["shop/main/nightly"] && clients.main.backend.builds.count == 1)
+        }
+    }
+
+    @Test func `another client cannot follow, control or cancel a running build, or use its session`() async throws {
+        try await Self.run { clients in
+            let (main, child) = (clients.main, clients.pullRequest)
+            try await main.withSession(id: "s", sharedKey: "of-main", methods: [], services: []) {
+                async let build: Void = Self.solve(main, "b", session: "s", hasDefinition: false)
+                try #require(await eventually { !main.history.entries(of: ["b"]).isEmpty })
+                let header = Harness.metadata("b")
+                async let returned = Self.failure { _ = try await child.bridge.return(.init(), metadata: header) }
+                async let pinged = Self.failure { _ = try await clients.admin.bridge.ping(.init(), metadata: header) }
+                async let followed = Self.failure {
+                    try await child.control.status(.with { $0.ref = "b" }) { for try await _ in $0.messages {} }
+                }
+                let builds = Builds(wrapping: child.client)
+                async let attached = Self.failure {
+                    try await builds.attach(.with { $0.ref = "b" }) { for try await _ in $0.messages {} }
+                }
+                async let cancelled = Self.failure { _ = try await builds.cancel(.with { $0.ref = "b" }) }
+                async let left = Self.failure {
+                    _ = try await builds.handOver(.with { ($0.ref, $0.leaves) = ("b", true) })
+                }
+                let failures = await [returned, pinged, followed, attached, cancelled, left]
+                #expect(failures.allSatisfy { $0?.code == .notFound })
+                #expect(clients.audit.denials.count == failures.count)
+                #expect(failures[4]?.message.hasSuffix("No build is running") == true)
+
+                try await child.withSession(id: "s", sharedKey: "of-pr", methods: [], services: []) {
+                    try await Self.solve(child, "c", session: "s")
+                }
+                #expect(main.backend.builds.map { $0.request.session?.sharedKey } == ["of-main", "of-pr"])
+                _ = try await main.bridge.return(.init(), metadata: header)
+                try await build
+            }
+        }
+    }
+}
