@@ -278,8 +278,8 @@ let package = Package(
         tool(
             "Fuzz", in: "Tools",
             [
-                "Archive", "ArchiveFixtures", "CacheMap", "ClusterKeys", "ClusterModel", "Gossip", "OCI", "Snapshots",
-                "Sodium", "Transfer", "Wire",
+                "Archive", "ArchiveFixtures", "CacheMap", "ClusterKeys", "ClusterModel", "DashboardModel", "Gossip",
+                "History", "Interfaces", "OCI", "Snapshots", "Sodium", "Transfer", "Wire",
             ]),
         tool(
             "Simulate", in: "Tools",

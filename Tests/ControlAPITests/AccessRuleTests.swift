@@ -14,7 +14,8 @@ struct AccessRuleTests {
         Ping Inputs ResolveImageConfig ResolveSourceMeta Solve Evaluate ReadFile ReadDir StatFile NewContainer \
         ReleaseContainer ExecProcess ReadFileContainer ReadDirContainer StatFileContainer Warn Return
         """,
-        "Content": "Info List Read", "Builds": "Watch Attach Why HandOver Cancel", "Cluster": "Status Explain DiskUsage",
+        "Content": "Info List Read", "Builds": "Watch Attach Why HandOver Cancel",
+        "Cluster": "Status Explain DiskUsage",
     ]
     /// The methods that neither return nor change anything of a build.
     private static let unscoped = [

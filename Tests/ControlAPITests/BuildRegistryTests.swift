@@ -1,5 +1,5 @@
-internal import ClusterModel
 internal import Authorization
+internal import ClusterModel
 internal import GRPCCore
 internal import Testing
 
@@ -29,7 +29,9 @@ internal import Testing
         let second = Self.build(session: "second")
         try registry.register(first)
         first.end(CancellationError())
-        await #expect(throws: RPCError.self) { _ = try await registry.build("b1", session: "second", within: .zero, if: { _ in true }) }
+        await #expect(throws: RPCError.self) {
+            _ = try await registry.build("b1", session: "second", within: .zero, if: { _ in true })
+        }
         try registry.register(second)
         #expect(try await registry.build("b1", session: "second", within: .zero, if: { _ in true }) === second)
     }

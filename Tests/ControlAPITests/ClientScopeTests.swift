@@ -1,11 +1,12 @@
-import OCI
 import Authorization
 import ClusterModel
 import Foundation
 import GRPCCore
 import GRPCTransport
 import Interfaces
+import LLB
 import Logging
+import OCI
 import Protos
 import SwiftProtobuf
 import Synchronization
@@ -55,7 +56,8 @@ struct ClientScopeTests {
         let directory = NSTemporaryDirectory() + "pbscope-" + UUID().uuidString.prefix(8)
         try FileManager.default.createDirectory(atPath: directory, withIntermediateDirectories: true)
         defer { try? FileManager.default.removeItem(atPath: directory) }
-        func write(_ issued: CertificateAuthority.Issued, as name: String) throws -> (certificate: String, key: String) {
+        func write(_ issued: CertificateAuthority.Issued, as name: String) throws -> (certificate: String, key: String)
+        {
             let path = "\(directory)/\(name)"
             try issued.certificate.write(toFile: path + ".pem", atomically: false, encoding: .utf8)
             try issued.key.write(toFile: path + ".key", atomically: false, encoding: .utf8)

@@ -224,7 +224,7 @@ struct LoneNode: ClusterView {
     }
     func builds(for viewer: BuildViewer) async -> [BuildView] { [] }
     func counters() async -> NodeCounters { NodeCounters() }
-    func gossip() async -> GossipView { GossipView() }
+    func gossip(for viewer: BuildViewer) async -> GossipView { GossipView() }
     func links() async -> LinksView { LinksView() }
     func changeKeys(_ change: KeyChange) async throws -> [KeyView] { [] }
     func report(ofBuild reference: String?, for viewer: BuildViewer) async -> BuildReport? { nil }

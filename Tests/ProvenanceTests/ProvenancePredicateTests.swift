@@ -82,6 +82,18 @@ import Testing
         try JSONDecoder().decode(JSONValue.self, from: Data(try predicate.json(version)))
     }
 
+    @Test func `the identity and the scope are recorded only if there are any`() throws {
+        var other = self
+        (other.run.client, other.run.scope) = ("ci", try #require(CacheScope("shop/main")))
+        let new = try json(other.predicate(), .v1)["buildDefinition"]?["internalParameters"]
+        let old = try json(other.predicate(), .v02)["invocation"]?["environment"]
+        let plain = try json(predicate(), .v1)["buildDefinition"]?["internalParameters"]
+        for (name, value) in ["peerbuild_identity": "ci", "peerbuild_scope": "shop/main"] {
+            #expect(new?[name] == .string(value) && old?[name] == .string(value))
+            #expect(plain?[name] == nil)
+        }
+    }
+
     @Test func `the request records the compatibility version`() throws {
         var other = self
         other.run.compatibilityVersion = 10

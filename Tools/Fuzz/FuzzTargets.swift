@@ -12,7 +12,7 @@ internal import Wire
 enum FuzzTargets {
     static func targets(seed: UInt64) throws -> [FuzzTarget] {
         let keys = (0..<40).map { CacheKey(Digest.of([UInt8($0)])) }
-        return try links() + members(seed: seed) + cacheMap(keys) + transfers()
+        return try builds() + links() + members(seed: seed) + cacheMap(keys) + transfers()
     }
 
     private static func links() throws -> [FuzzTarget] {

@@ -126,13 +126,13 @@ package struct SlotQueue: Sendable {
     package var runningCount: Int { running.count }
     package var waitingCount: Int { waiting.count }
 
-    /// The builds that have running steps, each once, ordered by the start of their oldest step.
+    /// The builds of the root scope that have running steps, each once, ordered by the start of their oldest step.
     package var holders: [BuildID] { holders(in: .root) }
 
-    /// Returns those of the `holders` that a client of this scope may see.
+    /// Returns the `holders` of one scope, since whoever may read a build's log sees the ones that it names.
     package func holders(in scope: CacheScope) -> [BuildID] {
         var seen: Set<BuildID> = []
-        let steps = running.filter { scope.contains($0.value.request.scope) }.sorted {
+        let steps = running.filter { $0.value.request.scope == scope }.sorted {
             ($0.value.since, $0.key) < ($1.value.since, $1.key)
         }
         return steps.map(\.value.request.build).filter { seen.insert($0).inserted }

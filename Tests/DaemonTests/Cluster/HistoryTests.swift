@@ -1,5 +1,5 @@
-import ClusterModel
 import Cluster
+import ClusterModel
 import Foundation
 import History
 import Interfaces

@@ -58,7 +58,9 @@ struct BuildsService: Peerbuild_V1_Builds.SimpleServiceProtocol {
         try await cancelledByClient(context, shutdown) {
             do {
                 try await firstToEnd {
-                    try await live.watch(for: viewer) { lines in try await response.write(.with { $0.lines = Data(lines) }) }
+                    try await live.watch(for: viewer) { lines in
+                        try await response.write(.with { $0.lines = Data(lines) })
+                    }
                 } or: {
                     // A stopping node does not wait for watchers.
                     _ = try await shutdown.grace

@@ -1,5 +1,5 @@
-internal import ClusterModel
 internal import CacheMiss
+internal import ClusterModel
 internal import Foundation
 internal import Interfaces
 internal import OCI

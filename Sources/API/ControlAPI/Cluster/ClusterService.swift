@@ -16,7 +16,7 @@ struct ClusterService: Peerbuild_V1_Cluster.SimpleServiceProtocol {
         response.members = await cluster.members()
         response.builds = await cluster.builds(for: try context.viewer)
         response.counters = await cluster.counters()
-        response.gossip = await cluster.gossip()
+        response.gossip = await cluster.gossip(for: try context.viewer)
         let links = await cluster.links()
         response.counters.links = links.counters
         response.links = links.links

@@ -28,7 +28,8 @@ extension ControlService {
                 let changes = history.changes()
                 var listener = HistoryListener(isActiveOnly: request.activeOnly)
                 let limit = request.limit > 0 ? Int(request.limit) : Int.max
-                let first = listener.first(await history.builds(reference, noOlderThan: .zero), newestFirst: request.limit > 0)
+                let first = listener.first(
+                    await history.builds(reference, noOlderThan: .zero), newestFirst: request.limit > 0)
                 listener.missed(try await send(first, of: history, filter, atMost: limit, to: writer))
                 guard !request.earlyExit else { return }
                 try await withTicks(every: Self.historyPollInterval, and: changes) { ticks in

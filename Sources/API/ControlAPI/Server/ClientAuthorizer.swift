@@ -1,11 +1,11 @@
-internal import Synchronization
-internal import ClusterModel
 internal import Authorization
+internal import ClusterModel
 internal import FoundationEssentials
 internal import GRPCCore
 internal import GRPCTransport
 internal import Logging
 internal import Protos
+internal import Synchronization
 
 /// Enforces `AccessRules` for gRPC calls and HTTP requests, and writes the audit log.
 struct ClientAuthorizer: Sendable {

@@ -1,5 +1,5 @@
-internal import ClusterModel
 internal import Authorization
+internal import ClusterModel
 internal import GRPCCore
 internal import GRPCTransport
 internal import Interfaces

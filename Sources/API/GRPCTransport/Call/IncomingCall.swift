@@ -1,5 +1,5 @@
-package import ClusterModel
 package import Authorization
+package import ClusterModel
 internal import GRPCCore
 internal import Synchronization
 

@@ -7,7 +7,7 @@ package protocol ClusterView: Sendable {
     func members() async -> [MemberView]
     func builds(for viewer: BuildViewer) async -> [BuildView]
     func counters() async -> NodeCounters
-    func gossip() async -> GossipView
+    func gossip(for viewer: BuildViewer) async -> GossipView
     func links() async -> LinksView
     /// Changes the cluster keys on all live members, and returns the key ring once all have the change.
     func changeKeys(_ change: KeyChange) async throws -> [KeyView]

@@ -331,7 +331,8 @@ final class Build: BuildHandle {
         _ body: () async throws -> BuildResult
     ) async throws -> BuildResult {
         let call = RequestLog.Call(
-            frontend: name, attributes: attributes, inputs: node.inputProvenance.requests(for: inputs, in: request.identity.scope))
+            frontend: name, attributes: attributes,
+            inputs: node.inputProvenance.requests(for: inputs, in: request.identity.scope))
         let result = try await requests.recording(call, body)
         node.inputProvenance.add(result, of: call, by: request.identity)
         return result

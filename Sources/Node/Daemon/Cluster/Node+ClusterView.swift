@@ -89,7 +89,7 @@ extension Node: ClusterView {
 
     package func counters() async -> NodeCounters { executing.counters.current }
 
-    package func gossip() async -> GossipView {
+    package func gossip(for viewer: BuildViewer = .unrestricted) async -> GossipView {
         let (cluster, digests, keys) = (peers.cluster, peers.digests, peers.keys)
         var view = GossipView()
         view.seeds = await peers.seeds.views
@@ -121,8 +121,9 @@ extension Node: ClusterView {
         if let damage = executing.integrity.recentDamage {
             let count = executing.integrity.counts.found.values.reduce(0, +)
             view.warnings.append(
-                "node \(settings.name) has quarantined corrupt data (\(count) in total); check its disk and memory. "
-                    + "Most recent: \(damage)")
+                "node \(settings.name) has quarantined corrupt data (\(count) in total); check its disk and memory."
+                    // The description may name a file of any scope.
+                    + (viewer.seesAll ? " Most recent: \(damage)" : ""))
         }
         for seed in view.seeds where !seed.error.isEmpty { view.warnings.append("seed \(seed.name): \(seed.error)") }
         let joined = Set(cluster.livePeers.map(\.address))

@@ -12,7 +12,10 @@ package struct Routes: Sendable {
     /// `records` provides the finished builds for the dashboard.
     ///
     /// `certificateExpiry` returns the Unix time at which the node's current TLS certificate expires, if it has one.
-    package init(node: Node, records: @escaping @Sendable (BuildViewer) -> any DashboardHistoryReader, certificateExpiry: @escaping @Sendable () -> Int?) {
+    package init(
+        node: Node, records: @escaping @Sendable (BuildViewer) -> any DashboardHistoryReader,
+        certificateExpiry: @escaping @Sendable () -> Int?
+    ) {
         self.node = node
         metrics = NodeMetrics(node, certificateExpiry: certificateExpiry)
         self.records = records
