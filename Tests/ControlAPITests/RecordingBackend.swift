@@ -223,6 +223,7 @@ struct LoneNode: ClusterView {
         [.with { ($0.name, $0.id, $0.address, $0.state) = ("n1", "1", "127.0.0.1:7946", "alive") }]
     }
     func builds(for viewer: BuildViewer) async -> [BuildView] { [] }
+    func scopes(within scope: CacheScope) async -> [ScopeView] { [] }
     func counters() async -> NodeCounters { NodeCounters() }
     func gossip(for viewer: BuildViewer) async -> GossipView { GossipView() }
     func links() async -> LinksView { LinksView() }

@@ -76,10 +76,12 @@ package final class Node: Sendable {
         registry = RegistryClient(
             configuration: RegistryConfiguration(hosts: settings.registries, limits: limits), logger: logger)
         steps = try Self.stepExecutor(settings, root.stores, logger)
+        var mounts = settings.mounts
+        mounts.scopes = settings.scopes
         executing = try ExecutionParts(
             slotCount: settings.worker.slots, spareSlots: settings.worker.spareSlots,
             leaseRenewalInterval: settings.process.leaseRenewalInterval, hasClusterKey: hasClusterKey,
-            trees: settings.process.treeSender, diskLimits: settings.disk, mountSettings: settings.mounts,
+            trees: settings.process.treeSender, diskLimits: settings.disk, mountSettings: mounts,
             stores: root.stores, steps: steps, capabilities: settings.capabilities(of: root.selfID, steps: steps),
             registry: registry, cluster: peers.cluster, digests: peers.digests, jobs: jobs, logger: logger)
 
@@ -187,7 +189,7 @@ package final class Node: Sendable {
         dashboard.show(self)
         if let damage = root.recordsDamage { executing.integrity.recordCorruption(.records, damage) }
         builds.observer.fulfil(dashboard)
-        await executing.disk.start(self)
+        await executing.disk.start(self, scopes: settings.scopes)
         await blockPorts()
         jobs.start { [weak self, listeners] in await listeners.forEach { [weak self] in await self?.blockPorts() } }
     }

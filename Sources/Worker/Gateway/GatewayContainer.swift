@@ -113,7 +113,8 @@ package final class GatewayContainer: BuildContainer {
                 let (run, specification) = try parts.container.prepareRun(runtime, hasTerminal: request.hasTerminal)
                 let command = ["run", "--bundle", run.bundle]
                 // The node's step timeout does not apply: the container holds none of its slots, and ends with its build.
-                let subject = parts.container.limit(timeout: .zero)
+                var subject = parts.container.limit(timeout: .zero)
+                subject.mayIdle = true
                 try begin(
                     process, request, run: run, command: command, name: name, sockets: parts.container.mounts.sockets,
                     monitoring: subject)
@@ -264,6 +265,8 @@ extension ContainerExecutor {
             if let tree { inputs.append(tree) }
             op.mounts.append(mount)
         }
+        // The client may pass secrets to any later process, and the origin of the trees is not tracked.
+        context.secretUse.mark()
         let request = try await resolveRequest(op, resources: nil, inputs: inputs, context: context)
         do {
             return try await BlockingThread.run { [self] in

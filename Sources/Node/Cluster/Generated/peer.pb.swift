@@ -728,6 +728,8 @@ package nonisolated struct Peerbuild_Peer_V1_BuildIdentity: Sendable {
 
   package var client: String = String()
 
+  package var secretSharingScopes: [String] = []
+
   package var unknownFields = SwiftProtobuf.UnknownStorage()
 
   package init() {}
@@ -1668,6 +1670,9 @@ package nonisolated struct Peerbuild_Peer_V1_UsageRequest: Sendable {
   /// Clears the value of `prune`. Subsequent reads from it will return its default value.
   package mutating func clearPrune() {self._prune = nil}
 
+  /// Selects the entries of this cache scope and its descendants.
+  package var scope: String = String()
+
   package var unknownFields = SwiftProtobuf.UnknownStorage()
 
   /// One GC policy; 0 is no limit.
@@ -2305,6 +2310,9 @@ package nonisolated struct Peerbuild_Peer_V1_MountMessage: Sendable {
     package var bytes: Int64 = 0
 
     package var urgent: Bool = false
+
+    /// Empty for the root scope.
+    package var scope: String = String()
 
     package var unknownFields = SwiftProtobuf.UnknownStorage()
 
@@ -3839,7 +3847,7 @@ nonisolated extension Peerbuild_Peer_V1_Constraints.Label: SwiftProtobuf.Message
 
 nonisolated extension Peerbuild_Peer_V1_BuildIdentity: SwiftProtobuf.Message, SwiftProtobuf._MessageImplementationBase, SwiftProtobuf._ProtoNameProviding {
   package static let protoMessageName: String = _protobuf_package + ".BuildIdentity"
-  package static let _protobuf_nameMap = SwiftProtobuf._NameMap(bytecode: "\0\u{1}id\0\u{1}priority\0\u{1}entitlements\0\u{1}scope\0\u{1}client\0\u{4}\u{19}step_timeout_seconds\0")
+  package static let _protobuf_nameMap = SwiftProtobuf._NameMap(bytecode: "\0\u{1}id\0\u{1}priority\0\u{1}entitlements\0\u{1}scope\0\u{1}client\0\u{4}\u{7}secret_sharing_scopes\0\u{4}\u{12}step_timeout_seconds\0")
 
   package mutating func decodeMessage<D: SwiftProtobuf.Decoder>(decoder: inout D) throws {
     while let fieldNumber = try decoder.nextFieldNumber() {
@@ -3852,6 +3860,7 @@ nonisolated extension Peerbuild_Peer_V1_BuildIdentity: SwiftProtobuf.Message, Sw
       case 3: try { try decoder.decodeRepeatedStringField(value: &self.entitlements) }()
       case 4: try { try decoder.decodeSingularStringField(value: &self.scope) }()
       case 5: try { try decoder.decodeSingularStringField(value: &self.client) }()
+      case 12: try { try decoder.decodeRepeatedStringField(value: &self.secretSharingScopes) }()
       case 30: try { try decoder.decodeSingularUInt32Field(value: &self.stepTimeoutSeconds) }()
       default: break
       }
@@ -3874,6 +3883,9 @@ nonisolated extension Peerbuild_Peer_V1_BuildIdentity: SwiftProtobuf.Message, Sw
     if !self.client.isEmpty {
       try visitor.visitSingularStringField(value: self.client, fieldNumber: 5)
     }
+    if !self.secretSharingScopes.isEmpty {
+      try visitor.visitRepeatedStringField(value: self.secretSharingScopes, fieldNumber: 12)
+    }
     if self.stepTimeoutSeconds != 0 {
       try visitor.visitSingularUInt32Field(value: self.stepTimeoutSeconds, fieldNumber: 30)
     }
@@ -3887,6 +3899,7 @@ nonisolated extension Peerbuild_Peer_V1_BuildIdentity: SwiftProtobuf.Message, Sw
     if lhs.stepTimeoutSeconds != rhs.stepTimeoutSeconds {return false}
     if lhs.scope != rhs.scope {return false}
     if lhs.client != rhs.client {return false}
+    if lhs.secretSharingScopes != rhs.secretSharingScopes {return false}
     if lhs.unknownFields != rhs.unknownFields {return false}
     return true
   }
@@ -5577,7 +5590,7 @@ nonisolated extension Peerbuild_Peer_V1_CachePushEvent.Done: SwiftProtobuf.Messa
 
 nonisolated extension Peerbuild_Peer_V1_UsageRequest: SwiftProtobuf.Message, SwiftProtobuf._MessageImplementationBase, SwiftProtobuf._ProtoNameProviding {
   package static let protoMessageName: String = _protobuf_package + ".UsageRequest"
-  package static let _protobuf_nameMap = SwiftProtobuf._NameMap(bytecode: "\0\u{1}filters\0\u{1}prune\0")
+  package static let _protobuf_nameMap = SwiftProtobuf._NameMap(bytecode: "\0\u{1}filters\0\u{1}prune\0\u{1}scope\0")
 
   package mutating func decodeMessage<D: SwiftProtobuf.Decoder>(decoder: inout D) throws {
     while let fieldNumber = try decoder.nextFieldNumber() {
@@ -5587,6 +5600,7 @@ nonisolated extension Peerbuild_Peer_V1_UsageRequest: SwiftProtobuf.Message, Swi
       switch fieldNumber {
       case 1: try { try decoder.decodeRepeatedStringField(value: &self.filters) }()
       case 2: try { try decoder.decodeSingularMessageField(value: &self._prune) }()
+      case 3: try { try decoder.decodeSingularStringField(value: &self.scope) }()
       default: break
       }
     }
@@ -5603,12 +5617,16 @@ nonisolated extension Peerbuild_Peer_V1_UsageRequest: SwiftProtobuf.Message, Swi
     try { if let v = self._prune {
       try visitor.visitSingularMessageField(value: v, fieldNumber: 2)
     } }()
+    if !self.scope.isEmpty {
+      try visitor.visitSingularStringField(value: self.scope, fieldNumber: 3)
+    }
     try unknownFields.traverse(visitor: &visitor)
   }
 
   package static func ==(lhs: Peerbuild_Peer_V1_UsageRequest, rhs: Peerbuild_Peer_V1_UsageRequest) -> Bool {
     if lhs.filters != rhs.filters {return false}
     if lhs._prune != rhs._prune {return false}
+    if lhs.scope != rhs.scope {return false}
     if lhs.unknownFields != rhs.unknownFields {return false}
     return true
   }
@@ -6749,7 +6767,7 @@ nonisolated extension Peerbuild_Peer_V1_MountMessage.Snapshot: SwiftProtobuf.Mes
 
 nonisolated extension Peerbuild_Peer_V1_MountMessage.Replicate: SwiftProtobuf.Message, SwiftProtobuf._MessageImplementationBase, SwiftProtobuf._ProtoNameProviding {
   package static let protoMessageName: String = Peerbuild_Peer_V1_MountMessage.protoMessageName + ".Replicate"
-  package static let _protobuf_nameMap = SwiftProtobuf._NameMap(bytecode: "\0\u{1}id\0\u{1}bytes\0\u{1}urgent\0")
+  package static let _protobuf_nameMap = SwiftProtobuf._NameMap(bytecode: "\0\u{1}id\0\u{1}bytes\0\u{1}urgent\0\u{1}scope\0")
 
   package mutating func decodeMessage<D: SwiftProtobuf.Decoder>(decoder: inout D) throws {
     while let fieldNumber = try decoder.nextFieldNumber() {
@@ -6760,6 +6778,7 @@ nonisolated extension Peerbuild_Peer_V1_MountMessage.Replicate: SwiftProtobuf.Me
       case 1: try { try decoder.decodeSingularStringField(value: &self.id) }()
       case 2: try { try decoder.decodeSingularInt64Field(value: &self.bytes) }()
       case 3: try { try decoder.decodeSingularBoolField(value: &self.urgent) }()
+      case 4: try { try decoder.decodeSingularStringField(value: &self.scope) }()
       default: break
       }
     }
@@ -6775,6 +6794,9 @@ nonisolated extension Peerbuild_Peer_V1_MountMessage.Replicate: SwiftProtobuf.Me
     if self.urgent != false {
       try visitor.visitSingularBoolField(value: self.urgent, fieldNumber: 3)
     }
+    if !self.scope.isEmpty {
+      try visitor.visitSingularStringField(value: self.scope, fieldNumber: 4)
+    }
     try unknownFields.traverse(visitor: &visitor)
   }
 
@@ -6782,6 +6804,7 @@ nonisolated extension Peerbuild_Peer_V1_MountMessage.Replicate: SwiftProtobuf.Me
     if lhs.id != rhs.id {return false}
     if lhs.bytes != rhs.bytes {return false}
     if lhs.urgent != rhs.urgent {return false}
+    if lhs.scope != rhs.scope {return false}
     if lhs.unknownFields != rhs.unknownFields {return false}
     return true
   }

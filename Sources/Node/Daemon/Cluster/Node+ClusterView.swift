@@ -89,6 +89,15 @@ extension Node: ClusterView {
 
     package func counters() async -> NodeCounters { executing.counters.current }
 
+    package func scopes(within scope: CacheScope) async -> [ScopeView] {
+        executing.counters.scopes.usage(within: scope).map { scope, usage in
+            var view = ScopeView()
+            (view.scope, view.cpuSeconds) = (scope.path, usage.cpuTime.inSeconds)
+            (view.bytes, view.cacheHits) = (usage.bytes, usage.cacheHits)
+            return view
+        }
+    }
+
     package func gossip(for viewer: BuildViewer = .unrestricted) async -> GossipView {
         let (cluster, digests, keys) = (peers.cluster, peers.digests, peers.keys)
         var view = GossipView()
