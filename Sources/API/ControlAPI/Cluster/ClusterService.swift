@@ -17,9 +17,8 @@ struct ClusterService: Peerbuild_V1_Cluster.SimpleServiceProtocol {
         response.members = await cluster.members()
         response.builds = await cluster.builds(for: try context.viewer)
         response.counters = await cluster.counters()
-        let caller = try context.client
         response.supportsScopes = true
-        response.scopes = await cluster.scopes(within: caller.role == .admin ? .root : caller.scope)
+        response.scopes = await cluster.scopes(within: try context.viewer.scope)
         response.gossip = await cluster.gossip(for: try context.viewer)
         let links = await cluster.links()
         response.counters.links = links.counters
@@ -166,7 +165,7 @@ extension ClusterService {
         request: Peerbuild_V1_ClusterUsageRequest, response: RPCWriter<Peerbuild_V1_NodeUsage>, context: ServerContext
     ) async throws {
         try RPCError.validatingFilter { try UsageFilter(request.filter) }
-        let scope = try Self.selectedScope(request.scope, of: context.client)
+        let scope = try Self.selectedScope(request.scope, in: context)
         try await send(.list(filters: request.filter, scope: scope), at: request.nodes, response)
     }
 
@@ -174,17 +173,18 @@ extension ClusterService {
         request: Peerbuild_V1_ClusterPruneRequest, response: RPCWriter<Peerbuild_V1_NodeUsage>, context: ServerContext
     ) async throws {
         var policy = UsageMessage.policy(request.prune)
-        policy.scope = try Self.selectedScope(request.scope, of: context.client)
+        policy.scope = try Self.selectedScope(request.scope, in: context)
         try RPCError.validatingFilter { try UsageFilter(policy.filters) }
         try await send(.prune(policy), at: request.nodes, response)
     }
 
     /// Returns the scope that `--scope` names, by default the client's; only an administrator may leave that.
-    private static func selectedScope(_ text: String, of client: ClientIdentity) throws -> CacheScope {
+    private static func selectedScope(_ text: String, in context: ServerContext) throws -> CacheScope {
+        let client = try context.client
         guard let scope = text.isEmpty ? client.scope : CacheScope(text == "/" ? "" : text) else {
             throw RPCError(code: .invalidArgument, message: "--scope must be / or \(CacheScope.syntax)")
         }
-        guard client.role == .admin || client.scope.contains(scope) else {
+        guard try context.viewer.mayAccess(scope) else {
             throw RPCError(
                 code: .permissionDenied,
                 message:

@@ -19,7 +19,7 @@ struct NodeMetrics: Sendable {
         store = StoreSizes(node)
     }
 
-    func response() async -> HTTPServerResponse {
+    func response(for viewer: BuildViewer) async -> HTTPServerResponse {
         var text = MetricsText()
         let sizes = await store.current()
         let (meters, counters) = (node.meters.current, await node.counters())
@@ -33,7 +33,8 @@ struct NodeMetrics: Sendable {
         }
         Self.addSavings(meters, counters, to: &text)
         addDisk(sizes, meters, to: &text)
-        Self.addScopes(node.executing.counters.scopes.teams, to: &text)
+        let teams = node.executing.counters.scopes.teams
+        Self.addScopes(teams.filter { CacheScope($0.key).map(viewer.sees) ?? viewer.seesAll }, to: &text)
         text.add(
             "peerbuild_trace_dropped_bytes_total",
             "Bytes of spans that were dropped before they reached the collector.",

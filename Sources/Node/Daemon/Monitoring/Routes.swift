@@ -30,7 +30,7 @@ package struct Routes: Sendable {
         case "/readyz" where node.admissionGate.refusal != nil: return .text("draining", status: 503)
         case "/readyz": return node.isJoining ? .text("joining", status: 503) : .text("ok")
         case "/api/v1/load": return await node.clusterLoad().response(platform: request.query["platform"])
-        case "/metrics": return await metrics.response()
+        case "/metrics": return await metrics.response(for: viewer)
         default:
             let dashboard = DashboardRoutes(cluster: node.dashboard.cluster, records: records(viewer), viewer: viewer)
             return await dashboard.respond(request) ?? .text("not found", status: 404)
