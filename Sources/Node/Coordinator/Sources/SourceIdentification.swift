@@ -58,7 +58,7 @@ struct SourceIdentification: SourceResolver {
         let scheme = parts.first.map(String.init) ?? ""
         let name = parts.count > 1 ? String(parts[1]) : ""
         switch scheme {
-        case "docker-image": return try await image(name, source, vertex, reader.owner)
+        case "docker-image": return try await image(name, source, vertex, reader, progress)
         case "local": return try await directory(name, source, reader, progress)
         case "oci-layout": return try await layout(name, source, vertex, reader, progress)
         case "http", "https": return try await download(source, reader, progress)
@@ -72,14 +72,23 @@ struct SourceIdentification: SourceResolver {
     }
 
     private func image(
-        _ name: String, _ source: Pb_SourceOp, _ vertex: Vertex, _ session: (any StepSession)?
+        _ name: String, _ source: Pb_SourceOp, _ vertex: Vertex, _ reader: SourceClients,
+        _ progress: @escaping OperationContext.Progress
     ) async throws -> SourceIdentity {
         let reference = try Reference(parsing: name)
         let platform = vertex.platform ?? .host
         let limit = source.attrs["image.layerlimit"] ?? ""
-        let digest = try await metadata.images.digest(of: reference, credentials: SessionCredentials(session))
+        let digest = try await metadata.images.digest(
+            of: reference, credentials: metadata.credentials(of: reader.owner))
         // Checked here, where the image still has the name from the definition.
-        try ImageAttributes(attributes: source.attrs).check(digest, of: reference.description)
+        let attributes = try ImageAttributes(attributes: source.attrs)
+        try attributes.check(digest, of: reference.description)
+        // The key finds results of the image from any repository, so it must not be known any earlier.
+        try await disk.retryingOnDiskFull(progress) {
+            try await metadata.images.verifyLayers(
+                digest, of: reference, platform: platform, attributes: attributes,
+                credentials: metadata.credentials(of: reader.clients), progress: progress)
+        }
         let identity = [digest.description, platform.description, limit, source.attrs["image.checksum"] ?? ""]
         return SourceIdentity(key: CacheKeyDerivation.sourceKey(kind: "image", identity: identity))
     }
@@ -176,7 +185,9 @@ struct SourceIdentification: SourceResolver {
         }
         let attributes = try ImageAttributes(attributes: source.attrs)
         let chain = try await pinnedSnapshot(for: reader, progress) {
-            try await metadata.layouts.fetch(
+            try await metadata.layouts.verifyLayers(
+                digest, platform: platform, attributes: attributes, in: blobs, scope: scope, progress: progress)
+            return try await metadata.layouts.fetch(
                 digest, platform: platform, attributes: attributes, in: blobs, progress: progress)
         }
         await metadata.layouts.restoreBlobs(of: chain, from: blobs, progress: progress)
@@ -254,7 +265,7 @@ extension SourceIdentification {
                 _ = try await metadata.images.digest(
                     of: try Reference(parsing: name),
                     mode: ImageResolveMode(attribute: source.attrs["image.resolvemode"]),
-                    credentials: SessionCredentials(session), progress: report)
+                    credentials: metadata.credentials(of: session), progress: report)
             }
         } catch {
             try Task.checkCancellation()
@@ -269,7 +280,8 @@ extension SourceIdentification {
         if let source = Self.repository(of: vertex) { return await pinned(vertex, source, key: key, session) }
         guard let name = vertex.source?.imageName, var reference = try? Reference(parsing: name),
             reference.digest == nil,
-            let digest = try? await metadata.images.digest(of: reference, credentials: SessionCredentials(session))
+            let digest = try? await metadata.images.digest(
+                of: reference, credentials: metadata.credentials(of: session))
         else { return vertex }
         reference.digest = digest
         var vertex = vertex

@@ -460,6 +460,9 @@ package struct NodeConfiguration: Sendable {
     /// The keys of a `[scope."PATTERN"]` table.
     package static let scopeSettings: [Setting<ScopePolicy>] = [
         Setting(
+            \.usesNodeCredentials, .boolean, .file, key: "node-credentials",
+            help: "Let builds use the node's AWS credentials and registry client certificates; not inherited"),
+        Setting(
             \.constraints, .list(.labelConstraint), .file, key: "constraints",
             help: "Run the scope's programs only on nodes whose labels meet all of these conditions"),
         Setting(
