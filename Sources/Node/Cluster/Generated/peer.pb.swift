@@ -2322,7 +2322,8 @@ package nonisolated struct Peerbuild_Peer_V1_MountMessage: Sendable {
   package init() {}
 }
 
-/// Service "image": both directions of a call about a registry blob or a tag. The first message is `fetch` or `resolve`.
+/// Service "image": both directions of a call about a registry blob or a tag. The first message is `fetch`, `resolve`
+/// or `proofs`.
 package nonisolated struct Peerbuild_Peer_V1_ImageMessage: Sendable {
   // SwiftProtobuf.Message conformance is added in an extension below. See the
   // `Message` and `Message+*Additions` files in the SwiftProtobuf library for
@@ -2437,6 +2438,15 @@ package nonisolated struct Peerbuild_Peer_V1_ImageMessage: Sendable {
     set {kind = .resolution(newValue)}
   }
 
+  /// Asks for proofs of blobs; the reply lists those of them that the peer has.
+  package var proofs: Peerbuild_Peer_V1_ImageMessage.Proofs {
+    get {
+      if case .proofs(let v)? = kind {return v}
+      return Peerbuild_Peer_V1_ImageMessage.Proofs()
+    }
+    set {kind = .proofs(newValue)}
+  }
+
   package var unknownFields = SwiftProtobuf.UnknownStorage()
 
   package nonisolated enum OneOf_Kind: Equatable, Sendable {
@@ -2456,6 +2466,8 @@ package nonisolated struct Peerbuild_Peer_V1_ImageMessage: Sendable {
     case end(Bool)
     case resolve(Peerbuild_Peer_V1_ImageMessage.Resolve)
     case resolution(Peerbuild_Peer_V1_ImageMessage.Resolution)
+    /// Asks for proofs of blobs; the reply lists those of them that the peer has.
+    case proofs(Peerbuild_Peer_V1_ImageMessage.Proofs)
 
   }
 
@@ -2480,6 +2492,9 @@ package nonisolated struct Peerbuild_Peer_V1_ImageMessage: Sendable {
 
     /// `HOST/REPOSITORY`.
     package var repository: String = String()
+
+    /// The scope of the build; empty for the root.
+    package var scope: String = String()
 
     package var unknownFields = SwiftProtobuf.UnknownStorage()
 
@@ -2525,6 +2540,20 @@ package nonisolated struct Peerbuild_Peer_V1_ImageMessage: Sendable {
 
     /// The peer also considers resolutions that it made with these credentials.
     package var credentialsHashes: [Data] = []
+
+    package var scope: String = String()
+
+    package var unknownFields = SwiftProtobuf.UnknownStorage()
+
+    package init() {}
+  }
+
+  package nonisolated struct Proofs: Sendable {
+    // SwiftProtobuf.Message conformance is added in an extension below. See the
+    // `Message` and `Message+*Additions` files in the SwiftProtobuf library for
+    // methods supported on all messages.
+
+    package var digests: [Data] = []
 
     package var unknownFields = SwiftProtobuf.UnknownStorage()
 
@@ -6812,7 +6841,7 @@ nonisolated extension Peerbuild_Peer_V1_MountMessage.Replicate: SwiftProtobuf.Me
 
 nonisolated extension Peerbuild_Peer_V1_ImageMessage: SwiftProtobuf.Message, SwiftProtobuf._MessageImplementationBase, SwiftProtobuf._ProtoNameProviding {
   package static let protoMessageName: String = _protobuf_package + ".ImageMessage"
-  package static let _protobuf_nameMap = SwiftProtobuf._NameMap(bytecode: "\0\u{1}fetch\0\u{1}refused\0\u{3}credentials_host\0\u{1}credentials\0\u{1}anonymous\0\u{3}token_request\0\u{1}token\0\u{3}no_token\0\u{1}waiting\0\u{1}data\0\u{1}end\0\u{1}resolve\0\u{1}resolution\0")
+  package static let _protobuf_nameMap = SwiftProtobuf._NameMap(bytecode: "\0\u{1}fetch\0\u{1}refused\0\u{3}credentials_host\0\u{1}credentials\0\u{1}anonymous\0\u{3}token_request\0\u{1}token\0\u{3}no_token\0\u{1}waiting\0\u{1}data\0\u{1}end\0\u{1}resolve\0\u{1}resolution\0\u{1}proofs\0")
 
   package mutating func decodeMessage<D: SwiftProtobuf.Decoder>(decoder: inout D) throws {
     while let fieldNumber = try decoder.nextFieldNumber() {
@@ -6954,6 +6983,19 @@ nonisolated extension Peerbuild_Peer_V1_ImageMessage: SwiftProtobuf.Message, Swi
           self.kind = .resolution(v)
         }
       }()
+      case 14: try {
+        var v: Peerbuild_Peer_V1_ImageMessage.Proofs?
+        var hadOneofValue = false
+        if let current = self.kind {
+          hadOneofValue = true
+          if case .proofs(let m) = current {v = m}
+        }
+        try decoder.decodeSingularMessageField(value: &v)
+        if let v = v {
+          if hadOneofValue {try decoder.handleConflictingOneOf()}
+          self.kind = .proofs(v)
+        }
+      }()
       default: break
       }
     }
@@ -7017,6 +7059,10 @@ nonisolated extension Peerbuild_Peer_V1_ImageMessage: SwiftProtobuf.Message, Swi
       guard case .resolution(let v)? = self.kind else { preconditionFailure() }
       try visitor.visitSingularMessageField(value: v, fieldNumber: 13)
     }()
+    case .proofs?: try {
+      guard case .proofs(let v)? = self.kind else { preconditionFailure() }
+      try visitor.visitSingularMessageField(value: v, fieldNumber: 14)
+    }()
     case nil: break
     }
     try unknownFields.traverse(visitor: &visitor)
@@ -7031,7 +7077,7 @@ nonisolated extension Peerbuild_Peer_V1_ImageMessage: SwiftProtobuf.Message, Swi
 
 nonisolated extension Peerbuild_Peer_V1_ImageMessage.Fetch: SwiftProtobuf.Message, SwiftProtobuf._MessageImplementationBase, SwiftProtobuf._ProtoNameProviding {
   package static let protoMessageName: String = Peerbuild_Peer_V1_ImageMessage.protoMessageName + ".Fetch"
-  package static let _protobuf_nameMap = SwiftProtobuf._NameMap(bytecode: "\0\u{1}pull\0\u{1}blob\0\u{1}offset\0\u{1}repository\0")
+  package static let _protobuf_nameMap = SwiftProtobuf._NameMap(bytecode: "\0\u{1}pull\0\u{1}blob\0\u{1}offset\0\u{1}repository\0\u{1}scope\0")
 
   package mutating func decodeMessage<D: SwiftProtobuf.Decoder>(decoder: inout D) throws {
     while let fieldNumber = try decoder.nextFieldNumber() {
@@ -7043,6 +7089,7 @@ nonisolated extension Peerbuild_Peer_V1_ImageMessage.Fetch: SwiftProtobuf.Messag
       case 2: try { try decoder.decodeSingularMessageField(value: &self._blob) }()
       case 3: try { try decoder.decodeSingularUInt64Field(value: &self.offset) }()
       case 4: try { try decoder.decodeSingularStringField(value: &self.repository) }()
+      case 5: try { try decoder.decodeSingularStringField(value: &self.scope) }()
       default: break
       }
     }
@@ -7065,6 +7112,9 @@ nonisolated extension Peerbuild_Peer_V1_ImageMessage.Fetch: SwiftProtobuf.Messag
     if !self.repository.isEmpty {
       try visitor.visitSingularStringField(value: self.repository, fieldNumber: 4)
     }
+    if !self.scope.isEmpty {
+      try visitor.visitSingularStringField(value: self.scope, fieldNumber: 5)
+    }
     try unknownFields.traverse(visitor: &visitor)
   }
 
@@ -7073,6 +7123,7 @@ nonisolated extension Peerbuild_Peer_V1_ImageMessage.Fetch: SwiftProtobuf.Messag
     if lhs._blob != rhs._blob {return false}
     if lhs.offset != rhs.offset {return false}
     if lhs.repository != rhs.repository {return false}
+    if lhs.scope != rhs.scope {return false}
     if lhs.unknownFields != rhs.unknownFields {return false}
     return true
   }
@@ -7150,7 +7201,7 @@ nonisolated extension Peerbuild_Peer_V1_ImageMessage.Token: SwiftProtobuf.Messag
 
 nonisolated extension Peerbuild_Peer_V1_ImageMessage.Resolve: SwiftProtobuf.Message, SwiftProtobuf._MessageImplementationBase, SwiftProtobuf._ProtoNameProviding {
   package static let protoMessageName: String = Peerbuild_Peer_V1_ImageMessage.protoMessageName + ".Resolve"
-  package static let _protobuf_nameMap = SwiftProtobuf._NameMap(bytecode: "\0\u{1}reference\0\u{3}credentials_hashes\0")
+  package static let _protobuf_nameMap = SwiftProtobuf._NameMap(bytecode: "\0\u{1}reference\0\u{3}credentials_hashes\0\u{1}scope\0")
 
   package mutating func decodeMessage<D: SwiftProtobuf.Decoder>(decoder: inout D) throws {
     while let fieldNumber = try decoder.nextFieldNumber() {
@@ -7160,6 +7211,7 @@ nonisolated extension Peerbuild_Peer_V1_ImageMessage.Resolve: SwiftProtobuf.Mess
       switch fieldNumber {
       case 1: try { try decoder.decodeSingularStringField(value: &self.reference) }()
       case 2: try { try decoder.decodeRepeatedBytesField(value: &self.credentialsHashes) }()
+      case 3: try { try decoder.decodeSingularStringField(value: &self.scope) }()
       default: break
       }
     }
@@ -7172,12 +7224,46 @@ nonisolated extension Peerbuild_Peer_V1_ImageMessage.Resolve: SwiftProtobuf.Mess
     if !self.credentialsHashes.isEmpty {
       try visitor.visitRepeatedBytesField(value: self.credentialsHashes, fieldNumber: 2)
     }
+    if !self.scope.isEmpty {
+      try visitor.visitSingularStringField(value: self.scope, fieldNumber: 3)
+    }
     try unknownFields.traverse(visitor: &visitor)
   }
 
   package static func ==(lhs: Peerbuild_Peer_V1_ImageMessage.Resolve, rhs: Peerbuild_Peer_V1_ImageMessage.Resolve) -> Bool {
     if lhs.reference != rhs.reference {return false}
     if lhs.credentialsHashes != rhs.credentialsHashes {return false}
+    if lhs.scope != rhs.scope {return false}
+    if lhs.unknownFields != rhs.unknownFields {return false}
+    return true
+  }
+}
+
+nonisolated extension Peerbuild_Peer_V1_ImageMessage.Proofs: SwiftProtobuf.Message, SwiftProtobuf._MessageImplementationBase, SwiftProtobuf._ProtoNameProviding {
+  package static let protoMessageName: String = Peerbuild_Peer_V1_ImageMessage.protoMessageName + ".Proofs"
+  package static let _protobuf_nameMap = SwiftProtobuf._NameMap(bytecode: "\0\u{1}digests\0")
+
+  package mutating func decodeMessage<D: SwiftProtobuf.Decoder>(decoder: inout D) throws {
+    while let fieldNumber = try decoder.nextFieldNumber() {
+      // The use of inline closures is to circumvent an issue where the compiler
+      // allocates stack space for every case branch when no optimizations are
+      // enabled. https://github.com/apple/swift-protobuf/issues/1034
+      switch fieldNumber {
+      case 1: try { try decoder.decodeRepeatedBytesField(value: &self.digests) }()
+      default: break
+      }
+    }
+  }
+
+  package func traverse<V: SwiftProtobuf.Visitor>(visitor: inout V) throws {
+    if !self.digests.isEmpty {
+      try visitor.visitRepeatedBytesField(value: self.digests, fieldNumber: 1)
+    }
+    try unknownFields.traverse(visitor: &visitor)
+  }
+
+  package static func ==(lhs: Peerbuild_Peer_V1_ImageMessage.Proofs, rhs: Peerbuild_Peer_V1_ImageMessage.Proofs) -> Bool {
+    if lhs.digests != rhs.digests {return false}
     if lhs.unknownFields != rhs.unknownFields {return false}
     return true
   }
