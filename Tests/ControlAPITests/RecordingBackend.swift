@@ -27,6 +27,8 @@ final class RecordingBackend: BuildBackend, LocalCache {
     let behaviour: Behaviour
     private let state = Mutex((builds: [RecordingBuild](), usage: [CacheUsage]()))
 
+    func revoke(_ selection: ResultSelection) -> Int64 { 1 }
+
     init(_ behaviour: Behaviour = Behaviour(), usage: [CacheUsage] = []) {
         self.behaviour = behaviour
         state.withLock { $0.usage = usage }
@@ -76,6 +78,7 @@ final class RecordingBuild: BuildHandle {
     var timelineText: [UInt8]? { nil }
     func recordProvenance(of result: BuildResult) async throws -> [String: RecordedStatement] { [:] }
     func recordInputs() -> RecordedInputs? { nil }
+    var recordedLineage: [UInt8]? { nil }
 
     var calls: [String] { state.withLock { $0.calls } }
     var warnings: [BuildWarning] { state.withLock { $0.warnings } }

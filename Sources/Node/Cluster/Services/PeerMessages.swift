@@ -272,6 +272,7 @@ package enum PeerMessage {
         message.entitlements = identity.entitlements.map(\.rawValue).sorted()
         message.secretSharingScopes = identity.secretSharingScopes.map(\.path).sorted()
         (message.scope, message.client) = (identity.scope.path, identity.client)
+        (message.cacheTtl, message.started) = (identity.expiry?.ttl ?? 0, identity.expiry?.started ?? 0)
         message.stepTimeoutSeconds = UInt32(clamping: identity.stepTimeout?.components.seconds ?? 0)
         return message
     }
@@ -282,6 +283,7 @@ package enum PeerMessage {
             entitlements: Set(message.entitlements.map { Entitlement($0) }))
         identity.secretSharingScopes = Set(try message.secretSharingScopes.map(scope))
         (identity.scope, identity.client) = (try scope(message.scope), message.client)
+        identity.expiry = CacheExpiry(ttl: message.cacheTtl, started: message.started)
         if message.stepTimeoutSeconds > 0 { identity.stepTimeout = .seconds(message.stepTimeoutSeconds) }
         return identity
     }

@@ -23,7 +23,7 @@ extension ClusterMounts {
     func findAncestors(of use: CacheMountUse, at members: [PeerID]) async -> [AncestorMount] {
         guard let parent = use.scope.parent, settings.isShared(use.id) else { return [] }
         let ancestors = await parent.readable.concurrentMap { [self] scope in
-            await findMount(scope.storageKey(use.rootKey).hex, in: scope, at: members)
+            await findMount(use.key(in: scope), in: scope, at: members)
         }
         guard let reset = ancestors.firstIndex(where: { $0.generation != MountGeneration() }) else { return ancestors }
         return Array(ancestors[...reset])
