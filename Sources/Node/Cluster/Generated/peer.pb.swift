@@ -728,6 +728,11 @@ package nonisolated struct Peerbuild_Peer_V1_BuildIdentity: Sendable {
 
   package var client: String = String()
 
+  /// The age limit of cached results in nanoseconds, or 0; and the Unix time in nanoseconds at which it is measured.
+  package var cacheTtl: Int64 = 0
+
+  package var started: Int64 = 0
+
   package var secretSharingScopes: [String] = []
 
   package var unknownFields = SwiftProtobuf.UnknownStorage()
@@ -1364,38 +1369,62 @@ package nonisolated struct Peerbuild_Peer_V1_PullRequest: Sendable {
 
 /// Service "export": exports snapshots that the peer holds. It pushes images directly to the registry, and sends other
 /// outputs through the coordinator to the client.
-package nonisolated struct Peerbuild_Peer_V1_ExportRequest: Sendable {
+package nonisolated struct Peerbuild_Peer_V1_ExportRequest: @unchecked Sendable {
   // SwiftProtobuf.Message conformance is added in an extension below. See the
   // `Message` and `Message+*Additions` files in the SwiftProtobuf library for
   // methods supported on all messages.
 
   package var build: Peerbuild_Peer_V1_BuildIdentity {
-    get {_build ?? Peerbuild_Peer_V1_BuildIdentity()}
-    set {_build = newValue}
+    get {_storage._build ?? Peerbuild_Peer_V1_BuildIdentity()}
+    set {_uniqueStorage()._build = newValue}
   }
   /// Returns true if `build` has been explicitly set.
-  package var hasBuild: Bool {self._build != nil}
+  package var hasBuild: Bool {_storage._build != nil}
   /// Clears the value of `build`. Subsequent reads from it will return its default value.
-  package mutating func clearBuild() {self._build = nil}
+  package mutating func clearBuild() {_uniqueStorage()._build = nil}
 
-  package var coordinator: UInt64 = 0
+  package var coordinator: UInt64 {
+    get {_storage._coordinator}
+    set {_uniqueStorage()._coordinator = newValue}
+  }
 
-  package var hasSession_p: Bool = false
+  package var hasSession_p: Bool {
+    get {_storage._hasSession_p}
+    set {_uniqueStorage()._hasSession_p = newValue}
+  }
 
-  package var attributes: Dictionary<String,String> = [:]
+  package var attributes: Dictionary<String,String> {
+    get {_storage._attributes}
+    set {_uniqueStorage()._attributes = newValue}
+  }
 
-  package var metadata: Dictionary<String,Data> = [:]
+  package var metadata: Dictionary<String,Data> {
+    get {_storage._metadata}
+    set {_uniqueStorage()._metadata = newValue}
+  }
 
-  package var items: [Peerbuild_Peer_V1_ExportRequest.Item] = []
+  package var items: [Peerbuild_Peer_V1_ExportRequest.Item] {
+    get {_storage._items}
+    set {_uniqueStorage()._items = newValue}
+  }
 
   /// Type of the exporter.
-  package var exporter: String = String()
+  package var exporter: String {
+    get {_storage._exporter}
+    set {_uniqueStorage()._exporter = newValue}
+  }
 
   /// The position among the client's exporters.
-  package var index: UInt32 = 0
+  package var index: UInt32 {
+    get {_storage._index}
+    set {_uniqueStorage()._index = newValue}
+  }
 
   /// The result is multi-platform, even with one platform, so the image gets an index.
-  package var platforms: Bool = false
+  package var platforms: Bool {
+    get {_storage._platforms}
+    set {_uniqueStorage()._platforms = newValue}
+  }
 
   package var unknownFields = SwiftProtobuf.UnknownStorage()
 
@@ -1474,7 +1503,7 @@ package nonisolated struct Peerbuild_Peer_V1_ExportRequest: Sendable {
 
   package init() {}
 
-  fileprivate var _build: Peerbuild_Peer_V1_BuildIdentity? = nil
+  fileprivate var _storage = _StorageClass.defaultInstance
 }
 
 package nonisolated struct Peerbuild_Peer_V1_ExportEvent: Sendable {
@@ -3876,7 +3905,7 @@ nonisolated extension Peerbuild_Peer_V1_Constraints.Label: SwiftProtobuf.Message
 
 nonisolated extension Peerbuild_Peer_V1_BuildIdentity: SwiftProtobuf.Message, SwiftProtobuf._MessageImplementationBase, SwiftProtobuf._ProtoNameProviding {
   package static let protoMessageName: String = _protobuf_package + ".BuildIdentity"
-  package static let _protobuf_nameMap = SwiftProtobuf._NameMap(bytecode: "\0\u{1}id\0\u{1}priority\0\u{1}entitlements\0\u{1}scope\0\u{1}client\0\u{4}\u{7}secret_sharing_scopes\0\u{4}\u{12}step_timeout_seconds\0")
+  package static let _protobuf_nameMap = SwiftProtobuf._NameMap(bytecode: "\0\u{1}id\0\u{1}priority\0\u{1}entitlements\0\u{1}scope\0\u{1}client\0\u{4}\u{7}secret_sharing_scopes\0\u{4}\u{12}step_timeout_seconds\0\u{4}\u{17}cache_ttl\0\u{1}started\0")
 
   package mutating func decodeMessage<D: SwiftProtobuf.Decoder>(decoder: inout D) throws {
     while let fieldNumber = try decoder.nextFieldNumber() {
@@ -3891,6 +3920,8 @@ nonisolated extension Peerbuild_Peer_V1_BuildIdentity: SwiftProtobuf.Message, Sw
       case 5: try { try decoder.decodeSingularStringField(value: &self.client) }()
       case 12: try { try decoder.decodeRepeatedStringField(value: &self.secretSharingScopes) }()
       case 30: try { try decoder.decodeSingularUInt32Field(value: &self.stepTimeoutSeconds) }()
+      case 53: try { try decoder.decodeSingularInt64Field(value: &self.cacheTtl) }()
+      case 54: try { try decoder.decodeSingularInt64Field(value: &self.started) }()
       default: break
       }
     }
@@ -3918,6 +3949,12 @@ nonisolated extension Peerbuild_Peer_V1_BuildIdentity: SwiftProtobuf.Message, Sw
     if self.stepTimeoutSeconds != 0 {
       try visitor.visitSingularUInt32Field(value: self.stepTimeoutSeconds, fieldNumber: 30)
     }
+    if self.cacheTtl != 0 {
+      try visitor.visitSingularInt64Field(value: self.cacheTtl, fieldNumber: 53)
+    }
+    if self.started != 0 {
+      try visitor.visitSingularInt64Field(value: self.started, fieldNumber: 54)
+    }
     try unknownFields.traverse(visitor: &visitor)
   }
 
@@ -3928,6 +3965,8 @@ nonisolated extension Peerbuild_Peer_V1_BuildIdentity: SwiftProtobuf.Message, Sw
     if lhs.stepTimeoutSeconds != rhs.stepTimeoutSeconds {return false}
     if lhs.scope != rhs.scope {return false}
     if lhs.client != rhs.client {return false}
+    if lhs.cacheTtl != rhs.cacheTtl {return false}
+    if lhs.started != rhs.started {return false}
     if lhs.secretSharingScopes != rhs.secretSharingScopes {return false}
     if lhs.unknownFields != rhs.unknownFields {return false}
     return true
@@ -5031,71 +5070,123 @@ nonisolated extension Peerbuild_Peer_V1_ExportRequest: SwiftProtobuf.Message, Sw
   package static let protoMessageName: String = _protobuf_package + ".ExportRequest"
   package static let _protobuf_nameMap = SwiftProtobuf._NameMap(bytecode: "\0\u{1}build\0\u{1}coordinator\0\u{3}has_session\0\u{1}attributes\0\u{1}metadata\0\u{1}items\0\u{1}exporter\0\u{1}index\0\u{1}platforms\0")
 
+  fileprivate class _StorageClass {
+    var _build: Peerbuild_Peer_V1_BuildIdentity? = nil
+    var _coordinator: UInt64 = 0
+    var _hasSession_p: Bool = false
+    var _attributes: Dictionary<String,String> = [:]
+    var _metadata: Dictionary<String,Data> = [:]
+    var _items: [Peerbuild_Peer_V1_ExportRequest.Item] = []
+    var _exporter: String = String()
+    var _index: UInt32 = 0
+    var _platforms: Bool = false
+
+      // This property is used as the initial default value for new instances of the type.
+      // The type itself is protecting the reference to its storage via CoW semantics.
+      // This will force a copy to be made of this reference when the first mutation occurs;
+      // hence, it is safe to mark this as `nonisolated(unsafe)`.
+      static nonisolated(unsafe) let defaultInstance = _StorageClass()
+
+    private init() {}
+
+    init(copying source: _StorageClass) {
+      _build = source._build
+      _coordinator = source._coordinator
+      _hasSession_p = source._hasSession_p
+      _attributes = source._attributes
+      _metadata = source._metadata
+      _items = source._items
+      _exporter = source._exporter
+      _index = source._index
+      _platforms = source._platforms
+    }
+  }
+
+  fileprivate mutating func _uniqueStorage() -> _StorageClass {
+    if !isKnownUniquelyReferenced(&_storage) {
+      _storage = _StorageClass(copying: _storage)
+    }
+    return _storage
+  }
+
   package mutating func decodeMessage<D: SwiftProtobuf.Decoder>(decoder: inout D) throws {
-    while let fieldNumber = try decoder.nextFieldNumber() {
-      // The use of inline closures is to circumvent an issue where the compiler
-      // allocates stack space for every case branch when no optimizations are
-      // enabled. https://github.com/apple/swift-protobuf/issues/1034
-      switch fieldNumber {
-      case 1: try { try decoder.decodeSingularMessageField(value: &self._build) }()
-      case 2: try { try decoder.decodeSingularFixed64Field(value: &self.coordinator) }()
-      case 3: try { try decoder.decodeSingularBoolField(value: &self.hasSession_p) }()
-      case 4: try { try decoder.decodeMapField(fieldType: SwiftProtobuf._ProtobufMap<SwiftProtobuf.ProtobufString,SwiftProtobuf.ProtobufString>.self, value: &self.attributes) }()
-      case 5: try { try decoder.decodeMapField(fieldType: SwiftProtobuf._ProtobufMap<SwiftProtobuf.ProtobufString,SwiftProtobuf.ProtobufBytes>.self, value: &self.metadata) }()
-      case 6: try { try decoder.decodeRepeatedMessageField(value: &self.items) }()
-      case 7: try { try decoder.decodeSingularStringField(value: &self.exporter) }()
-      case 8: try { try decoder.decodeSingularUInt32Field(value: &self.index) }()
-      case 9: try { try decoder.decodeSingularBoolField(value: &self.platforms) }()
-      default: break
+    _ = _uniqueStorage()
+    try withExtendedLifetime(_storage) { (_storage: _StorageClass) in
+      while let fieldNumber = try decoder.nextFieldNumber() {
+        // The use of inline closures is to circumvent an issue where the compiler
+        // allocates stack space for every case branch when no optimizations are
+        // enabled. https://github.com/apple/swift-protobuf/issues/1034
+        switch fieldNumber {
+        case 1: try { try decoder.decodeSingularMessageField(value: &_storage._build) }()
+        case 2: try { try decoder.decodeSingularFixed64Field(value: &_storage._coordinator) }()
+        case 3: try { try decoder.decodeSingularBoolField(value: &_storage._hasSession_p) }()
+        case 4: try { try decoder.decodeMapField(fieldType: SwiftProtobuf._ProtobufMap<SwiftProtobuf.ProtobufString,SwiftProtobuf.ProtobufString>.self, value: &_storage._attributes) }()
+        case 5: try { try decoder.decodeMapField(fieldType: SwiftProtobuf._ProtobufMap<SwiftProtobuf.ProtobufString,SwiftProtobuf.ProtobufBytes>.self, value: &_storage._metadata) }()
+        case 6: try { try decoder.decodeRepeatedMessageField(value: &_storage._items) }()
+        case 7: try { try decoder.decodeSingularStringField(value: &_storage._exporter) }()
+        case 8: try { try decoder.decodeSingularUInt32Field(value: &_storage._index) }()
+        case 9: try { try decoder.decodeSingularBoolField(value: &_storage._platforms) }()
+        default: break
+        }
       }
     }
   }
 
   package func traverse<V: SwiftProtobuf.Visitor>(visitor: inout V) throws {
-    // The use of inline closures is to circumvent an issue where the compiler
-    // allocates stack space for every if/case branch local when no optimizations
-    // are enabled. https://github.com/apple/swift-protobuf/issues/1034 and
-    // https://github.com/apple/swift-protobuf/issues/1182
-    try { if let v = self._build {
-      try visitor.visitSingularMessageField(value: v, fieldNumber: 1)
-    } }()
-    if self.coordinator != 0 {
-      try visitor.visitSingularFixed64Field(value: self.coordinator, fieldNumber: 2)
-    }
-    if self.hasSession_p != false {
-      try visitor.visitSingularBoolField(value: self.hasSession_p, fieldNumber: 3)
-    }
-    if !self.attributes.isEmpty {
-      try visitor.visitMapField(fieldType: SwiftProtobuf._ProtobufMap<SwiftProtobuf.ProtobufString,SwiftProtobuf.ProtobufString>.self, value: self.attributes, fieldNumber: 4)
-    }
-    if !self.metadata.isEmpty {
-      try visitor.visitMapField(fieldType: SwiftProtobuf._ProtobufMap<SwiftProtobuf.ProtobufString,SwiftProtobuf.ProtobufBytes>.self, value: self.metadata, fieldNumber: 5)
-    }
-    if !self.items.isEmpty {
-      try visitor.visitRepeatedMessageField(value: self.items, fieldNumber: 6)
-    }
-    if !self.exporter.isEmpty {
-      try visitor.visitSingularStringField(value: self.exporter, fieldNumber: 7)
-    }
-    if self.index != 0 {
-      try visitor.visitSingularUInt32Field(value: self.index, fieldNumber: 8)
-    }
-    if self.platforms != false {
-      try visitor.visitSingularBoolField(value: self.platforms, fieldNumber: 9)
+    try withExtendedLifetime(_storage) { (_storage: _StorageClass) in
+      // The use of inline closures is to circumvent an issue where the compiler
+      // allocates stack space for every if/case branch local when no optimizations
+      // are enabled. https://github.com/apple/swift-protobuf/issues/1034 and
+      // https://github.com/apple/swift-protobuf/issues/1182
+      try { if let v = _storage._build {
+        try visitor.visitSingularMessageField(value: v, fieldNumber: 1)
+      } }()
+      if _storage._coordinator != 0 {
+        try visitor.visitSingularFixed64Field(value: _storage._coordinator, fieldNumber: 2)
+      }
+      if _storage._hasSession_p != false {
+        try visitor.visitSingularBoolField(value: _storage._hasSession_p, fieldNumber: 3)
+      }
+      if !_storage._attributes.isEmpty {
+        try visitor.visitMapField(fieldType: SwiftProtobuf._ProtobufMap<SwiftProtobuf.ProtobufString,SwiftProtobuf.ProtobufString>.self, value: _storage._attributes, fieldNumber: 4)
+      }
+      if !_storage._metadata.isEmpty {
+        try visitor.visitMapField(fieldType: SwiftProtobuf._ProtobufMap<SwiftProtobuf.ProtobufString,SwiftProtobuf.ProtobufBytes>.self, value: _storage._metadata, fieldNumber: 5)
+      }
+      if !_storage._items.isEmpty {
+        try visitor.visitRepeatedMessageField(value: _storage._items, fieldNumber: 6)
+      }
+      if !_storage._exporter.isEmpty {
+        try visitor.visitSingularStringField(value: _storage._exporter, fieldNumber: 7)
+      }
+      if _storage._index != 0 {
+        try visitor.visitSingularUInt32Field(value: _storage._index, fieldNumber: 8)
+      }
+      if _storage._platforms != false {
+        try visitor.visitSingularBoolField(value: _storage._platforms, fieldNumber: 9)
+      }
     }
     try unknownFields.traverse(visitor: &visitor)
   }
 
   package static func ==(lhs: Peerbuild_Peer_V1_ExportRequest, rhs: Peerbuild_Peer_V1_ExportRequest) -> Bool {
-    if lhs._build != rhs._build {return false}
-    if lhs.coordinator != rhs.coordinator {return false}
-    if lhs.hasSession_p != rhs.hasSession_p {return false}
-    if lhs.attributes != rhs.attributes {return false}
-    if lhs.metadata != rhs.metadata {return false}
-    if lhs.items != rhs.items {return false}
-    if lhs.exporter != rhs.exporter {return false}
-    if lhs.index != rhs.index {return false}
-    if lhs.platforms != rhs.platforms {return false}
+    if lhs._storage !== rhs._storage {
+      let storagesAreEqual: Bool = withExtendedLifetime((lhs._storage, rhs._storage)) { (_args: (_StorageClass, _StorageClass)) in
+        let _storage = _args.0
+        let rhs_storage = _args.1
+        if _storage._build != rhs_storage._build {return false}
+        if _storage._coordinator != rhs_storage._coordinator {return false}
+        if _storage._hasSession_p != rhs_storage._hasSession_p {return false}
+        if _storage._attributes != rhs_storage._attributes {return false}
+        if _storage._metadata != rhs_storage._metadata {return false}
+        if _storage._items != rhs_storage._items {return false}
+        if _storage._exporter != rhs_storage._exporter {return false}
+        if _storage._index != rhs_storage._index {return false}
+        if _storage._platforms != rhs_storage._platforms {return false}
+        return true
+      }
+      if !storagesAreEqual {return false}
+    }
     if lhs.unknownFields != rhs.unknownFields {return false}
     return true
   }
