@@ -55,17 +55,25 @@ final class SavingsStore: Sendable {
             case .pending, .queued, .running, .following, .loaded, .failed, .cancelled: break
             }
         }
-        counts.savedMilliseconds = await milliseconds(of: keys, foundAt: nodes)
+        // Each step's record is in one of the scopes that the build reads.
+        var saved = [UInt32](repeating: 0, count: keys.count)
+        for scope in timeline.summary.scope.readable {
+            let unknown = keys.indices.filter { saved[$0] == 0 }
+            let found = await milliseconds(
+                of: unknown.map { CacheKey(keys[$0]).scoped(scope).digest }, foundAt: unknown.map { nodes[$0] })
+            for (index, milliseconds) in zip(unknown, found) { saved[index] = milliseconds }
+        }
+        counts.savedMilliseconds = saved.reduce(0) { $0 + Int64($1) }
         state.withLock { state in
             state.hours.add(counts, at: UnixTime.now())
             state.isWritten = false
         }
     }
 
-    /// Sums the run times.
+    /// Returns the run time for each scoped key, or 0 if it is unknown.
     ///
     /// It queries `nodes` as well as the holders from the cache map, which lacks steps that just finished.
-    private func milliseconds(of keys: [Digest], foundAt nodes: [String?]) async -> Int64 {
+    private func milliseconds(of keys: [Digest], foundAt nodes: [String?]) async -> [UInt32] {
         var known = keys.map(milliseconds(of:))
         var wanted: [PeerID: [Int]] = [:]
         let peers = dialer.livePeers
@@ -83,7 +91,7 @@ final class SavingsStore: Sendable {
                 .live, at: holder, request, timeout: Self.responseTimeout)
             for (index, milliseconds) in zip(indices, response?.milliseconds ?? []) { known[index] = milliseconds }
         }
-        return known.reduce(0) { $0 + Int64($1) }
+        return known
     }
 
     /// Returns the run time in this node's record for the key, or 0 if there is none.
