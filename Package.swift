@@ -282,8 +282,9 @@ let package = Package(
         tool(
             "Fuzz", in: "Tools",
             [
-                "Archive", "ArchiveFixtures", "Authorization", "CacheMap", "ClusterKeys", "ClusterModel", "Gossip",
-                "OCI", "Signatures", "Snapshots", "Sodium", "Transfer", "Wire",
+                "Archive", "ArchiveFixtures", "Authorization", "CacheMap", "ClusterKeys", "ClusterModel",
+                "DashboardModel", "Gossip", "History", "Interfaces", "OCI", "Signatures", "Snapshots", "Sodium",
+                "Transfer", "Wire",
             ]),
         tool(
             "Simulate", in: "Tools",

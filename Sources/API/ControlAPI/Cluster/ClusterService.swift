@@ -15,12 +15,11 @@ struct ClusterService: Peerbuild_V1_Cluster.SimpleServiceProtocol {
     ) async throws -> Peerbuild_V1_StatusResponse {
         var response = Peerbuild_V1_StatusResponse()
         response.members = await cluster.members()
-        response.builds = await cluster.builds()
+        response.builds = await cluster.builds(for: try context.viewer)
         response.counters = await cluster.counters()
-        let caller = try context.client
         response.supportsScopes = true
-        response.scopes = await cluster.scopes(within: caller.role == .admin ? .root : caller.scope)
-        response.gossip = await cluster.gossip()
+        response.scopes = await cluster.scopes(within: try context.viewer.scope)
+        response.gossip = await cluster.gossip(for: try context.viewer)
         let links = await cluster.links()
         response.counters.links = links.counters
         response.links = links.links
@@ -30,7 +29,8 @@ struct ClusterService: Peerbuild_V1_Cluster.SimpleServiceProtocol {
     func explain(
         request: Peerbuild_V1_ExplainRequest, context: ServerContext
     ) async throws -> Peerbuild_V1_ExplainResponse {
-        guard let report = await cluster.report(ofBuild: request.ref.isEmpty ? nil : request.ref) else {
+        let viewer = try context.viewer
+        guard let report = await cluster.report(ofBuild: request.ref.isEmpty ? nil : request.ref, for: viewer) else {
             throw RPCError(
                 code: .notFound,
                 message: request.ref.isEmpty
@@ -178,7 +178,7 @@ extension ClusterService {
         request: Peerbuild_V1_ClusterUsageRequest, response: RPCWriter<Peerbuild_V1_NodeUsage>, context: ServerContext
     ) async throws {
         try RPCError.validatingFilter { try UsageFilter(request.filter) }
-        let scope = try Self.selectedScope(request.scope, of: context.client)
+        let scope = try Self.selectedScope(request.scope, in: context)
         try await send(.list(filters: request.filter, scope: scope), at: request.nodes, response)
     }
 
@@ -186,17 +186,18 @@ extension ClusterService {
         request: Peerbuild_V1_ClusterPruneRequest, response: RPCWriter<Peerbuild_V1_NodeUsage>, context: ServerContext
     ) async throws {
         var policy = UsageMessage.policy(request.prune)
-        policy.scope = try Self.selectedScope(request.scope, of: context.client)
+        policy.scope = try Self.selectedScope(request.scope, in: context)
         try RPCError.validatingFilter { try UsageFilter(policy.filters) }
         try await send(.prune(policy), at: request.nodes, response)
     }
 
     /// Returns the scope that `--scope` names, by default the client's; only an administrator may leave that.
-    private static func selectedScope(_ text: String, of client: ClientIdentity) throws -> CacheScope {
+    private static func selectedScope(_ text: String, in context: ServerContext) throws -> CacheScope {
+        let client = try context.client
         guard let scope = text.isEmpty ? client.scope : CacheScope(text == "/" ? "" : text) else {
             throw RPCError(code: .invalidArgument, message: "--scope must be / or \(CacheScope.syntax)")
         }
-        guard client.role == .admin || client.scope.contains(scope) else {
+        guard try context.viewer.mayAccess(scope) else {
             throw RPCError(
                 code: .permissionDenied,
                 message:

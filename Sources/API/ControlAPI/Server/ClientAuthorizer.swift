@@ -5,6 +5,7 @@ internal import GRPCCore
 internal import GRPCTransport
 internal import Logging
 internal import Protos
+internal import Synchronization
 
 /// Enforces `AccessRules` for gRPC calls and HTTP requests, and writes the audit log.
 struct ClientAuthorizer: Sendable {
@@ -35,6 +36,17 @@ struct ClientAuthorizer: Sendable {
         return denial
     }
 
+    /// Returns the builds that a client sees in one request, which gets at most one audit record of a denial.
+    func viewer(
+        _ identity: ClientIdentity, of method: String, from address: String, includesDescendants: Bool = true
+    ) -> BuildViewer {
+        let isAudited = Atomic(false)
+        return BuildViewer(identity.visibleScope, includesDescendants: includesDescendants) {
+            guard !isAudited.exchange(true, ordering: .relaxed) else { return }
+            audit("denied", method, by: identity, from: address, level: .warning)
+        }
+    }
+
     func audit(
         _ outcome: String, _ method: String, by identity: ClientIdentity, from address: String,
         level: Logger.Level = .notice
@@ -44,7 +56,7 @@ struct ClientAuthorizer: Sendable {
             metadata: [
                 "identity": .string(ClientIdentity.escaped(identity.name)), "role": .string(identity.role.rawValue),
                 "remote": .string(address), "method": .string(ClientIdentity.escaped(method)),
-                "outcome": .string(outcome),
+                "outcome": .string(outcome), "scope": .string(identity.scope.description),
             ])
     }
 }
@@ -78,8 +90,9 @@ struct AuthorizationInterceptor: ServerInterceptor {
             request = StreamingServerRequest(single: single)
         }
         let isLimited = !identity.scope.isRoot && AccessRules.limitedToScope.contains(method)
+        let changesHistory = Input.self == HistoryUpdate.self && role != AccessRules.finalizeHistory
         let authorize: @Sendable () throws -> Void = { [role, connection] in
-            let isBuilding = !isLimited && connection?.isBuilding == true
+            let isBuilding = !isLimited && !changesHistory && connection?.isBuilding == true
             if let denial = authorizer.denial(
                 of: method, needing: isLimited ? .build : role, by: identity, from: address, isBuilding: isBuilding)
             {
@@ -89,6 +102,7 @@ struct AuthorizationInterceptor: ServerInterceptor {
         try authorize()
         var context = context
         connection?.identity = identity
+        connection?.viewer = authorizer.viewer(identity, of: method, from: address)
         context.transportSpecific = connection
         let builds = method == AccessRules.solve ? connection : nil
         builds?.add(builds: 1)
@@ -101,7 +115,7 @@ struct AuthorizationInterceptor: ServerInterceptor {
             }
             return StreamingServerResponse(accepted: .success(contents))
         }
-        guard role == .admin else { return try await next(request, context) }
+        guard role == .admin || changesHistory else { return try await next(request, context) }
 
         let audit: @Sendable (String) -> Void = { authorizer.audit($0, method, by: identity, from: address) }
         // Also recorded before the call, which may take long or stop the node.
@@ -151,6 +165,14 @@ extension ServerContext {
                 throw RPCError(code: .permissionDenied, message: "the call was not authorized; report this as a bug")
             }
             return identity
+        }
+    }
+
+    /// The builds that `client` may see.
+    var viewer: BuildViewer {
+        get throws(RPCError) {
+            let scope = try client.visibleScope
+            return (transportSpecific as? CallerConnection)?.viewer ?? BuildViewer(scope)
         }
     }
 }

@@ -5,11 +5,11 @@ package import ClusterModel
 /// ControlAPI serves it as `peerbuild.v1.Cluster`; `Node` implements it.
 package protocol ClusterView: Sendable {
     func members() async -> [MemberView]
-    func builds() async -> [BuildView]
+    func builds(for viewer: BuildViewer) async -> [BuildView]
     func counters() async -> NodeCounters
     /// Returns what a cache scope and its descendants have used on this node.
     func scopes(within scope: CacheScope) async -> [ScopeView]
-    func gossip() async -> GossipView
+    func gossip(for viewer: BuildViewer) async -> GossipView
     func links() async -> LinksView
     /// Changes the cluster keys on all live members, and returns the key ring once all have the change.
     func changeKeys(_ change: KeyChange) async throws -> [KeyView]
@@ -20,8 +20,8 @@ package protocol ClusterView: Sendable {
     func setRevoked(_ identity: String, _ isRevoked: Bool) async throws -> [String]
     /// Returns the report of a build that this node coordinated, by default the last one.
     ///
-    /// Nil if it is unknown.
-    func report(ofBuild reference: String?) async -> BuildReport?
+    /// Nil if it is unknown, or hidden from the viewer.
+    func report(ofBuild reference: String?, for viewer: BuildViewer) async -> BuildReport?
     /// Cordons or uncordons a member.
     ///
     /// Throws if no member has that name or it does not respond.

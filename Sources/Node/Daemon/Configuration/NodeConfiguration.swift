@@ -164,7 +164,7 @@ package struct NodeConfiguration: Sendable {
     private static let loginSettings: [NodeSetting] = [
         Setting(
             \.login.authorityKey, .optional(.path), .flag("login-ca-key"), key: "login.ca-key",
-            help: "Path to the key of a CA in --tlscacert, with which this node exchanges OIDC tokens for certificates"),
+            help: "Path to the key of a CA in --tlscacert, to exchange OIDC tokens for certificates"),
         Setting(
             \.login.audience, .string(), .file, key: "login.audience", help: "Audience that tokens must have"),
         Setting(

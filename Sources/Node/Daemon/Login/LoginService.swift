@@ -56,14 +56,14 @@ final class LoginService: Sendable {
     /// Responds to a client with a certificate in PEM form, or with the reason for a refusal.
     func respond(_ http: HTTPServerRequest) async -> HTTPServerResponse {
         var request = Request()
-        request.remote = http.remote
+        request.remote = http.address
         request.isGuest = http.query["guest"] == "true"
         request.publicKey = http.headers["public-key"].flatMap { Data(base64Encoded: $0) } ?? Data()
         let credentials = http.headers["authorization"]?.split(separator: " ") ?? []
         if credentials.count == 2, credentials[0].lowercased() == "bearer" { request.token = String(credentials[1]) }
 
         let allowed = request.isGuest ? Self.guestsPerMinute : Self.tokensPerMinute
-        let source = "\(request.isGuest) " + http.remote[..<(http.remote.lastIndex(of: ":") ?? http.remote.endIndex)]
+        let source = "\(request.isGuest) " + http.address[..<(http.address.lastIndex(of: ":") ?? http.address.endIndex)]
         let count = limit.withLock { $0.count(source, at: Int(Date().timeIntervalSince1970)) }
         guard count <= allowed else {
             let reason = "more than \(allowed) logins in a minute from this address; try again later"

@@ -1,4 +1,5 @@
 internal import Authorization
+package import ClusterModel
 internal import Dashboard
 package import HTTPServing
 package import Interfaces
@@ -7,21 +8,24 @@ package import Interfaces
 package struct Routes: Sendable {
     private let node: Node
     private let metrics: NodeMetrics
-    private let dashboard: DashboardRoutes
+    private let records: @Sendable (BuildViewer) -> any DashboardHistoryReader
 
     /// `records` provides the finished builds for the dashboard.
     ///
     /// `certificateExpiry` returns the Unix time at which the node's current TLS certificate expires, if it has one.
-    package init(node: Node, records: any DashboardHistoryReader, certificateExpiry: @escaping @Sendable () -> Int?) {
+    package init(
+        node: Node, records: @escaping @Sendable (BuildViewer) -> any DashboardHistoryReader,
+        certificateExpiry: @escaping @Sendable () -> Int?
+    ) {
         self.node = node
         metrics = NodeMetrics(node, certificateExpiry: certificateExpiry)
-        dashboard = DashboardRoutes(cluster: node.dashboard.cluster, records: records)
+        self.records = records
     }
 
     /// Responds to a request that the server has authorized.
     ///
     /// A new path needs a rule in `AccessRules`.
-    package func respond(_ request: HTTPServerRequest) async -> HTTPServerResponse {
+    package func respond(_ request: HTTPServerRequest, for viewer: BuildViewer) async -> HTTPServerResponse {
         switch request.path {
         case "/livez": return .text("ok")
         case "/readyz" where node.admissionGate.refusal != nil: return .text("draining", status: 503)
@@ -31,8 +35,10 @@ package struct Routes: Sendable {
             return await node.server.logins.respond(request)
         case AccessRules.loginPath:
             return .text("a login needs TLS; start the node with --http HOST:PORT and the --tls flags", status: 403)
-        case "/metrics": return await metrics.response()
-        default: return await dashboard.respond(request) ?? .text("not found", status: 404)
+        case "/metrics": return await metrics.response(for: viewer)
+        default:
+            let dashboard = DashboardRoutes(cluster: node.dashboard.cluster, records: records(viewer), viewer: viewer)
+            return await dashboard.respond(request) ?? .text("not found", status: 404)
         }
     }
 }
