@@ -50,3 +50,10 @@ static inline long peerbuild_curl_errno(CURL *handle) {
     curl_easy_getinfo(handle, CURLINFO_OS_ERRNO, &number);
     return number;
 }
+
+/// Returns the socket that a transfer with CURLOPT_CONNECT_ONLY has connected; the handle still owns it.
+static inline curl_socket_t peerbuild_curl_connected(CURL *easy) {
+    curl_socket_t socket = CURL_SOCKET_BAD;
+    curl_easy_getinfo(easy, CURLINFO_ACTIVESOCKET, &socket);
+    return socket;
+}

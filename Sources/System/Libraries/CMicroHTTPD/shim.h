@@ -34,6 +34,32 @@ static inline struct MHD_Daemon *peerbuild_http_start(
         key ? flags | MHD_USE_TLS : flags, 0, NULL, NULL, answer, context, MHD_OPTION_ARRAY, options, MHD_OPTION_END);
 }
 
+/// Serves the connections that `peerbuild_http_add` passes to it, with TLS if there is a certificate.
+static inline struct MHD_Daemon *peerbuild_http_start_proxy(
+    void *(*begin)(void *, const char *, struct MHD_Connection *), MHD_AccessHandlerCallback answer,
+    MHD_RequestCompletedCallback end, MHD_NotifyConnectionCallback notify, void *context, unsigned connections,
+    const char *certificate, const char *key) {
+    unsigned flags = MHD_USE_POLL_INTERNAL_THREAD | MHD_USE_THREAD_PER_CONNECTION | MHD_USE_ITC;
+    struct MHD_OptionItem options[] = {
+        {MHD_OPTION_CONNECTION_LIMIT, connections, NULL},
+        {MHD_OPTION_CONNECTION_MEMORY_LIMIT, 128 << 10, NULL},
+        {MHD_OPTION_URI_LOG_CALLBACK, (intptr_t)begin, context},
+        {MHD_OPTION_NOTIFY_COMPLETED, (intptr_t)end, context},
+        {key ? MHD_OPTION_NOTIFY_CONNECTION : MHD_OPTION_END, (intptr_t)notify, context},
+        {MHD_OPTION_HTTPS_MEM_KEY, 0, (void *)key},
+        {MHD_OPTION_HTTPS_MEM_CERT, 0, (void *)certificate},
+        {MHD_OPTION_END, 0, NULL},
+    };
+    flags |= MHD_USE_NO_LISTEN_SOCKET | (key ? MHD_USE_TLS : 0);
+    return MHD_start_daemon(flags, 0, NULL, NULL, answer, context, MHD_OPTION_ARRAY, options, MHD_OPTION_END);
+}
+
+/// Passes a connected socket to a daemon, which closes it in any case.
+static inline void peerbuild_http_add(struct MHD_Daemon *daemon, int socket) {
+    struct sockaddr_in address = {.sin_family = AF_INET};
+    MHD_add_connection(daemon, socket, (struct sockaddr *)&address, sizeof address);
+}
+
 static inline int peerbuild_http_socket(struct MHD_Connection *connection) {
     const union MHD_ConnectionInfo *info = MHD_get_connection_info(connection, MHD_CONNECTION_INFO_CONNECTION_FD);
     return info ? info->connect_fd : -1;

@@ -1,0 +1,162 @@
+internal import ClusterModel
+internal import Dispatch
+internal import Files
+internal import HTTP
+internal import HTTPServing
+internal import Interfaces
+internal import Isolation
+internal import OCI
+internal import Synchronization
+internal import Tasks
+
+/// A CA that signs the certificates of one step's recording proxy.
+package struct ProxyAuthority: Sendable {
+    let certificate: String
+    let issue: @Sendable (_ host: String) throws -> (certificate: String, key: String)
+
+    /// All texts are PEM.
+    package init(
+        certificate: String, issue: @escaping @Sendable (_ host: String) throws -> (certificate: String, key: String)
+    ) {
+        self.certificate = certificate
+        self.issue = issue
+    }
+}
+
+/// The HTTP proxy that is a step's only network, and that has its requests judged and records them.
+final class RecordingProxy: Sendable {
+    /// Asks the build's source policies about a URL.
+    typealias Judge = @Sendable (String) async throws -> ProxyDecision
+
+    private let network: ConfinedNetwork
+    private let server: ProxyServer
+    private let forwarder: Forwarder
+
+    var namespace: NetworkNamespace { network.namespace }
+
+    /// Creates the network and starts to serve it; the caller must call `stop`.
+    init(
+        _ lists: EgressLists, limits: HTTPLimits, environment: HTTPEnvironment, authority: ProxyAuthority,
+        directory: String, judge: Judge?
+    ) throws {
+        var limits = limits
+        // The step's programs have their own timeouts, and may wait long for a server.
+        (limits.responseTimeout, limits.idleTimeout) = (limits.blobTimeout, limits.blobTimeout)
+        limits.connectionsPerHostMax = 64
+        let forwarder = Forwarder(HTTPClient(limits: limits, environment: environment), lists, judge)
+        let network = try ConfinedNetwork(directory: directory)
+        let server = try ProxyServer(issue: authority.issue) { forwarder.respond(to: $0) }
+        self.forwarder = forwarder
+        self.network = network
+        self.server = server
+        network.accept { server.add($0.number) }
+    }
+
+    /// Ends all requests and returns their log; blocks its thread.
+    func stop() -> ProxyLog {
+        network.stop()
+        forwarder.stopped.fulfil(())
+        server.stop()
+        return forwarder.log.withLock(\.self)
+    }
+}
+
+/// Passes requests on with libcurl; the methods block the thread of a connection.
+private final class Forwarder: Sendable {
+    /// Headers that concern one connection (RFC 9110 §7.6.1), or that libcurl and libmicrohttpd write themselves.
+    ///
+    /// Without `Accept-Encoding`, a digest is that of the file. Without `Host`, the URL alone selects the server.
+    private static let dropped: Set = [
+        "connection", "keep-alive", "proxy-authenticate", "proxy-authorization", "proxy-connection", "te", "trailer",
+        "transfer-encoding", "upgrade", "content-length", "expect", "host", "accept-encoding",
+    ]
+
+    private let client: HTTPClient
+    private let lists: EgressLists
+    private let judge: RecordingProxy.Judge?
+    let log = Mutex(ProxyLog())
+    let stopped = Promise<Void>()
+
+    init(_ client: HTTPClient, _ lists: EgressLists, _ judge: RecordingProxy.Judge?) {
+        self.client = client
+        self.lists = lists
+        self.judge = judge
+    }
+
+    func respond(to request: ProxyServer.Request) -> ProxyServer.Response {
+        guard let url = HTTPAddress(request.url)?.canonical, !request.method.isEmpty,
+            request.method.allSatisfy({ $0.isASCII && $0.isUppercase })
+        else { return .init(status: 400, text: "the proxy needs a method and an absolute http or https URL") }
+        var entry = ProxyLog.Entry(method: request.method, url: url, status: 403)
+        do {
+            switch try judge.map({ judge in try wait { try await judge(url) } }) ?? .allow(url: url) {
+            case .deny(let reason): entry.failure = reason
+            case .allow(let target):
+                guard let target = HTTPAddress(target)?.canonical, target == url || request.method == "GET" else {
+                    entry.failure = "a source policy can convert only a GET request, to an http or https URL"
+                    break
+                }
+                entry.url = target
+                let response = try send(request, to: target, isConverted: target != url)
+                return relay(response, entry)
+            }
+        } catch {
+            entry.status = (error as? HTTPError)?.kind == .request ? 403 : 502
+            entry.failure = error is CancellationError ? "the step ended first" : "\(error)"
+        }
+        log.withLock { [entry] in $0.add(entry) }
+        return .init(status: entry.status, text: entry.failure ?? "")
+    }
+
+    private func send(_ request: ProxyServer.Request, to url: String, isConverted: Bool) throws -> HTTPResponse {
+        var upstream = HTTPRequest(request.method, url: url, body: request.body.isEmpty ? nil : HTTPBody(request.body))
+        upstream.followsRedirects = false
+        upstream.egressLists = lists
+        let leavesOrigin = isConverted && HTTPAddress(url)?.host != HTTPAddress(request.url)?.host
+        let dropped = Self.dropped.union(leavesOrigin ? ["authorization", "cookie"] : [])
+        upstream.headers = request.headers.filter { !dropped.contains($0.name.lowercased()) }
+        return try wait { [client, upstream] in try await client.send(upstream) }
+    }
+
+    private func relay(_ upstream: HTTPResponse, _ request: ProxyLog.Entry) -> ProxyServer.Response {
+        var entry = request
+        (entry.status, entry.isPartial) = (upstream.status, upstream.status == 206)
+        entry.location = upstream.header("Location").flatMap { HTTPAddress($0, relativeTo: request.url)?.canonical }
+        let length = upstream.header("Transfer-Encoding") == nil ? upstream.header("Content-Length") : nil
+        let size = upstream.status == 204 ? 0 : length.flatMap { UInt64($0) }
+        var (hasher, count, hasEnded) = (DigestHasher(), UInt64(0), false)
+        var response = ProxyServer.Response(status: upstream.status, size: size) { [self] in
+            let piece = try wait { try await upstream.body.next() }
+            hasher.update(piece ?? [])
+            count += UInt64(piece?.count ?? 0)
+            hasEnded = piece == nil
+            return piece
+        }
+        response.headers = upstream.headers.filter { !Self.dropped.contains($0.name.lowercased()) }
+        response.end = { [self] in
+            if size.map({ $0 == count }) ?? hasEnded { entry.digest = hasher.finish() }
+            log.withLock { [entry] in $0.add(entry) }
+        }
+        return response
+    }
+
+    /// Runs `body` in a task, which is cancelled when the proxy stops, and blocks until it has ended.
+    private func wait<Value: Sendable>(_ body: @escaping @Sendable () async throws -> Value) throws -> Value {
+        let (result, done) = (Promise<Result<Value, any Error>>(), DispatchSemaphore(value: 0))
+        Task { [stopped] in
+            do {
+                let value = try await firstToEnd(body) {
+                    try await stopped.value
+                    throw CancellationError()
+                }
+                result.fulfil(.success(value))
+            } catch {
+                result.fulfil(.failure(error))
+            }
+            done.signal()
+        }
+        done.wait()
+        guard let outcome = result.outcome else { throw CancellationError() }
+        return try outcome.get().get()
+    }
+}
