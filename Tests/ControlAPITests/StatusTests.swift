@@ -109,10 +109,10 @@ struct StatusTests {
                     .with {
                         $0.ref = "b1"
                         $0.definition.def = [.init([1])]
-                        $0.proxyNetwork = true
+                        $0.frontendAttrs["peerbuild.priority"] = "urgent"
                     })
             }
-            #expect(error?.message.contains("the recording proxy is not supported") == true)
+            #expect(error?.message.contains("urgent") == true)
             let start = ContinuousClock.now
             _ = try await status
             #expect(ContinuousClock.now - start < BuildRegistry.statusTimeout / 2)

@@ -41,7 +41,7 @@ internal import Testing
     }
 
     @Test(arguments: [
-        "--oci-worker-apparmor-profile p", "--oci-worker-selinux --debug", "--proxy-network", "--oci-worker=false",
+        "--oci-worker-apparmor-profile p", "--oci-worker-selinux --debug", "--oci-worker=false",
         "--containerd-worker=true", "--debug=perhaps", "--oci-worker-gc-keepstorage 1,2,3,4", "--addr", "--addr fd://",
     ])
     func `an unsupported buildkitd flag is rejected`(line: String) {

@@ -1,4 +1,5 @@
 internal import ArgumentParser
+internal import Authorization
 internal import ClusterModel
 internal import Daemon
 internal import Foundation
@@ -53,15 +54,19 @@ internal import Worker
         #expect(error?.problems.count == 1 && error?.description.contains("weaken security") == true)
     }
 
-    @Test func `proxyNetwork disables the network of steps regardless of other settings`() throws {
-        let flags = SettingValues(environment: [
-            "PEERBUILD_NETWORK_MODE": "host", "PEERBUILD_ALLOW_INSECURE_ENTITLEMENT": "network.host,device",
-        ])
-        let read = try LoadedConfiguration(
-            flags.overriding(ConfigurationFile.parse("proxyNetwork = true", path: "f")), hostName: "h")
-        #expect(read.configuration.worker.networkMode == .none)
-        #expect(read.configuration.worker.entitlements == [.device])
-        #expect(read.warnings.count == 1)
+    @Test func `proxyNetwork makes all steps use the recording proxy`() throws {
+        let read = try Self.read("proxyNetwork = true")
+        #expect(read.configuration.worker.requiresProxyNetwork)
+        #expect(read.warnings.isEmpty)
+    }
+
+    @Test func `a scope has the egress lists of its ancestors, and an empty allow list stays a restriction`() throws {
+        let text = "[scope.a]\negress-deny = ['10.0.0.0/8']\n[scope.'a/*']\negress-allow = []"
+        let scopes = try Self.read(text).configuration.scopes
+        let rules = scopes.egressRules(of: try #require(CacheScope("a/b/c")))
+        #expect(rules == [EgressRules(deny: ["10.0.0.0/8"]), EgressRules(allow: [])])
+        #expect(scopes.egressRules(of: .root).isEmpty)
+        #expect(throws: ConfigurationError.self) { try Self.read("[scope.a]\negress-deny = ['https://a']") }
     }
 
     @Test func `values are parsed as in buildkitd, and keys are case-insensitive`() throws {

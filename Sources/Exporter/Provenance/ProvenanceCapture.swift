@@ -1,3 +1,4 @@
+package import ClusterModel
 internal import GoFormats
 package import LLB
 package import OCI
@@ -17,6 +18,8 @@ package struct ProvenanceCapture: Sendable {
     package var usesNetwork = false
     /// Whether the build read sources that cannot be identified.
     package var hasUnknownSources = false
+    /// The requests to the recording proxy that have no digest; nil if no step used the proxy.
+    package private(set) var proxyGaps: [ProxyCapture.Incomplete]?
 
     private var secrets: [String: Bool] = [:]
     private var sshAgents: [String: Bool] = [:]
@@ -25,12 +28,14 @@ package struct ProvenanceCapture: Sendable {
 
     /// Adds the sources, secrets and SSH agents of a graph.
     ///
-    /// `pins` has the resolved sources by vertex digest.
-    package mutating func add(_ graph: DefinitionGraph, pins: [Digest: Pin]) {
+    /// `pins` has the resolved sources by vertex digest, and `captures` what steps fetched through the recording proxy.
+    package mutating func add(_ graph: DefinitionGraph, pins: [Digest: Pin], captures: [Digest: ProxyCapture] = [:]) {
         for vertex in graph.vertices {
             switch vertex.operation.op {
             case .source(let source): add(source, platform: vertex, pins[vertex.digest])
-            case .exec(let exec): add(exec)
+            case .exec(let exec):
+                add(exec)
+                if exec.proxyNetwork != .off { add(captures[vertex.digest], of: vertex) }
             case .build: hasUnknownSources = true
             default: continue
             }
@@ -86,6 +91,15 @@ package struct ProvenanceCapture: Sendable {
             ProvenanceSources.Bundle(reference: reference, isLocal: parts[0] == "oci-layout+blob", address: address))
     }
 
+    /// Adds what a step fetched, which is unknown if its result came from the cache.
+    private mutating func add(_ capture: ProxyCapture?, of vertex: Vertex) {
+        for (url, digest) in capture?.materials ?? [:] { sources.addFile(url, digest: digest) }
+        var gaps = capture?.incomplete ?? [.init(reason: "step_not_recorded")]
+        let name = vertex.operation.exec.meta.args.joined(separator: " ")
+        for index in gaps.indices { (gaps[index].op, gaps[index].name) = (vertex.digest.description, name) }
+        proxyGaps = (proxyGaps ?? []) + gaps
+    }
+
     private mutating func add(_ exec: Pb_ExecOp) {
         for mount in exec.mounts {
             switch mount.mountType {
@@ -113,6 +127,10 @@ package struct ProvenanceCapture: Sendable {
         for (id, isOptional) in other.secrets { Self.record(id, isOptional: isOptional, in: &secrets) }
         for (id, isOptional) in other.sshAgents { Self.record(id, isOptional: isOptional, in: &sshAgents) }
         usesNetwork = usesNetwork || other.usesNetwork
+        if let gaps = other.proxyGaps {
+            let known = Set(proxyGaps ?? [])
+            proxyGaps = (proxyGaps ?? []) + gaps.filter { !known.contains($0) }
+        }
         hasUnknownSources = hasUnknownSources || other.hasUnknownSources
     }
 
@@ -130,6 +148,6 @@ package struct ProvenanceCapture: Sendable {
 
     /// Whether a third party could fetch every source.
     ///
-    /// Network access by steps is not considered.
-    var hasCompleteMaterials: Bool { !hasUnknownSources && sources.directories.isEmpty }
+    /// Network access by steps is considered only if they used the recording proxy.
+    var hasCompleteMaterials: Bool { !hasUnknownSources && sources.directories.isEmpty && proxyGaps?.first == nil }
 }

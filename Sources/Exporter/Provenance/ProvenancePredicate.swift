@@ -15,13 +15,22 @@ package struct ProvenancePredicate: Sendable {
         var layers: [String: [[Descriptor]]]?
         /// The cluster's IDs of the same layers, which do not depend on compression.
         var layerNames: [String: [Digest]]?
+        var network: Network?
 
         private enum CodingKeys: String, CodingKey {
-            case vcs, source, layers
+            case vcs, source, layers, network
             case layerNames = "peerbuild_layers"
         }
     }
 
+    /// Says that steps used the recording proxy.
+    struct Network: Sendable, Encodable {
+        var mode = "proxy"
+        var proxy: [String: [ProxyCapture.Incomplete]]?
+    }
+
+    /// The most requests that an error about incomplete materials names.
+    package static let gapsShownMax = 10
     /// The built-in frontend, whose version is recorded.
     private static let dockerfileFrontend = "dockerfile.v0"
 
@@ -41,7 +50,11 @@ package struct ProvenancePredicate: Sendable {
         _ facts: ProvenanceCapture, of definition: Pb_Definition, in run: BuildInvocation, as options: ProvenanceOptions
     ) throws(ProvenanceError) {
         guard facts.hasCompleteMaterials || !options.requiresCompleteMaterials else {
-            throw .incomplete(facts.sources.directories.sorted() + (facts.hasUnknownSources ? ["others"] : []))
+            let requests = (facts.proxyGaps ?? []).prefix(Self.gapsShownMax).map {
+                "\($0.uri ?? $0.name ?? "") (\($0.reason))"
+            }
+            throw .incomplete(
+                facts.sources.directories.sorted() + requests + (facts.hasUnknownSources ? ["others"] : []))
         }
         self.facts = facts
         self.run = run
@@ -50,6 +63,11 @@ package struct ProvenancePredicate: Sendable {
         isRequestComplete = parameters.request.frontend != nil
         parameters.request.compatibilityVersion = run.compatibilityVersion
         details.vcs = parameters.removeVCSLabels().nonEmpty
+        if var gaps = facts.proxyGaps {
+            // Commands can contain build arguments, which `mode=min` omits.
+            if options.mode == .min { for index in gaps.indices { gaps[index].name = nil } }
+            details.network = Network(proxy: gaps.isEmpty ? nil : ["incomplete": gaps])
+        }
         switch options.mode {
         case .min: if parameters.reduce() { isRequestComplete = false }
         case .max:

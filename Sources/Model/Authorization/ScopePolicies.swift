@@ -4,6 +4,7 @@ package import ClusterModel
 package struct ScopePolicy: Sendable, Hashable {
     /// Whether descendants may read what the scope's steps made with a secret or an SSH agent.
     package var sharesSecretResults = false
+    package var egress = EgressRules()
     /// Conditions on the labels of the nodes that run its programs, each `KEY=VALUE` or `KEY!=VALUE`.
     package var constraints: [String] = []
     /// The entitlements that its builds may ask for; nil leaves that to other tables.
@@ -53,6 +54,11 @@ package struct ScopePolicies: Sendable, Hashable {
     /// Whether the descendants of `scope` may read what its steps made with a secret or an SSH agent.
     package func sharesSecretResults(of scope: CacheScope) -> Bool {
         tables.contains { $0.value.sharesSecretResults && $0.key.matches(scope) }
+    }
+
+    /// Returns the egress lists that a build in this scope must pass.
+    package func egressRules(of scope: CacheScope) -> [EgressRules] {
+        applying(to: scope).map(\.policy.egress).filter { $0 != EgressRules() }
     }
 
     /// Returns the tables that match a scope or one of its ancestors, each with the scope that it matches, root first.

@@ -10,6 +10,8 @@ package struct BuildIdentity: Hashable, Sendable {
     package var scope = CacheScope.root
     /// The verified name of the client; empty if it was not authenticated.
     package var client = ""
+    /// The lists of all scope tables that apply; a destination must pass each of them.
+    package var egress: [EgressRules] = []
     /// The limit that its scope sets for each step and gateway container; nil for none.
     package var stepTimeout: Duration?
 

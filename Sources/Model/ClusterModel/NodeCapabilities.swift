@@ -14,6 +14,8 @@ package struct NodeCapabilities: OptionSet, Hashable, Sendable {
     package static let devices = NodeCapabilities(rawValue: 1 << 1)
     /// The node keeps cache scopes apart, which release 0.1.0 does not.
     package static let scopes = NodeCapabilities(rawValue: 1 << 4)
+    /// The node enforces egress lists, and has the recording proxy.
+    package static let egressControl = NodeCapabilities(rawValue: 1 << 24)
 
     /// The entitlements that a node's policy controls, in the order of their bits.
     package static let restrictedEntitlements: [Entitlement] = [.networkHost, .securityInsecure]

@@ -1,5 +1,6 @@
 internal import GoFormats
 package import LLB
+internal import SwiftProtobuf
 
 /// Evaluates several source policies, all of which must allow a source.
 ///
@@ -45,6 +46,11 @@ package struct SourcePolicyEngine: Sendable {
 
     /// Whether there are no rules.
     package var isEmpty: Bool { policies.allSatisfy(\.isEmpty) }
+
+    /// A text that is equal only for equal rules.
+    package var fingerprint: String {
+        policies.map { $0.map { $0.rule.textFormatString() }.joined(separator: "\n") }.joined(separator: "\0")
+    }
 
     package init(_ policies: [SourcePolicy]) { self.policies = policies.map { $0.rules.map(Rule.init) } }
 

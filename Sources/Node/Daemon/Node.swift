@@ -1,3 +1,4 @@
+internal import Authorization
 internal import CacheMap
 internal import CacheRecords
 internal import Cluster
@@ -75,7 +76,7 @@ package final class Node: Sendable {
             ownPorts: Self.ownPorts(settings, boundPort: peers.boundPort))
         registry = RegistryClient(
             configuration: RegistryConfiguration(hosts: settings.registries, limits: limits), logger: logger)
-        steps = try Self.stepExecutor(settings, root.stores, logger)
+        steps = try Self.stepExecutor(settings, root.stores, limits, logger)
         executing = try ExecutionParts(
             slotCount: settings.worker.slots, spareSlots: settings.worker.spareSlots,
             leaseRenewalInterval: settings.process.leaseRenewalInterval, hasClusterKey: hasClusterKey,
@@ -118,7 +119,7 @@ package final class Node: Sendable {
     }
 
     private static func stepExecutor(
-        _ settings: NodeConfiguration, _ stores: NodeStores, _ logger: Logger
+        _ settings: NodeConfiguration, _ stores: NodeStores, _ limits: HTTPLimits, _ logger: Logger
     ) throws -> ContainerExecutor {
         var configuration = ContainerExecutorConfiguration(root: stores.root)
         configuration.runtimePath = settings.worker.runtimePath
@@ -131,6 +132,10 @@ package final class Node: Sendable {
         }
         configuration.network.notice = { logger.warning("\($0)") }
         configuration.network.dns = settings.dns
+        configuration.network.httpLimits = limits
+        configuration.network.requiresProxy = settings.worker.requiresProxyNetwork
+        configuration.network.makeProxyAuthority = settings.process.makeProxyAuthority
+        configuration.network.egressRules = { [scopes = settings.scopes] in scopes.egressRules(of: $0) }
         configuration.sharesPIDNamespace = settings.worker.sharesPIDNamespace && ContainerExecutor.isRootless
         if settings.worker.sharesPIDNamespace, !ContainerExecutor.isRootless {
             logger.warning("--no-process-sandbox has no effect on a node that runs as root")

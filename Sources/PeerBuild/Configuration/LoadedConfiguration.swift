@@ -75,15 +75,6 @@ struct LoadedConfiguration {
             values.set(\.worker.spareSlots, ["0"], origin: origin)
         }
         if configuration.worker.disablesDevices { configuration.devices.directories = [] }
-        // buildkitd lets steps reach the network only through its recording proxy. A node has no such proxy.
-        if configuration.worker.requiresProxyNetwork, let origin = values[\.worker.requiresProxyNetwork]?.origin {
-            configuration.worker.networkMode = .none
-            configuration.worker.entitlements.remove(.networkHost)
-            values.set(\.worker.networkMode, ["none"], origin: origin)
-            values.warnings.append(
-                "\(origin): PeerBuild has no recording proxy, so steps on this node get no network; "
-                    + "remove the key to give them direct access")
-        }
     }
 
     private mutating func checkCluster() {

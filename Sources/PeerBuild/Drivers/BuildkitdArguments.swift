@@ -24,7 +24,7 @@ struct BuildkitdArguments {
         "oci-worker-binary": "runtime", "allow-insecure-entitlement": "allow-insecure-entitlement", "addr": "addr",
     ]
     /// The prefixes of flags that a node cannot honour.
-    private static let unsupportedPrefixes = ["oci-", "containerd-", "proxy-network"]
+    private static let unsupportedPrefixes = ["oci-", "containerd-"]
 
     /// The arguments for `peerbuild node`.
     private(set) var passed: [String] = []
@@ -59,7 +59,9 @@ struct BuildkitdArguments {
 
     /// Returns false if buildkitd has no such switch.
     private mutating func readSwitch(_ name: String, _ text: String?) -> Bool {
-        let known = ["debug", "trace", "oci-worker-gc", "oci-worker-no-process-sandbox", "cdi-disabled"]
+        let known = [
+            "debug", "trace", "oci-worker-gc", "oci-worker-no-process-sandbox", "cdi-disabled", "proxy-network",
+        ]
         guard Self.ignoredSwitches.contains(name) || known.contains(name) else { return false }
         guard let isOn = BuildxSyntax.boolean(text ?? "true") else {
             problems.append("--\(name): \"\(text ?? "")\" must be true or false")
@@ -68,6 +70,7 @@ struct BuildkitdArguments {
         switch name {
         case "oci-worker-gc": values.set(\.disk.collects, ["\(isOn)"], origin: "--\(name)")
         case "oci-worker-no-process-sandbox": values.set(\.worker.sharesPIDNamespace, ["\(isOn)"], origin: "--\(name)")
+        case "proxy-network": values.set(\.worker.requiresProxyNetwork, ["\(isOn)"], origin: "--\(name)")
         case _ where !isOn: break
         case "debug", "trace": values.set(\.log.level, [name], origin: "--\(name)")
         case "cdi-disabled": values.set(\.worker.disablesDevices, ["true"], origin: "--\(name)")

@@ -8,6 +8,7 @@ internal import HTTPServing
 internal import Interfaces
 internal import Logging
 internal import Rootless
+internal import Worker
 
 extension NodeCommand {
     /// The time that calls and connections get to finish during shutdown.
@@ -90,6 +91,7 @@ final class RunningNode: Sendable {
         var configuration = configuration
         let tracing = Tracing.ofNode(configuration.name, logger: logger)
         configuration.process.spans = tracing?.spans
+        configuration.process.makeProxyAuthority = { try ProxyAuthority.generate() }
         let node = try await Node(configuration, logger: logger)
         do {
             let server = try APIServer(

@@ -21,6 +21,8 @@ package struct PlacementConstraints: Hashable, Sendable {
     package var devices: [String] = []
     /// Whether the node has to give steps a network.
     package var needsNetwork = false
+    /// Whether the node has to enforce egress lists, or run the recording proxy.
+    package var needsEgressControl = false
     /// Whether the node has to support cache scopes.
     package var needsScopes = false
     /// The coordinator, if no other node may run the vertex.
@@ -137,6 +139,7 @@ package struct PlacementConstraints: Hashable, Sendable {
         }
         if needsNetwork, node.capabilities.contains(.noStepNetwork) { unmet.append(.network) }
         if needsScopes, !node.capabilities.contains(.scopes) { unmet.append(.scopes) }
+        if needsEgressControl, !node.capabilities.contains(.egressControl) { unmet.append(.egressControl) }
         if node.slots == 0, !allowsZeroSlots { unmet.append(.slot) }
         return unmet
     }
@@ -150,6 +153,7 @@ private enum Requirement: Hashable {
     case device(String)
     case platform(Platform)
     case network
+    case egressControl
     case scopes
     case slot
 
@@ -161,6 +165,7 @@ private enum Requirement: Hashable {
         case .device(let name): "the device \(name)"
         case .platform(let platform): "the platform \(platform)"
         case .network: "a network"
+        case .egressControl: "egress control"
         case .scopes: "support for cache scopes"
         case .slot: "a slot"
         }
@@ -177,6 +182,7 @@ private enum Requirement: Hashable {
             "is \(node.platforms?.first?.description ?? "another platform") without an emulator for "
                 + platform.architecture
         case .network: "gives steps no network"
+        case .egressControl: "has no recording proxy and no egress lists"
         case .scopes: "is too old for cache scopes"
         case .slot: "only coordinates (--slots 0)"
         }
@@ -191,6 +197,7 @@ private enum Requirement: Hashable {
         case .platform: "add a node of that platform, or register QEMU in binfmt_misc with flag F"
         case .network: "see the warnings of `peerbuild status` on those nodes, or build with --network none"
         case .scopes: "upgrade the nodes"
+        case .egressControl: "upgrade the nodes, and install iproute2 and nftables on them"
         case .slot: "add a node with slots, or let steps wait for one with --placement-timeout"
         }
     }

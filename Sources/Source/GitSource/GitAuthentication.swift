@@ -4,6 +4,7 @@ internal import HTTP
 package import Interfaces
 internal import OCI
 internal import Synchronization
+internal import Worker
 
 /// Forwards a client's SSH agent: creates a socket, calls the closure with its path, and removes the socket.
 package typealias SSHAgentForwarder =
@@ -19,14 +20,15 @@ struct GitAuthentication: Sendable {
     let forwardAgent: SSHAgentForwarder
     /// The path of the bundle that replaces the remote, if any.
     let bundlePath: String?
-    let egress: EgressPolicy?
+    let limits: HTTPLimits
+    let lists: EgressLists
 
     /// Runs `body` with an authenticated git; the known hosts file is written to `directory`.
     func use<Value: Sendable>(
         in directory: String, _ body: @escaping @Sendable (GitCLI) async throws -> Value
     ) async throws -> Value {
         var program = GitCLI()
-        program.egress = egress
+        program.egress = limits.egress
         program.settings = [(GitCLI.addressSetting, bundlePath ?? request.remote.url)]
         // Submodules may use SSH even if the repository does not, and must never use this node's keys.
         program.environment += ["GIT_SSH_COMMAND=" + (try sshCommand(in: directory)), "GIT_SSH_VARIANT=ssh"]
@@ -34,8 +36,14 @@ struct GitAuthentication: Sendable {
             program.remoteProtocols = "file"
             return try await body(program)
         }
+        // Names are checked where they are resolved, which also covers redirects and submodules.
+        let filter = lists.isEmpty ? nil : try await GitFilter(lists, limits: limits, directory: directory)
+        defer { filter?.network.stop() }
+        program.filter = filter
         // Behind a proxy, git's connections do not show the destination.
-        if request.remote.isHTTP, let url = HTTPAddress(request.remote.url), let refusal = egress?.refusal(of: url) {
+        if request.remote.isHTTP, let url = HTTPAddress(request.remote.url),
+            let refusal = limits.egress?.refusal(of: url)
+        {
             throw GitError.stopped(action: "fetch remote", remote: request.remote.shownURL, why: refusal)
         }
         if request.remote.isHTTP, let header = try await header() {

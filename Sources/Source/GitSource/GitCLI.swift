@@ -3,9 +3,11 @@ internal import Foundation
 internal import Glibc
 internal import HTTP
 internal import Interfaces
+internal import Isolation
 internal import Processes
 internal import Synchronization
 internal import Tasks
+internal import Worker
 
 /// Runs git so that neither a repository nor the machine's configuration controls its behaviour.
 ///
@@ -39,6 +41,8 @@ struct GitCLI: Sendable {
     var environment: [String] = []
     /// Checks each connection of git and its helpers, which covers all protocols, redirects and submodules.
     var egress: EgressPolicy?
+    /// Replaces the node's network; it applies the egress policy and uses the node's proxy itself.
+    var filter: GitFilter?
     /// Receives git's standard error while it runs.
     var onOutput: @Sendable (ArraySlice<UInt8>) -> Void = { _ in }
 
@@ -108,7 +112,7 @@ struct GitCLI: Sendable {
         let refusal = Mutex<String?>(nil)
         let allows = try connectionCheck(for: work) { text in refusal.withLock { $0 = text } }
         let (end, output, stderr) = try await withTaskCancellationHandler {
-            try await BlockingThread.run { [onOutput] in
+            let run = { @Sendable [onOutput] () throws -> (SupervisedProgram.End, [UInt8], [UInt8]) in
                 var stderr: [UInt8] = []
                 let (end, output) = try SupervisedProgram.run(
                     command, environment: environment, directory: directory, limits: limits, cancellation: cancellation,
@@ -119,13 +123,16 @@ struct GitCLI: Sendable {
                 }
                 return (end, output, stderr)
             }
+            return try await BlockingThread.run { [filter] in try filter?.network.namespace.run(run) ?? run() }
         } onCancel: {
             cancellation.raise()
         }
         switch end {
         case .exited(0): return output
         case .exited:
-            let lines = [work.remote.masked(GitOutputParser.errorOutput(stderr)), refusal.withLock { $0 }]
+            let lines = [
+                work.remote.masked(GitOutputParser.errorOutput(stderr)), refusal.withLock { $0 }, filter?.refusal,
+            ]
             throw GitError.failed(
                 action: work.action, remote: work.remote.shownURL,
                 stderr: lines.compactMap(\.self).joined(separator: "\n"))
@@ -143,7 +150,7 @@ struct GitCLI: Sendable {
     private func connectionCheck(
         for work: Work, report: @escaping @Sendable (String) -> Void
     ) throws(GitError) -> (@Sendable (UnsafeRawPointer?) -> Bool)? {
-        guard let egress else { return nil }
+        guard let egress, filter == nil else { return nil }
         guard ChildProcess.canSuperviseConnections else {
             if egress.allowsMetadata { return nil }
             throw work.stopped(Self.unchecked("install a seccomp listener"))
@@ -193,6 +200,7 @@ struct GitCLI: Sendable {
             let hosts = [direct].compactMap(\.self) + EgressPolicy.metadataAddresses + EgressPolicy.metadataNames
             network["no_proxy"] = hosts.joined(separator: ",")
         }
+        if filter != nil { network = network.filter { !$0.key.lowercased().hasSuffix("_proxy") } }
         variables += network.map { "\($0)=\($1)" }
         let all = Self.settings + settings
         variables.append("GIT_CONFIG_COUNT=\(all.count)")

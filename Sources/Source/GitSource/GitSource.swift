@@ -6,6 +6,7 @@ package import OCI
 package import Snapshots
 internal import Synchronization
 internal import Tasks
+internal import Worker
 
 /// The git source: resolves a ref, fetches its commit once, and checks it out into a layer.
 package final class GitSource: Sendable {
@@ -26,7 +27,7 @@ package final class GitSource: Sendable {
     /// The bare repositories that are cached between builds.
     package let store: RepositoryStore
     private let forwardAgent: SSHAgentForwarder
-    private let egress: EgressPolicy?
+    private let limits: HTTPLimits
     /// Returns the path of a bundle's blob.
     private let blobPath: @Sendable (Digest) -> String
     /// Resolved refs, which stay fixed for the rest of a session.
@@ -44,7 +45,7 @@ package final class GitSource: Sendable {
         blobPath: @escaping @Sendable (Digest) -> String, forwardAgent: @escaping SSHAgentForwarder
     ) throws {
         self.snapshots = snapshots
-        egress = limits.egress
+        self.limits = limits
         self.blobPath = blobPath
         self.forwardAgent = forwardAgent
         store = try RepositoryStore(root: directory)
@@ -240,7 +241,8 @@ package final class GitSource: Sendable {
     private func userInfo(_ request: GitRequest, _ context: OperationContext) -> GitAuthentication {
         GitAuthentication(
             request: request, session: context.session, forwardAgent: forwardAgent,
-            bundlePath: request.bundle.map { blobPath($0.digest) }, egress: egress)
+            bundlePath: request.bundle.map { blobPath($0.digest) }, limits: limits,
+            lists: EgressLists(context.build?.egress ?? []))
     }
 }
 

@@ -17,14 +17,12 @@ final class CurlTransfer {
     private var hasBody = false
     private var lastActivity = ContinuousClock.now
     private var isReportedWaiting = false
-    /// Why the egress policy blocked one of the host's addresses.
-    private var refusal: String?
+    private let check: DestinationCheck
 
     init(_ transfer: HTTPTransfer, limits: HTTPLimits, environment: HTTPEnvironment) throws(HTTPError) {
-        // Behind a proxy this is the only check of the destination.
-        if let egress = limits.egress, let refusal = HTTPAddress(transfer.request.url).flatMap(egress.refusal(of:)) {
-            throw HTTPError(.request, refusal)
-        }
+        guard let url = HTTPAddress(transfer.request.url) else { throw HTTPError(.request, "the URL is malformed") }
+        check = try DestinationCheck(
+            url, policy: limits.egress, lists: transfer.request.egressLists, environment: environment)
         guard let easy = curl_easy_init() else { throw HTTPError(.request, "out of memory for libcurl") }
         self.transfer = transfer
         self.easy = easy
@@ -32,10 +30,12 @@ final class CurlTransfer {
         errorBuffer = .allocate(capacity: Int(CURL_ERROR_SIZE))
         errorBuffer.initialize(repeating: 0, count: Int(CURL_ERROR_SIZE))
         setCallbacks()
-        if limits.egress != nil { checkDestinations() }
+        check.install(on: easy)
+        // An open connection may have been checked against the lists of another build.
+        if !transfer.request.egressLists.isEmpty, !limits.hasUniformLists { set(CURLOPT_FRESH_CONNECT, 1) }
         setRequest(transfer.request)
         setConnection()
-        setProxy(HTTPAddress(transfer.request.url).flatMap(environment.proxies.proxy), environment)
+        setProxy(environment.proxies.proxy(for: url), environment)
         setTrust(transfer.request.trust, environment)
     }
 
@@ -91,7 +91,7 @@ final class CurlTransfer {
     func outcome(of code: CURLcode) -> Result<Void, any Error> {
         guard code != CURLE_OK else { return .success(()) }
         notice(false)
-        if code == CURLE_COULDNT_CONNECT, let refusal { return .failure(HTTPError(.request, refusal)) }
+        if code == CURLE_COULDNT_CONNECT, let refusal = check.refusal { return .failure(HTTPError(.request, refusal)) }
         if code == CURLE_COULDNT_CONNECT, peerbuild_curl_errno(easy) == ECONNREFUSED {
             return .failure(HTTPError(.connect, "connection refused"))
         }
@@ -162,21 +162,6 @@ final class CurlTransfer {
             self.isSent = true
             self.recordActivity()
             return CURL_PREREQFUNC_OK
-        }
-    }
-
-    /// Applies the egress policy to each resolved address, just before libcurl connects to it.
-    private func checkDestinations() {
-        _ = peerbuild_curl_set_pointer(easy, CURLOPT_OPENSOCKETDATA, Unmanaged.passUnretained(self).toOpaque())
-        _ = peerbuild_curl_set_open(easy) { context, _, address in
-            guard let self = CurlTransfer.of(context), let destination = peerbuild_curl_destination(address) else {
-                return CURL_SOCKET_BAD
-            }
-            guard let refusal = self.limits.egress?.refusal(ofSocketAddress: destination) else {
-                return peerbuild_curl_socket(address)
-            }
-            self.refusal = refusal
-            return CURL_SOCKET_BAD
         }
     }
 

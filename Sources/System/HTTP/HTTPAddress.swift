@@ -36,6 +36,15 @@ package struct HTTPAddress: Sendable, Hashable {
     /// `scheme://host[:port]`.
     package var origin: String { scheme + "://" + authority }
 
+    /// The URL without credentials, fragment, default port and final dot of the host; nil unless it is HTTP or HTTPS.
+    package var canonical: String? {
+        guard let usual = ["http": "80", "https": "443"][scheme] else { return nil }
+        let rest = url.utf8.dropFirst(scheme.count + 3).drop { !"/?#".utf8.contains($0) }
+        let path = String(decoding: rest.prefix { $0 != UInt8(ascii: "#") }, as: UTF8.self)
+        let name = host.hasSuffix(".") ? String(host.dropLast()) : host
+        return scheme + "://" + name + (effectivePort == usual ? "" : ":" + effectivePort) + path
+    }
+
     /// The port that is contacted.
     var effectivePort: String { port ?? (scheme == "https" ? "443" : "80") }
 

@@ -2,6 +2,9 @@ internal import Foundation
 
 /// The proxies and certificate authorities that environment variables select for all outgoing HTTP requests.
 package struct HTTPEnvironment: Sendable {
+    /// Returns a new TCP socket of an address family, or -1.
+    package typealias SocketOpener = @Sendable (_ family: Int32) -> Int32
+
     /// The settings of this process, read once.
     package static let process = HTTPEnvironment(ProcessInfo.processInfo.environment)
     private static let (begin, end) = ("-----BEGIN CERTIFICATE-----", "-----END CERTIFICATE-----")
@@ -12,6 +15,8 @@ package struct HTTPEnvironment: Sendable {
     let authorities: [UInt8]
     /// As in Go, each variable replaces one of the system's two copies of its certificates: the bundle or the directory.
     let trustsSystem: Bool
+    /// Opens the sockets of requests that use no proxy, for example in another network namespace.
+    package var openDirectSocket: SocketOpener?
 
     /// Reads the variables and the certificate files that they name; unreadable files are skipped.
     package init(_ environment: [String: String]) {

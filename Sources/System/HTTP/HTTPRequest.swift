@@ -7,6 +7,8 @@ package struct HTTPRequest: Sendable {
     package var headers: [(name: String, value: String)] = []
     package var body: HTTPBody?
     package var trust = HTTPTrust()
+    /// The lists that the host must pass, also after a redirect.
+    package var egressLists = EgressLists()
     /// Whether to accept and decode gzip; other content encodings are passed through.
     package var acceptsGzip = false
     /// Whether `HTTPClient.send` follows redirects, or returns them.
@@ -105,6 +107,8 @@ package struct HTTPLimits: Sendable, Hashable {
     package var connectionsPerHostMax: Int
     /// Restricts the destinations of requests that builds control; nil allows all.
     package var egress: EgressPolicy?
+    /// Whether all requests have the same `egressLists`, so that those with lists may reuse connections too.
+    package var hasUniformLists = false
 
     package init(
         connectTimeout: Duration = .seconds(15), responseTimeout: Duration = .seconds(30),

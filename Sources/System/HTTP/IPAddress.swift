@@ -43,6 +43,14 @@ package struct IPAddress: Sendable, Hashable, CustomStringConvertible {
         return Set(addresses.compactMap { parse(socketAddress: $0)?.address })
     }
 
+    var bitCount: Int { bytes.count * 8 }
+
+    /// Whether the address is of the same family as `network`, and starts with the same bits.
+    func hasPrefix(_ network: IPAddress, bits: Int) -> Bool {
+        bitCount == network.bitCount
+            && (0..<bits).allSatisfy { (bytes[$0 / 8] ^ network.bytes[$0 / 8]) & (0x80 >> UInt8($0 % 8)) == 0 }
+    }
+
     /// Whether the address leads to this machine, whatever its interfaces are.
     var isLoopbackOrUnspecified: Bool {
         if bytes.count == 4 { return bytes[0] == 127 || bytes == [0, 0, 0, 0] }

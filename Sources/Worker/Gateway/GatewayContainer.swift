@@ -1,7 +1,7 @@
 package import ClusterModel
 internal import Files
 package import Interfaces
-internal import LLB
+package import LLB
 internal import Processes
 internal import Sockets
 internal import Synchronization
@@ -247,7 +247,7 @@ extension ContainerExecutor {
     /// The caller must run the container's `serveAgents` concurrently and release it. `released` is called after the
     /// release.
     package func openContainer(
-        _ wanted: ContainerRequest, trees: [LayerChain?], context: OperationContext,
+        _ wanted: ContainerRequest, trees: [LayerChain?], context: OperationContext, proxy: ProxyNetwork = .off,
         released: @escaping @Sendable (GatewayContainer) -> Void = { _ in }
     ) async throws -> GatewayContainer {
         var op = Pb_ExecOp()
@@ -255,6 +255,7 @@ extension ContainerExecutor {
         op.meta.extraHosts = wanted.extraHosts
         op.meta.cwd = "/"
         op.network = wanted.network
+        op.proxyNetwork = proxy
         var inputs: [LayerChain] = []
         for (mount, tree) in zip(wanted.mounts, trees) {
             var mount = mount.mount

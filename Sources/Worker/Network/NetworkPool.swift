@@ -16,6 +16,8 @@ final class NetworkPool: Sendable {
         /// Loopback only; `reason` is set if the step asked for a network and did not get one.
         case none(reason: String?)
         case own(NetworkNamespace, StepRouter)
+        /// The namespace of a `StepEgress`, which the pool does not own.
+        case confined(NetworkNamespace)
     }
 
     /// The maximum number of idle namespaces, as in buildkitd's pool.
@@ -194,7 +196,7 @@ final class NetworkPool: Sendable {
             switch connection {
             case .host: nil
             case .none(let reason): reason
-            case .own: state.withLock(\.firewallProblem)
+            case .own, .confined: state.withLock(\.firewallProblem)
             }
         return reason.map { "this step had no network: \($0)\n" }
     }

@@ -1,3 +1,6 @@
+package import ClusterModel
+package import HTTP
+
 /// The network of steps that use the default mode; the values match buildkitd's `networkMode`.
 package enum StepNetworkMode: String, Sendable, CaseIterable {
     /// An isolated network, or no network if the host cannot provide one.
@@ -17,6 +20,14 @@ package struct StepNetworkSettings: Sendable {
     package var range: IPv4Subnet?
     /// The IP addresses that steps can reach only for DNS.
     package var blockedAddresses: [String] = []
+    /// Whether every step uses the recording proxy, even if its build did not ask for it.
+    package var requiresProxy = false
+    /// Creates the CA of one step's recording proxy.
+    package var makeProxyAuthority: (@Sendable () throws -> ProxyAuthority)?
+    /// Returns this node's egress lists for a scope.
+    package var egressRules: @Sendable (CacheScope) -> [EgressRules] = { _ in [] }
+    /// The timeouts and the egress policy of the connections that the node opens for steps.
+    package var httpLimits = HTTPLimits()
     /// Changes to the `/etc/resolv.conf` of steps.
     package var dns = DNSSettings()
     /// Receives messages for the operator, such as why steps have no network or which host settings were changed.

@@ -106,9 +106,11 @@ package final class ContainerExecutor: Sendable {
                 group.addTask { await agents.serve(context.session) }
                 defer { agents.finish() }
                 do {
-                    return try await BlockingThread.run { [self] in
+                    let (outputs, capture) = try await BlockingThread.run { [self] in
                         try OperationError.ofOperation { try run(request, cancellation, agents) }
                     }
+                    if let capture, op.proxyNetwork != .off { await context.session?.record(capture) }
+                    return outputs
                 } catch let error as OperationError {
                     if let hint = Emulation.failureHint(for: platform) { context.log(2, Array(hint.utf8)) }
                     throw error
@@ -227,7 +229,7 @@ package final class ContainerExecutor: Sendable {
     /// Blocks its thread.
     private func run(
         _ request: Request, _ cancellation: CancellationSignal, _ agents: SSHForwarder
-    ) throws -> [LayerChain?] {
+    ) throws -> (outputs: [LayerChain?], capture: ProxyCapture?) {
         // Look the runtime up for each step: it may be installed or replaced while the node runs.
         let runtime = try ContainerRuntime(configured: configuration.runtimePath)
         let meta = request.op.meta
@@ -240,13 +242,14 @@ package final class ContainerExecutor: Sendable {
             meta.args, log: request.context.log, monitor: monitor, cancellation: cancellation, sockets: mounts.sockets,
             agents: agents)
         try checkLimits(request, run, monitor, code: code)
+        let capture = try container.finishEgress()
         container.beginCleanup()
         guard meta.accepts(exitCode: code) else {
             if let hint = networks.failureHint(specification.network) { request.context.log(2, Array(hint.utf8)) }
             request.context.onFailure?(mounts.commitPartialResults(by: request.op.mounts), nil)
             throw failure(meta.args, code)
         }
-        return try mounts.commit()
+        return (try mounts.commit(), capture)
     }
 
     /// Reports the memory that a step used, after its container has exited.

@@ -24,6 +24,7 @@ final class StepContainer {
     /// Whether `cgroup` was created as the parent of the runtime's cgroup.
     private var isNested = false
     private var network: NetworkPool.Lease?
+    private var egress: StepEgress?
     private var cleanup: BlockingThread.Pending<Void>?
 
     init(_ request: ContainerExecutor.Request, executor: ContainerExecutor) throws {
@@ -72,6 +73,7 @@ final class StepContainer {
     ) throws -> (run: ContainerRun, specification: OCIRuntimeSpec) {
         let (configuration, meta) = (executor.configuration, request.op.meta)
         // Release the network of an earlier start that failed.
+        _ = try finishEgress()
         network?.end()
         beginCgroup(runtime)
         let lease = executor.networks.acquire(request.op.network, isPrivileged: isInsecure)
@@ -87,6 +89,12 @@ final class StepContainer {
             sharesPIDNamespace: configuration.sharesPIDNamespace, hasTerminal: hasTerminal)
         try request.devices.apply(to: &specification)
         specification.network = try lease.connection()
+        egress = try StepEgress(request, upstream: specification.network, executor: executor)
+        if let egress {
+            specification.network = .confined(egress.namespace)
+            specification.mounts += try egress.addTrust(to: root, bundle: bundle)
+            specification.process.environment = egress.variables(specification.process.environment)
+        }
         let placement = self.placement?.wait()
         try executor.prepareRootless(specification, runtime, cgroup)
         var resolver = ResolvConf.ofHost.overridden(by: configuration.network.dns)
@@ -94,7 +102,8 @@ final class StepContainer {
         if case .own(_, let router) = specification.network {
             resolver = ResolvConf(try resolver.replacingLocalServers(router.nameServer))
         }
-        try RunDirectory.write(Array(resolver.text.utf8), to: "\(bundle)/resolv.conf", mode: 0o644)
+        try RunDirectory.write(
+            Array((egress?.resolvConf ?? resolver.text).utf8), to: "\(bundle)/resolv.conf", mode: 0o644)
         try RunDirectory.write(specification.encoded, to: "\(bundle)/config.json")
         let run = ContainerRun(
             runtime: runtime, sealedRuntime: executor.sealed.copy(of: runtime),
@@ -131,7 +140,9 @@ final class StepContainer {
             try owner.tree.makeDirectories(owner.path, mode: 0o755, owner: (user.uid, user.gid))
         }
         let environment = StepEnvironment.variables(meta, secrets: secrets, user: user)
-        return OCIRuntimeSpec.Process(arguments: meta.args, environment: environment, directory: directory, user: user)
+        return OCIRuntimeSpec.Process(
+            arguments: meta.args, environment: egress?.variables(environment) ?? environment, directory: directory,
+            user: user)
     }
 
     /// Sets the CPU weight and the limits of the cgroups before the container starts, and returns what to monitor.
@@ -154,6 +165,9 @@ final class StepContainer {
             scopeTimeout: request.context.build?.stepTimeout, reportCPUTime: request.context.reportCPUTime)
     }
 
+    /// Stops the recording proxy or the egress filter after the container has exited, and returns the proxy's capture.
+    func finishEgress() throws -> ProxyCapture? { try egress.take()?.finish() }
+
     /// Starts to release the cgroup, bundle and network on a separate thread, so that a commit can run in parallel.
     func beginCleanup() {
         executor.limiter.remove(cgroup)
@@ -166,6 +180,7 @@ final class StepContainer {
 
     /// Releases the mounts and everything else, and waits for the cleanup.
     func release() {
+        _ = try? finishEgress()
         mounts.release()
         if cleanup == nil { beginCleanup() }
         cleanup?.wait()

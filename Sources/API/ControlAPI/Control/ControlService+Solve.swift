@@ -29,8 +29,6 @@ extension ControlService {
             hasExporters: !Self.exporters(request).isEmpty || request.enableSessionExporter)
         try builds.register(build)
         do {
-            // Checked after registration, so that the status stream ends immediately.
-            try Self.refuseUnknown(request)
             let response = try await cancelledByClient(context, shutdown, onCancel: { await Self.abandon(build) }) {
                 try await build.unlessCancelled { try await solve(request, of: client, context.client, as: build) }
             }
@@ -73,6 +71,7 @@ extension ControlService {
         wanted.cacheExports = request.cache.exports.map { CacheOption(type: $0.type, attributes: $0.attrs) }
         wanted.client = client
         wanted.isInternal = request.internal
+        wanted.usesProxyNetwork = request.proxyNetwork
         wanted.compatibility = try CompatibilityVersion(requested: request.compatibilityVersion)
         let handle = try await backend.beginBuild(wanted)
         build.begin(handle)
@@ -130,15 +129,6 @@ extension ControlService {
         guard !request.exporterDeprecated.isEmpty else { return [] }
         let type = ExporterType(request.exporterDeprecated)
         return [ExporterRequest(type: type, attributes: request.exporterAttrsDeprecated)]
-    }
-
-    /// Rejects options that would change the build if they were ignored.
-    private static func refuseUnknown(_ request: Moby_Buildkit_V1_SolveRequest) throws(RPCError) {
-        guard !request.proxyNetwork else {
-            throw RPCError(
-                code: .unknown,
-                message: "the recording proxy is not supported; build without --proxy-network")
-        }
     }
 }
 

@@ -1,3 +1,4 @@
+internal import ClusterModel
 internal import Foundation
 internal import FoundationEssentials
 internal import GRPCCore
@@ -28,6 +29,7 @@ enum ErrorStatus {
     static let capabilityType = "github.com/moby/buildkit/errdefs.FrontendCap+json"
     /// Marks a build that `peerbuild cancel` ended; other clients ignore it.
     static let cancelType = Peerbuild_V1_CancelRequest.protoMessageName
+    static let materialsType = "github.com/moby/buildkit/errdefs.ProvenanceMaterialsIncomplete+json"
     static let decisionType = "github.com/moby/buildkit/policysession.DecisionResponse+json"
 
     /// Returns the status for a build's error.
@@ -89,6 +91,12 @@ enum ErrorStatus {
         if !error.denyMessages.isEmpty {
             let messages = error.denyMessages.map { JSONValue(["message": $0]) }
             status.details.append(detail(decisionType, ["action": "DENY", "denyMessages": messages]))
+        }
+        if !error.incompleteMaterials.isEmpty {
+            let entries = error.incompleteMaterials.map {
+                JSONValue(["op": $0.op ?? "", "method": $0.method ?? "", "uri": $0.uri ?? "", "reason": $0.reason])
+            }
+            status.details.append(detail(materialsType, ["incomplete": entries]))
         }
         // Clients nest them: the first one here is the innermost, which they show first.
         for source in error.sources.reversed() { status.details.append(sourceDetail(source)) }

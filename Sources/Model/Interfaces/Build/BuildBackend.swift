@@ -128,6 +128,8 @@ package struct BuildRequest: Sendable {
     package var cacheExports: [CacheOption] = []
     /// Whether it is a client's probe, which the history does not record.
     package var isInternal = false
+    /// Whether steps reach the network only through the recording proxy.
+    package var usesProxyNetwork = false
     package var compatibility = CompatibilityVersion.current
     /// The client's support for failover.
     package var client = ClientTraits()

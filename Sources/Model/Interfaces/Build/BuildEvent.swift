@@ -1,3 +1,4 @@
+package import ClusterModel
 package import LLB
 package import OCI
 
@@ -122,6 +123,8 @@ package struct BuildError: Error, Sendable, CustomStringConvertible {
     package var missing: MissingFeature?
     /// The messages with which the client's policy denied a source.
     package var denyMessages: [String] = []
+    /// The requests to the recording proxy that made the provenance incomplete.
+    package var incompleteMaterials: [ProxyCapture.Incomplete] = []
 
     package enum MissingFeature: Sendable, Hashable {
         case subrequest(String)

@@ -1,3 +1,5 @@
+package import ClusterModel
+
 /// The client services that a step may use, on whichever node it runs.
 ///
 /// On the coordinator this is the client's session; on other nodes it is a proxy over the peer link. Responses are
@@ -13,11 +15,17 @@ package protocol StepSession: AnyObject, Sendable {
     func connectSSHAgent(_ id: String) async throws -> any ByteDuplex
     /// Whether the client exposes an SSH agent of that name.
     func hasSSHAgent(_ id: String) async throws -> Bool
+    /// Asks the build's source policies about a request to the recording proxy; nil if this session does not know them.
+    func judgeProxyRequest(_ url: String) async throws -> ProxyDecision?
+    /// Reports what the step fetched through that proxy; if the report is lost, the provenance says so.
+    func record(_ capture: ProxyCapture) async
 }
 
 extension StepSession {
     /// Provides no tokens.
     package func registryToken(for request: RegistryTokenRequest) async throws -> RegistryToken? { nil }
+    package func judgeProxyRequest(_ url: String) async throws -> ProxyDecision? { nil }
+    package func record(_ capture: ProxyCapture) async {}
 }
 
 /// Credentials for a registry.

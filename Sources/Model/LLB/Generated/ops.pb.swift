@@ -397,6 +397,12 @@ package nonisolated struct Pb_ExecOp: @unchecked Sendable {
     set {_uniqueStorage()._cdiDevices = newValue}
   }
 
+  /// PeerBuild's own field; see ProxyNetwork.swift.
+  package var peerbuildProxy: String {
+    get {_storage._peerbuildProxy}
+    set {_uniqueStorage()._peerbuildProxy = newValue}
+  }
+
   package var unknownFields = SwiftProtobuf.UnknownStorage()
 
   package init() {}
@@ -1706,7 +1712,7 @@ nonisolated extension Pb_Input: SwiftProtobuf.Message, SwiftProtobuf._MessageImp
 
 nonisolated extension Pb_ExecOp: SwiftProtobuf.Message, SwiftProtobuf._MessageImplementationBase, SwiftProtobuf._ProtoNameProviding {
   package static let protoMessageName: String = _protobuf_package + ".ExecOp"
-  package static let _protobuf_nameMap = SwiftProtobuf._NameMap(bytecode: "\0\u{1}meta\0\u{1}mounts\0\u{1}network\0\u{1}security\0\u{1}secretenv\0\u{1}cdiDevices\0")
+  package static let _protobuf_nameMap = SwiftProtobuf._NameMap(bytecode: "\0\u{1}meta\0\u{1}mounts\0\u{1}network\0\u{1}security\0\u{1}secretenv\0\u{1}cdiDevices\0\u{4}{s\u{7}peerbuild_proxy\0")
 
   fileprivate class _StorageClass {
     var _meta: Pb_Meta? = nil
@@ -1715,6 +1721,7 @@ nonisolated extension Pb_ExecOp: SwiftProtobuf.Message, SwiftProtobuf._MessageIm
     var _security: Pb_SecurityMode = .sandbox
     var _secretenv: [Pb_SecretEnv] = []
     var _cdiDevices: [Pb_CDIDevice] = []
+    var _peerbuildProxy: String = String()
 
       // This property is used as the initial default value for new instances of the type.
       // The type itself is protecting the reference to its storage via CoW semantics.
@@ -1731,6 +1738,7 @@ nonisolated extension Pb_ExecOp: SwiftProtobuf.Message, SwiftProtobuf._MessageIm
       _security = source._security
       _secretenv = source._secretenv
       _cdiDevices = source._cdiDevices
+      _peerbuildProxy = source._peerbuildProxy
     }
   }
 
@@ -1755,6 +1763,7 @@ nonisolated extension Pb_ExecOp: SwiftProtobuf.Message, SwiftProtobuf._MessageIm
         case 4: try { try decoder.decodeSingularEnumField(value: &_storage._security) }()
         case 5: try { try decoder.decodeRepeatedMessageField(value: &_storage._secretenv) }()
         case 6: try { try decoder.decodeRepeatedMessageField(value: &_storage._cdiDevices) }()
+        case 32001: try { try decoder.decodeSingularStringField(value: &_storage._peerbuildProxy) }()
         default: break
         }
       }
@@ -1785,6 +1794,9 @@ nonisolated extension Pb_ExecOp: SwiftProtobuf.Message, SwiftProtobuf._MessageIm
       if !_storage._cdiDevices.isEmpty {
         try visitor.visitRepeatedMessageField(value: _storage._cdiDevices, fieldNumber: 6)
       }
+      if !_storage._peerbuildProxy.isEmpty {
+        try visitor.visitSingularStringField(value: _storage._peerbuildProxy, fieldNumber: 32001)
+      }
     }
     try unknownFields.traverse(visitor: &visitor)
   }
@@ -1800,6 +1812,7 @@ nonisolated extension Pb_ExecOp: SwiftProtobuf.Message, SwiftProtobuf._MessageIm
         if _storage._security != rhs_storage._security {return false}
         if _storage._secretenv != rhs_storage._secretenv {return false}
         if _storage._cdiDevices != rhs_storage._cdiDevices {return false}
+        if _storage._peerbuildProxy != rhs_storage._peerbuildProxy {return false}
         return true
       }
       if !storagesAreEqual {return false}

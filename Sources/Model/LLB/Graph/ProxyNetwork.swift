@@ -11,7 +11,9 @@ package enum ProxyNetwork: Hashable, Sendable {
 
 extension Pb_ExecOp {
     package var proxyNetwork: ProxyNetwork {
-        get { peerbuildProxy.isEmpty ? .off : peerbuildProxy == "recorded" ? .recorded : .judged(rules: peerbuildProxy) }
+        get {
+            peerbuildProxy.isEmpty ? .off : peerbuildProxy == "recorded" ? .recorded : .judged(rules: peerbuildProxy)
+        }
         set {
             switch newValue {
             case .off: peerbuildProxy = ""

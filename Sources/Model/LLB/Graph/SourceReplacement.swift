@@ -8,14 +8,26 @@ extension Pb_Definition {
     /// `sources` is keyed by the digests of the ops to replace. Dependent ops get new digests too, and keep their
     /// metadata and source locations.
     package func replacing(_ sources: [Digest: Pb_SourceOp]) throws(DefinitionError) -> Pb_Definition {
-        guard !sources.isEmpty else { return self }
+        try sources.isEmpty ? self : rewriting { digest, op in sources[digest].map { op.source = $0 } != nil }
+    }
+
+    /// Returns the definition in which all steps that have a network use the proxy in this way.
+    package func setting(_ proxy: ProxyNetwork) throws(DefinitionError) -> Pb_Definition {
+        try rewriting { _, op in
+            guard case .exec(let exec) = op.op else { return false }
+            op.exec.proxyNetwork = exec.network == .none ? .off : proxy
+            return op.exec != exec
+        }
+    }
+
+    /// `change` returns whether it has changed the op.
+    private func rewriting(_ change: (Digest, inout Pb_Op) -> Bool) throws(DefinitionError) -> Pb_Definition {
         var result = self
         var renamed: [String: String] = [:]
         for (index, bytes) in def.enumerated() {
             let digest = Digest.of([UInt8](bytes))
             var op = try DefinitionBuilder.decode([UInt8](bytes))
-            var isChanged = sources[digest] != nil
-            if let source = sources[digest] { op.source = source }
+            var isChanged = change(digest, &op)
             for input in op.inputs.indices {
                 guard let name = renamed[op.inputs[input].digest] else { continue }
                 op.inputs[input].digest = name

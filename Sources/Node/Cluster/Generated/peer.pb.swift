@@ -674,6 +674,8 @@ package nonisolated struct Peerbuild_Peer_V1_Constraints: Sendable {
 
   package var nativeOnly: Bool = false
 
+  package var needsEgressControl: Bool = false
+
   package var entitlements: [String] = []
 
   package var labels: [Peerbuild_Peer_V1_Constraints.Label] = []
@@ -727,6 +729,25 @@ package nonisolated struct Peerbuild_Peer_V1_BuildIdentity: Sendable {
   package var scope: String = String()
 
   package var client: String = String()
+
+  package var egress: [Peerbuild_Peer_V1_EgressRules] = []
+
+  package var unknownFields = SwiftProtobuf.UnknownStorage()
+
+  package init() {}
+}
+
+package nonisolated struct Peerbuild_Peer_V1_EgressRules: Sendable {
+  // SwiftProtobuf.Message conformance is added in an extension below. See the
+  // `Message` and `Message+*Additions` files in the SwiftProtobuf library for
+  // methods supported on all messages.
+
+  /// Without it, everything that is not denied is allowed.
+  package var hasAllowList_p: Bool = false
+
+  package var allow: [String] = []
+
+  package var deny: [String] = []
 
   package var unknownFields = SwiftProtobuf.UnknownStorage()
 
@@ -1186,6 +1207,23 @@ package nonisolated struct Peerbuild_Peer_V1_SessionRequest: Sendable {
     set {kind = .registryToken(newValue)}
   }
 
+  /// The URL of a request to the recording proxy.
+  package var proxyRequest: String {
+    get {
+      if case .proxyRequest(let v)? = kind {return v}
+      return String()
+    }
+    set {kind = .proxyRequest(newValue)}
+  }
+
+  package var proxyCapture: Peerbuild_Peer_V1_ProxyCapture {
+    get {
+      if case .proxyCapture(let v)? = kind {return v}
+      return Peerbuild_Peer_V1_ProxyCapture()
+    }
+    set {kind = .proxyCapture(newValue)}
+  }
+
   /// Metadata that the exporter sends with its output.
   package var metadata: Dictionary<String,String> = [:]
 
@@ -1202,6 +1240,9 @@ package nonisolated struct Peerbuild_Peer_V1_SessionRequest: Sendable {
     case fileOutput(UInt32)
     case directoryOutput(UInt32)
     case registryToken(Peerbuild_Peer_V1_RegistryTokenRequest)
+    /// The URL of a request to the recording proxy.
+    case proxyRequest(String)
+    case proxyCapture(Peerbuild_Peer_V1_ProxyCapture)
 
   }
 
@@ -1229,7 +1270,44 @@ package nonisolated struct Peerbuild_Peer_V1_SessionReply: Sendable {
 
   package var tokenLifetimeSeconds: Int64 = 0
 
+  /// The URL that the recording proxy may fetch, or else the reason why it may not.
+  package var allowedURL: String = String()
+
+  package var denial: String = String()
+
   package var unknownFields = SwiftProtobuf.UnknownStorage()
+
+  package init() {}
+}
+
+/// What a step fetched through the recording proxy.
+package nonisolated struct Peerbuild_Peer_V1_ProxyCapture: Sendable {
+  // SwiftProtobuf.Message conformance is added in an extension below. See the
+  // `Message` and `Message+*Additions` files in the SwiftProtobuf library for
+  // methods supported on all messages.
+
+  /// Digests by URL.
+  package var materials: Dictionary<String,String> = [:]
+
+  package var incomplete: [Peerbuild_Peer_V1_ProxyCapture.Incomplete] = []
+
+  package var unknownFields = SwiftProtobuf.UnknownStorage()
+
+  package nonisolated struct Incomplete: Sendable {
+    // SwiftProtobuf.Message conformance is added in an extension below. See the
+    // `Message` and `Message+*Additions` files in the SwiftProtobuf library for
+    // methods supported on all messages.
+
+    package var method: String = String()
+
+    package var url: String = String()
+
+    package var reason: String = String()
+
+    package var unknownFields = SwiftProtobuf.UnknownStorage()
+
+    package init() {}
+  }
 
   package init() {}
 }
@@ -3736,7 +3814,7 @@ nonisolated extension Peerbuild_Peer_V1_Input: SwiftProtobuf.Message, SwiftProto
 
 nonisolated extension Peerbuild_Peer_V1_Constraints: SwiftProtobuf.Message, SwiftProtobuf._MessageImplementationBase, SwiftProtobuf._ProtoNameProviding {
   package static let protoMessageName: String = _protobuf_package + ".Constraints"
-  package static let _protobuf_nameMap = SwiftProtobuf._NameMap(bytecode: "\0\u{1}platform\0\u{3}native_only\0\u{1}entitlements\0\u{1}labels\0\u{1}devices\0\u{3}needs_network\0\u{4}\u{e}needs_scopes\0")
+  package static let _protobuf_nameMap = SwiftProtobuf._NameMap(bytecode: "\0\u{1}platform\0\u{3}native_only\0\u{1}entitlements\0\u{1}labels\0\u{1}devices\0\u{3}needs_network\0\u{4}\u{e}needs_scopes\0\u{4}\u{14}needs_egress_control\0")
 
   package mutating func decodeMessage<D: SwiftProtobuf.Decoder>(decoder: inout D) throws {
     while let fieldNumber = try decoder.nextFieldNumber() {
@@ -3751,6 +3829,7 @@ nonisolated extension Peerbuild_Peer_V1_Constraints: SwiftProtobuf.Message, Swif
       case 5: try { try decoder.decodeRepeatedStringField(value: &self.devices) }()
       case 6: try { try decoder.decodeSingularBoolField(value: &self.needsNetwork) }()
       case 20: try { try decoder.decodeSingularBoolField(value: &self.needsScopes) }()
+      case 40: try { try decoder.decodeSingularBoolField(value: &self.needsEgressControl) }()
       default: break
       }
     }
@@ -3778,12 +3857,16 @@ nonisolated extension Peerbuild_Peer_V1_Constraints: SwiftProtobuf.Message, Swif
     if self.needsScopes != false {
       try visitor.visitSingularBoolField(value: self.needsScopes, fieldNumber: 20)
     }
+    if self.needsEgressControl != false {
+      try visitor.visitSingularBoolField(value: self.needsEgressControl, fieldNumber: 40)
+    }
     try unknownFields.traverse(visitor: &visitor)
   }
 
   package static func ==(lhs: Peerbuild_Peer_V1_Constraints, rhs: Peerbuild_Peer_V1_Constraints) -> Bool {
     if lhs.platform != rhs.platform {return false}
     if lhs.nativeOnly != rhs.nativeOnly {return false}
+    if lhs.needsEgressControl != rhs.needsEgressControl {return false}
     if lhs.entitlements != rhs.entitlements {return false}
     if lhs.labels != rhs.labels {return false}
     if lhs.devices != rhs.devices {return false}
@@ -3836,7 +3919,7 @@ nonisolated extension Peerbuild_Peer_V1_Constraints.Label: SwiftProtobuf.Message
 
 nonisolated extension Peerbuild_Peer_V1_BuildIdentity: SwiftProtobuf.Message, SwiftProtobuf._MessageImplementationBase, SwiftProtobuf._ProtoNameProviding {
   package static let protoMessageName: String = _protobuf_package + ".BuildIdentity"
-  package static let _protobuf_nameMap = SwiftProtobuf._NameMap(bytecode: "\0\u{1}id\0\u{1}priority\0\u{1}entitlements\0\u{1}scope\0\u{1}client\0\u{4}\u{19}step_timeout_seconds\0")
+  package static let _protobuf_nameMap = SwiftProtobuf._NameMap(bytecode: "\0\u{1}id\0\u{1}priority\0\u{1}entitlements\0\u{1}scope\0\u{1}client\0\u{4}\u{19}step_timeout_seconds\0\u{2}\u{a}egress\0")
 
   package mutating func decodeMessage<D: SwiftProtobuf.Decoder>(decoder: inout D) throws {
     while let fieldNumber = try decoder.nextFieldNumber() {
@@ -3850,6 +3933,7 @@ nonisolated extension Peerbuild_Peer_V1_BuildIdentity: SwiftProtobuf.Message, Sw
       case 4: try { try decoder.decodeSingularStringField(value: &self.scope) }()
       case 5: try { try decoder.decodeSingularStringField(value: &self.client) }()
       case 30: try { try decoder.decodeSingularUInt32Field(value: &self.stepTimeoutSeconds) }()
+      case 40: try { try decoder.decodeRepeatedMessageField(value: &self.egress) }()
       default: break
       }
     }
@@ -3874,6 +3958,9 @@ nonisolated extension Peerbuild_Peer_V1_BuildIdentity: SwiftProtobuf.Message, Sw
     if self.stepTimeoutSeconds != 0 {
       try visitor.visitSingularUInt32Field(value: self.stepTimeoutSeconds, fieldNumber: 30)
     }
+    if !self.egress.isEmpty {
+      try visitor.visitRepeatedMessageField(value: self.egress, fieldNumber: 40)
+    }
     try unknownFields.traverse(visitor: &visitor)
   }
 
@@ -3884,6 +3971,47 @@ nonisolated extension Peerbuild_Peer_V1_BuildIdentity: SwiftProtobuf.Message, Sw
     if lhs.stepTimeoutSeconds != rhs.stepTimeoutSeconds {return false}
     if lhs.scope != rhs.scope {return false}
     if lhs.client != rhs.client {return false}
+    if lhs.egress != rhs.egress {return false}
+    if lhs.unknownFields != rhs.unknownFields {return false}
+    return true
+  }
+}
+
+nonisolated extension Peerbuild_Peer_V1_EgressRules: SwiftProtobuf.Message, SwiftProtobuf._MessageImplementationBase, SwiftProtobuf._ProtoNameProviding {
+  package static let protoMessageName: String = _protobuf_package + ".EgressRules"
+  package static let _protobuf_nameMap = SwiftProtobuf._NameMap(bytecode: "\0\u{3}has_allow_list\0\u{1}allow\0\u{1}deny\0")
+
+  package mutating func decodeMessage<D: SwiftProtobuf.Decoder>(decoder: inout D) throws {
+    while let fieldNumber = try decoder.nextFieldNumber() {
+      // The use of inline closures is to circumvent an issue where the compiler
+      // allocates stack space for every case branch when no optimizations are
+      // enabled. https://github.com/apple/swift-protobuf/issues/1034
+      switch fieldNumber {
+      case 1: try { try decoder.decodeSingularBoolField(value: &self.hasAllowList_p) }()
+      case 2: try { try decoder.decodeRepeatedStringField(value: &self.allow) }()
+      case 3: try { try decoder.decodeRepeatedStringField(value: &self.deny) }()
+      default: break
+      }
+    }
+  }
+
+  package func traverse<V: SwiftProtobuf.Visitor>(visitor: inout V) throws {
+    if self.hasAllowList_p != false {
+      try visitor.visitSingularBoolField(value: self.hasAllowList_p, fieldNumber: 1)
+    }
+    if !self.allow.isEmpty {
+      try visitor.visitRepeatedStringField(value: self.allow, fieldNumber: 2)
+    }
+    if !self.deny.isEmpty {
+      try visitor.visitRepeatedStringField(value: self.deny, fieldNumber: 3)
+    }
+    try unknownFields.traverse(visitor: &visitor)
+  }
+
+  package static func ==(lhs: Peerbuild_Peer_V1_EgressRules, rhs: Peerbuild_Peer_V1_EgressRules) -> Bool {
+    if lhs.hasAllowList_p != rhs.hasAllowList_p {return false}
+    if lhs.allow != rhs.allow {return false}
+    if lhs.deny != rhs.deny {return false}
     if lhs.unknownFields != rhs.unknownFields {return false}
     return true
   }
@@ -4519,7 +4647,7 @@ nonisolated extension Peerbuild_Peer_V1_ExecuteEvent.Finished: SwiftProtobuf.Mes
 
 nonisolated extension Peerbuild_Peer_V1_SessionRequest: SwiftProtobuf.Message, SwiftProtobuf._MessageImplementationBase, SwiftProtobuf._ProtoNameProviding {
   package static let protoMessageName: String = _protobuf_package + ".SessionRequest"
-  package static let _protobuf_nameMap = SwiftProtobuf._NameMap(bytecode: "\0\u{1}requester\0\u{1}secret\0\u{3}credentials_host\0\u{3}has_ssh_agent\0\u{3}ssh_agent\0\u{3}file_output\0\u{3}directory_output\0\u{1}metadata\0\u{4}M\u{1}registry_token\0")
+  package static let _protobuf_nameMap = SwiftProtobuf._NameMap(bytecode: "\0\u{1}requester\0\u{1}secret\0\u{3}credentials_host\0\u{3}has_ssh_agent\0\u{3}ssh_agent\0\u{3}file_output\0\u{3}directory_output\0\u{1}metadata\0\u{4} proxy_request\0\u{3}proxy_capture\0\u{4},registry_token\0")
 
   package mutating func decodeMessage<D: SwiftProtobuf.Decoder>(decoder: inout D) throws {
     while let fieldNumber = try decoder.nextFieldNumber() {
@@ -4577,6 +4705,27 @@ nonisolated extension Peerbuild_Peer_V1_SessionRequest: SwiftProtobuf.Message, S
         }
       }()
       case 8: try { try decoder.decodeMapField(fieldType: SwiftProtobuf._ProtobufMap<SwiftProtobuf.ProtobufString,SwiftProtobuf.ProtobufString>.self, value: &self.metadata) }()
+      case 40: try {
+        var v: String?
+        try decoder.decodeSingularStringField(value: &v)
+        if let v = v {
+          if self.kind != nil {try decoder.handleConflictingOneOf()}
+          self.kind = .proxyRequest(v)
+        }
+      }()
+      case 41: try {
+        var v: Peerbuild_Peer_V1_ProxyCapture?
+        var hadOneofValue = false
+        if let current = self.kind {
+          hadOneofValue = true
+          if case .proxyCapture(let m) = current {v = m}
+        }
+        try decoder.decodeSingularMessageField(value: &v)
+        if let v = v {
+          if hadOneofValue {try decoder.handleConflictingOneOf()}
+          self.kind = .proxyCapture(v)
+        }
+      }()
       case 85: try {
         var v: Peerbuild_Peer_V1_RegistryTokenRequest?
         var hadOneofValue = false
@@ -4633,9 +4782,21 @@ nonisolated extension Peerbuild_Peer_V1_SessionRequest: SwiftProtobuf.Message, S
     if !self.metadata.isEmpty {
       try visitor.visitMapField(fieldType: SwiftProtobuf._ProtobufMap<SwiftProtobuf.ProtobufString,SwiftProtobuf.ProtobufString>.self, value: self.metadata, fieldNumber: 8)
     }
-    try { if case .registryToken(let v)? = self.kind {
+    switch self.kind {
+    case .proxyRequest?: try {
+      guard case .proxyRequest(let v)? = self.kind else { preconditionFailure() }
+      try visitor.visitSingularStringField(value: v, fieldNumber: 40)
+    }()
+    case .proxyCapture?: try {
+      guard case .proxyCapture(let v)? = self.kind else { preconditionFailure() }
+      try visitor.visitSingularMessageField(value: v, fieldNumber: 41)
+    }()
+    case .registryToken?: try {
+      guard case .registryToken(let v)? = self.kind else { preconditionFailure() }
       try visitor.visitSingularMessageField(value: v, fieldNumber: 85)
-    } }()
+    }()
+    default: break
+    }
     try unknownFields.traverse(visitor: &visitor)
   }
 
@@ -4650,7 +4811,7 @@ nonisolated extension Peerbuild_Peer_V1_SessionRequest: SwiftProtobuf.Message, S
 
 nonisolated extension Peerbuild_Peer_V1_SessionReply: SwiftProtobuf.Message, SwiftProtobuf._MessageImplementationBase, SwiftProtobuf._ProtoNameProviding {
   package static let protoMessageName: String = _protobuf_package + ".SessionReply"
-  package static let _protobuf_nameMap = SwiftProtobuf._NameMap(bytecode: "\0\u{1}found\0\u{1}secret\0\u{1}username\0\u{1}password\0\u{1}error\0\u{2}P\u{1}token\0\u{3}token_lifetime_seconds\0")
+  package static let _protobuf_nameMap = SwiftProtobuf._NameMap(bytecode: "\0\u{1}found\0\u{1}secret\0\u{1}username\0\u{1}password\0\u{1}error\0\u{4}#allowed_url\0\u{1}denial\0\u{2},token\0\u{3}token_lifetime_seconds\0")
 
   package mutating func decodeMessage<D: SwiftProtobuf.Decoder>(decoder: inout D) throws {
     while let fieldNumber = try decoder.nextFieldNumber() {
@@ -4663,6 +4824,8 @@ nonisolated extension Peerbuild_Peer_V1_SessionReply: SwiftProtobuf.Message, Swi
       case 3: try { try decoder.decodeSingularStringField(value: &self.username) }()
       case 4: try { try decoder.decodeSingularStringField(value: &self.password) }()
       case 5: try { try decoder.decodeSingularStringField(value: &self.error) }()
+      case 40: try { try decoder.decodeSingularStringField(value: &self.allowedURL) }()
+      case 41: try { try decoder.decodeSingularStringField(value: &self.denial) }()
       case 85: try { try decoder.decodeSingularStringField(value: &self.token) }()
       case 86: try { try decoder.decodeSingularInt64Field(value: &self.tokenLifetimeSeconds) }()
       default: break
@@ -4686,6 +4849,12 @@ nonisolated extension Peerbuild_Peer_V1_SessionReply: SwiftProtobuf.Message, Swi
     if !self.error.isEmpty {
       try visitor.visitSingularStringField(value: self.error, fieldNumber: 5)
     }
+    if !self.allowedURL.isEmpty {
+      try visitor.visitSingularStringField(value: self.allowedURL, fieldNumber: 40)
+    }
+    if !self.denial.isEmpty {
+      try visitor.visitSingularStringField(value: self.denial, fieldNumber: 41)
+    }
     if !self.token.isEmpty {
       try visitor.visitSingularStringField(value: self.token, fieldNumber: 85)
     }
@@ -4703,6 +4872,83 @@ nonisolated extension Peerbuild_Peer_V1_SessionReply: SwiftProtobuf.Message, Swi
     if lhs.error != rhs.error {return false}
     if lhs.token != rhs.token {return false}
     if lhs.tokenLifetimeSeconds != rhs.tokenLifetimeSeconds {return false}
+    if lhs.allowedURL != rhs.allowedURL {return false}
+    if lhs.denial != rhs.denial {return false}
+    if lhs.unknownFields != rhs.unknownFields {return false}
+    return true
+  }
+}
+
+nonisolated extension Peerbuild_Peer_V1_ProxyCapture: SwiftProtobuf.Message, SwiftProtobuf._MessageImplementationBase, SwiftProtobuf._ProtoNameProviding {
+  package static let protoMessageName: String = _protobuf_package + ".ProxyCapture"
+  package static let _protobuf_nameMap = SwiftProtobuf._NameMap(bytecode: "\0\u{1}materials\0\u{1}incomplete\0")
+
+  package mutating func decodeMessage<D: SwiftProtobuf.Decoder>(decoder: inout D) throws {
+    while let fieldNumber = try decoder.nextFieldNumber() {
+      // The use of inline closures is to circumvent an issue where the compiler
+      // allocates stack space for every case branch when no optimizations are
+      // enabled. https://github.com/apple/swift-protobuf/issues/1034
+      switch fieldNumber {
+      case 1: try { try decoder.decodeMapField(fieldType: SwiftProtobuf._ProtobufMap<SwiftProtobuf.ProtobufString,SwiftProtobuf.ProtobufString>.self, value: &self.materials) }()
+      case 2: try { try decoder.decodeRepeatedMessageField(value: &self.incomplete) }()
+      default: break
+      }
+    }
+  }
+
+  package func traverse<V: SwiftProtobuf.Visitor>(visitor: inout V) throws {
+    if !self.materials.isEmpty {
+      try visitor.visitMapField(fieldType: SwiftProtobuf._ProtobufMap<SwiftProtobuf.ProtobufString,SwiftProtobuf.ProtobufString>.self, value: self.materials, fieldNumber: 1)
+    }
+    if !self.incomplete.isEmpty {
+      try visitor.visitRepeatedMessageField(value: self.incomplete, fieldNumber: 2)
+    }
+    try unknownFields.traverse(visitor: &visitor)
+  }
+
+  package static func ==(lhs: Peerbuild_Peer_V1_ProxyCapture, rhs: Peerbuild_Peer_V1_ProxyCapture) -> Bool {
+    if lhs.materials != rhs.materials {return false}
+    if lhs.incomplete != rhs.incomplete {return false}
+    if lhs.unknownFields != rhs.unknownFields {return false}
+    return true
+  }
+}
+
+nonisolated extension Peerbuild_Peer_V1_ProxyCapture.Incomplete: SwiftProtobuf.Message, SwiftProtobuf._MessageImplementationBase, SwiftProtobuf._ProtoNameProviding {
+  package static let protoMessageName: String = Peerbuild_Peer_V1_ProxyCapture.protoMessageName + ".Incomplete"
+  package static let _protobuf_nameMap = SwiftProtobuf._NameMap(bytecode: "\0\u{1}method\0\u{1}url\0\u{1}reason\0")
+
+  package mutating func decodeMessage<D: SwiftProtobuf.Decoder>(decoder: inout D) throws {
+    while let fieldNumber = try decoder.nextFieldNumber() {
+      // The use of inline closures is to circumvent an issue where the compiler
+      // allocates stack space for every case branch when no optimizations are
+      // enabled. https://github.com/apple/swift-protobuf/issues/1034
+      switch fieldNumber {
+      case 1: try { try decoder.decodeSingularStringField(value: &self.method) }()
+      case 2: try { try decoder.decodeSingularStringField(value: &self.url) }()
+      case 3: try { try decoder.decodeSingularStringField(value: &self.reason) }()
+      default: break
+      }
+    }
+  }
+
+  package func traverse<V: SwiftProtobuf.Visitor>(visitor: inout V) throws {
+    if !self.method.isEmpty {
+      try visitor.visitSingularStringField(value: self.method, fieldNumber: 1)
+    }
+    if !self.url.isEmpty {
+      try visitor.visitSingularStringField(value: self.url, fieldNumber: 2)
+    }
+    if !self.reason.isEmpty {
+      try visitor.visitSingularStringField(value: self.reason, fieldNumber: 3)
+    }
+    try unknownFields.traverse(visitor: &visitor)
+  }
+
+  package static func ==(lhs: Peerbuild_Peer_V1_ProxyCapture.Incomplete, rhs: Peerbuild_Peer_V1_ProxyCapture.Incomplete) -> Bool {
+    if lhs.method != rhs.method {return false}
+    if lhs.url != rhs.url {return false}
+    if lhs.reason != rhs.reason {return false}
     if lhs.unknownFields != rhs.unknownFields {return false}
     return true
   }

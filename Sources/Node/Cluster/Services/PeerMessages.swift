@@ -271,6 +271,9 @@ package enum PeerMessage {
         message.priority = Int32(identity.priority.rawValue)
         message.entitlements = identity.entitlements.map(\.rawValue).sorted()
         (message.scope, message.client) = (identity.scope.path, identity.client)
+        message.egress = identity.egress.map { rules in
+            .with { ($0.hasAllowList_p, $0.allow, $0.deny) = (rules.allow != nil, rules.allow ?? [], rules.deny) }
+        }
         message.stepTimeoutSeconds = UInt32(clamping: identity.stepTimeout?.components.seconds ?? 0)
         return message
     }
@@ -280,6 +283,7 @@ package enum PeerMessage {
             id: BuildID(message.id), priority: BuildPriority(code: message.priority),
             entitlements: Set(message.entitlements.map { Entitlement($0) }))
         (identity.scope, identity.client) = (try scope(message.scope), message.client)
+        identity.egress = message.egress.map { EgressRules(allow: $0.hasAllowList_p ? $0.allow : nil, deny: $0.deny) }
         if message.stepTimeoutSeconds > 0 { identity.stepTimeout = .seconds(message.stepTimeoutSeconds) }
         return identity
     }
@@ -287,6 +291,25 @@ package enum PeerMessage {
     package static func scope(_ path: String) throws(PeerCallError) -> CacheScope {
         guard let scope = CacheScope(path) else { throw .malformed("an invalid cache scope") }
         return scope
+    }
+
+    package static func capture(_ capture: ProxyCapture) -> Peerbuild_Peer_V1_ProxyCapture {
+        var message = Peerbuild_Peer_V1_ProxyCapture()
+        message.materials = capture.materials.mapValues(\.description)
+        message.incomplete = capture.incomplete.map { entry in
+            .with { ($0.method, $0.url, $0.reason) = (entry.method ?? "", entry.uri ?? "", entry.reason) }
+        }
+        return message
+    }
+
+    package static func capture(_ message: Peerbuild_Peer_V1_ProxyCapture) throws(PeerCallError) -> ProxyCapture {
+        var capture = ProxyCapture()
+        capture.materials = message.materials.compactMapValues { Digest($0) }
+        guard capture.materials.count == message.materials.count else { throw .malformed("an invalid digest") }
+        capture.incomplete = message.incomplete.map {
+            .init(method: $0.method.isEmpty ? nil : $0.method, uri: $0.url.isEmpty ? nil : $0.url, reason: $0.reason)
+        }
+        return capture
     }
 
     package static func requester(_ requester: Requester) -> Peerbuild_Peer_V1_Requester {

@@ -52,7 +52,14 @@ extension Build {
         var context = OperationContext(session: request.session, build: identity)
         context.diskLimit = await node.disk.stepLimit
         context.reportCPUTime = node.usage.cpuCounter(of: identity.scope)
-        let container = try await node.steps.openContainer(wanted, trees: trees, context: context) {
+        if request.usesProxyNetwork {
+            let own: [any StepSession] = [ProxySession(vertex: nil) { [proxy] in [proxy] }]
+            let sessions = (context.session.map { [$0] } ?? []) + own
+            context.session = SharedSession { sessions }
+        }
+        let container = try await node.steps.openContainer(
+            wanted, trees: trees, context: context, proxy: proxyNetwork()
+        ) {
             [containers, jobs = node.jobs] container in
             jobs.start { await slots.release() }
             held.release()

@@ -32,6 +32,7 @@ final class Build: BuildHandle {
     /// The client's gateway containers.
     let containers = OpenContainers()
     let debugSnapshots: DebugSnapshots
+    let proxy = BuildProxy()
 
     let node: Coordinator
     let keys: VertexKeys
@@ -100,6 +101,7 @@ final class Build: BuildHandle {
 
     func load(_ definition: Pb_Definition, policies: [SourcePolicy]) async throws -> BuildReference {
         guard !definition.def.isEmpty else { return .scratch }
+        let definition = request.usesProxyNetwork ? try definition.setting(proxyNetwork()) : definition
         let graph = try await untilStopped { [policy] in try await policy.evaluate(definition, policies) }
         // Checked before any lookup, so that a cached or shared result cannot bypass --allow.
         for vertex in graph.vertices {
@@ -249,6 +251,13 @@ final class Build: BuildHandle {
         let resolved = try await resolveAdmitted(query, shownBy: vertex)
         requests.record(resolved, platform: query.platform ?? .host)
         return resolved
+    }
+
+    /// Returns how the build's steps use the recording proxy, and lets them reach its policies until it ends.
+    func proxyNetwork() -> ProxyNetwork {
+        guard request.usesProxyNetwork else { return .off }
+        proxy.policy.withLock { if !isOver.load(ordering: .acquiring) { $0 = policy } }
+        return policy.proxyNetwork
     }
 
     private var policy: SourcePolicyEvaluator {
@@ -432,6 +441,7 @@ final class Build: BuildHandle {
 
     private func end(failure: String? = nil) async {
         guard !isOver.exchange(true, ordering: .acquiringAndReleasing) else { return }
+        proxy.policy.withLock { $0 = nil }
         await containers.end()
         debugSnapshots.end()
         await closeTimeline(failure: failure)

@@ -13,6 +13,7 @@ internal import Scheduler
 internal import Solver
 internal import Synchronization
 internal import Telemetry
+internal import Worker
 
 /// Tracks the builds that this node coordinates: the running ones, and reports of the last finished ones.
 package final class BuildController: BuildBackend {
@@ -73,6 +74,8 @@ package final class BuildController: BuildBackend {
             let reason = await coordinator.scheduler.explain(constraints, reported: [:]).map { ": " + $0 } ?? ""
             throw BuildError("granting entitlement \(name) is not allowed by build daemon configuration" + reason)
         }
+        request.identity.egress = coordinator.steps.egressRules(of: request.identity)
+        request.usesProxyNetwork = request.usesProxyNetwork || coordinator.steps.requiresProxy
         _ = try ProvenanceWriter.options(of: request)
         _ = try SBOMScan.request(request.attributes)
         var limits = try BuildLimits(options: request.attributes)
@@ -97,7 +100,7 @@ package final class BuildController: BuildBackend {
             SolverShell.Client(
                 identity: request.identity, session: request.session, progress: build.progress,
                 findSession: request.findSession, imports: imports.map { [$0] } ?? [],
-                debugSnapshots: build.debugSnapshots,
+                debugSnapshots: build.debugSnapshots, proxy: build.proxy,
                 antiAffinity: StepAntiAffinity(options: request.attributes), limits: limits, traits: request.client,
                 link: build.link,
                 checkpoints: request.client.hasOtherNodes

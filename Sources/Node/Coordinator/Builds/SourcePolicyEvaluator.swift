@@ -1,3 +1,4 @@
+internal import ClusterModel
 internal import GitSource
 internal import Interfaces
 internal import LLB
@@ -62,6 +63,28 @@ struct SourcePolicyEvaluator: Sendable {
             var failure = error as? BuildError ?? BuildError("\(error)")
             failure.message = "could not resolve image due to policy: " + failure.message
             throw failure
+        }
+    }
+
+    /// How the steps of a build with these policies use the recording proxy.
+    var proxyNetwork: ProxyNetwork {
+        let rules = SourcePolicyEngine(request.sourcePolicies)
+        return isNeeded(rules) ? .judged(rules: Digest.of(Array(rules.fingerprint.utf8)).description) : .recorded
+    }
+
+    /// Judges a request to the recording proxy as an HTTP source; any failure denies it.
+    func judge(proxyRequest url: String) async throws -> ProxyDecision {
+        var source = Pb_SourceOp()
+        source.identifier = url
+        do {
+            let ruled = try await evaluate(
+                SourceQuery(source, platform: nil), SourcePolicyEngine(request.sourcePolicies))
+            guard ruled.attrs.isEmpty else { return .deny(reason: "a source policy can convert only the URL") }
+            return .allow(url: ruled.identifier)
+        } catch {
+            try Task.checkCancellation()
+            let failure = error as? BuildError ?? BuildError("\(error)")
+            return .deny(reason: ([failure.message] + failure.denyMessages).joined(separator: "; "))
         }
     }
 

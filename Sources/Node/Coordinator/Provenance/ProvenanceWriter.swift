@@ -7,6 +7,7 @@ internal import LLB
 internal import OCI
 internal import Provenance
 internal import Solver
+internal import Synchronization
 internal import Tasks
 internal import Telemetry
 
@@ -108,7 +109,12 @@ struct ProvenanceWriter: Sendable {
                 return try ProvenancePredicate(facts, of: reference.definition, in: capture.run, as: options)
                     .json(options.version)
             } catch {
-                throw BuildError("\(error)")
+                var failure = BuildError("\(error)")
+                if options.requiresCompleteMaterials {
+                    failure.incompleteMaterials = Array(
+                        (facts.proxyGaps ?? []).prefix(ProvenancePredicate.gapsShownMax))
+                }
+                throw failure
             }
         }
         var options = options
@@ -177,7 +183,7 @@ struct ProvenanceWriter: Sendable {
                 pins[vertex.digest] = await pin(of: vertex)
             }
             var facts = ProvenanceCapture()
-            facts.add(graph, pins: pins)
+            facts.add(graph, pins: pins, captures: build.proxy.captures.withLock(\.self))
             capture.facts[id] = facts
         }
         return capture

@@ -352,6 +352,7 @@ extension Dispatcher {
             of: operation, granted: work.step.build.entitlements, requiresOptionalDevices: requiresOptionalDevices)
         own.needsScopes = !work.step.build.scope.isRoot
         let scopeLabels = work.scopeLimits.constraints.compactMap { LabelConstraint(flag: $0) }
+        own.needsEgressControl = operation.needsEgressControl(in: work.step.build)
         // Builds that share a vertex share its result, so the constraints of any one of them will do.
         func withBuildLabels(_ base: PlacementConstraints) -> [PlacementConstraints] {
             var seen: Set<[LabelConstraint]> = []

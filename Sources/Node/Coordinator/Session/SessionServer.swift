@@ -83,6 +83,13 @@ package struct SessionServer: Sendable {
             reply.token = token.text
             reply.tokenLifetimeSeconds = token.lifetimeSeconds
         case .hasSshAgent_p(let id): reply.found = try await session.hasSSHAgent(id)
+        case .proxyRequest(let url):
+            switch try await session.judgeProxyRequest(url) {
+            case .allow(let target): (reply.found, reply.allowedURL) = (true, target)
+            case .deny(let reason): (reply.found, reply.denial) = (true, reason)
+            case nil: break
+            }
+        case .proxyCapture(let message): await session.record(try PeerMessage.capture(message))
         case .sshAgent, .fileOutput, .directoryOutput, nil: throw PeerCallError.malformed("an empty session request")
         }
         return reply

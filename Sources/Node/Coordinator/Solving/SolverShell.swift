@@ -179,8 +179,16 @@ package actor SolverShell {
 
     /// The combined session of the builds that share a vertex; nil if there is none.
     func session(of id: VertexID) -> SharedSession? {
-        guard !sessions(of: id).isEmpty else { return nil }
-        return SharedSession { [weak self] in await self?.sessions(of: id) ?? [] }
+        var proxy: [any StepSession] = []
+        if case .exec(let exec)? = solver.vertex(id)?.operation.op, exec.proxyNetwork != .off {
+            proxy = [ProxySession(vertex: id.digest) { [weak self] in await self?.proxies(of: id) ?? [] }]
+        }
+        guard !sessions(of: id).isEmpty || !proxy.isEmpty else { return nil }
+        return SharedSession { [weak self, proxy] in (await self?.sessions(of: id) ?? []) + proxy }
+    }
+
+    private func proxies(of id: VertexID) -> [BuildProxy] {
+        owners(of: id).map(\.1.proxy)
     }
 
     /// In the order in which the builds joined, because a graph from another build's result belongs to that build.
@@ -384,6 +392,7 @@ extension SolverShell {
         var imports: [RemoteCacheImports] = []
         /// The snapshots of failed steps that its client may inspect.
         var debugSnapshots = DebugSnapshots()
+        var proxy = BuildProxy()
         /// The nodes that ran its steps before and are avoided now.
         var antiAffinity = StepAntiAffinity()
         /// Ids of the cache mounts of its steps that ignore the cache: as in BuildKit, they are reset for all its steps.

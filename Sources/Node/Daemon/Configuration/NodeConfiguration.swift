@@ -305,8 +305,8 @@ package struct NodeConfiguration: Sendable {
                 key: "worker.oci.allow-cloud-metadata",
                 help: "Allow steps and sources to reach cloud metadata addresses, such as 169.254.169.254"),
             Setting(
-                \.worker.requiresProxyNetwork, .boolean, .variable("PEERBUILD_PROXY_NETWORK"), key: "proxyNetwork",
-                help: "Deny steps all network access; PeerBuild does not have buildkitd's recording proxy"),
+                \.worker.requiresProxyNetwork, .boolean, .flag("proxy-network"), key: "proxyNetwork",
+                help: "Let steps reach the network only through the recording proxy"),
             Setting(
                 \.mounts.local,
                 .list(
@@ -457,8 +457,17 @@ package struct NodeConfiguration: Sendable {
             help: "Directories of CA and client certificates, in the layout of Docker's certs.d"),
     ]
 
+    private static let hostPatterns = SettingType<[String]>.list(
+        .string("host", "a host name, *.DOMAIN, *, an IP address or a CIDR range") { HostPattern($0) != nil })
+
     /// The keys of a `[scope."PATTERN"]` table.
     package static let scopeSettings: [Setting<ScopePolicy>] = [
+        Setting(
+            \.egress.allow, .optional(hostPatterns), .file, key: "egress-allow",
+            help: "The only hosts that steps, ADD and git sources may reach", default: "all hosts"),
+        Setting(
+            \.egress.deny, hostPatterns, .file, key: "egress-deny",
+            help: "Hosts that steps, ADD and git sources must not reach"),
         Setting(
             \.constraints, .list(.labelConstraint), .file, key: "constraints",
             help: "Run the scope's programs only on nodes whose labels meet all of these conditions"),
@@ -522,6 +531,8 @@ package struct NodeConfiguration: Sendable {
         package var httpHasTLS = false
         /// Checks the certificates of the client API and of registries, for `peerbuild doctor`.
         package var checkCertificates: @Sendable () -> [Finding] = { [] }
+        /// Creates the CA of one step's recording proxy.
+        package var makeProxyAuthority: (@Sendable () throws -> ProxyAuthority)?
         /// Sends files to the clients of other coordinators.
         ///
         /// Nil without a client API.

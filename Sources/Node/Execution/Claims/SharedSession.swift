@@ -1,3 +1,4 @@
+package import ClusterModel
 package import Interfaces
 internal import Solver
 internal import Synchronization
@@ -45,6 +46,14 @@ package final class SharedSession: StepSession {
             agentLost.withLock { $0 = true }
             throw error
         }
+    }
+
+    package func judgeProxyRequest(_ url: String) async throws -> ProxyDecision? {
+        try await first { try await $0.judgeProxyRequest(url) }
+    }
+
+    package func record(_ capture: ProxyCapture) async {
+        for session in await sessions() { await session.record(capture) }
     }
 
     /// Returns the first non-nil response; throws the first error if no client has one.

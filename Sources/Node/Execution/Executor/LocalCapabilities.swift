@@ -32,6 +32,7 @@ package final class LocalCapabilities: Sendable {
     /// Detects the emulators and devices of this machine.
     package static func detect(_ devices: CDIDeviceCache) -> NodeCapabilities {
         NodeCapabilities(emulators: Emulation.architectures).union(devices.devices.isEmpty ? [] : .devices)
+            .union(ContainerExecutor.canControlEgress ? .egressControl : [])
     }
 
     /// The entitlements that this node's operator allows.

@@ -43,6 +43,17 @@ extension PlacementConstraints {
     }
 }
 
+extension Pb_Op {
+    /// Whether only a node with egress control may run the operation for this build.
+    package func needsEgressControl(in build: BuildIdentity) -> Bool {
+        switch op {
+        case .exec(let exec): exec.network != .none && (exec.proxyNetwork != .off || !build.egress.isEmpty)
+        case .source(let source): source.isGit && !build.egress.isEmpty
+        default: false
+        }
+    }
+}
+
 extension Pb_ExecOp {
     /// The entitlements without which the step does not run.
     package var requiredEntitlements: [Entitlement] {
@@ -67,6 +78,7 @@ extension PeerMessage {
         }
         message.devices = constraints.devices
         message.needsNetwork = constraints.needsNetwork
+        message.needsEgressControl = constraints.needsEgressControl
         message.needsScopes = constraints.needsScopes
         return message
     }
@@ -84,6 +96,7 @@ extension PeerMessage {
         }
         constraints.devices = message.devices
         constraints.needsNetwork = message.needsNetwork
+        constraints.needsEgressControl = message.needsEgressControl
         constraints.needsScopes = message.needsScopes
         return constraints
     }

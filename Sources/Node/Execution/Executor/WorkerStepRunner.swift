@@ -155,6 +155,7 @@ package struct WorkerStepRunner: StepRunner {
         var context = OperationContext(
             session: execution.session, build: execution.build, log: observer.log,
             progress: observer.progress)
+        context.build?.egress = steps.egressRules(of: execution.build)
         context.ignoresCache = execution.refreshes
         context.secretUse = execution.secretUse
         context.resetMounts = execution.resetMounts

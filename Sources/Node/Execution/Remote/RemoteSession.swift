@@ -50,6 +50,14 @@ final class RemoteSession: StepSession {
         return StreamDuplex(stream)
     }
 
+    func judgeProxyRequest(_ url: String) async throws -> ProxyDecision? {
+        let reply = try await roundTrip(.proxyRequest(url))
+        guard reply.found else { return nil }
+        return reply.allowedURL.isEmpty ? .deny(reason: reply.denial) : .allow(url: reply.allowedURL)
+    }
+
+    func record(_ capture: ProxyCapture) async { _ = try? await roundTrip(.proxyCapture(PeerMessage.capture(capture))) }
+
     /// Returns a request to the sessions of the requester.
     func request(_ kind: Kind, metadata: [String: String] = [:]) -> Peerbuild_Peer_V1_SessionRequest {
         .with { ($0.requester, $0.kind, $0.metadata) = (PeerMessage.requester(requester), kind, metadata) }

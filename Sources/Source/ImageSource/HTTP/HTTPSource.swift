@@ -139,6 +139,7 @@ package final class HTTPSource: Sendable {
             if try await content.hasIntact(entry.digest) { return entry }
         }
         var request = HTTPRequest(url: url)
+        for rules in context.build?.egress ?? [] { request.egressLists.add(allow: rules.allow, deny: rules.deny) }
         request.acceptsGzip = true
         request.set("User-Agent", Self.userAgent)
         for (name, value) in attributes.headers.sorted(by: { $0.key < $1.key }) { request.set(name, value) }

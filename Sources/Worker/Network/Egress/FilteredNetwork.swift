@@ -117,7 +117,8 @@ package final class FilteredNetwork: Sendable {
             var requests = [pollfd(fd: network.stopped.descriptor, events: Int16(POLLIN), revents: 0)]
             for (side, bytes) in unsent.enumerated() {
                 let number = bytes.map { sockets[$0.isEmpty ? side : 1 - side].number } ?? -1
-                requests.append(pollfd(fd: number, events: Int16(bytes?.isEmpty == true ? POLLIN : POLLOUT), revents: 0))
+                requests.append(
+                    pollfd(fd: number, events: Int16(bytes?.isEmpty == true ? POLLIN : POLLOUT), revents: 0))
             }
             guard poll(&requests, 3, -1) > 0 else { continue }
             guard requests[0].revents == 0 else { return false }

@@ -43,6 +43,7 @@ final class RecordingProxy: Sendable {
         // The step's programs have their own timeouts, and may wait long for a server.
         (limits.responseTimeout, limits.idleTimeout) = (limits.blobTimeout, limits.blobTimeout)
         limits.connectionsPerHostMax = 64
+        limits.hasUniformLists = true
         let forwarder = Forwarder(HTTPClient(limits: limits, environment: environment), lists, judge)
         let network = try ConfinedNetwork(directory: directory)
         let server = try ProxyServer(issue: authority.issue) { forwarder.respond(to: $0) }

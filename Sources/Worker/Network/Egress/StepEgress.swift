@@ -24,13 +24,14 @@ final class StepEgress {
     /// Starts to serve a step; nil if it is unrestricted or has no network.
     init?(_ request: ContainerExecutor.Request, upstream: NetworkPool.Connection, executor: ContainerExecutor) throws {
         let (settings, context, mode) = (executor.configuration.network, request.context, request.op.proxyNetwork)
-        let lists = EgressLists(executor.egressRules(of: context.build))
-        let isProxied = mode != .off || settings.requiresProxy
+        let lists = EgressLists(context.build?.egress ?? [])
+        // A probe of the runtime belongs to no build.
+        let isProxied = mode != .off || (settings.requiresProxy && context.build != nil)
         guard isProxied || !lists.isEmpty else { return nil }
         var environment = HTTPEnvironment.process
         switch upstream {
         case .none: return nil
-        case .host: break
+        case .host, .confined: break
         case .own(let network, _):
             let type = Int32(SOCK_STREAM.rawValue | SOCK_CLOEXEC.rawValue)
             environment.openDirectSocket = { family in (try? network.run { socket(family, type, 0) }) ?? -1 }
@@ -39,7 +40,8 @@ final class StepEgress {
         log = context.log
         guard isProxied else {
             kind = .filter(
-                try FilteredNetwork(lists, limits: settings.httpLimits, environment: environment, directory: directory) {
+                try FilteredNetwork(lists, limits: settings.httpLimits, environment: environment, directory: directory)
+                {
                     context.log(2, Array("peerbuild: \($0)\n".utf8))
                 })
             return
@@ -72,11 +74,9 @@ final class StepEgress {
     func variables(_ own: [String]) -> [String] { certificate == nil ? own : ProxyTrust.variables(replacing: own) }
 
     /// Gives the step the proxy's CA, and returns the mounts for it; `bundle` is the step's OCI bundle.
-    func addTrust(to mounts: StepMounts, bundle: String) throws -> [OCIRuntimeSpec.Mount] {
+    func addTrust(to root: RootedTree, bundle: String) throws -> [OCIRuntimeSpec.Mount] {
         guard let certificate else { return [] }
-        if let root = mounts.root, let upper = mounts.upperDirectories.first {
-            trust = try ProxyTrust(certificate, root: root, upperPath: upper)
-        }
+        trust = try ProxyTrust(certificate, root: root)
         let files = [
             (ProxyTrust.certificatePath, certificate), (ProxyTrust.aptConfigurationPath, ProxyTrust.aptConfiguration),
         ]
@@ -111,8 +111,7 @@ extension ContainerExecutor {
     package var requiresProxy: Bool { configuration.network.requiresProxy }
 
     /// Returns the egress lists that a build has brought along, and those of this node for its scope.
-    package func egressRules(of build: BuildIdentity?) -> [EgressRules] {
-        guard let build else { return [] }
-        return build.egress + configuration.network.egressRules(build.scope).filter { !build.egress.contains($0) }
+    package func egressRules(of build: BuildIdentity) -> [EgressRules] {
+        build.egress + configuration.network.egressRules(build.scope).filter { !build.egress.contains($0) }
     }
 }

@@ -119,7 +119,8 @@ struct OCIRuntimeSpec {
         switch network {
         case .host: break
         case .none: namespaces.append(JSONValue(["type": "network"]))
-        case .own(let network, _): namespaces.append(JSONValue(["type": "network", "path": network.path]))
+        case .own(let network, _), .confined(let network):
+            namespaces.append(JSONValue(["type": "network", "path": network.path]))
         }
         // A rootless node applies limits itself, and the kernel already denies its steps access to devices.
         let cgroup = JSONValue(UserNamespace.current == nil ? ["cgroupsPath": cgroup, "resources": limits] : [:])
