@@ -1,3 +1,5 @@
+internal import Worker
+internal import HTTP
 internal import CacheMap
 internal import ClusterModel
 internal import Gossip
@@ -12,7 +14,7 @@ internal import Wire
 enum FuzzTargets {
     static func targets(seed: UInt64) throws -> [FuzzTarget] {
         let keys = (0..<40).map { CacheKey(Digest.of([UInt8($0)])) }
-        return try links() + members(seed: seed) + cacheMap(keys) + transfers()
+        return try links() + egress() + members(seed: seed) + cacheMap(keys) + transfers()
     }
 
     private static func links() throws -> [FuzzTarget] {
@@ -27,6 +29,20 @@ enum FuzzTargets {
             .crashOnly("handshake proof", corpus: wire.proofs) { try link.proof($0) },
             .crashOnly("link frames", corpus: wire.records) { try link.frames($0) },
             .crashOnly("multicast DNS", corpus: linkMessages) { _ = try DNSMessage(decoding: $0) },
+        ]
+    }
+
+    /// The decoders of what steps send to the node, and of the egress lists that peers send.
+    private static func egress() -> [FuzzTarget] {
+        let query: [UInt8] = [0, 7, 1, 0, 0, 1, 0, 0, 0, 0, 0, 0, 1, 97, 2, 98, 99, 0, 0, 1, 0, 1]
+        return [
+            .crashOnly("DNS query of a step", corpus: [query]) { bytes in
+                var names = NameTable()
+                guard names.response(to: bytes, allows: { _ in true }) != nil else { throw Refused() }
+            },
+            .crashOnly("host pattern", corpus: ["*.a.test", "10.0.0.0/8", "fd00::/8"].map { Array($0.utf8) }) {
+                guard HostPattern(String(decoding: $0, as: UTF8.self)) != nil else { throw Refused() }
+            },
         ]
     }
 

@@ -200,7 +200,11 @@ struct GitCLI: Sendable {
             let hosts = [direct].compactMap(\.self) + EgressPolicy.metadataAddresses + EgressPolicy.metadataNames
             network["no_proxy"] = hosts.joined(separator: ",")
         }
-        if filter != nil { network = network.filter { !$0.key.lowercased().hasSuffix("_proxy") } }
+        if filter != nil {
+            network = network.filter { !$0.key.lowercased().hasSuffix("_proxy") }
+            // Every allowed name resolves there, so only the node may try its search domains.
+            variables += ["LOCALDOMAIN=", "RES_OPTIONS=ndots:0"]
+        }
         variables += network.map { "\($0)=\($1)" }
         let all = Self.settings + settings
         variables.append("GIT_CONFIG_COUNT=\(all.count)")

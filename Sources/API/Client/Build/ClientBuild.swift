@@ -162,6 +162,7 @@ package struct ClientBuild: Sendable {
         message.exporters = request.exporters.map { exporter in
             .with { ($0.type, $0.attrs) = (exporter.type, exporter.attributes) }
         }
+        message.proxyNetwork = request.usesProxyNetwork
         if !request.replacements.isEmpty { message.sourcePolicy.rules = request.replacements }
         message.cache.exports = request.cacheExports.map(Self.entry)
         message.cache.imports = request.cacheImports.map(Self.entry)

@@ -25,6 +25,8 @@ package struct SolveOptions: Sendable {
     package var credentials = DockerConfig()
     /// Source policy rules that replace sources.
     package var replacements: [Moby_Buildkit_V1_Sourcepolicy_Rule] = []
+    /// Whether steps reach the network only through the recording proxy.
+    package var usesProxyNetwork = false
     /// BuildKit's compatibility version for the build, or 0 for the node's default.
     package var compatibilityVersion = 0
     /// Whether the build is left out of the history.

@@ -1,3 +1,4 @@
+internal import Interfaces
 internal import Cluster
 package import ClusterModel
 internal import GoFormats

@@ -36,6 +36,7 @@ struct BuildFlags: ParsableArguments {
     var annotations: [String] = []
     @Option(name: .customLong("platform"), help: "Set the target platforms, such as linux/amd64,linux/arm64")
     var platforms: [String] = []
+    @Flag(help: "Let RUN steps reach the network only through the recording proxy") var proxyNetwork = false
     @Flag(help: "Do not use the cache") var noCache = false
     @Option(help: "Do not use the cache for these stages") var noCacheFilter: [String] = []
     @Flag(help: "Always attempt to pull newer base images") var pull = false

@@ -170,6 +170,7 @@ struct BuildPlan {
             platforms = [standard]
         }
         if !platforms.isEmpty { request.attributes["platform"] = platforms.joined(separator: ",") }
+        request.usesProxyNetwork = options.proxyNetwork
         if options.noCache { request.attributes["no-cache"] = "" }
         if !options.noCacheFilter.isEmpty {
             request.attributes["no-cache"] = options.noCacheFilter.joined(separator: ",")

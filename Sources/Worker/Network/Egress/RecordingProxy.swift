@@ -115,7 +115,11 @@ private final class Forwarder: Sendable {
         upstream.egressLists = lists
         let leavesOrigin = isConverted && HTTPAddress(url)?.host != HTTPAddress(request.url)?.host
         let dropped = Self.dropped.union(leavesOrigin ? ["authorization", "cookie"] : [])
-        upstream.headers = request.headers.filter { !dropped.contains($0.name.lowercased()) }
+        // A lenient server could read a malformed header as a dropped one, or as the start of another request.
+        upstream.headers = request.headers.filter { name, value in
+            !dropped.contains(name.lowercased()) && name.utf8.allSatisfy { (0x21...0x7e).contains($0) }
+                && !value.utf8.contains { $0 == 0x0a || $0 == 0x0d }
+        }
         return try wait { [client, upstream] in try await client.send(upstream) }
     }
 
