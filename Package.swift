@@ -112,7 +112,7 @@ let package = Package(
         target("LLB", in: "Sources/Model", ["OCI", protobuf]),
         target("OCI", in: "Sources/Model", ["COpenSSL", "GoFormats"], settings: core),
         target("PathPatterns", in: "Sources/Model", [], settings: core),
-        target("SourcePolicies", in: "Sources/Model", ["GoFormats", "LLB"]),
+        target("SourcePolicies", in: "Sources/Model", ["GoFormats", "LLB", protobuf]),
 
         // Encrypted connections between nodes.
         target("ClusterKeys", in: "Sources/Transport", ["ClusterModel"], settings: core),
@@ -132,8 +132,9 @@ let package = Package(
         target(
             "Worker",
             [
-                "Archive", "ClusterModel", "CSeccomp", "CYAML", "Files", "GoFormats", "Interfaces", "Isolation", "LLB",
-                "OCI", "PathPatterns", "Processes", "Snapshots", "Sockets", "Tasks", "Transfer",
+                "Archive", "ClusterModel", "CSeccomp", "CYAML", "Files", "GoFormats", "HTTP", "HTTPServing",
+                "Interfaces", "Isolation", "LLB", "OCI", "PathPatterns", "Processes", "Snapshots", "Sockets", "Tasks",
+                "Transfer",
             ]),
 
         // Storage.
@@ -149,7 +150,10 @@ let package = Package(
         target("DockerfileFrontend", in: "Sources/Frontend", ["GoFormats", "LLB", "OCI", "PathPatterns", protobuf]),
         target(
             "GitSource", in: "Sources/Source",
-            ["ClusterModel", "Files", "HTTP", "Interfaces", "OCI", "Processes", "Signatures", "Snapshots", "Tasks"]),
+            [
+                "ClusterModel", "Files", "HTTP", "Interfaces", "Isolation", "OCI", "Processes", "Signatures",
+                "Snapshots", "Tasks", "Worker",
+            ]),
         target(
             "ImageSource", in: "Sources/Source",
             [
@@ -278,8 +282,8 @@ let package = Package(
         tool(
             "Fuzz", in: "Tools",
             [
-                "Archive", "ArchiveFixtures", "CacheMap", "ClusterKeys", "ClusterModel", "Gossip", "OCI", "Snapshots",
-                "Sodium", "Transfer", "Wire",
+                "Archive", "ArchiveFixtures", "CacheMap", "ClusterKeys", "ClusterModel", "Gossip", "HTTP", "OCI",
+                "Snapshots", "Sodium", "Transfer", "Wire", "Worker",
             ]),
         tool(
             "Simulate", in: "Tools",
@@ -321,11 +325,11 @@ let package = Package(
         tests(
             "DaemonTests",
             [
-                "CacheMap", "CacheRecords", "Cluster", "ClusterCache", "ClusterKeys", "ClusterModel", "ContentStore",
-                "Coordinator", "Daemon", "Execution", "Exporters", "Files", "GarbageCollection", "Gossip", "History",
-                "HTTP", "ImageSource", "Interfaces", "LLB", "OCI", "Provenance", "Registry", "RegistryFixtures",
-                "RemoteCache", "Scheduler", "Snapshots", "Sodium", "Solver", "SourcePolicies", "Tasks", "Wire",
-                "Worker", logging, protobuf,
+                "Authorization", "CacheMap", "CacheRecords", "Cluster", "ClusterCache", "ClusterKeys", "ClusterModel",
+                "ContentStore", "Coordinator", "Daemon", "Execution", "Exporters", "Files", "GarbageCollection",
+                "Gossip", "History", "HTTP", "ImageSource", "Interfaces", "LLB", "OCI", "Provenance", "Registry",
+                "RegistryFixtures", "RemoteCache", "Scheduler", "Snapshots", "Sodium", "Solver", "SourcePolicies",
+                "Tasks", "Wire", "Worker", logging, protobuf,
             ]),
         tests("DashboardModelTests", ["ClusterModel", "DashboardModel", "Interfaces", "OCI"]),
         tests("DockerfileFrontendTests", ["DockerfileFrontend", "LLB", "OCI"], exclude: ["Golden"]),
@@ -361,9 +365,10 @@ let package = Package(
         tests(
             "PeerBuildTests",
             [
-                "Authorization", "Client", "ClusterModel", "Daemon", "Execution", "GarbageCollection", "GoFormats",
-                "History", "HTTP", "ImageDiff", "Interfaces", "LLB", "OCI", "PeerBuild", "Protos", "Provenance",
-                "Registry", "SourcePolicies", "Worker", argumentParser, protobuf,
+                "Authorization", "Client", "ClusterModel", "Daemon", "Execution", "Files", "GarbageCollection",
+                "GoFormats", "History", "HTTP", "ImageDiff", "Interfaces", "Isolation", "LLB", "OCI", "PeerBuild",
+                "Processes", "Protos", "Provenance", "Registry", "RegistryFixtures", "SourcePolicies", "Tasks",
+                "Worker", argumentParser, protobuf,
             ]),
         tests(
             "ProvenanceTests", ["ClusterModel", "GoFormats", "LLB", "OCI", "Provenance", "SourcePolicies", protobuf]),

@@ -41,7 +41,9 @@ extension EndToEnd {
                 }
 
                 let output = try workspace.context("")
-                let flags = ["--scope", "open", "--proxy-network", "--provenance", "true", "-o", "type=local,dest=\(output)"]
+                let flags = [
+                    "--scope", "open", "--proxy-network", "--provenance", "true", "-o", "type=local,dest=\(output)",
+                ]
                 let result = try await node.mustBuild(step, base: base, flags)
                 #expect(result.errors.contains("- GET \(url) -> 200"), "\(result.errors)")
                 #expect(try workspace.text(of: output + "/provenance.json").contains("\"\(url)\""))

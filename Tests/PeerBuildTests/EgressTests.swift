@@ -21,7 +21,8 @@ internal import Testing
                 let (_, output) = try SupervisedProgram.run(
                     ["/bin/sh", "-c", script],
                     environment: ProxyTrust.variables(replacing: ["PATH=/usr/bin:/bin", "RES_OPTIONS=ndots:0"]),
-                    directory: "/", limits: .init(timeout: .seconds(60), idleTimeout: .seconds(60), outputBytesMax: 999),
+                    directory: "/",
+                    limits: .init(timeout: .seconds(60), idleTimeout: .seconds(60), outputBytesMax: 999),
                     cancellation: try CancellationSignal(), onErrorOutput: { _ in })
                 return String(decoding: output, as: UTF8.self)
             }

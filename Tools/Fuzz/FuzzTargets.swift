@@ -1,12 +1,12 @@
-internal import Worker
-internal import HTTP
 internal import CacheMap
 internal import ClusterModel
 internal import Gossip
+internal import HTTP
 internal import OCI
 internal import Sodium
 internal import Transfer
 internal import Wire
+internal import Worker
 
 /// The list of all decoders that read untrusted data from a peer, a registry or a disk.
 ///

@@ -270,6 +270,7 @@ package enum PeerMessage {
         message.id = identity.id.rawValue
         message.priority = Int32(identity.priority.rawValue)
         message.entitlements = identity.entitlements.map(\.rawValue).sorted()
+        message.secretSharingScopes = identity.secretSharingScopes.map(\.path).sorted()
         (message.scope, message.client) = (identity.scope.path, identity.client)
         message.egress = identity.egress.map { rules in
             .with { ($0.hasAllowList_p, $0.allow, $0.deny) = (rules.allow != nil, rules.allow ?? [], rules.deny) }
@@ -282,6 +283,7 @@ package enum PeerMessage {
         var identity = BuildIdentity(
             id: BuildID(message.id), priority: BuildPriority(code: message.priority),
             entitlements: Set(message.entitlements.map { Entitlement($0) }))
+        identity.secretSharingScopes = Set(try message.secretSharingScopes.map(scope))
         (identity.scope, identity.client) = (try scope(message.scope), message.client)
         identity.egress = message.egress.map { EgressRules(allow: $0.hasAllowList_p ? $0.allow : nil, deny: $0.deny) }
         if message.stepTimeoutSeconds > 0 { identity.stepTimeout = .seconds(message.stepTimeoutSeconds) }

@@ -1,7 +1,7 @@
-internal import Interfaces
 internal import Cluster
 package import ClusterModel
 internal import GoFormats
+internal import Interfaces
 package import LLB
 internal import OCI
 internal import Scheduler
