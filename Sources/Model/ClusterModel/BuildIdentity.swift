@@ -12,7 +12,6 @@ package struct BuildIdentity: Hashable, Sendable {
     package var client = ""
     /// The lists of all scope tables that apply; a destination must pass each of them.
     package var egress: [EgressRules] = []
-||||||| base
     /// The ancestors of its scope that share cache mounts with secrets, according to the coordinator.
     package var secretSharingScopes: Set<CacheScope> = []
     /// The limit that its scope sets for each step and gateway container; nil for none.
