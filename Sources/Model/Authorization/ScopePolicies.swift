@@ -5,6 +5,8 @@ package struct ScopePolicy: Sendable, Hashable {
     /// Whether descendants may read what the scope's steps made with a secret or an SSH agent.
     package var sharesSecretResults = false
     package var egress = EgressRules()
+    /// Whether the scope's builds may use the node's AWS credentials and registry client certificates.
+    package var usesNodeCredentials = false
     /// Conditions on the labels of the nodes that run its programs, each `KEY=VALUE` or `KEY!=VALUE`.
     package var constraints: [String] = []
     /// The entitlements that its builds may ask for; nil leaves that to other tables.
@@ -49,6 +51,11 @@ package struct ScopePolicies: Sendable, Hashable {
     /// Returns the tables that match exactly this scope, ordered by their patterns.
     package func matching(_ scope: CacheScope) -> [ScopePolicy] {
         tables.filter { $0.key.matches(scope) }.sorted { $0.key.description < $1.key.description }.map(\.value)
+    }
+
+    /// Whether the builds of a scope may use the node's own credentials; descendants do not inherit the permission.
+    package func allowsNodeCredentials(in scope: CacheScope) -> Bool {
+        scope.isRoot || matching(scope).contains(where: \.usesNodeCredentials)
     }
 
     /// Whether the descendants of `scope` may read what its steps made with a secret or an SSH agent.

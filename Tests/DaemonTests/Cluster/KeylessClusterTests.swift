@@ -56,7 +56,8 @@ struct KeylessClusterTests {
         defer { registry.shutdown() }
         let dialer = CredentialsProbingDialer()
         let share = ImageShare(
-            content: try ContentStore(root: root), registry: registry, resolutions: ResolutionCache(), dialer: dialer,
+            content: try ContentStore(root: root), registry: registry, resolutions: ResolutionCache(),
+            proofs: BlobProofs(path: root + "/proofs"), dialer: dialer,
             counters: RuntimeCounters(), reputation: PeerReputation(), hasClusterKey: hasKey, logger: logger)
         let registryCredentials = RegistryCredentials(username: "ann", secret: "word")
         let reference = try Reference(parsing: "registry.test/team/base:1")
@@ -66,8 +67,9 @@ struct KeylessClusterTests {
         let blob = Descriptor(mediaType: "application/x", digest: Digest.of([1]), size: 1)
         await #expect(throws: ClosedRegistry.Closed.self) { try await share.fetchBlob(blob, from: source) }
         #expect(Set(dialer.received) == [hasKey ? "login of ann" : "no login"])
+        let hash = CredentialsHash(registryCredentials, host: "registry.test")
         _ = await share.resolutionFromPeers(
-            of: reference, to: [CredentialsHash(registryCredentials, host: "registry.test")])
+            of: reference, to: .init(credentialHashes: [hash], scope: .root, hasNodeCredentials: true))
         #expect(dialer.received.last == (hasKey ? "1 marks" : "0 marks"))
     }
 }

@@ -23,6 +23,10 @@ struct SourceMetadata: Sendable {
         return copy
     }
 
+    func credentials(of session: (any StepSession)?) -> SessionCredentials {
+        SessionCredentials(session, scope: build?.scope ?? .root)
+    }
+
     func resolve(
         _ source: Pb_SourceOp, platform: Platform, resolveMode: String, needsConfig: Bool,
         session: (any ClientSession)?,
@@ -36,7 +40,7 @@ struct SourceMetadata: Sendable {
             let mode = resolveMode.isEmpty ? source.attrs["image.resolvemode"] : resolveMode
             let image = try await images.resolve(
                 reference, platform: platform, mode: ImageResolveMode(attribute: mode),
-                credentials: SessionCredentials(session), progress: progress)
+                credentials: credentials(of: session), progress: progress)
             var resolved = ResolvedSource(source: source, digest: image.digest, config: image.config)
             resolved.warning = image.warning
             return resolved
@@ -46,7 +50,7 @@ struct SourceMetadata: Sendable {
             }
             let blobs = session.layout(of: source, named: source.identifier)
             try await layouts.verifyAccess(digest, in: blobs)
-            let image = try await layouts.resolve(digest, platform: platform, in: blobs)
+            let image = try await layouts.resolve(digest, platform: platform, in: blobs, scope: build?.scope ?? .root)
             return ResolvedSource(source: source, digest: image.digest, config: image.config)
         case "http", "https":
             let file = try await downloads.preview(
@@ -106,7 +110,7 @@ struct SourceMetadata: Sendable {
             try await layouts.receive(digest, from: session.layout(of: source, named: identifier), progress: progress)
         } else {
             try await images.receive(
-                digest, of: try Reference(parsing: name), credentials: SessionCredentials(session), progress: progress)
+                digest, of: try Reference(parsing: name), credentials: credentials(of: session), progress: progress)
         }
         return digest
     }
@@ -121,7 +125,7 @@ struct SourceMetadata: Sendable {
             let chain = try await images.attestationChain(
                 of: try Reference(parsing: name), platform: query.platform ?? .host,
                 mode: ImageResolveMode(attribute: mode), predicateTypes: types,
-                credentials: SessionCredentials(session))
+                credentials: credentials(of: session))
             // The tag may have moved, and another image's attestations must not be attributed to this one.
             guard chain.root == resolved.digest else {
                 throw BuildError(

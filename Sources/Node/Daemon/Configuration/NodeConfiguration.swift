@@ -469,6 +469,9 @@ package struct NodeConfiguration: Sendable {
             \.egress.deny, hostPatterns, .file, key: "egress-deny",
             help: "Hosts that steps, ADD and git sources must not reach"),
         Setting(
+            \.usesNodeCredentials, .boolean, .file, key: "node-credentials",
+            help: "Let builds use the node's AWS credentials and registry client certificates; not inherited"),
+        Setting(
             \.constraints, .list(.labelConstraint), .file, key: "constraints",
             help: "Run the scope's programs only on nodes whose labels meet all of these conditions"),
         Setting(
