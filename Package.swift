@@ -248,9 +248,9 @@ let package = Package(
         target(
             "ControlAPI", in: "Sources/API",
             [
-                "Authorization", "CacheMiss", "ClusterModel", "DashboardModel", "FileSync", "GarbageCollection",
-                "GoFormats", "GRPCTransport", "Interfaces", "LLB", "OCI", "Protos", "SourcePolicies", "Tasks",
-                "Telemetry", grpcCore, grpcProtobuf, logging, protobuf,
+                "Authorization", "CacheMap", "CacheMiss", "ClusterModel", "DashboardModel", "FileSync",
+                "GarbageCollection", "GoFormats", "GRPCTransport", "Interfaces", "LLB", "OCI", "Protos",
+                "SourcePolicies", "Tasks", "Telemetry", grpcCore, grpcProtobuf, logging, protobuf,
             ]),
         target("FileSync", in: "Sources/API", ["Files", "PathPatterns", "Protos", deque, protobuf]),
         target(

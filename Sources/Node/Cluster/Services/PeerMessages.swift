@@ -275,6 +275,7 @@ package enum PeerMessage {
         message.egress = identity.egress.map { rules in
             .with { ($0.hasAllowList_p, $0.allow, $0.deny) = (rules.allow != nil, rules.allow ?? [], rules.deny) }
         }
+        (message.cacheTtl, message.started) = (identity.expiry?.ttl ?? 0, identity.expiry?.started ?? 0)
         message.stepTimeoutSeconds = UInt32(clamping: identity.stepTimeout?.components.seconds ?? 0)
         return message
     }
@@ -286,6 +287,7 @@ package enum PeerMessage {
         identity.secretSharingScopes = Set(try message.secretSharingScopes.map(scope))
         (identity.scope, identity.client) = (try scope(message.scope), message.client)
         identity.egress = message.egress.map { EgressRules(allow: $0.hasAllowList_p ? $0.allow : nil, deny: $0.deny) }
+        identity.expiry = CacheExpiry(ttl: message.cacheTtl, started: message.started)
         if message.stepTimeoutSeconds > 0 { identity.stepTimeout = .seconds(message.stepTimeoutSeconds) }
         return identity
     }

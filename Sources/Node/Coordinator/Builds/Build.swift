@@ -1,4 +1,5 @@
 internal import Authorization
+internal import CacheMap
 internal import Cluster
 internal import ClusterCache
 internal import ClusterModel
@@ -458,6 +459,9 @@ final class Build: BuildHandle {
         progress.log.end()
         await onEnd(self)
     }
+
+    /// Must be read before `recordInputs`, which releases the recording.
+    var recordedLineage: [UInt8]? { inputs.withLock { $0?.lineage.encoded } }
 
     func recordInputs() -> RecordedInputs? {
         inputs.withLock { $0.take() }?.recorded()

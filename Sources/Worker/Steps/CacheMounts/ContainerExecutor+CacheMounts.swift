@@ -67,6 +67,10 @@ extension ContainerExecutor {
         }
         guard !wanted.isEmpty else { return }
         let (context, sources) = (request.context, sources(of: request))
+        var revocations: [CacheScope: Int64] = [:]
+        for scope in context.scope.readable {
+            revocations[scope] = caches.synchronizer?.revocationGeneration(in: scope)
+        }
         do {
             for (key, positions) in wanted.sorted(by: { $0.key.hex < $1.key.hex }) {
                 let mounts = positions.map { request.mounts[$0] }
@@ -78,7 +82,7 @@ extension ContainerExecutor {
                     id: id, rootKey: key, scope: context.scope, writes: mounts.contains { !$0.readonly },
                     hasInitialContent: mounts[0].input >= 0,
                     resetBy: isReset ? context.build?.id.rawValue : nil, sources: sources,
-                    secretUse: context.secretUse)
+                    secretUse: context.secretUse, revocations: revocations)
                 let held = try await acquire(use, sharing, at: positions[0], context)
                 request.heldCaches.append(held)
                 for position in positions { request.caches[position] = held.lease }
