@@ -285,8 +285,8 @@ let package = Package(
         tool(
             "Fuzz", in: "Tools",
             [
-                "Archive", "ArchiveFixtures", "CacheMap", "ClusterKeys", "ClusterModel", "Gossip", "HTTP", "OCI",
-                "Snapshots", "Sodium", "Transfer", "Wire", "Worker",
+                "Archive", "ArchiveFixtures", "CacheMap", "ClusterKeys", "ClusterModel", "DashboardModel", "Gossip",
+                "History", "Interfaces", "HTTP", "OCI", "Snapshots", "Sodium", "Transfer", "Wire", "Worker",
             ]),
         tool(
             "Simulate", in: "Tools",

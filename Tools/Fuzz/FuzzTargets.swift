@@ -14,7 +14,7 @@ internal import Worker
 enum FuzzTargets {
     static func targets(seed: UInt64) throws -> [FuzzTarget] {
         let keys = (0..<40).map { CacheKey(Digest.of([UInt8($0)])) }
-        return try links() + egress() + members(seed: seed) + cacheMap(keys) + transfers()
+        return try builds() + links() + egress() + members(seed: seed) + cacheMap(keys) + transfers()
     }
 
     private static func links() throws -> [FuzzTarget] {

@@ -85,7 +85,7 @@ extension Node: ClusterView {
         }
     }
 
-    package func builds() async -> [BuildView] { builds.views }
+    package func builds(for viewer: BuildViewer = .unrestricted) async -> [BuildView] { builds.views(for: viewer) }
 
     package func counters() async -> NodeCounters { executing.counters.current }
 
@@ -98,7 +98,7 @@ extension Node: ClusterView {
         }
     }
 
-    package func gossip() async -> GossipView {
+    package func gossip(for viewer: BuildViewer = .unrestricted) async -> GossipView {
         let (cluster, digests, keys) = (peers.cluster, peers.digests, peers.keys)
         var view = GossipView()
         view.seeds = await peers.seeds.views
@@ -130,8 +130,9 @@ extension Node: ClusterView {
         if let damage = executing.integrity.recentDamage {
             let count = executing.integrity.counts.found.values.reduce(0, +)
             view.warnings.append(
-                "node \(settings.name) has quarantined corrupt data (\(count) in total); check its disk and memory. "
-                    + "Most recent: \(damage)")
+                "node \(settings.name) has quarantined corrupt data (\(count) in total); check its disk and memory."
+                    // The description may name a file of any scope.
+                    + (viewer.seesAll ? " Most recent: \(damage)" : ""))
         }
         for seed in view.seeds where !seed.error.isEmpty { view.warnings.append("seed \(seed.name): \(seed.error)") }
         let joined = Set(cluster.livePeers.map(\.address))
@@ -152,7 +153,9 @@ extension Node: ClusterView {
         return await peers.keys.view
     }
 
-    package func report(ofBuild reference: String?) async -> BuildReport? { builds.report(of: reference) }
+    package func report(ofBuild reference: String?, for viewer: BuildViewer = .unrestricted) async -> BuildReport? {
+        builds.report(of: reference, for: viewer)
+    }
 
     package func diagnose() async -> [Finding] { await server.doctor.diagnoseCluster() }
 
