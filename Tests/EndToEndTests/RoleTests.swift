@@ -63,6 +63,10 @@ extension EndToEnd {
                     let allowed = try await run(command, as: "admin")
                     #expect(allowed.status == 0, "\(allowed.errors)")
                 }
+                let issue = ["cert", "issue", "--name", "team", "--role", "build", "--scope", "shop", "--ttl", "1h"]
+                try await workspace.check([peerbuild] + issue + ["--out", path + "/team", "--addr", address] + ca)
+                #expect(try await run(["prune", "--all"], as: "team").status == 0)
+                #expect(try await run(["prune", "--scope", "/"], as: "team").errors.contains("outside the client's"))
                 #expect(try await run(["prune", "--scope", "shop"], as: "admin").status == 0)
                 for (name, outcome) in [("build-user", "denied"), ("admin-user", "succeeded")] {
                     let record = "identity=\(name) method=peerbuild.v1.Cluster/Keys outcome=\(outcome) remote=ipv4:"

@@ -44,6 +44,7 @@ extension ControlService {
             finish(build, with: CancellationError())
             return ServerResponse(message: .with { $0.exporterResponse = response })
         } catch {
+            if (error as? BuildError)?.isDenial == true { try? context.viewer.auditDenial() }
             // Outside the task that the client can cancel, because a cancelled build gets a record too.
             let isInterrupted = (shutdown.hasBegun || build.isHandedOver) && !build.isCancelled
             steps = await build.recording?.finish(error, isInterrupted: isInterrupted)

@@ -110,6 +110,8 @@ package struct BuildError: Error, Sendable, CustomStringConvertible {
     package var sources: [SourceLocation]
     /// True when the build was cancelled rather than failed.
     package var isCancelled = false
+    /// Whether the build asked for something that its scope may not use, which the audit log records.
+    package var isDenial = false
     /// Whether `peerbuild cancel` ended the build; its client must not fail over then.
     package var isCancelledByCommand = false
     /// Whether a path was not found in a result.
@@ -169,4 +171,11 @@ package struct BuildError: Error, Sendable, CustomStringConvertible {
     }
 
     package var description: String { message }
+}
+
+extension BuildError {
+    package init(denial message: String) {
+        self.init(message)
+        isDenial = true
+    }
 }

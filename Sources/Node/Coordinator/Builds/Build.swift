@@ -112,7 +112,7 @@ final class Build: BuildHandle {
             throw BuildError("failed to load LLB: \(name) is not allowed; \(vertex.name) needs --allow \(name)")
         }
         if let denial = scopeLimits.denial(of: graph.vertices.flatMap(\.operation.exec.scopeEntitlements)) {
-            throw BuildError("failed to load LLB: \(denial)")
+            throw BuildError(denial: "failed to load LLB: \(denial)")
         }
         progress.announce(graph)
         let number = count.add(1, ordering: .relaxed).newValue

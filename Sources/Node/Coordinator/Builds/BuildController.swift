@@ -129,7 +129,7 @@ package final class BuildController: BuildBackend {
                     + "keep cache scopes apart; upgrade or stop all such nodes (\(old.count))")
         }
         let limits = ScopeLimits(of: identity.scope, in: coordinator.capabilities.scopes)
-        if let denial = limits.denial(of: identity) { throw BuildError(denial) }
+        if let denial = limits.denial(of: identity) { throw BuildError(denial: denial) }
         limits.restrict(&identity)
         return limits
     }

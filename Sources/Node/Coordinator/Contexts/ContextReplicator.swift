@@ -66,20 +66,22 @@ package final class ContextReplicator: Sendable {
     // MARK: Coordinator side
 
     /// Replicates a context in the background, if the client is still connected after `replicationDelay`.
-    func replicate(_ layer: LayerDescriptor, of directory: Digest, while session: any ClientSession) {
+    func replicate(
+        _ layer: LayerDescriptor, of directory: Digest, in scope: CacheScope, while session: any ClientSession
+    ) {
         guard layer.bytes <= Self.replicaBytesMax else { return }
         jobs.start(for: .current) { [self] in
             let hasLeft: Bool? = try? await withTimeout(Self.replicationDelay) {
                 await session.waitUntilClosed()
                 return true
             }
-            if hasLeft == nil, !Task.isCancelled { await replicate(layer, of: directory) }
+            if hasLeft == nil, !Task.isCancelled { await replicate(layer, of: directory, in: scope) }
         }
     }
 
     /// Asks another node to pull a replica of a context now.
-    func replicate(_ layer: LayerDescriptor, of directory: Digest) async {
-        let members = dialer.livePeers.map(\.id)
+    func replicate(_ layer: LayerDescriptor, of directory: Digest, in scope: CacheScope = .root) async {
+        let members = dialer.livePeers(for: scope).map(\.id)
         guard let replicaNode = ContextReplicaPlacement.owner(of: directory, coordinator: dialer.selfID, among: members)
         else { return }
         do {

@@ -100,7 +100,7 @@ package actor LocalSources {
             if let baseline { try CachedContext(path: directory).setBaseline(baseline) }
         }
         let layer = try await receive(request, into: name, session: session, scope: scope, progress: progress)
-        contextReplicator?.replicate(layer, of: replicaName, while: session)
+        contextReplicator?.replicate(layer, of: replicaName, in: scope, while: session)
         return LayerChain([layer])
     }
 
