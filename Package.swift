@@ -113,7 +113,7 @@ let package = Package(
         target("LLB", in: "Sources/Model", ["OCI", protobuf]),
         target("OCI", in: "Sources/Model", ["COpenSSL", "GoFormats"], settings: core),
         target("PathPatterns", in: "Sources/Model", [], settings: core),
-        target("SourcePolicies", in: "Sources/Model", ["GoFormats", "LLB"]),
+        target("SourcePolicies", in: "Sources/Model", ["GoFormats", "LLB", protobuf]),
 
         // Encrypted connections between nodes.
         target("ClusterKeys", in: "Sources/Transport", ["ClusterModel"], settings: core),
@@ -133,8 +133,9 @@ let package = Package(
         target(
             "Worker",
             [
-                "Archive", "ClusterModel", "CSeccomp", "CYAML", "Files", "GoFormats", "Interfaces", "Isolation", "LLB",
-                "OCI", "PathPatterns", "Processes", "Snapshots", "Sockets", "Tasks", "Transfer",
+                "Archive", "ClusterModel", "CSeccomp", "CYAML", "Files", "GoFormats", "HTTP", "HTTPServing",
+                "Interfaces", "Isolation", "LLB", "OCI", "PathPatterns", "Processes", "Snapshots", "Sockets", "Tasks",
+                "Transfer",
             ]),
 
         // Storage.
@@ -150,7 +151,10 @@ let package = Package(
         target("DockerfileFrontend", in: "Sources/Frontend", ["GoFormats", "LLB", "OCI", "PathPatterns", protobuf]),
         target(
             "GitSource", in: "Sources/Source",
-            ["ClusterModel", "Files", "HTTP", "Interfaces", "OCI", "Processes", "Signatures", "Snapshots", "Tasks"]),
+            [
+                "ClusterModel", "Files", "HTTP", "Interfaces", "Isolation", "OCI", "Processes", "Signatures",
+                "Snapshots", "Tasks", "Worker",
+            ]),
         target(
             "ImageSource", in: "Sources/Source",
             [
@@ -283,8 +287,8 @@ let package = Package(
             "Fuzz", in: "Tools",
             [
                 "Archive", "ArchiveFixtures", "Authorization", "CacheMap", "ClusterKeys", "ClusterModel",
-                "DashboardModel", "Gossip", "History", "Interfaces", "OCI", "Signatures", "Snapshots", "Sodium",
-                "Transfer", "Wire",
+                "DashboardModel", "Gossip", "History", "Interfaces", "HTTP", "OCI", "Signatures", "Snapshots", "Sodium",
+                "Transfer", "Wire", "Worker",
             ]),
         tool(
             "Simulate", in: "Tools",
@@ -366,9 +370,10 @@ let package = Package(
         tests(
             "PeerBuildTests",
             [
-                "Authorization", "Client", "ClusterModel", "Daemon", "Execution", "GarbageCollection", "GoFormats",
-                "History", "HTTP", "ImageDiff", "Interfaces", "LLB", "OCI", "PeerBuild", "Protos", "Provenance",
-                "Registry", "SourcePolicies", "Worker", argumentParser, protobuf,
+                "Authorization", "Client", "ClusterModel", "Daemon", "Execution", "Files", "GarbageCollection",
+                "GoFormats", "History", "HTTP", "ImageDiff", "Interfaces", "Isolation", "LLB", "OCI", "PeerBuild",
+                "Processes", "Protos", "Provenance", "Registry", "RegistryFixtures", "SourcePolicies", "Tasks",
+                "Worker", argumentParser, protobuf,
             ]),
         tests(
             "ProvenanceTests", ["ClusterModel", "GoFormats", "LLB", "OCI", "Provenance", "SourcePolicies", protobuf]),

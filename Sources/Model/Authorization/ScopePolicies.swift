@@ -6,6 +6,7 @@ package struct ScopePolicy: Sendable, Hashable {
     package var cacheTTL = Duration.zero
     /// Whether descendants may read what the scope's steps made with a secret or an SSH agent.
     package var sharesSecretResults = false
+    package var egress = EgressRules()
     /// Whether the scope's builds may use the node's AWS credentials and registry client certificates.
     package var usesNodeCredentials = false
     /// Conditions on the labels of the nodes that run its programs, each `KEY=VALUE` or `KEY!=VALUE`.
@@ -62,6 +63,11 @@ package struct ScopePolicies: Sendable, Hashable {
     /// Whether the descendants of `scope` may read what its steps made with a secret or an SSH agent.
     package func sharesSecretResults(of scope: CacheScope) -> Bool {
         tables.contains { $0.value.sharesSecretResults && $0.key.matches(scope) }
+    }
+
+    /// Returns the egress lists that a build in this scope must pass.
+    package func egressRules(of scope: CacheScope) -> [EgressRules] {
+        applying(to: scope).map(\.policy.egress).filter { $0 != EgressRules() }
     }
 
     /// Returns the tables that match a scope or one of its ancestors, each with the scope that it matches, root first.

@@ -10,6 +10,8 @@ package struct BuildIdentity: Hashable, Sendable {
     package var scope = CacheScope.root
     /// The verified name of the client; empty if it was not authenticated.
     package var client = ""
+    /// The lists of all scope tables that apply; a destination must pass each of them.
+    package var egress: [EgressRules] = []
     /// Nil if cached results of any age may be used.
     package var expiry: CacheExpiry?
     /// The ancestors of its scope that share cache mounts with secrets, according to the coordinator.

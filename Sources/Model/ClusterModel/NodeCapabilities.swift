@@ -16,6 +16,8 @@ package struct NodeCapabilities: OptionSet, Hashable, Sendable {
     package static let scopes = NodeCapabilities(rawValue: 1 << 4)
     /// The node has the key of a CA, and exchanges OIDC tokens for certificates.
     package static let login = NodeCapabilities(rawValue: 1 << 7)
+    /// The node enforces egress lists, and has the recording proxy.
+    package static let egressControl = NodeCapabilities(rawValue: 1 << 24)
 
     /// The entitlements that a node's policy controls, in the order of their bits.
     package static let restrictedEntitlements: [Entitlement] = [.networkHost, .securityInsecure]

@@ -77,7 +77,7 @@ package final class Node: Sendable {
         var registries = RegistryConfiguration(hosts: settings.registries, limits: limits)
         registries.allowsNodeCredentials = { [scopes = settings.scopes] in scopes.allowsNodeCredentials(in: $0) }
         registry = RegistryClient(configuration: registries, logger: logger)
-        steps = try Self.stepExecutor(settings, root.stores, logger)
+        steps = try Self.stepExecutor(settings, root.stores, limits, logger)
         var mounts = settings.mounts
         mounts.scopes = settings.scopes
         executing = try ExecutionParts(
@@ -126,7 +126,7 @@ package final class Node: Sendable {
     }
 
     private static func stepExecutor(
-        _ settings: NodeConfiguration, _ stores: NodeStores, _ logger: Logger
+        _ settings: NodeConfiguration, _ stores: NodeStores, _ limits: HTTPLimits, _ logger: Logger
     ) throws -> ContainerExecutor {
         var configuration = ContainerExecutorConfiguration(root: stores.root)
         configuration.runtimePath = settings.worker.runtimePath
@@ -139,6 +139,10 @@ package final class Node: Sendable {
         }
         configuration.network.notice = { logger.warning("\($0)") }
         configuration.network.dns = settings.dns
+        configuration.network.httpLimits = limits
+        configuration.network.requiresProxy = settings.worker.requiresProxyNetwork
+        configuration.network.makeProxyAuthority = settings.process.makeProxyAuthority
+        configuration.network.egressRules = { [scopes = settings.scopes] in scopes.egressRules(of: $0) }
         configuration.sharesPIDNamespace = settings.worker.sharesPIDNamespace && ContainerExecutor.isRootless
         if settings.worker.sharesPIDNamespace, !ContainerExecutor.isRootless {
             logger.warning("--no-process-sandbox has no effect on a node that runs as root")

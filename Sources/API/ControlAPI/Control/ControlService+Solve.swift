@@ -34,8 +34,6 @@ extension ControlService {
             throw error
         }
         do {
-            // Checked after registration, so that the status stream ends immediately.
-            try Self.refuseUnknown(request)
             let response = try await cancelledByClient(context, shutdown, onCancel: { await Self.abandon(build) }) {
                 try await checkScope(of: request, as: build, viewer)
                 return try await build.unlessCancelled { try await solve(request, of: client, caller, as: build) }
@@ -44,6 +42,7 @@ extension ControlService {
             finish(build, with: CancellationError())
             return ServerResponse(message: .with { $0.exporterResponse = response })
         } catch {
+            if (error as? BuildError)?.isDenial == true { try? context.viewer.auditDenial() }
             // Outside the task that the client can cancel, because a cancelled build gets a record too.
             let isInterrupted = (shutdown.hasBegun || build.isHandedOver) && !build.isCancelled
             steps = await build.recording?.finish(error, isInterrupted: isInterrupted)
@@ -97,6 +96,7 @@ extension ControlService {
         wanted.cacheExports = request.cache.exports.map { CacheOption(type: $0.type, attributes: $0.attrs) }
         wanted.client = client
         wanted.isInternal = request.internal
+        wanted.usesProxyNetwork = request.proxyNetwork
         wanted.compatibility = try CompatibilityVersion(requested: request.compatibilityVersion)
         let handle = try await backend.beginBuild(wanted)
         build.begin(handle)
@@ -154,15 +154,6 @@ extension ControlService {
         guard !request.exporterDeprecated.isEmpty else { return [] }
         let type = ExporterType(request.exporterDeprecated)
         return [ExporterRequest(type: type, attributes: request.exporterAttrsDeprecated)]
-    }
-
-    /// Rejects options that would change the build if they were ignored.
-    private static func refuseUnknown(_ request: Moby_Buildkit_V1_SolveRequest) throws(RPCError) {
-        guard !request.proxyNetwork else {
-            throw RPCError(
-                code: .unknown,
-                message: "the recording proxy is not supported; build without --proxy-network")
-        }
     }
 }
 

@@ -33,6 +33,7 @@ final class Build: BuildHandle {
     /// The client's gateway containers.
     let containers = OpenContainers()
     let debugSnapshots: DebugSnapshots
+    let proxy = BuildProxy()
 
     let node: Coordinator
     let keys: VertexKeys
@@ -103,6 +104,7 @@ final class Build: BuildHandle {
 
     func load(_ definition: Pb_Definition, policies: [SourcePolicy]) async throws -> BuildReference {
         guard !definition.def.isEmpty else { return .scratch }
+        let definition = request.usesProxyNetwork ? try definition.setting(proxyNetwork()) : definition
         let graph = try await untilStopped { [policy] in try await policy.evaluate(definition, policies) }
         // Checked before any lookup, so that a cached or shared result cannot bypass --allow.
         for vertex in graph.vertices {
@@ -112,7 +114,7 @@ final class Build: BuildHandle {
             throw BuildError("failed to load LLB: \(name) is not allowed; \(vertex.name) needs --allow \(name)")
         }
         if let denial = scopeLimits.denial(of: graph.vertices.flatMap(\.operation.exec.scopeEntitlements)) {
-            throw BuildError("failed to load LLB: \(denial)")
+            throw BuildError(denial: "failed to load LLB: \(denial)")
         }
         progress.announce(graph)
         let number = count.add(1, ordering: .relaxed).newValue
@@ -252,6 +254,13 @@ final class Build: BuildHandle {
         let resolved = try await resolveAdmitted(query, shownBy: vertex)
         requests.record(resolved, platform: query.platform ?? .host)
         return resolved
+    }
+
+    /// Returns how the build's steps use the recording proxy, and lets them reach its policies until it ends.
+    func proxyNetwork() -> ProxyNetwork {
+        guard request.usesProxyNetwork else { return .off }
+        proxy.policy.withLock { if !isOver.load(ordering: .acquiring) { $0 = policy } }
+        return policy.proxyNetwork
     }
 
     private var policy: SourcePolicyEvaluator {
@@ -436,6 +445,7 @@ final class Build: BuildHandle {
 
     private func end(failure: String? = nil) async {
         guard !isOver.exchange(true, ordering: .acquiringAndReleasing) else { return }
+        proxy.policy.withLock { $0 = nil }
         await containers.end()
         debugSnapshots.end()
         await closeTimeline(failure: failure)
