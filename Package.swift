@@ -287,7 +287,7 @@ let package = Package(
             "Fuzz", in: "Tools",
             [
                 "Archive", "ArchiveFixtures", "Authorization", "CacheMap", "ClusterKeys", "ClusterModel",
-                "DashboardModel", "Gossip", "History", "Interfaces", "HTTP", "OCI", "Signatures", "Snapshots", "Sodium",
+                "DashboardModel", "Gossip", "History", "HTTP", "Interfaces", "OCI", "Signatures", "Snapshots", "Sodium",
                 "Transfer", "Wire", "Worker",
             ]),
         tool(
