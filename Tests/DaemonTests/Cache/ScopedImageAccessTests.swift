@@ -96,6 +96,28 @@ import Testing
         }
     }
 
+    @Test func `a blob whose digest is another image's chain ID does not lead to that image's layer`() async throws {
+        let registry = try await DockerRegistry.start()
+        defer { registry.stop() }
+        // The layers are not compressed, so these are also their diff IDs.
+        let digests = try await Pushed.push(to: registry, AnonymousCredentials())
+        let text = Array("\(digests[0]) \(digests[1])".utf8)
+        let layer = Descriptor(
+            mediaType: "application/vnd.oci.image.layer.v1.tar", digest: Digest.of(text), size: Int64(text.count))
+        var image = ImageConfig(platform: .host)
+        image.rootfs = ImageConfig.RootFilesystem(diffIDs: [layer.digest])
+        let bytes = [UInt8](try JSONEncoder().encode(image))
+        let config = Descriptor(mediaType: MediaType.ociConfig, digest: Digest.of(bytes), size: Int64(bytes.count))
+        let manifest = [UInt8](try JSONEncoder().encode(ImageManifest(config: config, layers: [layer])))
+        try await TestCluster.with(1) { cluster in
+            let node = cluster.nodes[0]
+            try await Self.pull(registry.host + "/team/base:1", in: "a", at: node)
+            try await LoopbackHTTPServer.withHostileRegistry(manifest: manifest, blobs: [bytes, text]) { hostile in
+                _ = await #expect(throws: (any Error).self) { try await Self.pull(hostile, in: "b", at: node) }
+            }
+        }
+    }
+
     @Test func `a tag's resolution replaces an unavailable registry only in its scope and below`() async throws {
         let registry = try await DockerRegistry.start()
         defer { registry.stop() }

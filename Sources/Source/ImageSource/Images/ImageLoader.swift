@@ -115,7 +115,7 @@ package struct ImageLoader: Sendable {
         try Self.checkTypes(of: wanted, in: provider.name)
         let chainIDs = Self.chainIDs(wanted.map(\.1))
         // Pin the existing layers until the chain is complete: garbage collection may run at any time.
-        let found = chainIDs.map(pinned)
+        let found = zip(chainIDs, wanted).map { chainID, layer in pinned(chainID: chainID, diffID: layer.1) }
         var held = found.compactMap { $0?.id }
         defer { snapshots.unpin(held) }
         let missing = zip(wanted, found).filter { $1 == nil }.map(\.0.0)
@@ -129,7 +129,7 @@ package struct ImageLoader: Sendable {
             // Another build may have unpacked it meanwhile.
             if let known = found[index] {
                 layer = known
-            } else if let known = pinned(chainID: chainIDs[index]) {
+            } else if let known = pinned(chainID: chainIDs[index], diffID: diffID) {
                 held.append(known.id)
                 layer = known
             } else {
@@ -156,9 +156,9 @@ package struct ImageLoader: Sendable {
 
     /// Returns the blobs that `layers` would have to fetch.
     package func missing(_ wanted: [(Descriptor, Digest)]) -> [Descriptor] {
-        zip(wanted.map(\.0), Self.chainIDs(wanted.map(\.1))).filter { blob, chainID in
-            known(chainID: chainID) == nil && !content.contains(blob.digest)
-        }.map(\.0)
+        zip(wanted, Self.chainIDs(wanted.map(\.1))).filter { layer, chainID in
+            known(chainID: chainID, diffID: layer.1) == nil && !content.contains(layer.0.digest)
+        }.map(\.0.0)
     }
 
     /// Computes the chain id of each layer (OCI image-spec, "Layer ChainID").
@@ -171,13 +171,18 @@ package struct ImageLoader: Sendable {
     }
 
     /// Returns the layer that was unpacked for a chain id, if it still exists.
-    private func known(chainID: Digest) -> LayerDescriptor? {
-        index.layer(forChainID: chainID).flatMap { snapshots.contains($0.id) ? $0 : nil }
+    ///
+    /// The diff id must match too. A lowest layer's chain id is its diff id, so a blob that consists of the text which
+    /// a chain id hashes would otherwise lead to another image's layer.
+    private func known(chainID: Digest, diffID: Digest) -> LayerDescriptor? {
+        index.layer(forChainID: chainID).flatMap { $0.diffID == diffID && snapshots.contains($0.id) ? $0 : nil }
     }
 
     /// Like `known`, but pins the layer; the caller must unpin it.
-    private func pinned(chainID: Digest) -> LayerDescriptor? {
-        guard let layer = known(chainID: chainID), (try? snapshots.pin([layer.id])) != nil else { return nil }
+    private func pinned(chainID: Digest, diffID: Digest) -> LayerDescriptor? {
+        guard let layer = known(chainID: chainID, diffID: diffID), (try? snapshots.pin([layer.id])) != nil else {
+            return nil
+        }
         return layer
     }
 
