@@ -26,6 +26,8 @@ actor Authorizer {
         var header: String
         var method: Method
         var expires: ContinuousClock.Instant?
+        /// Whether it was obtained without credentials.
+        var isAnonymous = false
     }
 
     /// The lifetime of a token that specifies none (distribution's token specification).
@@ -126,6 +128,7 @@ actor Authorizer {
 
     private func obtain(_ method: Method, for target: RequestTarget) async throws -> Grant? {
         let token: RegistryToken?
+        var isAnonymous = false
         switch method {
         case .basic:
             guard let account = try await credentials.credentials(forHost: target.endpoint.host),
@@ -133,8 +136,9 @@ actor Authorizer {
             else { return nil }
             return Grant(header: account.basicAuthorization, method: method)
         case .nodeToken(let request):
-            token = try await TokenServer(request: request, target: target, transport: transport)
-                .token(for: credentials.credentials(forHost: request.host))
+            let account = try await credentials.credentials(forHost: request.host)
+            isAnonymous = account?.secret.isEmpty ?? true
+            token = try await TokenServer(request: request, target: target, transport: transport).token(for: account)
         case .clientToken(let request):
             guard target.endpoint.maySendCredentials(to: request.realm) else { return nil }
             token = try await credentials.token(for: request)
@@ -144,6 +148,6 @@ actor Authorizer {
         let seconds = token.lifetimeSeconds > 0 ? token.lifetimeSeconds : Self.defaultLifetimeSeconds
         // Renewed early, so that it does not expire during a request.
         let expires = ContinuousClock.now + Duration.seconds(min(seconds, Self.lifetimeSecondsMax)) * 0.9
-        return Grant(header: "Bearer " + token.text, method: method, expires: expires)
+        return Grant(header: "Bearer " + token.text, method: method, expires: expires, isAnonymous: isAnonymous)
     }
 }

@@ -20,6 +20,7 @@ package final class Repository: Sendable {
     /// The errors of mirrors that sent a corrupt blob, by URL.
     let corruptBlobs = Mutex<[String: RegistryError]>([:])
     let logger: Logger
+    private let hasAuthenticatedElsewhere = Atomic(false)
 
     init(
         reference: Reference, configuration: RegistryConfiguration, transport: HTTPTransport, authorizer: Authorizer,
@@ -122,6 +123,10 @@ package final class Repository: Sendable {
     package var mayUseNodeCredentials: Bool { transport.mayUseKeyPairs }
     /// Whether a request has done so.
     package var hasUsedNodeCredentials: Bool { transport.hasUsedKeyPair.load(ordering: .relaxed) }
+    /// Whether a redirect has led to another host that received credentials of the client or the node.
+    ///
+    /// The registry then has not shown that it has the content itself.
+    package var hasUsedForeignCredentials: Bool { hasAuthenticatedElsewhere.load(ordering: .acquiring) }
 
     // MARK: Requests
 
@@ -200,10 +205,15 @@ package final class Repository: Sendable {
     func send(_ request: HTTPRequest, to target: RequestTarget) async throws -> HTTPResponse {
         var (request, current) = (request, target)
         request.followsRedirects = false
-        for _ in 0...HTTPLimits.redirectsMax {
+        for redirects in 0...HTTPLimits.redirectsMax {
             let host = HTTPAddress(request.url)?.authority ?? target.endpoint.host
             current.endpoint = target.endpoint.redirected(to: host, in: configuration)
-            let response = try await authenticating(request, for: current)
+            let (response, grant) = try await authenticating(request, for: current)
+            // A host without settings of its own gets only the client certificates of the registry.
+            let hasOwnKeyPair = hasUsedNodeCredentials && configuration.hosts[host] != nil
+            if redirects > 0, current.endpoint != target.endpoint, grant?.isAnonymous == false || hasOwnKeyPair {
+                hasAuthenticatedElsewhere.store(true, ordering: .releasing)
+            }
             do {
                 guard let next = try request.redirected(by: response) else { return response }
                 request = next
@@ -219,7 +229,9 @@ package final class Repository: Sendable {
     private static let challengesMax = 5
 
     /// Sends a request to one host, and retries with other credentials while it is rejected.
-    private func authenticating(_ request: HTTPRequest, for target: RequestTarget) async throws -> HTTPResponse {
+    private func authenticating(
+        _ request: HTTPRequest, for target: RequestTarget
+    ) async throws -> (HTTPResponse, Authorizer.Grant?) {
         let endpoint = target.endpoint
         let mayAuthenticate = endpoint.maySendCredentials(to: request.url)
         var grant = mayAuthenticate ? try await authorizer.grant(for: target) : nil
@@ -231,7 +243,7 @@ package final class Repository: Sendable {
                 request, endpoint: endpoint, host: endpoint.host, subject: target.subject)
             guard mayAuthenticate, [401, 403].contains(response.status), tried.count < Self.challengesMax,
                 let next = try await authorizer.grant(for: target, after: response, to: grant, tried: &tried)
-            else { return response }
+            else { return (response, grant) }
             grant = next
             await response.discard()
         }

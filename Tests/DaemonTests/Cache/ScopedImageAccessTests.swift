@@ -96,6 +96,54 @@ import Testing
         }
     }
 
+    /// A client with a password for every host.
+    private struct Authorized: CredentialSource {
+        let scope: CacheScope
+
+        func credentials(forHost host: String) async throws -> RegistryCredentials? {
+            RegistryCredentials(username: "me", secret: "secret")
+        }
+    }
+
+    @Test func `a registry gains nothing by redirecting an authorised build to a private blob`() async throws {
+        let layer = [UInt8](repeating: 0, count: 1024)
+        var image = ImageConfig(platform: .host)
+        image.rootfs.diffIDs = [Digest.of(layer)]
+        let config = [UInt8](try JSONEncoder().encode(image))
+        let manifest = [UInt8](
+            try JSONEncoder().encode(
+                ImageManifest(
+                    config: Descriptor(
+                        mediaType: MediaType.ociConfig, digest: Digest.of(config), size: Int64(config.count)),
+                    layers: [Descriptor(mediaType: MediaType.ociLayer, digest: Digest.of(layer), size: 1024)])))
+        let owner = try await LoopbackHTTPServer.start { request in
+            request.header("Authorization") == nil
+                ? .init(401, headers: [("WWW-Authenticate", "Basic realm=x")]) : .init(200, body: layer)
+        }
+        let hostile = try await LoopbackHTTPServer.start { request in
+            if request.target.contains("/manifests/") { return .init(200, body: manifest) }
+            if request.target.hasSuffix(Digest.of(config).hex) { return .init(200, body: config) }
+            return .init(307, headers: [("Location", "http://" + owner.host + request.target)])
+        }
+        let reference = try Reference(parsing: hostile.host + "/mine:1")
+        try await TestCluster.with(1) { cluster in
+            let images = cluster.nodes[0].parts.metadata.images
+            let verify = { (credentials: any CredentialSource) in
+                try await images.verifyLayers(
+                    Digest.of(manifest), of: reference, platform: .host, attributes: ImageAttributes(),
+                    credentials: credentials, progress: { _ in })
+            }
+            let victim = Authorized(scope: try #require(CacheScope("a")))
+            try await verify(victim)
+            let count = owner.requests.count
+            try await verify(victim)
+            #expect(owner.requests.count == count)
+            let error = await #expect(throws: RegistryError.self) { try await verify(try Self.credentials("b")) }
+            #expect(error?.kind == .unauthorized)
+        }
+        for server in [owner, hostile] { try await server.stop() }
+    }
+
     @Test func `a tag's resolution replaces an unavailable registry only in its scope and below`() async throws {
         let registry = try await DockerRegistry.start()
         defer { registry.stop() }

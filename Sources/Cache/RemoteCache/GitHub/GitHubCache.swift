@@ -1,4 +1,5 @@
 internal import HTTP
+internal import ImageSource
 internal import OCI
 
 /// The `gha` backend: one entry per blob, and a numbered entry per version of the config.

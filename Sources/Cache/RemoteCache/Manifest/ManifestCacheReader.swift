@@ -14,6 +14,7 @@ struct ManifestCacheReader: CacheReader {
 
     var name: String { blobs.name }
     var layerAnnotations: [String: String] { blobs.layerAnnotations }
+    var hasUsedForeignCredentials: Bool { blobs.hasUsedForeignCredentials }
 
     func document(_ descriptor: Descriptor, bytesMax: Int) async throws -> [UInt8] {
         let bytes = try await blobs.document(descriptor, bytesMax: bytesMax)

@@ -283,6 +283,7 @@ package final class ImageShare: ImageSharing {
         } else {
             try await source.provider.read(blob) { try append($0) }
         }
+        guard !source.provider.hasUsedForeignCredentials else { return }
         // A repository verifies the digest of what it alone has sent, which includes the skipped bytes.
         proofs.insert(.supplied(blob.digest, by: source.reference.name))
     }

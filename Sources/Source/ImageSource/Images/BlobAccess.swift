@@ -16,6 +16,7 @@ package struct BlobAccess: Sendable {
     /// The source itself, without peers.
     private let provider: any BlobProvider
     private let supplier: String
+    private let scope: CacheScope
     /// The cluster, for a source whose blobs are pulled through it.
     var cluster: (sharing: any ImageSharing, source: SharedSource)?
 
@@ -27,6 +28,7 @@ package struct BlobAccess: Sendable {
         guard !scope.isRoot else { return nil }
         self.loader = loader
         self.provider = provider
+        self.scope = scope
         supplier = repository?.name ?? "scope " + scope.path
     }
 
@@ -37,11 +39,14 @@ package struct BlobAccess: Sendable {
         image root: Descriptor, platform: Platform, limit: Int?, from documents: any BlobProvider,
         progress: @escaping OperationContext.Progress
     ) async throws {
-        let proof = BlobProof.image(root.digest, selection: "\(platform) \(limit ?? 0)", by: supplier)
-        guard await !has([proof]) else { return }
+        let selection = "\(platform) \(limit ?? 0)"
+        let proof = BlobProof.image(root.digest, selection: selection, by: supplier)
+        // What only this build's credentials could fetch counts for its scope alone.
+        let scoped = BlobProof.image(root.digest, selection: selection, by: "\(supplier) for scope \(scope)")
+        guard !proofs.contains(scoped), await !has([proof]) else { return }
         let image = try await loader.load(root, for: platform, from: documents, access: self)
         try await require(layers: image.layers(limit: limit, of: provider.name), progress: progress)
-        proofs.insert(proof)
+        proofs.insert(provider.hasUsedForeignCredentials ? scoped : proof)
     }
 
     /// Requires proof of a manifest, config or other document.
@@ -88,7 +93,7 @@ package struct BlobAccess: Sendable {
         // If the blob is new to the cluster, its one pull leaves the proof with the node that made it.
         if try await fetchThroughCluster(blob, progress: progress), await has([proof]) { return }
         try await download()
-        proofs.insert(proof)
+        if !provider.hasUsedForeignCredentials { proofs.insert(proof) }
     }
 
     private func fetchThroughCluster(

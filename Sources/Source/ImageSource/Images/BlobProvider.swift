@@ -7,6 +7,8 @@ package protocol BlobProvider: Sendable {
     var name: String { get }
     /// The annotations for layers from this provider, which tell an export where to fetch their blobs again.
     var layerAnnotations: [String: String] { get }
+    /// Whether content may have come from another host, with credentials for that host; it then proves no access.
+    var hasUsedForeignCredentials: Bool { get }
     /// Reads a complete manifest, index or config.
     func document(_ descriptor: Descriptor, bytesMax: Int) async throws -> [UInt8]
     /// Streams a blob in order.
@@ -17,6 +19,10 @@ package protocol BlobProvider: Sendable {
     func read(_ descriptor: Descriptor, _ piece: @escaping @Sendable ([UInt8]) async throws -> Void) async throws
 }
 
+extension BlobProvider {
+    package var hasUsedForeignCredentials: Bool { false }
+}
+
 /// The blobs of a registry repository.
 package struct RegistryBlobs: BlobProvider {
     private let repository: Repository
@@ -24,6 +30,7 @@ package struct RegistryBlobs: BlobProvider {
     package init(_ repository: Repository) { self.repository = repository }
 
     package var name: String { repository.reference.description }
+    package var hasUsedForeignCredentials: Bool { repository.hasUsedForeignCredentials }
 
     package var layerAnnotations: [String: String] {
         [BlobOrigin.annotationPrefix + repository.reference.host: repository.reference.repository]

@@ -91,7 +91,7 @@ package final class RegistryImageSource: Sendable {
             if wasServed, try await loader.content.hasIntact(blob) { return }
             try await loader.receive(found, from: RegistryBlobs(access.repository), progress: progress)
             await resolutions.markServed(host, blob)
-            loader.index.proofs.insert(proof)
+            if !access.repository.hasUsedForeignCredentials { loader.index.proofs.insert(proof) }
         }
     }
 
@@ -221,7 +221,9 @@ package final class RegistryImageSource: Sendable {
         guard host != Self.hub, await !resolutions.hasServed(host, manifest) else { return }
         let bytes = try await access.repository.manifest(manifest).bytes
         try loader.content.put(bytes, expected: manifest)
-        loader.index.proofs.insert(.supplied(manifest, by: access.reference.name))
+        if !access.repository.hasUsedForeignCredentials {
+            loader.index.proofs.insert(.supplied(manifest, by: access.reference.name))
+        }
         await resolutions.markServed(host, manifest)
     }
 
