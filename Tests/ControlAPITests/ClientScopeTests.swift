@@ -200,15 +200,18 @@ struct ClientScopeTests {
                 async let left = Self.failure {
                     _ = try await builds.handOver(.with { ($0.ref, $0.leaves) = ("b", true) })
                 }
+                async let borrowed: Void = Self.solve(clients.other, "o", session: "s")
                 let failures = await [returned, pinged, followed, attached, cancelled, left]
+                try await borrowed
                 #expect(failures.allSatisfy { $0?.code == .notFound })
-                #expect(clients.audit.denials.count == failures.count)
+                #expect(clients.audit.denials.count == failures.count + 1)
+                #expect(clients.audit.denials.contains("other bank moby.buildkit.v1.Control/Solve"))
                 #expect(failures[4]?.message.hasSuffix("No build is running") == true)
 
                 try await child.withSession(id: "s", sharedKey: "of-pr", methods: [], services: []) {
                     try await Self.solve(child, "c", session: "s")
                 }
-                #expect(main.backend.builds.map { $0.request.session?.sharedKey } == ["of-main", "of-pr"])
+                #expect(main.backend.builds.map { $0.request.session?.sharedKey } == ["of-main", "", "of-pr"])
                 _ = try await main.bridge.return(.init(), metadata: header)
                 try await build
             }

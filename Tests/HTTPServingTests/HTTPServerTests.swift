@@ -1,13 +1,14 @@
 import Glibc
 import HTTP
 import HTTPServing
+import Synchronization
 import Testing
 
 @Suite(.timeLimit(.minutes(1))) struct HTTPServerTests {
     /// Runs `body` with the URL of a server on loopback.
     private func serving(
         _ limits: HTTPServerLimits = HTTPServerLimits(), _ handler: @escaping HTTPServer.Handler,
-        _ body: (String) async throws -> Void
+        authorize: HTTPServer.Authorizer? = nil, _ body: (String) async throws -> Void
     ) async throws {
         let descriptor = socket(AF_INET, Int32(SOCK_STREAM.rawValue | SOCK_CLOEXEC.rawValue), 0)
         var address = sockaddr_in()
@@ -19,7 +20,8 @@ import Testing
             }
         }
         let server = try HTTPServer(
-            listening: descriptor, access: .loopback, openPaths: ["/open"], limits: limits, handler: handler)
+            listening: descriptor, access: .loopback, openPaths: ["/open"], limits: limits, authorize: authorize,
+            handler: handler)
         var failure: (any Error)?
         do { try await body("http://127.0.0.1:\(address.sin_port.bigEndian)") } catch { failure = error }
         await server.stop()
@@ -78,6 +80,26 @@ import Testing
             async let streamed = roundTrip(url + "/stream")
             let answers = [try await roundTrip(url), try await streamed]
             #expect(answers == ["503", "ab"])
+        }
+    }
+
+    @Test func `an open stream breaks when its client is no longer allowed`() async throws {
+        let isRevoked = Atomic(false)
+        let authorize: HTTPServer.Authorizer = { _, _, _ in
+            isRevoked.load(ordering: .relaxed) ? .text("revoked", status: 403) : nil
+        }
+        let handler: HTTPServer.Handler = { _ in
+            isRevoked.store(true, ordering: .relaxed)
+            return HTTPServerResponse(
+                type: "text/plain",
+                body: .stream { stream in
+                    try await stream.write("a")
+                    try await Task.sleep(for: .seconds(20))
+                })
+        }
+        try await serving(HTTPServerLimits(), handler, authorize: authorize) { url in
+            let (streamed, next) = (try? await roundTrip(url), try await roundTrip(url))
+            #expect(streamed == nil && next == "403")
         }
     }
 

@@ -37,6 +37,8 @@ package final class HTTPServer: Sendable {
 
     /// The number of bytes that libmicrohttpd reads from a stream at once.
     private static let blockBytes = 16 << 10
+    /// The interval at which an open stream is authorized again, so that it ends when its client is revoked.
+    private static let reauthorizationInterval = Duration.seconds(1)
 
     private let access: Access
     private let openPaths: Set<String>
@@ -202,11 +204,23 @@ package final class HTTPServer: Sendable {
         }
         stream.begin(response)
         do {
-            try await write(stream)
+            try await firstToEnd {
+                try await write(stream)
+            } or: {
+                try await self.failWhenDenied(request)
+            }
             stream.end(successfully: true)
         } catch {
             stream.end(successfully: false)
         }
+    }
+
+    /// Throws when the request is no longer allowed, or the task is cancelled.
+    private func failWhenDenied(_ request: HTTPServerRequest) async throws {
+        repeat {
+            try await Task.sleep(for: Self.reauthorizationInterval)
+        } while openPaths.contains(request.path) || authorize?(request, request.certificate, request.address) == nil
+        throw CancellationError()
     }
 
     private func send(

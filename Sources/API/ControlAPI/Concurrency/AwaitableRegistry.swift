@@ -30,6 +30,11 @@ final class AwaitableRegistry<Value: AnyObject & Sendable>: Sendable {
         }
     }
 
+    /// Whether any value satisfies the predicate.
+    func contains(where predicate: (Value) -> Bool) -> Bool {
+        state.withLock { $0.present.values.contains(where: predicate) }
+    }
+
     /// Returns the value with a name; nil if it is not added within `timeout`.
     func value(named name: String, within timeout: Duration) async throws -> Value? {
         let (present, promise) = state.withLock { state -> (Value?, Promise<Value>) in

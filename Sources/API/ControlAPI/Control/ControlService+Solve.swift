@@ -36,7 +36,7 @@ extension ControlService {
         do {
             let response = try await cancelledByClient(context, shutdown, onCancel: { await Self.abandon(build) }) {
                 try await checkScope(of: request, as: build, viewer)
-                return try await build.unlessCancelled { try await solve(request, of: client, caller, as: build) }
+                return try await build.unlessCancelled { try await solve(request, of: client, viewer, as: build) }
             }
             steps = await build.recording?.finish(nil)
             finish(build, with: CancellationError())
@@ -70,17 +70,18 @@ extension ControlService {
     }
 
     private func solve(
-        _ request: Moby_Buildkit_V1_SolveRequest, of client: ClientTraits, _ caller: ClientIdentity,
+        _ request: Moby_Buildkit_V1_SolveRequest, of client: ClientTraits, _ viewer: BuildViewer,
         as build: ActiveBuild
     ) async throws -> [String: String] {
+        let caller = build.client
         var identity = BuildIdentity(
             id: BuildID(request.ref), priority: try BuildPriority(attributes: request.frontendAttrs),
             entitlements: Set(request.entitlements.map { Entitlement($0) }))
         identity.scope = build.cacheScope
         identity.client = caller.verifiedName
         var wanted = BuildRequest(identity)
-        if !request.session.isEmpty { wanted.session = try await sessions.session(request.session, of: caller) }
-        wanted.findSession = { [sessions] id in try await sessions.open(id, of: caller) }
+        if !request.session.isEmpty { wanted.session = try await sessions.session(request.session, of: caller, viewer) }
+        wanted.findSession = { [sessions] id in try await sessions.open(id, of: caller, viewer) }
         wanted.frontend = FrontendName.resolved(request.frontend, attributes: request.frontendAttrs)
         wanted.attributes = request.frontendAttrs
         wanted.inputs = request.frontendInputs

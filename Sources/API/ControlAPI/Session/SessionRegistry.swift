@@ -1,4 +1,5 @@
 internal import Authorization
+internal import ClusterModel
 internal import GRPCCore
 internal import Interfaces
 internal import LLB
@@ -31,13 +32,17 @@ final class SessionRegistry: Sendable {
     /// Waits for the session with an id.
     ///
     /// If it does not open in time, returns a `MissingSession`.
-    func session(_ id: String, of client: ClientIdentity) async throws -> any ClientSession {
-        try await open(id, of: client) ?? MissingSession(id: id)
+    func session(_ id: String, of client: ClientIdentity, _ viewer: BuildViewer) async throws -> any ClientSession {
+        try await open(id, of: client, viewer) ?? MissingSession(id: id)
     }
 
     /// Waits for the session with an id; nil if it does not open in time.
-    func open(_ id: String, of client: ClientIdentity) async throws -> (any ClientSession)? {
-        try await sessions.value(named: Self.name(id, client), within: Self.timeout)
+    ///
+    /// If only another client has that id, the denial is audited.
+    func open(_ id: String, of client: ClientIdentity, _ viewer: BuildViewer) async throws -> (any ClientSession)? {
+        if let session = try await sessions.value(named: Self.name(id, client), within: Self.timeout) { return session }
+        if sessions.contains(where: { $0.id == id }) { viewer.auditDenial() }
+        return nil
     }
 }
 
