@@ -144,6 +144,11 @@ internal import Testing
         }
     }
 
+    @Test func `--proxy-network is a switch`() throws {
+        let arguments = BuildxSyntax.normalized(["--proxy-network", "--target", "t", "context"])
+        #expect(try BuildFlags.parse(arguments).proxyNetwork)
+    }
+
     @Test func `a local cache that does not exist yet is skipped with a warning`() throws {
         let plan = try Self.plan(["--cache-from", "type=local,src=/no/such/cache", "/tmp"])
         #expect(plan.request.cacheImports.isEmpty)

@@ -60,6 +60,25 @@ internal import Testing
         try await server.stop()
     }
 
+    @Test func `a response without a body leaves no bytes on the connection`() async throws {
+        let server = try await LoopbackHTTPServer.start { _ in .init(304) }
+        try await Self.withDirectory { directory in
+            let proxy = try RecordingProxy(
+                EgressLists(), limits: HTTPLimits(), environment: HTTPEnvironment([:]),
+                authority: try ProxyAuthority.generate(), directory: directory, judge: nil)
+            let output = try await Self.run("curl -si --noproxy x http://\(server.host)/", in: proxy.namespace)
+            _ = try await BlockingThread.run { proxy.stop() }
+            #expect(output.hasPrefix("HTTP/1.1 304") && !output.contains("chunked"), "\(output)")
+        }
+        try await server.stop()
+    }
+
+    @Test func `the targets of redirects count towards the size of the log`() {
+        var log = ProxyLog()
+        log.add(.init(method: "GET", url: "a", status: 302, location: String(repeating: "b", count: 1 << 20)))
+        #expect(log.capture.incomplete.map(\.reason) == ["too_many_requests"])
+    }
+
     @Test func `a program without proxy settings reaches only the allowed names`() async throws {
         let server = try await LoopbackHTTPServer.start { _ in .init(200, body: Array("file".utf8)) }
         let port = server.host.drop { $0 != ":" }

@@ -29,6 +29,7 @@ struct ProxyLog: Sendable {
 
     mutating func add(_ entry: Entry) {
         bytes += Self.entryBytes + entry.method.utf8.count + entry.url.utf8.count
+        bytes += (entry.location?.utf8.count ?? 0) + (entry.failure?.utf8.count ?? 0)
         if bytes <= Self.bytesMax { entries.append(entry) } else { omitted += 1 }
     }
 

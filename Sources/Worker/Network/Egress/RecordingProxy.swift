@@ -128,7 +128,8 @@ private final class Forwarder: Sendable {
         (entry.status, entry.isPartial) = (upstream.status, upstream.status == 206)
         entry.location = upstream.header("Location").flatMap { HTTPAddress($0, relativeTo: request.url)?.canonical }
         let length = upstream.header("Transfer-Encoding") == nil ? upstream.header("Content-Length") : nil
-        let size = upstream.status == 204 ? 0 : length.flatMap { UInt64($0) }
+        // With an unknown size, libmicrohttpd sends a last chunk even where no body is allowed.
+        let size = [204, 304].contains(upstream.status) ? 0 : length.flatMap { UInt64($0) }
         var (hasher, count, hasEnded) = (DigestHasher(), UInt64(0), false)
         var response = ProxyServer.Response(status: upstream.status, size: size) { [self] in
             let piece = try wait { try await upstream.body.next() }
@@ -138,6 +139,7 @@ private final class Forwarder: Sendable {
             return piece
         }
         response.headers = upstream.headers.filter { !Self.dropped.contains($0.name.lowercased()) }
+        if size == nil, request.method == "HEAD" { response.headers.append((name: "Connection", value: "close")) }
         response.end = { [self] in
             if size.map({ $0 == count }) ?? hasEnded { entry.digest = hasher.finish() }
             log.withLock { [entry] in $0.add(entry) }
