@@ -139,7 +139,9 @@ extension EndToEnd {
                     try test.damage(test.files(below: a.root + "/content/blobs"), damage, at: 0)
                     #expect(try await test.export("f", of: context, at: a, as: type) == content, "\(type) \(damage)")
                 }
-                try test.damage(test.files(below: a.root + "/layer-blobs"), at: 100)
+                let index = try test.files(below: a.root + "/layer-blobs")
+                try test.damage(index.filter { !$0.hasSuffix("/proofs") }, at: 100)
+                try test.damage(index.filter { $0.hasSuffix("/proofs") }, at: 0)
                 #expect(try await test.export("f", of: context, at: a, as: "image") == content)
                 #expect(try await test.cluster.executions() == 1)
             }
