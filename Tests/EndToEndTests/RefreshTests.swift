@@ -113,7 +113,8 @@ extension EndToEnd {
         @Test func `a revocation reaches a node that was down, overrides remote caches and lists images`() async throws
         {
             try await withWorkspace { workspace in
-                let cluster = try await TestCluster.start(["a", "b"], in: workspace)
+                // Both nodes restart, so they need fixed addresses to find each other again.
+                let cluster = try await TestCluster.start(["a", "b"], in: workspace, namespaces: true)
                 let (admin, absent, context) = (
                     try cluster["a"], try cluster["b"], try workspace.context(Self.dockerfile)
                 )
