@@ -27,6 +27,8 @@ import Testing
         let last = graph.run("cat /value > /out", on: first, change: change)
         var request = BuildRequest(reference: reference, session: cluster.session(reference))
         request.attributes["build-arg:PEERBUILD_CACHE_TTL"] = ttl
+        // A client's claim to have started earlier must change nothing.
+        request.client.elapsed = .seconds(3_600)
         request.identity.scope = try #require(CacheScope(scope))
         let handle = try await cluster.nodes[node].builds.beginBuild(request)
         let bytes = try await handle.readFile(handle.load(graph.definition(for: last)), path: "/out", range: nil)

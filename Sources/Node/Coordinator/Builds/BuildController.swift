@@ -105,10 +105,9 @@ package final class BuildController: BuildBackend {
         guard isNew else { throw BuildError("build \(request.reference) is already running") }
         let imports = build.open(request.cacheImports)
         var identity = request.identity
-        // After a failover, what the build made at its earlier coordinators is still its own.
-        let started = UnixTime.now() - Int64(clamping: max(.zero, request.client.elapsed).attoseconds / 1_000_000_000)
+        // Only the client knows the time spent at earlier coordinators, and it must not be able to extend a TTL.
         identity.expiry = CacheExpiry(
-            shortestOf: cacheTTLs(identity.scope) + [limits.cacheTTL], started: max(1, started))
+            shortestOf: cacheTTLs(identity.scope) + [limits.cacheTTL], started: UnixTime.now())
         await coordinator.solver.begin(
             SolverShell.Client(
                 identity: identity, session: request.session, progress: build.progress,
