@@ -167,6 +167,7 @@ struct BuildsService: Peerbuild_V1_Builds.SimpleServiceProtocol {
         let query = RevocationQuery(history: history, revocation: Revocation(selection, generation: generation))
         var response = try await cancelledByClient(context, shutdown) { try await query.answer() }
         response.revoked = !request.dryRun
+        response.outdatedNodes = backend.nodesIgnoringRevocations
         return response
     }
 

@@ -379,6 +379,9 @@ package nonisolated struct Peerbuild_V1_RevokeResponse: Sendable {
 
   package var buildsLeftOut: UInt32 = 0
 
+  /// The names of the members that are up and too old to apply revocations.
+  package var outdatedNodes: [String] = []
+
   package var unknownFields = SwiftProtobuf.UnknownStorage()
 
   package nonisolated struct Image: Sendable {
@@ -1044,7 +1047,7 @@ nonisolated extension Peerbuild_V1_RevokeRequest: SwiftProtobuf.Message, SwiftPr
 
 nonisolated extension Peerbuild_V1_RevokeResponse: SwiftProtobuf.Message, SwiftProtobuf._MessageImplementationBase, SwiftProtobuf._ProtoNameProviding {
   package static let protoMessageName: String = _protobuf_package + ".RevokeResponse"
-  package static let _protobuf_nameMap = SwiftProtobuf._NameMap(bytecode: "\0\u{1}revoked\0\u{1}builds\0\u{1}unchecked\0\u{3}builds_left_out\0")
+  package static let _protobuf_nameMap = SwiftProtobuf._NameMap(bytecode: "\0\u{1}revoked\0\u{1}builds\0\u{1}unchecked\0\u{3}builds_left_out\0\u{3}outdated_nodes\0")
 
   package mutating func decodeMessage<D: SwiftProtobuf.Decoder>(decoder: inout D) throws {
     while let fieldNumber = try decoder.nextFieldNumber() {
@@ -1056,6 +1059,7 @@ nonisolated extension Peerbuild_V1_RevokeResponse: SwiftProtobuf.Message, SwiftP
       case 2: try { try decoder.decodeRepeatedMessageField(value: &self.builds) }()
       case 3: try { try decoder.decodeRepeatedStringField(value: &self.unchecked) }()
       case 4: try { try decoder.decodeSingularUInt32Field(value: &self.buildsLeftOut) }()
+      case 5: try { try decoder.decodeRepeatedStringField(value: &self.outdatedNodes) }()
       default: break
       }
     }
@@ -1078,6 +1082,9 @@ nonisolated extension Peerbuild_V1_RevokeResponse: SwiftProtobuf.Message, SwiftP
     if self.buildsLeftOut != 0 {
       try visitor.visitSingularUInt32Field(value: self.buildsLeftOut, fieldNumber: 4)
     }
+    if !self.outdatedNodes.isEmpty {
+      try visitor.visitRepeatedStringField(value: self.outdatedNodes, fieldNumber: 5)
+    }
     try unknownFields.traverse(visitor: &visitor)
   }
 
@@ -1086,6 +1093,7 @@ nonisolated extension Peerbuild_V1_RevokeResponse: SwiftProtobuf.Message, SwiftP
     if lhs.builds != rhs.builds {return false}
     if lhs.unchecked != rhs.unchecked {return false}
     if lhs.buildsLeftOut != rhs.buildsLeftOut {return false}
+    if lhs.outdatedNodes != rhs.outdatedNodes {return false}
     if lhs.unknownFields != rhs.unknownFields {return false}
     return true
   }

@@ -144,6 +144,9 @@ package final class BuildController: BuildBackend {
         return revocation.generation
     }
 
+    /// Revocations came with the same release as cache scopes.
+    package var nodesIgnoringRevocations: [String] { coordinator.scheduler.peersWithoutScopes.map(\.name).sorted() }
+
     private func crashes(of build: Build) -> StepCrashes {
         let client = build.request.client
         return StepCrashes(coordinator: coordinator.dialer.selfID, earlier: client.crashes) {
