@@ -62,6 +62,25 @@ import Testing
         #expect(replicas.allSatisfy { $0.buckets(differingFrom: all.checksums).isEmpty })
     }
 
+    @Test func `a scope that floods the table displaces only its own entries`() throws {
+        func entries(_ numbers: ClosedRange<Int>, in path: String) throws -> [Invalidation] {
+            let scope = try #require(CacheScope(path))
+            return numbers.map { Invalidation(key: Self.key($0), generation: Int64($0), holder: nil, scope: scope) }
+        }
+        let others = try entries(1...2, in: "") + entries(3...4, in: "bank") + entries(5...6, in: "shop")
+        // Narrowing the scope gains nothing.
+        let flood = try (7...200).flatMap { try entries($0...$0, in: "shop/pr/\($0 % 10)") }
+        var (table, kept) = (InvalidationTable(capacity: 64), InvalidationTable())
+        _ = kept.merge(others + flood.suffix(8))
+        // In the second round, a peer sends the dropped entries again.
+        for _ in 0..<2 {
+            _ = table.merge(others + flood)
+            table.remove(table.excess)
+            #expect(table.checksums == kept.checksums)
+            #expect(table.horizonForCapacity == 0)
+        }
+    }
+
     @Test func `a full table drops its oldest entries and does not accept them again`() {
         var (table, kept) = (InvalidationTable(capacity: 8), InvalidationTable())
         _ = table.merge((1...9).map { Self.entry($0, Int64($0)) })

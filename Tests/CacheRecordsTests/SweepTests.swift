@@ -57,6 +57,16 @@ import Testing
         #expect(try Set(store.allKeys()) == [key(2), key(3), key(2).scoped(scopes[3])])
     }
 
+    @Test func `an invalidation keeps its scope until a sweep drops it`() throws {
+        let scope = try #require(CacheScope("main"))
+        let entries = [1, 2].map { Invalidation(key: key($0), generation: 7, holder: nil, scope: scope) }
+        try store.store(entries)
+        _ = try store.sweep(store.invalidations(), horizon: 0, dropping: [entries[0]])
+        let stored = try store.invalidations()
+        #expect(stored[key(1)] == nil)
+        #expect(stored[key(2)] == entries[1])
+    }
+
     @Test(arguments: [true, false])
     func `a sweep deletes records older than the horizon only if the node missed invalidations`(hasMissed: Bool) throws
     {

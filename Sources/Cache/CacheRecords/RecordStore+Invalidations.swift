@@ -10,11 +10,13 @@ extension RecordStore {
     package func invalidations() throws(RecordStoreError) -> InvalidationTable {
         var table = InvalidationTable(
             horizon: try rows("SELECT generation FROM invalidation_horizon").first?.first?.integer ?? 0)
+        let query = "SELECT key, generation, holder, scope FROM invalidations LEFT JOIN invalidation_scopes USING (key)"
         _ = table.merge(
-            try rows("SELECT key, generation, holder FROM invalidations").compactMap { row in
+            try rows(query).compactMap { row in
                 guard let key = row[0].digest, let generation = row[1].integer else { return nil }
                 let holder = row[2].integer.map { PeerID(rawValue: UInt64(bitPattern: $0)) }
-                return Invalidation(key: CacheKey(key), generation: generation, holder: holder)
+                return Invalidation(
+                    key: CacheKey(key), generation: generation, holder: holder, scope: row[3].scope ?? .root)
             })
         return table
     }
@@ -32,17 +34,23 @@ extension RecordStore {
                         entry.key.value, .integer(entry.generation),
                         entry.holder.map { .integer(Int64(bitPattern: $0.rawValue)) } ?? .null,
                     ])
+                guard !entry.scope.isRoot else { continue }
+                try connection.run(
+                    "INSERT OR IGNORE INTO invalidation_scopes VALUES (?, ?)",
+                    [entry.key.value, .text(entry.scope.path)])
             }
         }
     }
 
-    /// Deletes the records and aliases that `table` invalidates, then the stored invalidations up to `horizon`.
+    /// Deletes the records and aliases that `table` invalidates, then `excess` and the invalidations up to `horizon`.
     ///
     /// If the table does not reach that horizon, any older result may be invalid, and is deleted too. Layers stay until
     /// garbage collection evicts them.
     ///
     /// - Returns: the deleted keys, aliases included; some may have a new record by now.
-    package func sweep(_ table: InvalidationTable, horizon: Int64) throws(RecordStoreError) -> [CacheKey] {
+    package func sweep(
+        _ table: InvalidationTable, horizon: Int64, dropping excess: [Invalidation] = []
+    ) throws(RecordStoreError) -> [CacheKey] {
         let createdMin = table.reaches(horizon) ? 0 : horizon / 1_000_000_000 + 1
         let records = try invalidRows(
             """
@@ -56,11 +64,16 @@ extension RecordStore {
             """, table, createdMin)
         var deleted = (records + aliases).compactMap { $0[0].cacheKey }
         for key in deleted.prefix(records.count) { deleted += try self.aliases(of: key) }
-        guard !deleted.isEmpty || horizon > table.horizon else { return [] }
+        guard !deleted.isEmpty || !excess.isEmpty || horizon > table.horizon else { return [] }
         try transaction { (connection) throws(RecordStoreError) in
             // Comparing the lineage keeps a row that was replaced since the scan.
             for row in records { try connection.run("DELETE FROM records WHERE key = ? AND lineage = ?", row) }
             for row in aliases { try connection.run("DELETE FROM aliases WHERE alias = ? AND reads = ?", row) }
+            for entry in excess {
+                try connection.run(
+                    "DELETE FROM invalidations WHERE key = ? AND generation <= ?",
+                    [entry.key.value, .integer(entry.generation)])
+            }
             try connection.run(
                 "DELETE FROM invalidations WHERE generation <= ? AND substr(key, 1, 8) != ?",
                 [.integer(horizon), .blob(Revocation.keyPrefix)])

@@ -68,6 +68,7 @@ package final class RecordStore: Sendable {
             }
         }
         try connection.run(scopesTable)
+        try connection.run(invalidationScopesTable)
         try connection.run("CREATE INDEX IF NOT EXISTS record_scopes_by_scope ON record_scopes (scope)")
     }
 
@@ -77,6 +78,13 @@ package final class RecordStore: Sendable {
     private static let scopesTable = """
         CREATE TABLE IF NOT EXISTS record_scopes (
             key BLOB PRIMARY KEY REFERENCES records (key) ON DELETE CASCADE, scope TEXT NOT NULL
+        ) WITHOUT ROWID
+        """
+
+    /// Like `scopesTable`, for invalidations.
+    private static let invalidationScopesTable = """
+        CREATE TABLE IF NOT EXISTS invalidation_scopes (
+            key BLOB PRIMARY KEY REFERENCES invalidations (key) ON DELETE CASCADE, scope TEXT NOT NULL
         ) WITHOUT ROWID
         """
 

@@ -9,11 +9,14 @@ package struct Invalidation: Hashable, Sendable {
     package var generation: Int64
     /// The node that made the replacement after `--no-cache`; nil for a revocation, which has no replacement.
     package var holder: PeerID?
+    /// The scope whose share of the table the entry uses.
+    package var scope: CacheScope
 
-    package init(key: CacheKey, generation: Int64, holder: PeerID?) {
+    package init(key: CacheKey, generation: Int64, holder: PeerID?, scope: CacheScope = .root) {
         self.key = key
         self.generation = generation
         self.holder = holder
+        self.scope = scope
     }
 }
 
@@ -124,6 +127,31 @@ package struct InvalidationTable: Sendable {
         entries.values.filter { buckets.contains(Self.bucket(of: $0.key)) }.sorted { $0.key < $1.key }
     }
 
+    /// The oldest entries of the scopes that exceed their share, so that one scope cannot displace the others' entries.
+    ///
+    /// A top-level scope and its descendants share a quarter of the capacity, and each deeper scope half as much as its
+    /// parent. An entry stays in excess whatever is merged later, so replicas that drop these entries still converge.
+    package var excess: [Invalidation] {
+        var counts: [CacheScope: Int] = [:]
+        let scoped = entries.values.filter { !$0.scope.isRoot }
+        return scoped.sorted { ($0.generation, $0.key) > ($1.generation, $1.key) }.filter { entry in
+            let scopes = entry.scope.readable.dropLast()
+            if scopes.contains(where: { counts[$0, default: 0] >= capacity >> ($0.components.count + 1) }) {
+                return true
+            }
+            for scope in scopes { counts[scope, default: 0] += 1 }
+            return false
+        }
+    }
+
+    /// Drops the entries that were not replaced since, once the caller has deleted the records that they invalidate.
+    package mutating func remove(_ dropped: [Invalidation]) {
+        for entry in dropped where entries[entry.key] == entry {
+            toggle(entry)
+            entries[entry.key] = nil
+        }
+    }
+
     /// The horizon that brings the table back within its capacity; the current one while it fits.
     package var horizonForCapacity: Int64 {
         guard entries.count > capacity else { return horizon }
@@ -140,10 +168,7 @@ package struct InvalidationTable: Sendable {
     /// Drops the entries up to a generation, once the caller has deleted the records that they invalidate.
     package mutating func compact(to horizon: Int64) {
         guard horizon > self.horizon else { return }
-        for entry in entries.values.filter({ $0.generation <= horizon && revocations[$0.key] == nil }) {
-            toggle(entry)
-            entries[entry.key] = nil
-        }
+        remove(entries.values.filter { $0.generation <= horizon && revocations[$0.key] == nil })
         self.horizon = horizon
         newest = max(newest, horizon)
     }

@@ -152,6 +152,9 @@ package nonisolated struct Peerbuild_Peer_V1_InvalidationRequest: Sendable {
     /// Clears the value of `holder`. Subsequent reads from it will return its default value.
     package mutating func clearHolder() {self._holder = nil}
 
+    /// The scope whose share of the table the entry uses.
+    package var scope: String = String()
+
     package var unknownFields = SwiftProtobuf.UnknownStorage()
 
     package init() {}
@@ -2994,7 +2997,7 @@ nonisolated extension Peerbuild_Peer_V1_InvalidationRequest: SwiftProtobuf.Messa
 
 nonisolated extension Peerbuild_Peer_V1_InvalidationRequest.Entry: SwiftProtobuf.Message, SwiftProtobuf._MessageImplementationBase, SwiftProtobuf._ProtoNameProviding {
   package static let protoMessageName: String = Peerbuild_Peer_V1_InvalidationRequest.protoMessageName + ".Entry"
-  package static let _protobuf_nameMap = SwiftProtobuf._NameMap(bytecode: "\0\u{1}key\0\u{1}generation\0\u{1}holder\0")
+  package static let _protobuf_nameMap = SwiftProtobuf._NameMap(bytecode: "\0\u{1}key\0\u{1}generation\0\u{1}holder\0\u{1}scope\0")
 
   package mutating func decodeMessage<D: SwiftProtobuf.Decoder>(decoder: inout D) throws {
     while let fieldNumber = try decoder.nextFieldNumber() {
@@ -3005,6 +3008,7 @@ nonisolated extension Peerbuild_Peer_V1_InvalidationRequest.Entry: SwiftProtobuf
       case 1: try { try decoder.decodeSingularBytesField(value: &self.key) }()
       case 2: try { try decoder.decodeSingularInt64Field(value: &self.generation) }()
       case 3: try { try decoder.decodeSingularFixed64Field(value: &self._holder) }()
+      case 4: try { try decoder.decodeSingularStringField(value: &self.scope) }()
       default: break
       }
     }
@@ -3024,6 +3028,9 @@ nonisolated extension Peerbuild_Peer_V1_InvalidationRequest.Entry: SwiftProtobuf
     try { if let v = self._holder {
       try visitor.visitSingularFixed64Field(value: v, fieldNumber: 3)
     } }()
+    if !self.scope.isEmpty {
+      try visitor.visitSingularStringField(value: self.scope, fieldNumber: 4)
+    }
     try unknownFields.traverse(visitor: &visitor)
   }
 
@@ -3031,6 +3038,7 @@ nonisolated extension Peerbuild_Peer_V1_InvalidationRequest.Entry: SwiftProtobuf
     if lhs.key != rhs.key {return false}
     if lhs.generation != rhs.generation {return false}
     if lhs._holder != rhs._holder {return false}
+    if lhs.scope != rhs.scope {return false}
     if lhs.unknownFields != rhs.unknownFields {return false}
     return true
   }

@@ -23,8 +23,8 @@ package actor Invalidations: InvalidationProvider {
     ///
     /// Lookups do not depend on sweeps.
     private static let sweepDelay = Duration.seconds(5)
-    /// About 220 KB.
-    private static let entriesPerMessage = 4_096
+    /// About 55 KB, and at most 900 KB with the longest scopes.
+    private static let entriesPerMessage = 1_024
 
     private typealias Request = Peerbuild_Peer_V1_InvalidationRequest
     private typealias Response = Peerbuild_Peer_V1_InvalidationResponse
@@ -132,6 +132,7 @@ package actor Invalidations: InvalidationProvider {
                 .with {
                     $0.key = Data(entry.key.digest.bytes)
                     $0.generation = entry.generation
+                    $0.scope = entry.scope.path
                     if let holder = entry.holder { $0.holder = holder.rawValue }
                 }
             }
@@ -146,7 +147,7 @@ package actor Invalidations: InvalidationProvider {
             try request.entries.map {
                 Invalidation(
                     key: CacheKey(try PeerMessage.digest($0.key)), generation: $0.generation,
-                    holder: $0.hasHolder ? PeerID(rawValue: $0.holder) : nil)
+                    holder: $0.hasHolder ? PeerID(rawValue: $0.holder) : nil, scope: try PeerMessage.scope($0.scope))
             })
         if request.horizon > max(peerHorizon, table.horizon) {
             peerHorizon = request.horizon
@@ -198,10 +199,18 @@ package actor Invalidations: InvalidationProvider {
     /// Deletes invalid records and withdraws their keys from the cache map; then the table can drop its oldest entries.
     private func sweep() async {
         let table = table
-        let horizon = max(peerHorizon, table.horizonForCapacity)
+        let excess = table.excess
+        var trimmed = table
+        trimmed.remove(excess)
+        let horizon = max(peerHorizon, trimmed.horizonForCapacity)
         do {
-            let deleted = try await BlockingThread.run { [store] in try store.sweep(table, horizon: horizon) }
-            state.withLock { $0.compact(to: horizon) }
+            let deleted = try await BlockingThread.run { [store] in
+                try store.sweep(table, horizon: horizon, dropping: excess)
+            }
+            state.withLock {
+                $0.remove(excess)
+                $0.compact(to: horizon)
+            }
             guard !deleted.isEmpty else { return }
             await digests.remove(deleted)
             // The replacement of a deleted record may have been announced just before.

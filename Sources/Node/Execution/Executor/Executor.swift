@@ -334,6 +334,6 @@ extension VertexResult {
     /// Nil if the operation has no runs.
     package func refresh(of key: CacheKey, in scope: CacheScope) -> Invalidation? {
         guard let run = lineage[key], let holder = holders.first else { return nil }
-        return Invalidation(key: key.scoped(scope), generation: run.generation, holder: holder)
+        return Invalidation(key: key.scoped(scope), generation: run.generation, holder: holder, scope: scope)
     }
 }
