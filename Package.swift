@@ -332,9 +332,9 @@ let package = Package(
             [
                 "Authorization", "CacheMap", "CacheRecords", "Cluster", "ClusterCache", "ClusterKeys", "ClusterModel",
                 "ContentStore", "Coordinator", "Daemon", "Execution", "Exporters", "Files", "GarbageCollection",
-                "Gossip", "History", "HTTP", "ImageSource", "Interfaces", "LLB", "OCI", "Provenance", "Registry",
-                "RegistryFixtures", "RemoteCache", "Scheduler", "Snapshots", "Sodium", "Solver", "SourcePolicies",
-                "Tasks", "Wire", "Worker", logging, protobuf,
+                "Gossip", "History", "HTTP", "HTTPServing", "ImageSource", "Interfaces", "LLB", "OCI", "Provenance",
+                "Registry", "RegistryFixtures", "RemoteCache", "Scheduler", "Snapshots", "Sodium", "Solver",
+                "SourcePolicies", "Tasks", "Wire", "Worker", logging, protobuf,
             ]),
         tests("DashboardModelTests", ["ClusterModel", "DashboardModel", "Interfaces", "OCI"]),
         tests("DockerfileFrontendTests", ["DockerfileFrontend", "LLB", "OCI"], exclude: ["Golden"]),

@@ -66,12 +66,14 @@ struct ClientScopeTests {
         let authority = try CertificateAuthority()
         let root = try write(authority.export(), as: "ca").certificate
         let node = try write(authority.issueServer(hosts: ["localhost"], seconds: 3_600), as: "node")
+        var usage = CacheUsage(id: "of-main", kind: "regular", size: 1, created: 0)
+        usage.scope = try #require(CacheScope("shop/main"))
         // The step's name makes each build's log a different blob.
         let backend = RecordingBackend(
             .init(finish: { build, _ in
                 build.emit(.vertex(VertexProgress(digest: .of([1]), inputs: [], name: build.request.reference)))
                 return [:]
-            }))
+            }), usage: [usage])
         let (history, audit) = (MemoryHistory(), AuditLog())
         let server = try APIServer(
             addresses: [try APIAddress("tcp://127.0.0.1:0")],
@@ -156,6 +158,10 @@ struct ClientScopeTests {
             ]
             #expect(failures.allSatisfy { $0?.code == .notFound })
             #expect(clients.audit.denials.count == failures.count)
+            let replayed = await Self.failure {
+                try await child.control.status(.with { $0.ref = "of-main" }) { for try await _ in $0.messages {} }
+            }
+            #expect(replayed?.code == .notFound)
             _ = try await child.control.updateBuildHistory(.with { ($0.ref, $0.delete) = ("of-pr", true) })
             #expect(try await Self.records(clients.admin) == [record])
 
@@ -164,6 +170,15 @@ struct ClientScopeTests {
             #expect(await anonymous.newest().isEmpty)
             #expect(await anonymous.timeline(of: "of-main") == nil)
             #expect(await server.records(.unrestricted).timeline(of: "of-main") != nil)
+        }
+    }
+
+    @Test func `du lists only the cache of the client's scope`() async throws {
+        try await Self.run { clients in
+            for (client, count) in [(clients.main, 1), (clients.pullRequest, 0), (clients.other, 0)] {
+                let records = try await client.control.diskUsage(.init()).record
+                #expect(records.count == count)
+            }
         }
     }
 

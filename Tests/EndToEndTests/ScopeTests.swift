@@ -27,7 +27,7 @@ extension EndToEnd {
                 try await workspace.check([peerbuild, "cert", "init", "127.0.0.1"] + ca)
                 let base = try await BaseImage.make(in: workspace)
                 let key = try await TestCluster.writeKey(in: workspace)
-                var nodes: [TestNode] = []
+                var (nodes, addresses) = ([TestNode](), [String]())
                 // Each client uses another node.
                 for (name, scope) in [("main", "shop/main"), ("pr", "shop/main/pr-7"), ("blog", "blog/main")] {
                     let address = "tcp://127.0.0.1:\(try DockerRegistry.freePort())"
@@ -38,6 +38,7 @@ extension EndToEnd {
                             + ["--tlskey", tls + "/key.pem", "--addr", address])
                     try await node.start()
                     nodes.append(node)
+                    addresses.append(address)
                     let out = path + "/" + name
                     let issue = ["cert", "issue", "--name", name, "--role", "build", "--scope", scope, "--ttl", "1h"]
                     try await workspace.check([peerbuild] + issue + ["--out", out, "--addr", address] + ca)
@@ -69,6 +70,16 @@ extension EndToEnd {
                 }
 
                 let main = try await output("main")
+                for name in ["main", "pr", "blog"] {
+                    let files = path + "/" + name
+                    let flags =
+                        ["--addr", addresses[0], "--tlscacert", files + "/ca.pem", "--tlscert", files + "/cert.pem"]
+                        + ["--tlskey", files + "/key.pem"]
+                    let explained = try await workspace.run([peerbuild, "explain"] + flags)
+                    #expect((explained.status == 0) == (name == "main"), "\(explained.errors)")
+                    let status = try await workspace.check([peerbuild, "status", "--format", "json"] + flags)
+                    #expect(status.contains("shop") == (name == "main"))
+                }
                 var executed = try await executions()
                 #expect(try await output("pr") == main)
                 #expect(try await executions() == executed)

@@ -1,6 +1,7 @@
 import CacheMap
 import CacheRecords
 import Cluster
+import ClusterModel
 import Foundation
 import Interfaces
 import LLB
@@ -177,6 +178,8 @@ import Testing
                 // Evaluate while its client is connected, because only that client has the directory.
                 try await maker.evaluateAll(made)
                 let input = try #require(made.allReferences.first?.definition)
+                let child = try #require(CacheScope("pr"))
+                #expect(node.parts.inputProvenance.requests(for: ["made": input], in: child) == nil)
                 try await Self.withBuild("user", at: node, cluster.session("t")) { user in
                     let result = try await user.runFrontend(
                         "dockerfile.v0", attributes: ["context:linked": "input:made"], inputs: ["made": input])

@@ -1,3 +1,4 @@
+import Authorization
 import ClusterModel
 import Foundation
 import Interfaces
@@ -59,6 +60,17 @@ import Testing
             #expect(fresh != old)
             #expect(try await Self.build("main2", at: 0, cluster, scope: "main") == old)
             #expect(try await Self.build("pull2", at: 0, cluster, scope: "main/pr-7") == fresh)
+        }
+    }
+
+    @Test func `the cache-ttl of a scope applies to its descendants, and to no other scope`() async throws {
+        var policy = ScopePolicy()
+        policy.cacheTTL = .nanoseconds(1)
+        let tables = [try #require(ScopePattern("shop")): policy]
+        try await TestCluster.with(1, change: { $0.scopes.tables = tables }) { cluster in
+            let old = try await Self.build("root", at: 0, cluster)
+            #expect(try await Self.build("shop", at: 0, cluster, ttl: "1h", scope: "shop/main") != old)
+            #expect(try await Self.build("blog", at: 0, cluster, scope: "blog") == old)
         }
     }
 

@@ -1,4 +1,5 @@
 import ClusterModel
+import ContentStore
 import Foundation
 import Interfaces
 import LLB
@@ -161,6 +162,45 @@ import Testing
                     let stamp = try await handle.readFile(reference, path: "stamp", range: nil)
                     #expect((stamp == first.stamp) == (scope == "a"))
                     await handle.abandon(reason: "test")
+                }
+            }
+        }
+    }
+
+    @Test func `a scoped build does not export a stored layer that its imported cache only names`() async throws {
+        let registry = try await DockerRegistry.start()
+        defer { registry.stop() }
+        _ = try await Self.build(exporting: [Self.option(registry, ["mode": "max"])], asStage: true)
+        let client = RegistryClient(configuration: RegistryConfiguration(), logger: Logger(label: "test"))
+        defer { client.shutdown() }
+        let open = { @Sendable (name: String) in
+            client.repository(of: try Reference(parsing: name), credentials: AnonymousCredentials())
+        }
+        let repository = try open(registry.host + "/cache:1")
+        let manifest = try await repository.manifest(try await repository.resolve().digest).bytes
+        let document = try JSONDecoder().decode(ImageManifest.self, from: Data(manifest))
+        // The largest layer is the base of the stage, which the build skips and only copies to its own cache.
+        let base = try #require(document.layers.max { $0.size < $1.size })
+        let hidden = try await repository.readBlob(base, bytesMax: Int(base.size))
+        var served: [[UInt8]] = []
+        for blob in [document.config] + document.layers where blob.digest != base.digest {
+            served.append(try await repository.readBlob(blob))
+        }
+        try await LoopbackHTTPServer.withHostileRegistry(manifest: manifest, blobs: served) { hostile in
+            try await TestCluster.with(1) { cluster in
+                try cluster.nodes[0].parts.blobs.put(hidden, expected: base.digest)
+                // The root scope is trusted with all stored blobs.
+                for scope in ["b", ""] {
+                    let target = "\(registry.host)/copy\(scope):1"
+                    var request = BuildRequest(reference: "of" + scope, session: cluster.session("of" + scope))
+                    request.identity.scope = try #require(CacheScope(scope))
+                    request.cacheImports = [CacheOption(type: "registry", attributes: ["ref": hostile])]
+                    request.cacheExports = [CacheOption(type: "registry", attributes: ["ref": target, "mode": "max"])]
+                    let handle = try await cluster.nodes[0].builds.beginBuild(request)
+                    let reference = try await handle.load(try Self.definition(asStage: true))
+                    _ = try await handle.run(exporting: BuildResult(references: .single(reference)))
+                    let copied = try? await open(target).blob(base.digest)
+                    #expect((copied != nil) == scope.isEmpty)
                 }
             }
         }

@@ -144,6 +144,47 @@ import Testing
         for server in [owner, hostile] { try await server.stop() }
     }
 
+    @Test func `a repository gets no blob or attestation that only another repository has supplied`() async throws {
+        let empty = Descriptor(mediaType: MediaType.ociConfig, digest: Digest.of("{}".utf8), size: 2)
+        let hidden = [UInt8](try JSONEncoder().encode(ImageManifest(config: empty, layers: [])))
+        let digest = Digest.of(hidden)
+        let image = Descriptor(mediaType: MediaType.ociManifest, digest: Digest.of([1]), size: 1, platform: .host)
+        let attestation = Descriptor(
+            mediaType: MediaType.ociManifest, digest: digest, size: Int64(hidden.count),
+            annotations: [
+                AttestationStorage.referenceType: AttestationStorage.type,
+                AttestationStorage.referenceDigest: image.digest.description,
+            ], platform: Platform(os: "unknown", architecture: "unknown"))
+        let index = [UInt8](try JSONEncoder().encode(ImageIndex(manifests: [image, attestation])))
+        // Both repositories have the index and confirm the attestation, but only `private` sends it.
+        let server = try await LoopbackHTTPServer.start { request in
+            func serve(_ body: [UInt8], as type: String) -> LoopbackHTTPServer.Response {
+                let name = ("Docker-Content-Digest", Digest.of(body).description)
+                return .init(200, headers: [("Content-Type", type), name], body: body)
+            }
+            guard !request.target.contains("/referrers/") else { return .init(404) }
+            if request.target.hasSuffix("/manifests/1") || request.target.hasSuffix("/\(Digest.of(index))") {
+                return serve(index, as: MediaType.ociIndex)
+            }
+            let isSent = request.method == "HEAD" || request.target.hasPrefix("/v2/private/")
+            return isSent && request.target.hasSuffix("/\(digest)")
+                ? serve(hidden, as: MediaType.ociManifest) : .init(404)
+        }
+        try await TestCluster.with(1) { cluster in
+            let images = cluster.nodes[0].parts.metadata.images
+            for (repository, scope) in [("private", "a"), ("mine", "b")] {
+                let reference = try Reference(parsing: "\(server.host)/\(repository):1")
+                let credentials = try Self.credentials(scope)
+                let blob: Void? = try? await images.receive(digest, of: reference, credentials: credentials) { _ in }
+                let chain = try? await images.attestationChain(
+                    of: reference, platform: .host, mode: .pull, predicateTypes: [], credentials: credentials)
+                #expect((blob != nil) == (scope == "a"))
+                #expect(chain?.attestations == (scope == "a" ? digest : nil))
+            }
+        }
+        try await server.stop()
+    }
+
     @Test func `a tag's resolution replaces an unavailable registry only in its scope and below`() async throws {
         let registry = try await DockerRegistry.start()
         defer { registry.stop() }

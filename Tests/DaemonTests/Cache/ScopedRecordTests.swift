@@ -1,11 +1,15 @@
 import Authorization
 import CacheMap
 import CacheRecords
+import Cluster
+import ClusterCache
 import ClusterModel
 import Foundation
 import Interfaces
 import LLB
+import OCI
 import RegistryFixtures
+import Snapshots
 import Sodium
 import SwiftProtobuf
 import Testing
@@ -167,6 +171,20 @@ import Testing
         }
     }
 
+    @Test func `a step gets no secret from the client of another scope that runs the same step`() async throws {
+        try await Self.withCluster(1) { cluster in
+            let definition = try Self.definition("sleep 1; cat /run/secrets/token > /o", secret: "token")
+            async let main = Self.build(definition, in: "main", cluster, secrets: Self.secret)
+            async let child: Void = Self.expectMissingSecret {
+                try await Self.build(definition, in: "main/pr", cluster)
+            }
+            await Self.expectMissingSecret { try await Self.build(definition, in: "blog", cluster) }
+            await child
+            let output = try await main
+            #expect(output == "marker")
+        }
+    }
+
     @Test func `a child does not get a marked result whose definition shows no secret`() async throws {
         try await Self.withCluster(1) { cluster in
             let definition = try Self.definition()
@@ -211,6 +229,52 @@ import Testing
                     $0.cacheImports = [full]
                 }
             }
+        }
+    }
+
+    @Test func `after a partition, each scope converges on its own earliest result`() async throws {
+        try await Self.withCluster(2) { cluster in
+            let (first, second, key) = (cluster.nodes[0], cluster.nodes[1], CacheKey(Digest.of([1])))
+            let (main, pull) = (try #require(CacheScope("main")), try #require(CacheScope("main/pr")))
+            // Both sides have run the step in both scopes, and the pull request was the earliest.
+            var layers: [Digest] = []
+            for (node, scope) in [(first, pull), (first, main), (second, main), (second, pull)] {
+                let directory = "\(cluster.root)/result\(layers.count)"
+                try FileManager.default.createDirectory(atPath: directory, withIntermediateDirectories: true)
+                try Data(directory.utf8).write(to: URL(fileURLWithPath: directory + "/o"))
+                var layer = try node.stores.snapshots.importDirectory(directory).layer
+                layers.append(layer.id)
+                layer.created = Int64(layers.count)
+                var record = CacheRecord(
+                    key: key.scoped(scope), canonicalKey: key, outputs: [LayerChain([layer])],
+                    created: UnixTime.seconds, lastUsed: UnixTime.seconds, cost: 1, description: "step")
+                record.scope = scope
+                try node.store.store(record)
+            }
+            let request = Peerbuild_Peer_V1_ReconcileRequest.with { $0.ageSeconds = 600 }
+            let _: Google_Protobuf_Empty = try await first.cluster.call(.reconcile, at: second.selfID, request)
+            for (scope, layer) in [(pull, layers[0]), (main, layers[1])] {
+                for node in cluster.nodes {
+                    try await TestCluster.wait("the node has the earliest result of \(scope)") {
+                        let record = try node.store.record(for: key.scoped(scope))
+                        return record?.scope == scope && record?.outputs.layers.first?.id == layer
+                    }
+                    #expect(try node.store.record(for: key) == nil)
+                }
+            }
+        }
+    }
+
+    @Test func `a checkpoint keeps the scope of its results`() async throws {
+        try await Self.withCluster(2, change: { if $0.name == "n1" { $0.worker.slots = 0 } }) { cluster in
+            let definition = try Self.definition("sleep 1.1; " + Self.stamp)
+            let main = try await Self.build(definition, in: "main", cluster) { $0.client.hasOtherNodes = true }
+            let store = cluster.nodes[1].store
+            try await TestCluster.wait("the peer has the slow step's result") {
+                try store.leastRecentlyUsed(.max).contains { $0.cost >= 1 }
+            }
+            #expect(try store.leastRecentlyUsed(.max).allSatisfy { $0.scope.path == "main" })
+            #expect(try await Self.build(definition, in: "blog", at: 1, cluster) != main)
         }
     }
 

@@ -1,9 +1,11 @@
 import Authorization
+import CacheMap
 import CacheRecords
 import Cluster
 import ClusterCache
 import ClusterModel
 import Coordinator
+import HTTPServing
 import Interfaces
 import LLB
 import Synchronization
@@ -140,6 +142,11 @@ struct ScopeLimitNodeTests {
             #expect(
                 usage.map(\.scope) == ["shop", "shop/main"] && usage.allSatisfy { $0.bytes > 0 && $0.cpuSeconds > 0 })
 
+            // The scope now shares all layers of the other one.
+            for var record in try node.store.leastRecentlyUsed(.max) where record.scope.path == "other" {
+                (record.key, record.scope) = (record.canonicalKey.scoped(shop), shop)
+                try node.store.store(record)
+            }
             var policy = GCPolicy(includesAll: true)
             policy.scope = shop
             try await TestCluster.wait("the scope has no records") { [policy] in
@@ -148,6 +155,39 @@ struct ScopeLimitNodeTests {
             }
             #expect(try await Self.build("again", in: "other", cluster, script: "echo foreign > /o") == nil)
             #expect(await node.scopes(within: try #require(CacheScope("other"))).first?.cacheHits ?? 0 > 0)
+        }
+    }
+
+    @Test func `status, explain and the metrics show a client only its own scope`() async throws {
+        try await TestCluster.with(1) { cluster in
+            try await Self.build("finished", in: "shop/main", cluster)
+            let (node, running) = (cluster.nodes[0], try await Self.begin("running", in: "shop/main", cluster))
+            for (path, isShown) in [("shop", true), ("shop/main/pr-7", false), ("blog", false)] {
+                let viewer = BuildViewer(try #require(CacheScope(path)))
+                var shown = [await !node.builds(for: viewer).isEmpty, await !node.scopes(within: viewer.scope).isEmpty]
+                for reference in ["finished", "running", nil] {
+                    shown.append(await node.report(ofBuild: reference, for: viewer) != nil)
+                }
+                if case .bytes(let text) = await NodeMetrics(node, certificateExpiry: { nil }).response(for: viewer)
+                    .body
+                {
+                    shown.append(String(decoding: text, as: UTF8.self).contains(#"scope="shop""#))
+                }
+                #expect(shown == Array(repeating: isShown, count: 6), "\(path)")
+            }
+            await running.abandon(reason: "test")
+        }
+    }
+
+    @Test func `a build cannot exceed the priority of its scope`() async throws {
+        try await TestCluster.with(1, change: { Self.set("shop", in: &$0) { $0.priorityMax = .low } }) { cluster in
+            var identity = BuildIdentity(id: "a", priority: .high)
+            identity.scope = try #require(CacheScope("shop/pr-7"))
+            let request = BuildRequest(identity, session: nil)
+            let error = await #expect(throws: BuildError.self) {
+                _ = try await cluster.nodes[0].builds.beginBuild(request)
+            }
+            #expect(error?.isDenial == true)
         }
     }
 

@@ -101,6 +101,16 @@ struct ScopedMountTests {
         }
     }
 
+    @Test func `a mount in --local-cache-mount belongs to one scope, and inherits nothing`() async throws {
+        try await Mounts.with(1, change: { $0.mounts.local = ["own"] }) { cluster in
+            let (main, pull) = (try Client("a", at: 0, cluster), try Client("a/pr", at: 0, cluster))
+            try await main.run("echo main > t", id: "own")
+            #expect(try await pull.files(id: "own").isEmpty)
+            try await pull.run("echo pr > t", id: "own")
+            #expect(try await main.files(id: "own") == ["t:main"])
+        }
+    }
+
     @Test func `no id names the mount of another scope`() async throws {
         try await Mounts.with(1) { cluster in
             try await Client("a", at: 0, cluster).run("echo a > t")
