@@ -185,6 +185,24 @@ import Testing
         }
     }
 
+    @Test func `a child does not get the result of a step with an SSH agent`() async throws {
+        try await Self.withCluster(1) { cluster in
+            var graph = TestGraph()
+            let root = graph.directory()
+            let step = graph.run(Self.stamp, on: root) {
+                $0.exec.mounts.append(
+                    .with {
+                        ($0.dest, $0.input, $0.output, $0.mountType) = ("/run/agent", -1, -1, .ssh)
+                        ($0.sshopt.id, $0.sshopt.optional) = ("default", true)
+                    })
+            }
+            let definition = try graph.definition(for: step)
+            let main = try await Self.build(definition, in: "main", cluster)
+            #expect(try await Self.build(definition, in: "main", cluster) == main)
+            #expect(try await Self.build(definition, in: "main/pr", cluster) != main)
+        }
+    }
+
     @Test func `a child does not get a marked result whose definition shows no secret`() async throws {
         try await Self.withCluster(1) { cluster in
             let definition = try Self.definition()
