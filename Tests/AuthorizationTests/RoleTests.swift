@@ -50,14 +50,14 @@ import Testing
         }
     }
 
-    @Test func `a client is allowed by its role, and starts nothing after its certificate has expired`() throws {
+    @Test func `a client is allowed by its role, until its certificate has expired`() throws {
         let table: [(role: Role, method: String, now: Int, isAllowed: Bool)] = [
             (.noAccess, "Control/Info", 0, false), (.read, "Control/Info", 0, true),
             (.read, "Control/Session", 0, false), (.read, "frontend.LLBBridge/Return", 0, false),
             (.build, "Control/Solve", 0, true), (.build, "Control/Prune", 0, false),
             (.admin, "Control/Prune", 0, true), (.admin, "Control/Unlisted", 0, false),
             (.admin, "Control/Prune", 101, false), (.build, "Control/Solve", 101, false),
-            (.build, "frontend.LLBBridge/Solve", 101, true),
+            (.read, "Control/Status", 101, false),
         ]
         for row in table {
             let method = "moby.buildkit.v1." + row.method

@@ -44,12 +44,14 @@ struct ClientScopeTests {
         }
     }
 
-    private struct Clients: Sendable {
+    private struct Clients {
         let audit: AuditLog
         let main: Harness
         let pullRequest: Harness
         let other: Harness
         let admin: Harness
+        /// Connects a client of the scope `brief`, whose certificate expires in the given seconds.
+        let connect: (Int, (Harness) async throws -> Void) async throws -> Void
     }
 
     private static func run(_ body: (Clients) async throws -> Void) async throws {
@@ -78,9 +80,12 @@ struct ClientScopeTests {
             tls: APITLS(authority: root, certificate: node.certificate, key: node.key), backend: backend,
             cache: backend, history: history, cluster: LoneNode(), logger: Logger(label: "test") { _ in audit })
         guard case .tcp(_, let port) = server.addresses[0] else { throw BuildError("the address is not TCP") }
-        func connect(_ name: String, _ role: Role, _ path: String, _ use: (Harness) async throws -> Void) async throws {
+        func connect(
+            _ name: String, _ role: Role, _ path: String, seconds: Int = 3_600, _ use: (Harness) async throws -> Void
+        ) async throws {
             let scope = try #require(CacheScope(path))
-            let files = try write(authority.issueClient(name: name, role: role, scope: scope, seconds: 3_600), as: name)
+            let files = try write(
+                authority.issueClient(name: name, role: role, scope: scope, seconds: seconds), as: name)
             let tls = try TLSContext.client(.init(authority: root, certificate: files.certificate, key: files.key))
             let socket = try await Socket.connect(
                 host: "127.0.0.1", port: port, within: .seconds(5), on: try SocketPoller())
@@ -96,7 +101,8 @@ struct ClientScopeTests {
                     try await connect("other", .build, "bank") { other in
                         try await connect("admin", .admin, "ops") { admin in
                             try await body(
-                                Clients(audit: audit, main: main, pullRequest: pullRequest, other: other, admin: admin))
+                                Clients(audit: audit, main: main, pullRequest: pullRequest, other: other, admin: admin)
+                                { try await connect("brief", .build, "brief", seconds: $0, $1) })
                         }
                     }
                 }
@@ -180,15 +186,44 @@ struct ClientScopeTests {
         }
     }
 
+    @Test func `a build outlives its certificate, and everything else is denied after the expiry`() async throws {
+        try await Self.run { clients in
+            try await clients.connect(4) { building in
+                async let build: Void = Self.solve(building, "b", hasDefinition: false)
+                try #require(await eventually { !building.history.entries(of: ["b"]).isEmpty })
+                try await clients.connect(2) { idle in
+                    #expect(try await Self.records(idle).count == 1)
+                    try #require(await eventually { await Self.failure { _ = try await Self.records(idle) } != nil })
+                    #expect(clients.audit.denials == ["brief brief moby.buildkit.v1.Control/ListenBuildHistory"])
+                }
+                // The reference is in use, so this never starts a build.
+                let hasExpired = await eventually {
+                    await Self.failure { try await Self.solve(building, "b") }?.message.contains("expired") == true
+                }
+                #expect(hasExpired)
+                _ = try await building.bridge.return(.init(), metadata: Harness.metadata("b"))
+                try await build
+                #expect(try await Self.records(building).map(\.hasError) == [false])
+            }
+            try? await clients.connect(-10) { expired in
+                var options = CallOptions.defaults
+                options.timeout = .seconds(5)
+                #expect(await Self.failure { _ = try await expired.control.info(.init(), options: options) } != nil)
+            }
+            let audit = clients.audit
+            #expect(await eventually { audit.denials.contains("anonymous / TLS") })
+        }
+    }
+
     @Test func `another client cannot follow, control or cancel a running build, or use its session`() async throws {
         try await Self.run { clients in
-            let (main, child) = (clients.main, clients.pullRequest)
+            let (main, child, admin, other) = (clients.main, clients.pullRequest, clients.admin, clients.other)
             try await main.withSession(id: "s", sharedKey: "of-main", methods: [], services: []) {
                 async let build: Void = Self.solve(main, "b", session: "s", hasDefinition: false)
                 try #require(await eventually { !main.history.entries(of: ["b"]).isEmpty })
                 let header = Harness.metadata("b")
                 async let returned = Self.failure { _ = try await child.bridge.return(.init(), metadata: header) }
-                async let pinged = Self.failure { _ = try await clients.admin.bridge.ping(.init(), metadata: header) }
+                async let pinged = Self.failure { _ = try await admin.bridge.ping(.init(), metadata: header) }
                 async let followed = Self.failure {
                     try await child.control.status(.with { $0.ref = "b" }) { for try await _ in $0.messages {} }
                 }
@@ -200,7 +235,7 @@ struct ClientScopeTests {
                 async let left = Self.failure {
                     _ = try await builds.handOver(.with { ($0.ref, $0.leaves) = ("b", true) })
                 }
-                async let borrowed: Void = Self.solve(clients.other, "o", session: "s")
+                async let borrowed: Void = Self.solve(other, "o", session: "s")
                 let failures = await [returned, pinged, followed, attached, cancelled, left]
                 try await borrowed
                 #expect(failures.allSatisfy { $0?.code == .notFound })

@@ -233,6 +233,7 @@ struct LoneNode: ClusterView {
     func changeKeys(_ change: KeyChange) async throws -> [KeyView] { [] }
     var revokedIdentities: [String] { [] }
     func isRevoked(_ identity: String) -> Bool { false }
+    func waitForRevocations() async -> String? { nil }
     func setRevoked(_ identity: String, _ isRevoked: Bool) async throws -> [String] { [] }
     func report(ofBuild reference: String?, for viewer: BuildViewer) async -> BuildReport? { nil }
     func setDraining(node: String, _ draining: Bool) async throws { throw BuildError("no member is named \(node)") }

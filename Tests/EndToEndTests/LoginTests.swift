@@ -9,23 +9,38 @@ extension EndToEnd {
         private static let signScript = """
             encode() { openssl base64 -A | tr +/ -_ | tr -d =; }
             text=$(printf %s "$1" | encode).$(printf %s "$2" | encode)
-            printf %s "$text.$(printf %s "$text" | openssl dgst -sha256 -sign "$3" | encode)"
+            convert() { cat; }
+            case $1 in *ES256*)
+                convert() {
+                    openssl asn1parse -inform DER | awk -F: '/INTEGER/ { printf "%64s", $NF }' | tr ' ' 0 |
+                        basenc -d --base16
+                }
+            esac
+            printf %s "$text.$(printf %s "$text" | openssl dgst -sha256 -sign "$3" | convert | encode)"
             """
 
-        /// Starts an issuer with the key `issuer.key`; `other.key` is a stranger's.
+        /// Starts an issuer with the keys `issuer.key` and `ec.key`; `other.key` and `other-ec.key` are a stranger's.
         private static func startIssuer(in workspace: Workspace) async throws -> LoopbackHTTPServer {
             let script = """
                 set -e; cd \(workspace.path)
                 openssl genrsa -out issuer.key 2048; openssl genrsa -out other.key 2048
                 openssl rsa -in issuer.key -noout -modulus | cut -d= -f2 | basenc -d --base16 | basenc --base64url -w0
+                for name in ec other-ec; do
+                    openssl genpkey -algorithm EC -pkeyopt ec_paramgen_curve:P-256 -out $name.key
+                done
+                openssl pkey -in ec.key -pubout -outform DER | tail -c 64 >point
+                echo; head -c 32 point | basenc --base64url; tail -c 32 point | basenc --base64url
                 """
-            let modulus = try await workspace.check(["sh", "-c", script]).filter { $0 != "=" && !$0.isWhitespace }
+            let numbers = try await workspace.check(["sh", "-c", script]).filter { $0 != "=" }.split(separator: "\n")
+            try #require(numbers.count == 3)
+            let rsa = #"{"kty":"RSA","kid":"1","use":"sig","alg":"RS256","e":"AQAB","n":"\#(numbers[0])"}"#
+            let curve = #"{"kty":"EC","kid":"1","crv":"P-256","x":"\#(numbers[1])","y":"\#(numbers[2])"}"#
             return try await LoopbackHTTPServer.start { request in
                 guard request.header("Authorization") == "Bearer node-token" else { return .init(401) }
                 let url = "http://" + (request.header("Host") ?? "")
                 let body =
                     request.target == "/keys"
-                    ? #"{"keys":[{"kty":"RSA","kid":"1","use":"sig","alg":"RS256","e":"AQAB","n":"\#(modulus)"}]}"#
+                    ? #"{"keys":[\#(rsa),\#(curve)]}"#
                     : #"{"issuer":"\#(url)","jwks_uri":"\#(url)/keys"}"#
                 return .init(200, body: Array(body.utf8))
             }
@@ -71,6 +86,11 @@ extension EndToEnd {
                 token-file = "\(try workspace.write("node-token\n", to: "node-token"))"
                 claims = { repository_id = "1" }
                 scope = "shop/{branch}"
+                [[login.rule]]
+                provider = "github"
+                issuer = "http://127.0.0.1:1"
+                claims = { repository_id = "1" }
+                scope = "down"
                 """
             let key = try await TestCluster.writeKey(in: workspace)
             let signer = try TestNode(
@@ -117,7 +137,10 @@ extension EndToEnd {
             #expect(try await login("", as: "guest").status == 0)
             #expect(try await names(of: "guest").contains("scope=shop/main/guests/guest-"))
 
+            #expect(try await login(token(algorithm: "ES256", key: "ec"), as: "ec").status == 0)
+
             let refused = [
+                (try await token(algorithm: "ES256", key: "other-ec"), "has signed"),
                 (try await token(["aud": "other"]), "audience"), (try await token(["iss": "https://other"]), "issuer"),
                 (try await token(["repository_id": "2"]), "no login.rule matches"),
                 (try await token(lifetime: -600), "expired"), (try await token(algorithm: "HS256"), "algorithm"),
@@ -126,7 +149,16 @@ extension EndToEnd {
             for (token, reason) in refused {
                 let result = try await login(token, as: "refused")
                 #expect(result.status == 1 && result.errors.contains(reason), "\(reason): \(result.errors)")
+                #expect(result.errors.contains("(node a)"))
             }
+            #expect(signer.log.ranges(of: "method=/api/v1/login outcome=denied").count == refused.count)
+
+            // `peerbuild login` would retry for half a minute.
+            let curl = ["curl", "-s", "--noproxy", "*", "-w", "%{http_code}", "--cacert", path + "/ca/ca.pem"]
+            let bearer = "Authorization: Bearer " + (try await token(["iss": "http://127.0.0.1:1"]))
+            let down = try await workspace.check(curl + ["-H", bearer, "https://127.0.0.1:\(port)/api/v1/login"])
+            #expect(down.contains("cannot fetch the keys of http://127.0.0.1:1") && down.hasSuffix("503"), "\(down)")
+            #expect(signer.log.contains("method=/api/v1/login outcome=failed"))
 
             // The keys are cached, and curl and openssl are enough.
             try await issuer.stop()
@@ -150,7 +182,7 @@ extension EndToEnd {
             let built = try await build.end()
             #expect(built.status == 0, "\(built.errors)")
 
-            // A node keeps the list across a crash, and receives what it has missed.
+            // A node keeps the list across a crash, and serves no client before it has received what it has missed.
             try await node.crash()
             _ = try await signer.command(["cert", "revoke", "guest:*"])
             try await signer.crash()
@@ -158,10 +190,18 @@ extension EndToEnd {
             #expect(try await node.command(["cert", "revoke", "--list"]).output.contains("github:acme/*"))
             try await node.crash()
             try await signer.start()
-            let returned = try TestNode("b", in: workspace, join: [try await signer.peerAddress()], keyFile: key)
+            let returned = try TestNode(
+                "b", in: workspace, join: [try await signer.peerAddress()], keyFile: key,
+                more: Self.flags(path + "/ca/node") + ["--addr", address, "--seed-timeout", "10m"])
+            signer.send(SIGSTOP)
+            defer { signer.send(SIGCONT) }
             try await returned.start()
+            let status = [peerbuild, "status", "--addr", address] + Self.flags(path + "/guest")
+            let early = try await workspace.run(status)
+            #expect(early.errors.contains("has not reached its cluster"), "\(early.errors)")
+            signer.send(SIGCONT)
             try await eventually("the missed revocation", state: { returned.log }) {
-                try await returned.command(["cert", "revoke", "--list"]).output.contains("guest:*")
+                try await workspace.run(status).errors.contains("is revoked")
             }
         }
     }

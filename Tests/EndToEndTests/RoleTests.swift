@@ -94,6 +94,7 @@ extension EndToEnd {
                     make marked $signed -addext subjectAltName=URI:peerbuild:ca
                     make chained -CA marked/cert.pem -CAkey marked/key.pem -addext "$claim"
                     cat marked/cert.pem >>chained/cert.pem
+                    make foreign
                     """
                 try await workspace.check(["sh", "-c", script])
                 let address = ["--addr", "tcp://127.0.0.1:\(try DockerRegistry.freePort())"]
@@ -106,6 +107,23 @@ extension EndToEnd {
                         [try TestNode.binary(), "uncordon", "a"] + address + Self.flags("\(workspace.path)/\(name)"))
                     let isExpected = name == "operator" ? result.status == 0 : result.errors.contains("the role none")
                     #expect(isExpected, "\(name): \(result.errors)")
+                }
+
+                // A node with other rules names itself in its denials.
+                let otherAddress = ["--addr", "tcp://127.0.0.1:\(try DockerRegistry.freePort())"]
+                let other = try TestNode(
+                    "b", in: workspace, join: [try await node.peerAddress()], keyFile: nil,
+                    more: Self.flags(workspace.path + "/node") + otherAddress)
+                try await other.start()
+                try await other.waitForMember("a", "alive")
+                for (name, reason, record) in [
+                    ("operator", "(node b)", "identity=operator method=peerbuild.v1.Cluster/Drain outcome=denied"),
+                    ("foreign", "a valid client certificate", "identity=anonymous method=TLS outcome=denied"),
+                ] {
+                    let flags = otherAddress + Self.flags("\(workspace.path)/\(name)")
+                    let result = try await workspace.run([try TestNode.binary(), "uncordon", "a"] + flags)
+                    #expect(result.status == 1 && result.errors.contains(reason), "\(result.errors)")
+                    try await eventually("an audit record", state: { other.log }) { other.log.contains(record) }
                 }
             }
         }

@@ -75,6 +75,26 @@ struct HistoryEntryTests {
         #expect(limits.expired(of: entries, at: 5) == ["1"])
     }
 
+    @Test(arguments: ["bank", "shop/main/pr-7", "shop/main/guests"])
+    func `a client that fills the history from 10,000 scopes evicts only its own records`(parent: String) throws {
+        var entries: [HistoryEntry] = []
+        func add(_ reference: String, in path: String, bytes: Int64 = 0) throws {
+            var entry = Self.entry(reference, created: Int64(entries.count), completed: Int64(entries.count))
+            entry.scope = try #require(CacheScope(path))
+            entry.blobs = [HistoryBlob(digest: Digest.of([1]), size: bytes)]
+            entries.append(entry)
+        }
+        for path in ["", "shop/main", "shop/main/pr-8"] {
+            for number in 0..<100 { try add("kept-\(path)-\(number)", in: path, bytes: 1 << 20) }
+        }
+        for number in 0..<10_000 { try add("flood-\(number)", in: "\(parent)/s\(number)") }
+        try add("flood-large", in: parent, bytes: HistoryLimits.blobBytesMax)
+        let expired = HistoryLimits.standard.expired(of: entries, at: 20_000)
+        #expect(expired.count == entries.count - HistoryLimits.entriesMax)
+        #expect(expired.allSatisfy { $0.hasPrefix("flood-") })
+        #expect(expired.contains("flood-0") && !expired.contains("flood-9999"))
+    }
+
     @Test func `an image's documents are found without its layers`() async throws {
         func document(_ mediaType: String, _ text: String) -> (Descriptor, [UInt8]) {
             let bytes = Array(text.utf8)

@@ -42,8 +42,9 @@ package struct ClientIdentity: Sendable, Hashable {
 
     /// Returns why the client may not call a method or request a path at a Unix time, or nil if it may.
     ///
-    /// `needed` is nil for a method without a rule, which nobody may call.
-    package func denial(of method: String, needing needed: Role?, at now: Int) -> String? {
+    /// `needed` is nil for a method without a rule, which nobody may call. A connection can outlive its certificate;
+    /// then it only gets the calls with `finishesBuild`.
+    package func denial(of method: String, needing needed: Role?, at now: Int, finishesBuild: Bool = false) -> String? {
         let denied = "permission denied: \"\(Self.escaped(name))\""
         guard let needed else {
             return "\(denied) cannot call \(Self.escaped(method)), which has no access rule; report this as a bug"
@@ -61,8 +62,7 @@ package struct ClientIdentity: Sendable, Hashable {
                 + "\(needed.rawValue); ask an administrator for a certificate from `peerbuild cert issue --role "
                 + "\(needed.rawValue)`, or for a pattern in roles.\(needed.rawValue) of the node's configuration"
         }
-        // A connection can outlive its certificate. Its running builds continue, but it starts nothing new.
-        guard now > expiry, needed == .admin || method == AccessRules.solve else { return nil }
+        guard now > expiry, !finishesBuild else { return nil }
         return "\(denied) has a certificate that has expired; connect again with a new one"
     }
 

@@ -26,6 +26,8 @@ struct ClusterComponents: Sendable {
     let address: PeerAddress
     /// The port on which the node listens for peers.
     let boundPort: UInt16
+    /// Whether the node had peers before it started.
+    let remembersPeers: Bool
     /// The addresses of this machine that were announced at startup.
     let announcedAddresses: [String]
     /// The gossip protocol period.
@@ -62,9 +64,11 @@ struct ClusterComponents: Sendable {
             omittedAddresses: Node.listenerLabel(
                 settings, boundPort: boundPort, advertised: advertised, addresses: announcedAddresses
             ).write(to: &metadata), logger)
+        let remembered = snapshotFile.load()
+        remembersPeers = !remembered.isEmpty
         let membership = try Membership(
             configuration: gossip, id: root.selfID, bootID: root.bootID, metadata: metadata,
-            remembered: snapshotFile.load(), random: SplitMix64(seed: settings.process.randomSeed), now: .zero)
+            remembered: remembered, random: SplitMix64(seed: settings.process.randomSeed), now: .zero)
         let shell = MembershipShell(
             membership: membership, links: links, jobs: jobs, logger: logger, origin: origin,
             wallClock: settings.process.wallClock, lookUpSeeds: { [seeds] in await seeds.lookUp() },

@@ -107,7 +107,9 @@ package final class Node: Sendable {
         history = try Self.history(
             settings, root.stores, executing, hasClusterKey: hasClusterKey, cluster: peers.cluster, jobs: jobs, logger)
         let drain = NodeDrain(settings, stores: root.stores, peers: peers, executing: executing, builds: builds)
-        let revocations = try Revocations(root: root.path, dialer: peers.cluster, jobs: jobs, logger: logger)
+        let revocations = try Revocations(
+            root: root.path, startupTimeout: Revocations.startupTimeout(settings, remembersPeers: peers.remembersPeers),
+            dialer: peers.cluster, jobs: jobs, logger: logger)
         var server = PeerServer(
             stores: root.stores, peers: peers, executing: executing, coordinator: coordinator, history: history.server,
             dashboard: DashboardService(

@@ -1,9 +1,10 @@
+internal import ClusterModel
 package import Interfaces
 
 /// The retention policy of build records.
 ///
 /// A record expires when it is older than `age` and not among the newest `count`; pinned records never expire. A node
-/// also has hard limits for bursts of builds, and drops the oldest records first.
+/// also has hard limits for bursts of builds, and then drops the oldest records of the scopes that use the most.
 package struct HistoryLimits: Sendable, Hashable {
     /// The maximum number of entries per node, including replicas and tombstones.
     package static let entriesMax = 5_000
@@ -31,8 +32,8 @@ package struct HistoryLimits: Sendable, Hashable {
         let newestFirst = entries.sorted { ($0.created, $0.reference) > ($1.created, $1.reference) }
         let nanoseconds = age.components.seconds.multipliedReportingOverflow(by: 1_000_000_000)
         let oldest = nanoseconds.overflow ? Int64.min : now.subtractingReportingOverflow(nanoseconds.partialValue).0
-        var (records, kept, documentBytes, blobBytes) = (0, 0, 0, Int64(0))
-        var expired: [String] = []
+        var records = 0
+        var (expired, rest) = ([String](), [HistoryEntry]())
         for entry in newestFirst {
             // Pinned records do not count against `count`.
             if !entry.isDeleted, !entry.isPinned { records += 1 }
@@ -40,18 +41,67 @@ package struct HistoryLimits: Sendable, Hashable {
                 entry.isDeleted
                 ? entry.created < now - Self.deletionAge
                 : records > count && (entry.completed ?? now) < oldest
-            let bytes = entry.blobs.reduce(Int64(0)) { $0.addingReportingOverflow($1.size).partialValue }
-            let isFull =
-                kept >= Self.entriesMax || documentBytes + entry.document.count > Self.documentBytesMax
-                || blobBytes.addingReportingOverflow(bytes).partialValue > Self.blobBytesMax
-            if !entry.isPinned, isOld || isFull {
-                expired.append(entry.reference)
-            } else {
-                kept += 1
-                documentBytes += entry.document.count
-                blobBytes = blobBytes.addingReportingOverflow(bytes).partialValue
+            if !entry.isPinned, isOld { expired.append(entry.reference) } else { rest.append(entry) }
+        }
+        return Self.excess(of: rest).isEmpty ? expired : expired + Self.excess(of: Self.fairOrder(rest, depth: 0))
+    }
+
+    /// Returns the references that do not fit into the hard limits if the entries are kept in this order.
+    private static func excess(of entries: [HistoryEntry]) -> [String] {
+        var kept = Usage()
+        return entries.compactMap { entry in
+            let usage = kept.adding(entry)
+            guard entry.isPinned || usage.share <= 1 else { return entry.reference }
+            kept = usage
+            return nil
+        }
+    }
+
+    /// Orders the entries of a scope at `depth` and its descendants, given newest first, by their claim to be kept.
+    ///
+    /// The scope has the same share as all its descendants together, and each child the same as its siblings. So a
+    /// client gains nothing by spreading its builds over new scopes.
+    private static func fairOrder(_ entries: [HistoryEntry], depth: Int) -> [HistoryEntry] {
+        let own = entries.filter { $0.scope.components.count == depth }
+        guard own.count < entries.count else { return own }
+        let below = entries.filter { $0.scope.components.count > depth }
+        let children = Dictionary(grouping: below) { $0.scope.components[depth] }
+        return interleaved([own, interleaved(children.values.map { fairOrder($0, depth: depth + 1) })])
+    }
+
+    /// Merges lists so that the next entry is always from the one that then has the smallest share.
+    private static func interleaved(_ lists: [[HistoryEntry]]) -> [HistoryEntry] {
+        var ranked: [(share: Double, entry: HistoryEntry)] = []
+        for list in lists {
+            var usage = Usage()
+            for entry in list {
+                usage = usage.adding(entry)
+                ranked.append((usage.share, entry))
             }
         }
-        return expired
+        // Among equal shares, the newest is first.
+        return ranked.sorted {
+            ($0.share, $1.entry.created, $1.entry.reference) < ($1.share, $0.entry.created, $0.entry.reference)
+        }.map(\.entry)
+    }
+
+    /// The resources that some entries use.
+    private struct Usage {
+        var entries = 0.0
+        var documentBytes = 0.0
+        var blobBytes = 0.0
+
+        /// The largest fraction of any hard limit.
+        var share: Double {
+            max(
+                entries / Double(HistoryLimits.entriesMax), documentBytes / Double(HistoryLimits.documentBytesMax),
+                blobBytes / Double(HistoryLimits.blobBytesMax))
+        }
+
+        func adding(_ entry: HistoryEntry) -> Usage {
+            Usage(
+                entries: entries + 1, documentBytes: documentBytes + Double(entry.document.count),
+                blobBytes: entry.blobs.reduce(blobBytes) { $0 + Double($1.size) })
+        }
     }
 }

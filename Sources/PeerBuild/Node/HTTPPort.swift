@@ -74,7 +74,12 @@ struct HTTPPort {
         }
         let server = try HTTPServer(
             listening: socket.descriptor, access: access, openPaths: AccessRules.openPaths, authorize: authorize,
-            handler: { [api = running.server] request in
+            handler: { [hasTLS, api = running.server] request in
+                if hasTLS, !AccessRules.openPaths.contains(request.path) {
+                    if let refusal = await node.waitForRevocations() { return .text(refusal, status: 503) }
+                    // The revocations may have arrived only now.
+                    if let denial = authorize(request, request.certificate, request.address) { return denial }
+                }
                 let viewer = api.viewer(ofPath: request.path, certificate: request.certificate, from: request.address)
                 return await routes.respond(request, for: viewer)
             })

@@ -162,7 +162,7 @@ package final class HTTPServer: Sendable {
                 status: 403)
         case .certified where certificate == nil:
             return .text(
-                "this node requires a client certificate signed by its --tlscacert", status: 403)
+                "this node requires an unexpired client certificate signed by its --tlscacert", status: 403)
         default: return denial
         }
     }

@@ -57,7 +57,8 @@ package final class APIServer: Sendable {
         isJoining: @escaping @Sendable () -> Bool = { false }, logger: Logger
     ) throws(APIServerError) {
         let secured = try tls.map { tls throws(APIServerError) in try CurrentTLS(tls) }
-        let handshakes = HandshakeLog(logger: logger)
+        let authorizer = ClientAuthorizer(roles: roles, cluster: cluster, node: telemetry.node, logger: logger)
+        let handshakes = HandshakeLog(logger: logger, authorizer: authorizer)
         var sockets: [ListeningSocket] = []
         var transports: [HTTP2ServerTransport] = []
         do throws(APIServerError) {
@@ -70,7 +71,6 @@ package final class APIServer: Sendable {
             for socket in sockets { socket.removeName() }
             throw error
         }
-        let authorizer = ClientAuthorizer(roles: roles, logger: logger) { cluster.isRevoked($0) }
         let builds = BuildRegistry()
         let sessions = SessionRegistry()
         let shutdown = ServerShutdown()
@@ -123,8 +123,8 @@ package final class APIServer: Sendable {
     {
         guard let certificate, let described = tls?.context.describe(verified: certificate) else {
             // Anyone can cause this, so it is logged at the rate of failed handshakes.
-            handshakes.log("HTTP request denied", client: address, reason: "no valid client certificate")
-            return "this node requires a client certificate signed by its --tlscacert"
+            handshakes.log("HTTP request denied", client: address, reason: "no valid client certificate", denying: path)
+            return "this node requires an unexpired client certificate signed by its --tlscacert"
         }
         return authorizer.denial(of: path, needing: role, by: authorizer.roles.identity(of: described), from: address)
     }
@@ -205,7 +205,10 @@ package final class APIServer: Sendable {
         do throws(SocketError) {
             return try HTTP2ServerTransport(
                 listening: socket.descriptor, isShared: socket.isInherited, tls: provider, limits: limits,
-                observer: { handshakes.log($0, client: $1, reason: $2) })
+                observer: { event, client, reason in
+                    let isDenial = event == HTTP2ServerTransport.handshakeFailure
+                    handshakes.log(event, client: client, reason: reason, denying: isDenial ? "TLS" : nil)
+                })
         } catch {
             throw .cannotListen(socket.address, call: error.call, reason: error.reason)
         }
@@ -242,12 +245,17 @@ final class HandshakeLog: Sendable {
     private static let logInterval = Duration.seconds(60)
 
     private let logger: Logger
+    private let authorizer: ClientAuthorizer
     /// Bounded, because OpenSSL and the kernel have a fixed set of reasons.
     private let reasons = Mutex<[String: (logged: ContinuousClock.Instant, suppressed: Int)]>([:])
 
-    init(logger: Logger) { self.logger = logger }
+    init(logger: Logger, authorizer: ClientAuthorizer) {
+        self.logger = logger
+        self.authorizer = authorizer
+    }
 
-    func log(_ event: String, client: String, reason: String) {
+    /// With `method`, it also writes an audit record.
+    func log(_ event: String, client: String, reason: String, denying method: String?) {
         let suppressed = reasons.withLock { reasons -> Int? in
             if let last = reasons[reason], .now < last.logged + Self.logInterval {
                 reasons[reason]?.suppressed += 1
@@ -259,5 +267,6 @@ final class HandshakeLog: Sendable {
         logger.warning(
             "\(event)",
             metadata: ["client": "\(client)", "reason": "\(reason)", "suppressed": "\(suppressed)"])
+        if let method { authorizer.audit("denied", method, by: .anonymous, from: client, level: .warning) }
     }
 }

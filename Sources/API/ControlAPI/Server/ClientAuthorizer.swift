@@ -3,6 +3,7 @@ internal import ClusterModel
 internal import FoundationEssentials
 internal import GRPCCore
 internal import GRPCTransport
+internal import Interfaces
 internal import Logging
 internal import Protos
 internal import Synchronization
@@ -10,12 +11,15 @@ internal import Synchronization
 /// Enforces `AccessRules` for gRPC calls and HTTP requests, and writes the audit log.
 struct ClientAuthorizer: Sendable {
     let roles: RoleMapping
-    /// Whether the identity with this name is revoked.
-    let isRevoked: @Sendable (String) -> Bool
+    /// Knows the revoked identities.
+    let cluster: any ClusterView
+    /// The node's name, or empty.
+    private let node: String
     private var logger: Logger
 
-    init(roles: RoleMapping, logger: Logger, isRevoked: @escaping @Sendable (String) -> Bool) {
-        self.isRevoked = isRevoked
+    init(roles: RoleMapping, cluster: any ClusterView, node: String, logger: Logger) {
+        self.cluster = cluster
+        self.node = node
         self.roles = roles
         self.logger = logger
         // Audit records are written at every log level.
@@ -24,16 +28,21 @@ struct ClientAuthorizer: Sendable {
 
     /// Returns why the request is denied, after recording that; nil if it is allowed.
     ///
-    /// A revoked identity can only finish its builds, on a connection that `isBuilding`.
+    /// A revoked or expired identity can only finish its builds, on a connection that `isBuilding`.
     func denial(
         of method: String, needing role: Role?, by identity: ClientIdentity, from address: String,
         isBuilding: Bool = false
     ) -> String? {
-        var denial = identity.denial(of: method, needing: role, at: Int(Date().timeIntervalSince1970))
         let finishesBuild = isBuilding && role != .admin && method != AccessRules.solve
-        if identity != .unauthenticatedAdmin, !finishesBuild, isRevoked(identity.name) { denial = identity.revocation }
-        if denial != nil { audit("denied", method, by: identity, from: address, level: .warning) }
-        return denial
+        let isRevoked = identity != .unauthenticatedAdmin && !finishesBuild && cluster.isRevoked(identity.name)
+        let now = Int(Date().timeIntervalSince1970)
+        let denial =
+            isRevoked
+            ? identity.revocation : identity.denial(of: method, needing: role, at: now, finishesBuild: finishesBuild)
+        guard let denial else { return nil }
+        audit("denied", method, by: identity, from: address, level: .warning)
+        // The rules of nodes can differ, and a load balancer hides which one has answered.
+        return node.isEmpty ? denial : "\(denial) (node \(node))"
     }
 
     /// Returns the builds that a client sees in one request, which gets at most one audit record of a denial.
@@ -81,6 +90,12 @@ struct AuthorizationInterceptor: ServerInterceptor {
         // For a Unix socket, the caller is a user and a process.
         let address = (context.remotePeer == "unix" ? connection?.caller : nil) ?? context.remotePeer
         let method = context.descriptor.fullyQualifiedMethod
+        // The health service reports itself that the node is joining.
+        if requiresCertificate, context.descriptor.service.fullyQualifiedService != "grpc.health.v1.Health",
+            let refusal = await authorizer.cluster.waitForRevocations()
+        {
+            throw RPCError(code: .unavailable, message: refusal)
+        }
         var (request, role) = (request, AccessRules.role(forMethod: method))
         if Input.self == HistoryUpdate.self, identity.role >= AccessRules.finalizeHistory {
             let single = try await ServerRequest(stream: request)

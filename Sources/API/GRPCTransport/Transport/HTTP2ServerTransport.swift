@@ -7,6 +7,9 @@ internal import Tasks
 
 /// Serves gRPC calls over HTTP/2: on a listening socket, or inside the messages of another call.
 package final class HTTP2ServerTransport: ServerTransport {
+    /// The observer's event for a client that TLS has rejected.
+    package static let handshakeFailure = "TLS handshake failed"
+
     package typealias Bytes = [UInt8]
 
     private enum Source {
@@ -163,7 +166,7 @@ package final class HTTP2ServerTransport: ServerTransport {
         } catch {
             // The TCP health checks of load balancers send nothing.
             if channel.hasReceived {
-                observer("TLS handshake failed", client, (error as? TLSError)?.reason ?? "\(error)")
+                observer(Self.handshakeFailure, client, (error as? TLSError)?.reason ?? "\(error)")
             }
             return false
         }

@@ -152,6 +152,12 @@ extension Node: ClusterView {
 
     package func isRevoked(_ identity: String) -> Bool { server.revocations.revokes(identity) }
 
+    package func waitForRevocations() async -> String? {
+        if await server.revocations.waitUntilCurrent() { return nil }
+        return "node \(settings.name) has not reached its cluster yet, so it does not know which clients are revoked; "
+            + "try again, or use another node"
+    }
+
     package func setRevoked(_ identity: String, _ isRevoked: Bool) async throws -> [String] {
         try await server.revocations.set(identity, isRevoked: isRevoked)
     }

@@ -113,7 +113,8 @@ final class LoginService: Sendable {
                 case .unavailable: (503, "failed")
                 }
             audit(outcome, identity, request, details)
-            return .with { ($0.status, $0.text) = (status, error.description) }
+            // The rules of nodes can differ, and the client does not choose the one that decides.
+            return .with { ($0.status, $0.text) = (status, "\(error) (node \(dialer.name(of: dialer.selfID)))") }
         }
     }
 

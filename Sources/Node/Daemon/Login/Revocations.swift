@@ -17,15 +17,22 @@ extension PeerService {
 
 /// Persists this node's `RevocationList` and synchronizes it with the other nodes.
 ///
-/// A change is sent to all live peers. A peer that missed it gets the list when it returns, and periodically. A cluster
-/// that has never revoked an identity sends nothing.
+/// A change is sent to all live peers. A peer that missed it gets the list when it returns, and periodically. A node
+/// that starts also asks for it, and its clients with certificates wait for that.
 final class Revocations: Sendable {
     typealias Message = Peerbuild_Peer_V1_Revocations
 
     private static let antiEntropyInterval = Duration.seconds(30)
     private static let retryDelay = Duration.seconds(1)
     private static let attempts = 5
+    /// The least time that a restarted node waits for one of its former peers.
+    private static let rejoinTimeout = Duration.seconds(5)
+    /// Longer than `rejoinTimeout`, so that only nodes that wait for seeds refuse calls.
+    private static let callTimeout = Duration.seconds(6)
 
+    private let startupTimeout: Duration
+    /// Fulfilled once a peer's list has been merged, or `startupTimeout` has passed.
+    private let current = Promise<Void>()
     private let list: Mutex<RevocationList>
     /// The content of the file; its lock orders the writes.
     private let stored: Mutex<RevocationList>
@@ -37,7 +44,9 @@ final class Revocations: Sendable {
     /// Reads the list.
     ///
     /// - Throws: `NodeError` if it is damaged, because a node without it would admit revoked identities.
-    init(root: String, dialer: any PeerDialer, jobs: TaskRegistry, logger: Logger) throws {
+    init(root: String, startupTimeout: Duration, dialer: any PeerDialer, jobs: TaskRegistry, logger: Logger) throws {
+        self.startupTimeout = startupTimeout
+        if startupTimeout == .zero { current.fulfil(()) }
         path = root + "/revocations.json"
         var read = RevocationList()
         if FileManager.default.fileExists(atPath: path) {
@@ -51,6 +60,18 @@ final class Revocations: Sendable {
         self.dialer = dialer
         self.jobs = jobs
         self.logger = logger
+    }
+
+    /// Returns how long a node waits for a peer's list before it relies on its own.
+    static func startupTimeout(_ node: NodeConfiguration, remembersPeers: Bool) -> Duration {
+        guard node.api.authenticatesClients else { return .zero }
+        return max(node.cluster.join.isEmpty ? .zero : node.cluster.seedTimeout, remembersPeers ? rejoinTimeout : .zero)
+    }
+
+    /// Returns false if the node still waits for a peer's list after `callTimeout`.
+    func waitUntilCurrent() async -> Bool {
+        if current.outcome == nil { _ = try? await withTimeout(Self.callTimeout) { try await self.current.value } }
+        return current.outcome != nil
     }
 
     var names: [String] { list.withLock { $0.entries.filter(\.isRevoked).map(\.name) } }
@@ -87,21 +108,29 @@ final class Revocations: Sendable {
             RevocationList.Entry(name: $0.name, generation: $0.generation, isRevoked: $0.isRevoked)
         }
         list.withLock { $0.merge(entries) }
+        current.fulfil(())
         try await persist()
         return message
     }
 
     /// Exchanges the list with a random peer from time to time, until the task is cancelled.
     func run() async {
+        jobs.start { [self] in
+            _ = try? await withTimeout(startupTimeout) { try await self.current.value }
+            guard !Task.isCancelled, current.fulfil(()) else { return }
+            logger.warning("no other node was reached; serving clients with this node's list of revoked identities")
+        }
         while (try? await Task.sleep(for: Self.antiEntropyInterval)) != nil {
-            if !isEmpty, let peer = dialer.livePeers.randomElement() { _ = await exchange(with: peer.id) }
+            if needsExchange, let peer = dialer.livePeers.randomElement() { _ = await exchange(with: peer.id) }
         }
     }
 
     func memberChanged(_ change: MemberChange) {
         let peer = change.member.id
-        guard [.joined, .restarted, .returned, .refuted].contains(change.kind), peer != dialer.selfID, !isEmpty
-        else { return }
+        guard [.joined, .restarted, .returned, .refuted].contains(change.kind), peer != dialer.selfID else { return }
+        // Release 0.1.0 has no list, and the first upgraded node must not wait for one.
+        if !change.member.supportsScopes, !dialer.livePeers.contains(where: \.supportsScopes) { current.fulfil(()) }
+        guard needsExchange else { return }
         jobs.start {
             for _ in 0..<Self.attempts {
                 if await self.exchange(with: peer) { return }
@@ -110,7 +139,7 @@ final class Revocations: Sendable {
         }
     }
 
-    private var isEmpty: Bool { list.withLock { $0.entries.isEmpty } }
+    private var needsExchange: Bool { current.outcome == nil || list.withLock { !$0.entries.isEmpty } }
 
     private var message: Message {
         var message = Message()
