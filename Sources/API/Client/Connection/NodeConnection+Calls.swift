@@ -21,7 +21,8 @@ extension NodeConnection {
                 throw CallError("\(address) does not support `\(name)`; check that it is a PeerBuild node")
             }
             var text = "\(name) failed at \(address): \(error.message)"
-            if case .tcp = address, error.code == .unavailable {
+            // A node's own refusal has its remedy.
+            if case .tcp = address, error.code == .unavailable, !error.message.hasPrefix("node ") {
                 text += "; " + Self.remedy(for: error.message)
             }
             throw CallError(text)

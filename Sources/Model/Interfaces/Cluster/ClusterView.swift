@@ -16,7 +16,7 @@ package protocol ClusterView: Sendable {
     /// The names of the revoked client identities; a trailing `*` matches any text.
     var revokedIdentities: [String] { get }
     func isRevoked(_ identity: String) -> Bool
-    /// Waits briefly until a starting node has the cluster's revocations; returns the message for clients if it has not.
+    /// Waits briefly until a starting node has the cluster's revocations; returns a client's error if it has not.
     func waitForRevocations() async -> String?
     /// Revokes or restores a client identity on all members, and returns the live ones that did not confirm it.
     func setRevoked(_ identity: String, _ isRevoked: Bool) async throws -> [String]
