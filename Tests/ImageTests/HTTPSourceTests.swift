@@ -250,6 +250,25 @@ import Testing
         }
     }
 
+    @Test func `a checksum does not bypass the egress lists`() async throws {
+        try await Self.withSource { _ in
+            Self.file
+        } _: { server, _, source in
+            let attributes = try HTTPAttributes(attributes: ["http.checksum": Digest.of("data".utf8).description])
+            func resolve(in scope: String, _ egress: [EgressRules]) async throws {
+                var context = try Self.context(in: scope)
+                context.build?.egress = egress
+                _ = try await source.resolve("http://\(server.host)/file", attributes: attributes, context: context)
+            }
+            try await resolve(in: "a", [])
+            let error = await #expect(throws: HTTPSourceError.self) {
+                try await resolve(in: "a/pr", [EgressRules(allow: ["other.test"])])
+            }
+            #expect(error?.description.contains("egress-allow") == true)
+            try await resolve(in: "a/pr", [EgressRules(allow: ["127.0.0.1"])])
+        }
+    }
+
     @Test func `the validators of many scopes take a bounded number of files`() throws {
         let directory = NSTemporaryDirectory() + "peerbuild-downloads-\(UUID().uuidString)"
         defer { try? FileManager.default.removeItem(atPath: directory) }

@@ -60,6 +60,23 @@ internal import Testing
         try await server.stop()
     }
 
+    @Test func `plain HTTP in a tunnel is judged and recorded`() async throws {
+        let server = try await LoopbackHTTPServer.start { _ in .init(200, body: Array("file ".utf8)) }
+        let url = "http://\(server.host)/file"
+        try await Self.withDirectory { directory in
+            let proxy = try RecordingProxy(
+                EgressLists(), limits: HTTPLimits(), environment: HTTPEnvironment([:]),
+                authority: try ProxyAuthority.generate(), directory: directory
+            ) { $0 == url ? .allow(url: url) : .deny(reason: "no") }
+            let output = try await Self.run(
+                "curl -s --proxytunnel --noproxy x -w '%{http_code};' \(url) \(url)2", in: proxy.namespace)
+            let log = try await BlockingThread.run { proxy.stop() }
+            #expect(output == "file 200;no\n403;")
+            #expect(log.capture.materials == [url: Digest.of(Array("file ".utf8))])
+        }
+        try await server.stop()
+    }
+
     @Test func `a response without a body leaves no bytes on the connection`() async throws {
         let server = try await LoopbackHTTPServer.start { _ in .init(304) }
         try await Self.withDirectory { directory in

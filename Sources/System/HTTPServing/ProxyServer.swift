@@ -42,6 +42,14 @@ package final class ProxyServer: Sendable {
     /// Returns the PEM texts of a certificate for a DNS name or an IP address.
     package typealias Issuer = @Sendable (_ host: String) throws -> (certificate: String, key: String)
 
+    /// What a `CONNECT` request has opened.
+    private struct Tunnel {
+        /// `scheme://host:port`.
+        var origin: String
+        /// Nil for plain HTTP.
+        var credentials: TLSCredentials?
+    }
+
     /// One request on its connection's thread.
     private final class Exchange {
         var request: Request
@@ -71,7 +79,7 @@ package final class ProxyServer: Sendable {
     private struct State {
         var credentials: [String: TLSCredentials] = [:]
         /// The target of the latest tunnel on each socket number.
-        var tunnels: [Int32: (authority: String, credentials: TLSCredentials)] = [:]
+        var tunnels: [Int32: Tunnel] = [:]
         var bodyBytes = 0
     }
 
@@ -82,6 +90,8 @@ package final class ProxyServer: Sendable {
     private static let hostsMax = 256
     private static let headBytesMax = 8 << 10
     private static let headTimeoutSeconds = 30
+    /// The first byte of a TLS handshake (RFC 8446 §5.1), which no HTTP method starts with.
+    private static let handshakeRecord: UInt8 = 22
 
     private let issue: Issuer
     private let handler: @Sendable (Request) -> Response
@@ -128,23 +138,32 @@ package final class ProxyServer: Sendable {
         daemons.withLock { daemons in
             guard !daemons.isEmpty, case let own = fcntl(socket, F_DUPFD_CLOEXEC, 0), own >= 0 else { return }
             state.withLock { $0.tunnels[own] = tunnel }
-            peerbuild_http_add(OpaquePointer(bitPattern: daemons[tunnel == nil ? 0 : 1]), own)
+            peerbuild_http_add(OpaquePointer(bitPattern: daemons[tunnel?.credentials == nil ? 0 : 1]), own)
         }
     }
 
+    /// Returns the `host:port` of a `CONNECT` request, and its host without brackets; neither is validated.
+    package static func target(ofConnect head: [UInt8]) -> (authority: String, host: String) {
+        let authority = String(decoding: head.drop { $0 != 0x20 }.dropFirst().prefix { $0 > 0x20 }, as: UTF8.self)
+        let host = authority[..<(authority.lastIndex(of: ":") ?? authority.endIndex)].filter { $0 != "[" && $0 != "]" }
+        return (authority, host)
+    }
+
     /// Reads and answers a `CONNECT` request, byte by byte, so that the TLS handshake stays in the socket.
-    private func acceptTunnel(on socket: Int32) -> (authority: String, credentials: TLSCredentials)? {
+    private func acceptTunnel(on socket: Int32) -> Tunnel? {
         var (head, byte) = ([UInt8](), UInt8(0))
         while !head.suffix(4).elementsEqual("\r\n\r\n".utf8) {
             guard head.count < Self.headBytesMax, recv(socket, &byte, 1, 0) == 1 else { return nil }
             head.append(byte)
         }
-        let authority = String(decoding: head.drop { $0 != 0x20 }.dropFirst().prefix { $0 > 0x20 }, as: UTF8.self)
-        let host = authority[..<(authority.lastIndex(of: ":") ?? authority.endIndex)].filter { $0 != "[" && $0 != "]" }
+        let (authority, host) = Self.target(ofConnect: head)
         let credentials = try? credentials(for: host)
         let reply = "HTTP/1.1 \(credentials == nil ? "400 Bad Request" : "200 Connection Established")\r\n\r\n"
         _ = send(socket, reply, reply.utf8.count, Int32(MSG_NOSIGNAL))
-        return credentials.map { (authority, $0) }
+        guard let credentials, recv(socket, &byte, 1, Int32(MSG_PEEK)) == 1 else { return nil }
+        // Some clients, such as Node.js's undici, also tunnel plain HTTP.
+        guard byte == Self.handshakeRecord else { return Tunnel(origin: "http://" + authority) }
+        return Tunnel(origin: "https://" + authority, credentials: credentials)
     }
 
     private func credentials(for host: String) throws -> TLSCredentials {
@@ -162,10 +181,10 @@ package final class ProxyServer: Sendable {
     }
 
     private static let opened: MHD_NotifyConnectionCallback = { context, connection, _, event in
-        guard event == peerbuild_http_started, let tunnel = ProxyServer.of(context)?.tunnel(of: connection) else {
-            return
-        }
-        peerbuild_http_use_credentials(connection, tunnel.credentials.pointer)
+        guard event == peerbuild_http_started,
+            let credentials = ProxyServer.of(context)?.tunnel(of: connection)?.credentials
+        else { return }
+        peerbuild_http_use_credentials(connection, credentials.pointer)
     }
 
     private static let answer: MHD_AccessHandlerCallback = { context, connection, _, method, _, body, count, own in
@@ -194,14 +213,14 @@ package final class ProxyServer: Sendable {
         exchange.response?.end()
     }
 
-    private func tunnel(of connection: OpaquePointer?) -> (authority: String, credentials: TLSCredentials)? {
+    private func tunnel(of connection: OpaquePointer?) -> Tunnel? {
         let socket = peerbuild_http_socket(connection)
         return state.withLock { $0.tunnels[socket] }
     }
 
     private func begin(_ target: UnsafePointer<CChar>?, on connection: OpaquePointer?) -> UnsafeMutableRawPointer {
         let path = target.map { String(cString: $0) } ?? ""
-        let origin = path.hasPrefix("/") ? tunnel(of: connection).map { "https://" + $0.authority } : nil
+        let origin = path.hasPrefix("/") ? tunnel(of: connection)?.origin : nil
         return Unmanaged.passRetained(Exchange(url: (origin ?? "") + path)).toOpaque()
     }
 

@@ -53,7 +53,8 @@ package final class HTTPSource: Sendable {
     /// Resolves a URL to its current content, which is in the content store afterwards.
     ///
     /// An earlier result for one of `sessions` (default: the context's session) is reused for all of them, so a build
-    /// sees one content. No request is sent if a checksum matches a cached public download.
+    /// sees one content. No request is sent if a checksum matches a cached public download, unless the build has egress
+    /// lists.
     package func resolve(
         _ url: String, attributes: HTTPAttributes, context: OperationContext, sessions: [any StepSession] = []
     ) async throws -> HTTPFile {
@@ -133,13 +134,14 @@ package final class HTTPSource: Sendable {
             try cache.store(entry, for: key, in: context.scope)
             return entry
         }
-        // A public download that matches the checksum is reusable with any file name, mode or owner.
-        for entry in [known, cache.entry(for: requestKey, in: context.scope)].compactMap(\.self)
-        where entry.isPublic == true && entry.digest == attributes.checksum {
-            if try await content.hasIntact(entry.digest) { return entry }
-        }
         var request = HTTPRequest(url: url)
         for rules in context.build?.egress ?? [] { request.egressLists.add(allow: rules.allow, deny: rules.deny) }
+        // A public download that matches the checksum is reusable with any file name, mode or owner. Egress lists
+        // also apply to addresses and redirects, which only a request reveals.
+        for entry in [known, cache.entry(for: requestKey, in: context.scope)].compactMap(\.self)
+        where request.egressLists.isEmpty && entry.isPublic == true && entry.digest == attributes.checksum {
+            if try await content.hasIntact(entry.digest) { return entry }
+        }
         request.acceptsGzip = true
         request.set("User-Agent", Self.userAgent)
         for (name, value) in attributes.headers.sorted(by: { $0.key < $1.key }) { request.set(name, value) }
