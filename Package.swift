@@ -286,9 +286,9 @@ let package = Package(
         tool(
             "Fuzz", in: "Tools",
             [
-                "Archive", "ArchiveFixtures", "Authorization", "CacheMap", "ClusterKeys", "ClusterModel",
-                "DashboardModel", "Gossip", "History", "HTTP", "Interfaces", "OCI", "Signatures", "Snapshots", "Sodium",
-                "Transfer", "Wire", "Worker",
+                "Archive", "ArchiveFixtures", "Authorization", "CacheMap", "Cluster", "ClusterCache", "ClusterKeys",
+                "ClusterModel", "DashboardModel", "Gossip", "History", "HTTP", "HTTPServing", "Interfaces", "OCI",
+                "Signatures", "Snapshots", "Sodium", "Transfer", "Wire", "Worker", protobuf,
             ]),
         tool(
             "Simulate", in: "Tools",

@@ -3,6 +3,7 @@ internal import CacheMap
 internal import ClusterModel
 internal import Gossip
 internal import HTTP
+internal import HTTPServing
 internal import OCI
 internal import Signatures
 internal import Sodium
@@ -16,7 +17,8 @@ internal import Worker
 enum FuzzTargets {
     static func targets(seed: UInt64) throws -> [FuzzTarget] {
         let keys = (0..<40).map { CacheKey(Digest.of([UInt8($0)])) }
-        return try builds() + links() + egress() + members(seed: seed) + cacheMap(keys) + transfers() + logins()
+        let nodes = try builds() + links() + members(seed: seed) + cacheMap(keys) + transfers()
+        return try nodes + egress() + logins() + scopes()
     }
 
     private static func links() throws -> [FuzzTarget] {
@@ -37,7 +39,12 @@ enum FuzzTargets {
     /// The decoders of what steps send to the node, and of the egress lists that peers send.
     private static func egress() -> [FuzzTarget] {
         let query: [UInt8] = [0, 7, 1, 0, 0, 1, 0, 0, 0, 0, 0, 0, 1, 97, 2, 98, 99, 0, 0, 1, 0, 1]
+        let heads = ["a.test:443", "[fd00::1]:80"].map { Array("CONNECT \($0) HTTP/1.1\r\nHost: a\r\n\r\n".utf8) }
         return [
+            .crashOnly("CONNECT request of a step", corpus: heads) { bytes in
+                let authority = ProxyServer.target(ofConnect: bytes).authority
+                guard HTTPAddress("https://\(authority)/")?.canonical != nil else { throw Refused() }
+            },
             .crashOnly("DNS query of a step", corpus: [query]) { bytes in
                 var names = NameTable()
                 guard names.response(to: bytes, allows: { _ in true }) != nil else { throw Refused() }
@@ -121,5 +128,5 @@ enum FuzzTargets {
         ]
     }
 
-    private struct Refused: Error {}
+    struct Refused: Error {}
 }

@@ -1,4 +1,4 @@
-internal import Cluster
+package import Cluster
 internal import Foundation
 internal import OCI
 internal import SwiftProtobuf
@@ -6,7 +6,7 @@ internal import SwiftProtobuf
 /// A message of the `image` peer service; `peer.proto` describes the cases.
 ///
 /// A call starts with `fetch`, `resolve` or `proofs`.
-typealias ShareMessage = Peerbuild_Peer_V1_ImageMessage.OneOf_Kind
+package typealias ShareMessage = Peerbuild_Peer_V1_ImageMessage.OneOf_Kind
 
 extension ShareMessage {
     static let shortTextBytesMax = 1024
@@ -16,10 +16,10 @@ extension ShareMessage {
     /// The maximum number of proofs in a message: two for each layer of the largest image.
     static let proofsMax = 2048
 
-    var proto: Peerbuild_Peer_V1_ImageMessage { .with { $0.kind = self } }
+    package var proto: Peerbuild_Peer_V1_ImageMessage { .with { $0.kind = self } }
 
     /// Decodes a message and checks its texts; throws `ShareError.ended` for the end of a stream.
-    init(decoding bytes: [UInt8]?) throws {
+    package init(decoding bytes: [UInt8]?) throws {
         guard let bytes else { throw ShareError.ended }
         let invalid = PeerCallError.malformed("an invalid message about an image")
         guard let message = try Peerbuild_Peer_V1_ImageMessage(serializedBytes: bytes).kind else { throw invalid }

@@ -1,0 +1,86 @@
+internal import Authorization
+internal import CacheMap
+internal import Cluster
+internal import ClusterCache
+internal import ClusterModel
+internal import Foundation
+internal import OCI
+internal import SwiftProtobuf
+
+/// The decoders of cache scopes, identities and revocations, and of the peer messages that carry them.
+extension FuzzTargets {
+    static func scopes() throws -> [FuzzTarget] {
+        var build = BuildIdentity(id: BuildID("b"))
+        (build.scope, build.client) = (CacheScope("shop/main") ?? .root, "ci")
+        build.secretSharingScopes = [build.scope]
+        build.egress = [EgressRules(allow: ["a.test"], deny: ["10.0.0.0/8"])]
+        (build.expiry, build.stepTimeout) = (CacheExpiry(ttl: 1 << 40, started: 1 << 60), .seconds(9))
+        return try scopedMessages(of: build) + revocations(of: build) + scopeTexts()
+    }
+
+    private static func scopedMessages(of build: BuildIdentity) throws -> [FuzzTarget] {
+        let digest = Digest.of([1])
+        var capture = ProxyCapture()
+        capture.materials = ["http://a.test/": digest]
+        capture.incomplete = [.init(method: "PUT", uri: "http://a.test/", reason: "method_not_materializable")]
+        let images: [ShareMessage] = [
+            .proofs(.with { $0.digests = [Data(digest.bytes), Data(digest.bytes)] }),
+            .resolve(.with { ($0.reference, $0.scope) = ("a/b:1", "shop") }),
+        ]
+        return [
+            .crashOnly("build identity", corpus: [try PeerMessage.identity(build).serializedBytes()]) {
+                let decoded = try PeerMessage.identity(Peerbuild_Peer_V1_BuildIdentity(serializedBytes: $0))
+                _ = decoded.expiry?.hasExpired(runEndedAt: 1)
+            },
+            .crashOnly("proxy capture", corpus: [try PeerMessage.capture(capture).serializedBytes()]) {
+                _ = try PeerMessage.capture(Peerbuild_Peer_V1_ProxyCapture(serializedBytes: $0))
+            },
+            .crashOnly("image message and blob proofs", corpus: try images.map { try $0.proto.serializedBytes() }) {
+                guard case .proofs(let proofs) = try ShareMessage(decoding: $0) else { return }
+                _ = try proofs.digests.map { try PeerMessage.digest($0) }
+            },
+        ]
+    }
+
+    private static func revocations(of build: BuildIdentity) throws -> [FuzzTarget] {
+        var lineage = Lineage([.init(key: CacheKey(Digest.of([1])), id: 1 << 60)])
+        lineage.markOrigin(build, at: 1 << 60, after: 0)
+        let rule = Revocation(ResultSelection(), generation: .max)
+        var list = RevocationList()
+        _ = list.set("guest:*", isRevoked: true, at: 9)
+        let encoder = JSONEncoder()
+        encoder.outputFormatting = .sortedKeys
+        return [
+            .crashOnly("revocation rule", corpus: [rule.entry.key.digest.bytes]) { [lineage] bytes in
+                guard let digest = Digest(bytes: bytes),
+                    let rule = Revocation(Invalidation(key: CacheKey(digest), generation: .max, holder: nil))
+                else { throw Refused() }
+                _ = rule.covers(lineage)
+            },
+            .crashOnly("lineage markers", corpus: [lineage.encoded]) { _ = rule.covers(try Lineage(decoding: $0)) },
+            .crashOnly("revoked identities", corpus: [Array(try encoder.encode(list))]) {
+                var merged = RevocationList()
+                merged.merge(try JSONDecoder().decode(RevocationList.self, from: Data($0)).entries)
+                _ = merged.set("guest:*", isRevoked: !merged.revokes("guest:1"), at: 1)
+            },
+        ]
+    }
+
+    private static func scopeTexts() -> [FuzzTarget] {
+        func text(_ name: String, _ sample: String, _ isValid: @escaping (String) -> Bool) -> FuzzTarget {
+            .crashOnly(name, corpus: [Array(sample.utf8)]) {
+                guard isValid(String(decoding: $0, as: UTF8.self)) else { throw Refused() }
+            }
+        }
+        return [
+            text("cache scope", "shop/main/pr-7") { CacheScope($0) != nil },
+            text("scope pattern", "shop/*/pr-*") { ScopePattern($0) != nil },
+            text("scope rule", "shop/main:OU=shop*") { ScopeRule($0) != nil },
+            text("certificate URI", "peerbuild:client?role=build&scope=shop/main") {
+                let certificate = ClientCertificate(
+                    fields: [.uri: [$0]], expiry: 9, isFromClusterCA: true, hasServerKey: false)
+                return RoleMapping().identity(of: certificate).role != .noAccess
+            },
+        ]
+    }
+}
