@@ -88,6 +88,8 @@ struct PeerServer: Sendable {
         services.register(.usage) { stream, _ in
             try await UsageService(dialer: cluster, disk: executing.disk).serve(stream)
         }
+        let scopeUsage = ScopeUsageService(counters: executing.counters.scopes, dialer: cluster)
+        services.register(unary: .scopeUsage) { request, _ in try scopeUsage.serve(request) }
         services.register(.history) { stream, _ in try await history.serve(stream) }
         services.register(.live) { stream, _ in try await dashboard.serve(stream) }
         services.register(unary: .revocations) { request, _ in try await revocations.serve(request) }

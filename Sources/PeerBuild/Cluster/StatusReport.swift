@@ -68,7 +68,7 @@ extension Peerbuild_V1_StatusResponse {
         let rows = scopes.sorted { $0.cpuSeconds > $1.cpuSeconds }.prefix(Self.scopeRowsMax)
             .sorted { $0.scope < $1.scope }
             .map { [$0.scope, String(format: "%.1fs", $0.cpuSeconds), ByteSize.format($0.bytes), "\($0.cacheHits)"] }
-        let header = ["SCOPE ON THIS NODE", "CPU TIME", "CACHE", "CACHE HITS"]
+        let header = ["SCOPE", "CPU TIME", "CACHE", "CACHE HITS"]
         let rest = scopes.count > rows.count ? "\n\(scopes.count - rows.count) more scopes; use --format json" : ""
         return TextTable.format(header, rows, overflowing: [], columns: columns) + rest
     }

@@ -129,6 +129,36 @@ struct ScopeLimitNodeTests {
         }
     }
 
+    @Test func `a team cannot hold more streams by making more scopes`() async throws {
+        try await TestCluster.with(1) { cluster in
+            let slots = cluster.nodes[0].executing.executor.scopeSlots
+            var held: [ScopeSlots.Held] = []
+            for path in (0..<ScopeSlots.teamStreamsMax).map({ "shop/pr-\($0)" }) + ["other/pr"] {
+                held.append(try await slots.acquire([try #require(CacheScope(path)): 1], priority: .normal))
+            }
+            let limits = [try #require(CacheScope("shop/last")): 1]
+            let isWaiting = Mutex(false)
+            async let last = slots.acquire(limits, priority: .normal) { _ in isWaiting.withLock { $0 = true } }
+            try await TestCluster.wait("the wait is shown") { isWaiting.withLock(\.self) }
+            for step in held { await step.release() }
+            try await last.release()
+        }
+    }
+
+    @Test func `the usage of a scope is the sum of all nodes`() async throws {
+        try await TestCluster.with(2) { cluster in
+            for (node, path) in [(0, "shop"), (1, "shop/main"), (1, "other")] {
+                let scope = try #require(CacheScope(path))
+                cluster.nodes[node].executing.counters.scopes.add(ScopeUsage(cacheHits: 1), to: scope)
+            }
+            let shop = try #require(CacheScope("shop"))
+            try await TestCluster.wait("both nodes are counted") {
+                await cluster.nodes[0].scopes(within: shop).map { "\($0.scope) \($0.cacheHits)" }
+                    == ["shop 2", "shop/main 1"]
+            }
+        }
+    }
+
     @Test func `du and prune stay within a scope, and keep layers that another one needs`() async throws {
         try await TestCluster.with(1) { cluster in
             let (node, shop) = (cluster.nodes[0], try #require(CacheScope("shop")))

@@ -7,7 +7,7 @@ package protocol ClusterView: Sendable {
     func members() async -> [MemberView]
     func builds(for viewer: BuildViewer) async -> [BuildView]
     func counters() async -> NodeCounters
-    /// Returns what a cache scope and its descendants have used on this node.
+    /// Returns what a cache scope and its descendants have used on all live nodes.
     func scopes(within scope: CacheScope) async -> [ScopeView]
     func gossip(for viewer: BuildViewer) async -> GossipView
     func links() async -> LinksView

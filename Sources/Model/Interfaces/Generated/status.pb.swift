@@ -268,7 +268,7 @@ package nonisolated struct Peerbuild_V1_Counters: Sendable {
   package init() {}
 }
 
-/// What a cache scope and its descendants have used on this node.
+/// What a cache scope and its descendants have used on all live nodes.
 package nonisolated struct Peerbuild_V1_ScopeStatus: Sendable {
   // SwiftProtobuf.Message conformance is added in an extension below. See the
   // `Message` and `Message+*Additions` files in the SwiftProtobuf library for
@@ -281,8 +281,21 @@ package nonisolated struct Peerbuild_V1_ScopeStatus: Sendable {
   /// As of the last scan of the disk.
   package var bytes: Int64 = 0
 
-  /// Cached steps of the builds that this node coordinated.
+  /// Cached steps, which the coordinator of each build counts.
   package var cacheHits: UInt64 = 0
+
+  package var unknownFields = SwiftProtobuf.UnknownStorage()
+
+  package init() {}
+}
+
+/// One node's share of the usage, as the peer service "scopeUsage" returns it.
+package nonisolated struct Peerbuild_V1_ScopeStatusList: Sendable {
+  // SwiftProtobuf.Message conformance is added in an extension below. See the
+  // `Message` and `Message+*Additions` files in the SwiftProtobuf library for
+  // methods supported on all messages.
+
+  package var scopes: [Peerbuild_V1_ScopeStatus] = []
 
   package var unknownFields = SwiftProtobuf.UnknownStorage()
 
@@ -832,6 +845,36 @@ nonisolated extension Peerbuild_V1_ScopeStatus: SwiftProtobuf.Message, SwiftProt
     if lhs.cpuSeconds != rhs.cpuSeconds {return false}
     if lhs.bytes != rhs.bytes {return false}
     if lhs.cacheHits != rhs.cacheHits {return false}
+    if lhs.unknownFields != rhs.unknownFields {return false}
+    return true
+  }
+}
+
+nonisolated extension Peerbuild_V1_ScopeStatusList: SwiftProtobuf.Message, SwiftProtobuf._MessageImplementationBase, SwiftProtobuf._ProtoNameProviding {
+  package static let protoMessageName: String = _protobuf_package + ".ScopeStatusList"
+  package static let _protobuf_nameMap = SwiftProtobuf._NameMap(bytecode: "\0\u{1}scopes\0")
+
+  package mutating func decodeMessage<D: SwiftProtobuf.Decoder>(decoder: inout D) throws {
+    while let fieldNumber = try decoder.nextFieldNumber() {
+      // The use of inline closures is to circumvent an issue where the compiler
+      // allocates stack space for every case branch when no optimizations are
+      // enabled. https://github.com/apple/swift-protobuf/issues/1034
+      switch fieldNumber {
+      case 1: try { try decoder.decodeRepeatedMessageField(value: &self.scopes) }()
+      default: break
+      }
+    }
+  }
+
+  package func traverse<V: SwiftProtobuf.Visitor>(visitor: inout V) throws {
+    if !self.scopes.isEmpty {
+      try visitor.visitRepeatedMessageField(value: self.scopes, fieldNumber: 1)
+    }
+    try unknownFields.traverse(visitor: &visitor)
+  }
+
+  package static func ==(lhs: Peerbuild_V1_ScopeStatusList, rhs: Peerbuild_V1_ScopeStatusList) -> Bool {
+    if lhs.scopes != rhs.scopes {return false}
     if lhs.unknownFields != rhs.unknownFields {return false}
     return true
   }

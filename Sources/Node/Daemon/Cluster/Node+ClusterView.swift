@@ -1,3 +1,4 @@
+internal import Authorization
 internal import Cluster
 internal import ClusterCache
 package import ClusterModel
@@ -90,12 +91,10 @@ extension Node: ClusterView {
     package func counters() async -> NodeCounters { executing.counters.current }
 
     package func scopes(within scope: CacheScope) async -> [ScopeView] {
-        executing.counters.scopes.usage(within: scope).map { scope, usage in
-            var view = ScopeView()
-            (view.scope, view.cpuSeconds) = (scope.path, usage.cpuTime.inSeconds)
-            (view.bytes, view.cacheHits) = (usage.bytes, usage.cacheHits)
-            return view
-        }
+        let usage = executing.counters.scopes
+        // In a cluster without scopes, the status must not wait for peers.
+        guard !scope.isRoot || !settings.scopes.tables.isEmpty || !usage.teams.isEmpty else { return [] }
+        return await ScopeUsageService(counters: usage, dialer: peers.cluster).total(within: scope)
     }
 
     package func gossip(for viewer: BuildViewer = .unrestricted) async -> GossipView {

@@ -9,9 +9,9 @@ internal import Tasks
 
 /// Limits how many steps of a cache scope and its descendants run at once in the whole cluster.
 ///
-/// A step first takes one of the scope's slots at its coordinator, which bounds the open streams, and then one at the
-/// scope's arbiter, which rendezvous hashing chooses. A new arbiter does not know the steps that already run, and
-/// without a reachable one each coordinator enforces the limit alone.
+/// A step first takes one of the scope's slots at its coordinator, and then one at the scope's arbiter, which
+/// rendezvous hashing chooses. A new arbiter does not know the steps that already run, and without a reachable one each
+/// coordinator enforces the limit alone.
 package struct ScopeSlots: Sendable {
     /// Slots that a step has taken.
     package struct Held: Sendable {
@@ -25,6 +25,11 @@ package struct ScopeSlots: Sendable {
             for ticket in tickets { await queue.leave(ticket) }
         }
     }
+
+    /// The most streams to arbiters for one team's scopes of one depth, unless a limit of the step is higher.
+    ///
+    /// With a pattern such as `pr-*`, a client can make any number of limited scopes, and would fill the peer links.
+    static let teamStreamsMax = 128
 
     private static let stepsMax = 1 << 16
     private static let arbitersMax = 3
@@ -45,12 +50,13 @@ package struct ScopeSlots: Sendable {
         progress: @escaping OperationContext.Progress = { _ in }
     ) async throws -> Held {
         var held = Held(queue: queue)
+        let streamsMax = limits.values.reduce(Self.teamStreamsMax, max)
         do {
             // Descendants come first, so that a step that waits for its own scope holds no slot of its team.
             for (scope, slots) in limits.sorted(by: { $0.key > $1.key }) {
                 let line = "waiting for one of the \(slots) slots of scope \(scope)"
                 try await WaitNotice.during(line, progress) { _ in
-                    try await acquire(scope, slots, priority, into: &held)
+                    try await acquire(scope, slots, priority, streamsMax: streamsMax, into: &held)
                 }
             }
         } catch {
@@ -61,24 +67,19 @@ package struct ScopeSlots: Sendable {
     }
 
     private func acquire(
-        _ scope: CacheScope, _ slots: Int, _ priority: BuildPriority, into held: inout Held
+        _ scope: CacheScope, _ slots: Int, _ priority: BuildPriority, streamsMax: Int, into held: inout Held
     ) async throws {
-        let (ticket, grant) = await queue.enter(
-            SlotRequest(build: "coordinator \(scope)", priority: priority, stepsMax: slots))
-        held.tickets.append(ticket)
-        _ = try await grant.value
+        try await take(SlotRequest(build: "coordinator \(scope)", priority: priority, stepsMax: slots), into: &held)
+        // With one queue for each depth, all steps wait in the same order and cannot deadlock.
+        let streams: BuildID = "streams \(scope.components.first ?? "") \(scope.components.count)"
+        try await take(SlotRequest(build: streams, priority: priority, stepsMax: streamsMax), into: &held)
 
         let message = Peerbuild_Peer_V1_ScopeSlotRequest.with {
             ($0.scope, $0.slots, $0.priority) = (scope.path, UInt32(clamping: slots), Int32(priority.rawValue))
         }
         let members = dialer.livePeers.filter(\.supportsScopes).map(\.id) + [dialer.selfID]
         for arbiter in RendezvousHash.ranked(members, for: Digest.of(Array(scope.path.utf8))).prefix(Self.arbitersMax) {
-            guard arbiter != dialer.selfID else {
-                let (ticket, grant) = await queue.enter(try Self.request(message))
-                held.tickets.append(ticket)
-                _ = try await grant.value
-                return
-            }
+            guard arbiter != dialer.selfID else { return try await take(try Self.request(message), into: &held) }
             do {
                 let stream = try await dialer.open(.scopeSlots, to: arbiter)
                 held.streams.append(stream)
@@ -93,6 +94,12 @@ package struct ScopeSlots: Sendable {
                 try Task.checkCancellation()
             }
         }
+    }
+
+    private func take(_ request: SlotRequest, into held: inout Held) async throws {
+        let (ticket, grant) = await queue.enter(request)
+        held.tickets.append(ticket)
+        _ = try await grant.value
     }
 
     private static func request(_ message: Peerbuild_Peer_V1_ScopeSlotRequest) throws -> SlotRequest {
