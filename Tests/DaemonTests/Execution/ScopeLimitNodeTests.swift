@@ -52,14 +52,17 @@ struct ScopeLimitNodeTests {
         return found.withLock(\.self)
     }
 
-    @Test func `an old member blocks scoped builds, and is never asked to prune a scope`() async throws {
+    @Test func `an old member blocks scoped builds and logins, and is never asked to prune a scope`() async throws {
         func change(_ node: inout NodeConfiguration) {
             if node.name == "n1" { node.process.hiddenCapabilities = .scopes }
+            node.process.signCertificate = { _, _, _ in "certificate" }
         }
         try await TestCluster.with(2, change: change) { cluster in
             let error = await #expect(throws: BuildError.self) { try await Self.build("a", in: "shop", cluster) }
             #expect(error?.message.contains("node n1") == true && error?.message.contains("too old") == true)
             #expect(try await Self.build("b", in: "", cluster) != nil)
+            let login = await cluster.nodes[0].server.logins.serve(LoginService.Request())
+            #expect(login.status == 503 && login.text.contains("node n1 is too old"))
             var policy = GCPolicy()
             policy.scope = try #require(CacheScope("shop"))
             let events = Mutex<[UsageEvent]>([])
@@ -128,6 +131,36 @@ struct ScopeLimitNodeTests {
             }
             await held.release()
             try await next.release()
+        }
+    }
+
+    @Test func `a team cannot hold more streams by making more scopes`() async throws {
+        try await TestCluster.with(1) { cluster in
+            let slots = cluster.nodes[0].executing.executor.scopeSlots
+            var held: [ScopeSlots.Held] = []
+            for path in (0..<ScopeSlots.teamStreamsMax).map({ "shop/pr-\($0)" }) + ["other/pr"] {
+                held.append(try await slots.acquire([try #require(CacheScope(path)): 1], priority: .normal))
+            }
+            let limits = [try #require(CacheScope("shop/last")): 1]
+            let isWaiting = Mutex(false)
+            async let last = slots.acquire(limits, priority: .normal) { _ in isWaiting.withLock { $0 = true } }
+            try await TestCluster.wait("the wait is shown") { isWaiting.withLock(\.self) }
+            for step in held { await step.release() }
+            try await last.release()
+        }
+    }
+
+    @Test func `the usage of a scope is the sum of all nodes`() async throws {
+        try await TestCluster.with(2) { cluster in
+            for (node, path) in [(0, "shop"), (1, "shop/main"), (1, "other")] {
+                let scope = try #require(CacheScope(path))
+                cluster.nodes[node].executing.counters.scopes.add(ScopeUsage(cacheHits: 1), to: scope)
+            }
+            let shop = try #require(CacheScope("shop"))
+            try await TestCluster.wait("both nodes are counted") {
+                await cluster.nodes[0].scopes(within: shop).map { "\($0.scope) \($0.cacheHits)" }
+                    == ["shop 2", "shop/main 1"]
+            }
         }
     }
 
