@@ -7,7 +7,7 @@ package protocol ClusterView: Sendable {
     func members() async -> [MemberView]
     func builds(for viewer: BuildViewer) async -> [BuildView]
     func counters() async -> NodeCounters
-    /// Returns what a cache scope and its descendants have used on this node.
+    /// Returns what a cache scope and its descendants have used on all live nodes.
     func scopes(within scope: CacheScope) async -> [ScopeView]
     func gossip(for viewer: BuildViewer) async -> GossipView
     func links() async -> LinksView
@@ -16,6 +16,8 @@ package protocol ClusterView: Sendable {
     /// The names of the revoked client identities; a trailing `*` matches any text.
     var revokedIdentities: [String] { get }
     func isRevoked(_ identity: String) -> Bool
+    /// Waits briefly until a starting node has the cluster's revocations; returns a client's error if it has not.
+    func waitForRevocations() async -> String?
     /// Revokes or restores a client identity on all members, and returns the live ones that did not confirm it.
     func setRevoked(_ identity: String, _ isRevoked: Bool) async throws -> [String]
     /// Returns the report of a build that this node coordinated, by default the last one.
