@@ -216,6 +216,11 @@ struct BuilderModel {
             local.definitions.insert(target(of: build))
             outputs[target(of: build)] = output
         }
+        // The trace does not show file operations, so a build may have used one that a concurrent build then replaced.
+        for build in builds where builds.count > 1 {
+            let runs = history.runs(neededBy: build.target).map(\.id)
+            forget(resultsOnTopOf: Set(history.uncachedInstructions(of: build)).subtracting(runs))
+        }
         for build in builds { if let actions = used[build.id] { export(build, actions) } }
         local.possible.subtract(superseded)
     }
