@@ -176,6 +176,7 @@ extension EndToEnd {
             let build = try workspace.start([peerbuild, "build", "-o", path + "/out", context] + connection)
             try await eventually("the download", state: { build.errors }) { !download.requests.isEmpty }
             #expect(try await signer.command(["cert", "revoke", "github:acme/*"]).status == 0)
+            #expect(signer.log.contains("target=github:acme/*"))
             #expect(try await workspace.run([peerbuild, "status"] + connection).errors.contains("is revoked"))
             #expect(try await login(token(), as: "refused").errors.contains("is revoked"))
             release.signal()

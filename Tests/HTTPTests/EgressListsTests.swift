@@ -27,7 +27,9 @@ import Testing
         #expect(Self.lists.refusal(ofHost: "192.0.2.1", .pending) != nil)
     }
 
-    @Test(arguments: ["", "a*.test", "*.", "a.test:80", "10/8", "010.0.0.0/8", "10.0.0.0/33", "10.0.0.0/", "a..b"])
+    @Test(arguments: [
+        "", "a*.test", "*.", "a.test:80", "10/8", "010.0.0.0/8", "10.0.0.0/33", "10.0.0.0/", "a..b", "10.0.0.300",
+    ])
     func `an invalid entry is refused, and denies everything if a peer sends it`(text: String) {
         #expect(HostPattern(text) == nil)
         var lists = EgressLists()

@@ -201,12 +201,14 @@ internal import Worker
               nmae = "x"
             [steps]
               speed = 3
+            [scopes.shop]
             """
         let problems = Self.problems { _ = try ConfigurationFile.parse(text, path: "node.toml") }
         #expect(
             Set(problems) == [
                 "node.toml:4: cluster.nmae is not a known key",
                 "node.toml:6: steps.speed is not a known key",
+                "node.toml:7: scopes is not a known key",
             ])
     }
 

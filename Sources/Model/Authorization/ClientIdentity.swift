@@ -31,6 +31,11 @@ package struct ClientIdentity: Sendable, Hashable {
             + "`peerbuild cert revoke --undo`"
     }
 
+    /// Whether revoking `pattern`, a name with an optional trailing `*`, would apply to this client.
+    package func isMatched(by pattern: String) -> Bool {
+        self != .unauthenticatedAdmin && matchesWildcard(pattern, name)
+    }
+
     /// The name in records and provenance; empty if it was not verified.
     package var verifiedName: String { self == .unauthenticatedAdmin ? "" : name }
 

@@ -14,7 +14,9 @@ package struct CacheScope: Hashable, Comparable, Sendable, CustomStringConvertib
 
     private init(components: [String]) { self.components = components }
 
-    /// Parses `path`; the empty text is the root. Nil if the text does not follow `syntax`.
+    /// Parses `path`; the empty text is the root.
+    ///
+    /// Nil if the text does not follow `syntax`.
     package init?(_ path: String) {
         let names = path.isEmpty ? [] : path.utf8.split(separator: UInt8(ascii: "/"), omittingEmptySubsequences: false)
         components = names.map { String(decoding: $0, as: UTF8.self) }

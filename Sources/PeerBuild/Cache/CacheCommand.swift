@@ -80,6 +80,7 @@ struct CacheCommand: ParsableCommand {
 
         static func text(_ response: Peerbuild_V1_RevokeResponse) -> String {
             var lines = [response.revoked ? "The selected results are revoked." : "Dry run: nothing was revoked."]
+            lines.append("A revocation also empties all cache mounts of --scope, or of the cluster without it.")
             lines.append("Builds in the history that made or used them: \(response.builds.count)")
             // Not a table, which would wrap the digests.
             for build in response.builds {

@@ -85,6 +85,11 @@ struct CertCommand: ParsableCommand {
             let issuer = try authority.load()
             let client = try issuer.issueClient(name: name, role: granted, scope: widest, seconds: seconds)
             try CertCommand.write(client, signedBy: try issuer.export().certificate, to: out)
+            if granted == .admin, !widest.isRoot {
+                Terminal.printError(
+                    "warning: an administrator manages the whole cluster; --scope only limits where it builds. "
+                        + "For a team, use --role build.")
+            }
             let hosts = CertificateAuthority.dnsNames(in: authority.nodeDirectory + "/cert.pem")
             let address = addr ?? "tcp://\(hosts.first { !$0.hasPrefix("*") } ?? "HOST"):1234"
             Terminal.printResult(CertCommand.buildxCommand(directory: out, address: address))

@@ -92,7 +92,9 @@ struct LoginCommand: AsyncParsableCommand {
             guard response.status != 200 else { return text }
             throw CommandError("cannot \(action): \(text.prefix { !$0.isNewline }) (status \(response.status))")
         } catch let error as HTTPError {
-            throw CommandError("cannot \(action): \(error)")
+            let isClientAPI = "\(error)".contains("certificate required")
+            throw CommandError(
+                "cannot \(action): \(error)\(isClientAPI ? "; name the HTTP port, by default 7980" : "")")
         }
     }
 

@@ -195,7 +195,9 @@ struct ConfigurationFile {
     // MARK: Unsupported keys
 
     private static func belongsToBuildkitd(_ key: [String]) -> Bool {
-        key.count == 1 || BuildkitdKeys.tables.contains(key[0])
+        // Ignoring a misspelled table of restrictions, such as `[scopes]`, would weaken security.
+        guard !["scope", "role", "login", "egress"].contains(where: key[0].lowercased().hasPrefix) else { return false }
+        return key.count == 1 || BuildkitdKeys.tables.contains(key[0])
     }
 
     /// Reports a key that is not a setting: an error in PeerBuild's own tables, and a warning elsewhere.

@@ -18,6 +18,8 @@ package enum HostPattern: Sendable, Hashable {
             else { return nil }
             self = .range(address, prefixLength: length)
         } else if let name = Self.canonical(name: text.hasPrefix("*.") ? String(text.dropFirst(2)) : text) {
+            // No top-level domain is a number, so this is a mistyped address.
+            guard name.split(separator: ".").last?.allSatisfy(\.isNumber) == false else { return nil }
             self = text.hasPrefix("*.") ? .subdomains(suffix: "." + name) : .name(name)
         } else {
             return nil

@@ -160,8 +160,8 @@ struct BuildsService: Peerbuild_V1_Builds.SimpleServiceProtocol {
         if !request.dryRun {
             // The interceptor's entries name only the method.
             authorizer.audit(
-                "revoking " + selection.auditText, context.descriptor.fullyQualifiedMethod, by: try context.client,
-                from: context.remotePeer)
+                "revoking", context.descriptor.fullyQualifiedMethod, by: try context.client, from: context.remotePeer,
+                target: selection.auditText)
             generation = await backend.revoke(selection)
         }
         let query = RevocationQuery(history: history, revocation: Revocation(selection, generation: generation))

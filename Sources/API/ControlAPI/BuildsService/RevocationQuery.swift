@@ -78,11 +78,11 @@ extension ResultSelection {
     var auditText: String {
         let made =
             switch producer {
-            case .build(let reference): "build:\(ClientIdentity.escaped(reference)) "
-            case .identity(let name): "identity:\(ClientIdentity.escaped(name)) "
+            case .build(let reference): "build:\(ClientIdentity.escaped(reference)),"
+            case .identity(let name): "identity:\(ClientIdentity.escaped(name)),"
             case nil: ""
             }
-        return "\(made)scope:\(scope) seconds:\(since)-\(before)"
+        return "\(made)scope:\(scope),seconds:\(since)-\(before)"
     }
 
     /// Reads the conditions of a request.

@@ -9,6 +9,7 @@ internal import SwiftProtobuf
 /// `peerbuild.v1.Cluster`: serves `peerbuild status`, `explain`, `drain`, `leave` and related commands.
 struct ClusterService: Peerbuild_V1_Cluster.SimpleServiceProtocol {
     let cluster: any ClusterView
+    let authorizer: ClientAuthorizer
 
     func status(
         request: Peerbuild_V1_StatusRequest, context: ServerContext
@@ -122,6 +123,16 @@ struct ClusterService: Peerbuild_V1_Cluster.SimpleServiceProtocol {
     ) async throws -> Peerbuild_V1_RevokeIdentityResponse {
         var response = Peerbuild_V1_RevokeIdentityResponse()
         if !request.name.isEmpty {
+            let caller = try context.client
+            guard request.undo || !caller.isMatched(by: request.name) else {
+                throw RPCError(
+                    code: .failedPrecondition,
+                    message: "\"\(ClientIdentity.escaped(request.name))\" would revoke your own identity; use a "
+                        + "narrower name, another administrator's certificate or a node's Unix socket")
+            }
+            authorizer.audit(
+                request.undo ? "restoring" : "revoking", context.descriptor.fullyQualifiedMethod, by: caller,
+                from: context.remotePeer, target: ClientIdentity.escaped(request.name))
             response.unconfirmedNodes = try await Self.failing(with: .failedPrecondition) {
                 try await cluster.setRevoked(request.name, !request.undo)
             }

@@ -82,7 +82,7 @@ package final class APIServer: Sendable {
             ContentService(history: history),
             GatewayService(backend: backend, builds: builds, shutdown: shutdown),
             HealthService(gate: gate, isJoining: isJoining),
-            ClusterService(cluster: cluster),
+            ClusterService(cluster: cluster, authorizer: authorizer),
             BuildsService(
                 history: history, local: builds, cluster: running, live: live, gate: gate, shutdown: shutdown,
                 backend: backend, authorizer: authorizer),

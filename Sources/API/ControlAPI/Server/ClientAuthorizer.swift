@@ -56,10 +56,13 @@ struct ClientAuthorizer: Sendable {
         }
     }
 
+    /// Writes an audit record; `target` is what the call applies to, with a client's texts escaped.
     func audit(
-        _ outcome: String, _ method: String, by identity: ClientIdentity, from address: String,
+        _ outcome: String, _ method: String, by identity: ClientIdentity, from address: String, target: String? = nil,
         level: Logger.Level = .notice
     ) {
+        var logger = logger
+        logger[metadataKey: "target"] = target.map { .string($0) }
         logger.log(
             level: level, "audit",
             metadata: [

@@ -1,5 +1,5 @@
-internal import Cluster
 internal import Authorization
+internal import Cluster
 internal import ClusterCache
 internal import ClusterModel
 internal import Execution

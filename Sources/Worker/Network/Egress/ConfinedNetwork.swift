@@ -12,6 +12,7 @@ final class ConfinedNetwork: Sendable {
     static let (host, port) = ("127.77.0.1", "61128")
     /// Each connection has a thread; further ones wait in the backlog.
     private static let connectionsMax = 256
+    private static let acceptRetryMilliseconds: Int32 = 10
 
     let namespace: NetworkNamespace
     /// Raised by `stop`.
@@ -42,7 +43,9 @@ final class ConfinedNetwork: Sendable {
                 guard connections.load(ordering: .relaxed) < Self.connectionsMax,
                     let number = try? acceptSocket(on: listener.number)
                 else {
-                    usleep(10_000)
+                    // The connection stays in the backlog until there is room for it.
+                    var request = pollfd(fd: stopped.descriptor, events: Int16(POLLIN), revents: 0)
+                    poll(&request, 1, Self.acceptRetryMilliseconds)
                     continue
                 }
                 connections.add(1, ordering: .relaxed)
