@@ -86,6 +86,12 @@ import Testing
         }
     }
 
+    @Test func `a client knows which revocations would lock it out`() {
+        let admin = ClientIdentity(name: "ops-1", role: .admin)
+        #expect(["*", "ops-*", "ops-1", "ops", "ci"].map(admin.isMatched) == [true, true, true, false, false])
+        #expect(!ClientIdentity.unauthenticatedAdmin.isMatched(by: "*"))
+    }
+
     @Test func `revocations converge, and a clock that is behind can still undo one`() {
         var (first, second) = (RevocationList(), RevocationList())
         _ = first.set("github:acme/*", isRevoked: true, at: 100)
