@@ -32,6 +32,7 @@ package struct ExecutionParts: Sendable {
     package let images: RegistryImageSource
     package let repositories: GitSource
     package let sharing: ImageShare
+    package let savedBlobs: SavedBlobs
     package let exports: PeerExportService
     package let runner: WorkerStepRunner
     package let executor: Executor
@@ -76,6 +77,9 @@ package struct ExecutionParts: Sendable {
         sharing = ImageShare(
             content: blobs, registry: registry, resolutions: resolutions, proofs: loader.index.proofs,
             dialer: cluster, counters: counters, reputation: fetcher.reputation, hasClusterKey: hasClusterKey,
+            logger: logger)
+        savedBlobs = SavedBlobs(
+            content: blobs, dialer: cluster, counters: counters, reputation: fetcher.reputation, jobs: jobs,
             logger: logger)
         images = RegistryImageSource(registry: registry, loader: loader, resolutions: resolutions, sharing: sharing)
         repositories = try GitSource(

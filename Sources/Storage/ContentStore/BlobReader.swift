@@ -1,4 +1,4 @@
-internal import Files
+package import Files
 internal import Glibc
 package import OCI
 internal import Synchronization
@@ -10,7 +10,7 @@ package final class BlobReader: Sendable {
     package let digest: Digest
     package let size: Int64
     let path: String
-    let file: FileDescriptor
+    package let file: FileDescriptor
     private let position = Mutex<Int64>(0)
 
     init(path: String, digest: Digest) throws(ContentStoreError) {

@@ -29,6 +29,14 @@ package final class BlobWriter: Sendable {
     /// The number of bytes written.
     package var written: Int64 { state.withLock { $0.written } }
 
+    /// The digest of the bytes written.
+    package var digest: Digest { state.withLock { $0.hasher.finish() } }
+
+    /// Opens the unfinished file, which grows beyond the reader's `size` and stays readable after commit or abort.
+    package func reader(as digest: Digest) throws(ContentStoreError) -> BlobReader {
+        try BlobReader(path: path, digest: digest)
+    }
+
     /// Appends bytes.
     ///
     /// - Throws: `.diskFull`, after which the writer must be discarded.
@@ -62,7 +70,7 @@ package final class BlobWriter: Sendable {
     /// - Throws: `.digestMismatch` if the digest differs from `expected`; the bytes are then discarded.
     @discardableResult
     package func commit(expected: Digest? = nil) throws(ContentStoreError) -> Digest {
-        let digest = state.withLock { $0.hasher.finish() }
+        let digest = digest
         if let expected, expected != digest {
             abort()
             throw .digestMismatch(expected: expected, actual: digest)
