@@ -171,7 +171,7 @@ package final class SavedBlobs: SavedBlobReader {
         }
         transfers.withLock { $0[blob.digest] = nil }
         transfer.stored.settle(outcome)
-        if writer.digest != blob.digest { transfer.progress.end(false) }
+        transfer.progress.end(writer.digest == blob.digest)
     }
 
     /// Makes the senders of wrong bytes verify their copies, so that the next fetch does not find the corrupt one.
