@@ -228,7 +228,7 @@ let package = Package(
             "Execution", in: "Sources/Node",
             [
                 "Authorization", "CacheMap", "CacheRecords", "Cluster", "ClusterCache", "ClusterModel", "ContentStore",
-                "DashboardModel", "Exporters", "Files", "GarbageCollection", "GitSource", "GoFormats", "Gossip",
+                "DashboardModel", "Exporters", "Files", "GarbageCollection", "GitSource", "GoFormats", "Gossip", "HTTP",
                 "ImageSource", "Interfaces", "LLB", "OCI", "Registry", "RemoteCache", "Scheduler", "Snapshots",
                 "Solver", "Tasks", "Telemetry", "Transfer", "Worker", logging, protobuf,
             ]),
@@ -268,10 +268,10 @@ let package = Package(
             name: "PeerBuild",
             dependencies: [
                 "Admission", "Authorization", "Client", "ClusterModel", "ControlAPI", "Daemon", "Dashboard",
-                "DockerfileFrontend", "Execution", "Exporters", "Files", "GarbageCollection", "GoFormats",
-                "GRPCTransport", "History", "HTTP", "HTTPServing", "ImageDiff", "Interfaces", "LLB", "OCI", "Protos",
-                "Provenance", "Registry", "Rootless", "Sodium", "Telemetry", "TOMLKit", "TraceExport", "Worker",
-                argumentParser, grpcCore, logging, protobuf,
+                "DashboardModel", "DockerfileFrontend", "Execution", "Exporters", "Files", "GarbageCollection",
+                "GoFormats", "GRPCTransport", "History", "HTTP", "HTTPServing", "ImageDiff", "Interfaces", "LLB", "OCI",
+                "Protos", "Provenance", "Registry", "Rootless", "Sodium", "Telemetry", "TOMLKit", "TraceExport",
+                "Worker", argumentParser, grpcCore, logging, protobuf,
             ],
             swiftSettings: own, linkerSettings: [staticRuntime]),
 

@@ -23,7 +23,7 @@ struct PeerBuildCommand: AsyncParsableCommand {
                 name: "Build",
                 subcommands: [
                     BuildCommand.self, AttachCommand.self, CancelCommand.self, ReplayCommand.self, WhyCommand.self,
-                    ExplainCommand.self,
+                    ExplainCommand.self, HistoryCommand.self, ImageCommand.self,
                 ]),
             CommandGroup(
                 name: "Cluster",

@@ -32,6 +32,7 @@ enum Terminal {
 
     static func printResult(_ text: String) { write(text + "\n", to: .standardOutput) }
     static func printError(_ text: String) { write(text + "\n", to: .standardError) }
+    @Sendable static func writeResult(_ text: String) { write(text, to: .standardOutput) }
     static func writeProgress(_ text: String) { write(text, to: .standardError) }
 
     /// Ignores errors, because a closed pipe (`| head`) is not a failure of the command.

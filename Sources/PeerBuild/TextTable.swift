@@ -67,15 +67,27 @@ enum TextTable {
         }
     }
 
+    /// Formats one line for each value that is not empty, without wrapping, so that digests can be copied.
+    static func fields(_ fields: [(name: String, value: String)]) -> String {
+        let shown = fields.filter { !$0.value.isEmpty }
+        let width = (shown.map(\.name.count).max() ?? 0) + gap
+        return shown.map { name, value in
+            name + ":" + String(repeating: " ", count: width - name.count - 1) + ScreenText.oneLine(value)
+        }.joined(separator: "\n")
+    }
+
     /// Wraps a text to the width of tables.
     static func paragraph(_ text: String, columns: Int = Terminal.resultColumns) -> String {
         ScreenText.wrapped(text, to: columns).joined(separator: "\n")
     }
 
     /// Formats an age in its largest whole unit, such as `3h ago`.
-    static func age(_ seconds: Double) -> String {
+    static func age(_ seconds: Double) -> String { span(seconds) + " ago" }
+
+    /// Formats a duration in its largest whole unit, such as `3h`.
+    static func span(_ seconds: Double) -> String {
         let units = [("d", 86_400.0), ("h", 3_600), ("min", 60)]
-        for (unit, length) in units where seconds >= length { return "\(Int(seconds / length))\(unit) ago" }
-        return "\(Int(max(0, seconds)))s ago"
+        for (unit, length) in units where seconds >= length { return "\(Int(seconds / length))\(unit)" }
+        return "\(Int(max(0, seconds)))s"
     }
 }

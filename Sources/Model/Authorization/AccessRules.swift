@@ -28,6 +28,7 @@ package enum AccessRules {
         "peerbuild.v1.Builds": [
             .read: ["Watch", "Attach", "Why"], .build: ["HandOver", "Cancel"], .admin: ["Revoke"],
         ],
+        "peerbuild.v1.Images": [.read: ["List", "Inspect"], .build: ["Remove", "Push"]],
         "peerbuild.v1.Cluster": [
             .read: ["Status", "Explain", "DiskUsage"],
             .build: ["Diagnose"],

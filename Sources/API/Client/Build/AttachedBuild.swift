@@ -40,6 +40,19 @@ package struct AttachedBuild: Sendable {
         return end.images
     }
 
+    /// Streams the build's progress from its start to its end, whatever its result.
+    package func log(
+        at connection: NodeConnection, notice: @escaping @Sendable (String) -> Void,
+        report: @escaping @Sendable (ProgressUpdate) async -> Void
+    ) async throws {
+        _ = try await connection.call("history logs") { connection, _ in
+            try await Self.events(of: .with { $0.ref = reference }, on: connection) { event in
+                if case .notice(let text) = event.event { return notice(text) }
+                await report(event.status.displayed)
+            }
+        }
+    }
+
     private static func events(
         of request: Peerbuild_V1_AttachRequest, on connection: NodeConnection,
         _ show: @escaping @Sendable (Peerbuild_V1_AttachEvent) async -> Void

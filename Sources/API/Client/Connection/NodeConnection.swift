@@ -22,6 +22,7 @@ package struct NodeConnection: Sendable {
     package var bridge: Moby_Buildkit_V1_Frontend_LLBBridge.Client<Transport> { .init(wrapping: client) }
     package var cluster: Peerbuild_V1_Cluster.Client<Transport> { .init(wrapping: client) }
     package var builds: Peerbuild_V1_Builds.Client<Transport> { .init(wrapping: client) }
+    package var images: Peerbuild_V1_Images.Client<Transport> { .init(wrapping: client) }
 
     package static var options: CallOptions { options(timeout: nil) }
 

@@ -189,7 +189,7 @@ extension ClusterService {
         request: Peerbuild_V1_ClusterUsageRequest, response: RPCWriter<Peerbuild_V1_NodeUsage>, context: ServerContext
     ) async throws {
         try RPCError.validatingFilter { try UsageFilter(request.filter) }
-        let scope = try Self.selectedScope(request.scope, in: context)
+        let scope = try context.selectedScope(request.scope)
         try await send(.list(filters: request.filter, scope: scope), at: request.nodes, response)
     }
 
@@ -197,24 +197,9 @@ extension ClusterService {
         request: Peerbuild_V1_ClusterPruneRequest, response: RPCWriter<Peerbuild_V1_NodeUsage>, context: ServerContext
     ) async throws {
         var policy = UsageMessage.policy(request.prune)
-        policy.scope = try Self.selectedScope(request.scope, in: context)
+        policy.scope = try context.selectedScope(request.scope)
         try RPCError.validatingFilter { try UsageFilter(policy.filters) }
         try await send(.prune(policy), at: request.nodes, response)
-    }
-
-    /// Returns the scope that `--scope` names, by default the client's; only an administrator may leave that.
-    private static func selectedScope(_ text: String, in context: ServerContext) throws -> CacheScope {
-        let client = try context.client
-        guard let scope = text.isEmpty ? client.scope : CacheScope(text == "/" ? "" : text) else {
-            throw RPCError(code: .invalidArgument, message: "--scope must be / or \(CacheScope.syntax)")
-        }
-        guard try context.viewer.mayAccess(scope) else {
-            throw RPCError(
-                code: .permissionDenied,
-                message:
-                    "permission denied: \(scope) is outside the client's scope; use \(client.scope) or a descendant")
-        }
-        return scope
     }
 
     private func send(
@@ -237,5 +222,22 @@ extension ClusterService {
             case .absent(let reason): $0.absence = reason
             }
         }
+    }
+}
+
+extension ServerContext {
+    /// Returns the scope that `--scope` names, by default the client's; only an administrator may leave that.
+    func selectedScope(_ text: String) throws -> CacheScope {
+        let client = try self.client
+        guard let scope = text.isEmpty ? client.scope : CacheScope(text == "/" ? "" : text) else {
+            throw RPCError(code: .invalidArgument, message: "--scope must be / or \(CacheScope.syntax)")
+        }
+        guard try viewer.mayAccess(scope) else {
+            throw RPCError(
+                code: .permissionDenied,
+                message:
+                    "permission denied: \(scope) is outside the client's scope; use \(client.scope) or a descendant")
+        }
+        return scope
     }
 }

@@ -55,19 +55,13 @@ struct HistoryFilter: Sendable {
     private static func text(of field: String, _ record: Moby_Buildkit_V1_BuildHistoryRecord) -> String? {
         switch field {
         case "ref": record.ref
-        case "status": status(of: record)
+        case "status": record.status
         case "repository": record.frontendAttrs["vcs:source"] ?? repository(record.frontendAttrs["context"] ?? "")
         case "startedAt": String(record.createdAt.seconds)
         case "completedAt": String(record.completedAt.seconds)
         case "duration": String(duration(of: record))
         default: nil
         }
-    }
-
-    private static func status(of record: Moby_Buildkit_V1_BuildHistoryRecord) -> String {
-        guard record.hasCompletedAt else { return "running" }
-        guard record.hasError else { return "completed" }
-        return record.error.message.contains(BuildError.cancelledMessage) ? "canceled" : "error"
     }
 
     /// The remote of a context that is a Git address, without branch and directory.

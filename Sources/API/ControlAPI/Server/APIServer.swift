@@ -52,7 +52,8 @@ package final class APIServer: Sendable {
         addresses: [APIAddress], inherited: InheritedSockets = InheritedSockets(),
         tls: APITLS?, roles: RoleMapping = RoleMapping(), backend: any BuildBackend, cache: any LocalCache,
         history: any BuildHistory, cluster: any ClusterView, running: (any ClusterBuilds)? = nil,
-        live: (any DashboardStream)? = nil, gate: AdmissionGate = AdmissionGate(),
+        live: (any DashboardStream)? = nil, images: (any SavedImageBackend)? = nil,
+        gate: AdmissionGate = AdmissionGate(),
         telemetry: APITelemetry = APITelemetry(),
         isJoining: @escaping @Sendable () -> Bool = { false }, logger: Logger
     ) throws(APIServerError) {
@@ -86,6 +87,7 @@ package final class APIServer: Sendable {
             BuildsService(
                 history: history, local: builds, cluster: running, live: live, gate: gate, shutdown: shutdown,
                 backend: backend, authorizer: authorizer),
+            ImagesService(images: images, shutdown: shutdown, authorizer: authorizer),
         ]
         if let spans = telemetry.spans { services.append(TraceService(spans: spans)) }
         records = { DashboardHistory(history: VisibleHistory(history, to: $0), running: running ?? builds) }

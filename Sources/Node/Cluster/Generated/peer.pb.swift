@@ -1719,6 +1719,36 @@ package nonisolated struct Peerbuild_Peer_V1_ExportEvent: Sendable {
   package init() {}
 }
 
+/// Service "imagePush": a holder copies a saved image to a registry, and responds with ExportEvents.
+package nonisolated struct Peerbuild_Peer_V1_ImagePushRequest: Sendable {
+  // SwiftProtobuf.Message conformance is added in an extension below. See the
+  // `Message` and `Message+*Additions` files in the SwiftProtobuf library for
+  // methods supported on all messages.
+
+  package var scope: String = String()
+
+  package var repository: String = String()
+
+  package var digest: Data = Data()
+
+  package var destination: String = String()
+
+  package var insecure: Bool = false
+
+  package var clientScope: String = String()
+
+  /// The client's credentials for the destination's host.
+  package var username: String = String()
+
+  package var secret: String = String()
+
+  package var token: String = String()
+
+  package var unknownFields = SwiftProtobuf.UnknownStorage()
+
+  package init() {}
+}
+
 /// Service "cachePush": compresses layers that the peer holds and writes them to a remote cache.
 package nonisolated struct Peerbuild_Peer_V1_CachePushRequest: Sendable {
   // SwiftProtobuf.Message conformance is added in an extension below. See the
@@ -5950,6 +5980,76 @@ nonisolated extension Peerbuild_Peer_V1_ExportEvent.Done: SwiftProtobuf.Message,
     if lhs.resumedBytes != rhs.resumedBytes {return false}
     if lhs.registryBytes != rhs.registryBytes {return false}
     if lhs.servedBytes != rhs.servedBytes {return false}
+    if lhs.unknownFields != rhs.unknownFields {return false}
+    return true
+  }
+}
+
+nonisolated extension Peerbuild_Peer_V1_ImagePushRequest: SwiftProtobuf.Message, SwiftProtobuf._MessageImplementationBase, SwiftProtobuf._ProtoNameProviding {
+  package static let protoMessageName: String = _protobuf_package + ".ImagePushRequest"
+  package static let _protobuf_nameMap = SwiftProtobuf._NameMap(bytecode: "\0\u{1}scope\0\u{1}repository\0\u{1}digest\0\u{1}destination\0\u{1}insecure\0\u{3}client_scope\0\u{1}username\0\u{1}secret\0\u{1}token\0")
+
+  package mutating func decodeMessage<D: SwiftProtobuf.Decoder>(decoder: inout D) throws {
+    while let fieldNumber = try decoder.nextFieldNumber() {
+      // The use of inline closures is to circumvent an issue where the compiler
+      // allocates stack space for every case branch when no optimizations are
+      // enabled. https://github.com/apple/swift-protobuf/issues/1034
+      switch fieldNumber {
+      case 1: try { try decoder.decodeSingularStringField(value: &self.scope) }()
+      case 2: try { try decoder.decodeSingularStringField(value: &self.repository) }()
+      case 3: try { try decoder.decodeSingularBytesField(value: &self.digest) }()
+      case 4: try { try decoder.decodeSingularStringField(value: &self.destination) }()
+      case 5: try { try decoder.decodeSingularBoolField(value: &self.insecure) }()
+      case 6: try { try decoder.decodeSingularStringField(value: &self.clientScope) }()
+      case 7: try { try decoder.decodeSingularStringField(value: &self.username) }()
+      case 8: try { try decoder.decodeSingularStringField(value: &self.secret) }()
+      case 9: try { try decoder.decodeSingularStringField(value: &self.token) }()
+      default: break
+      }
+    }
+  }
+
+  package func traverse<V: SwiftProtobuf.Visitor>(visitor: inout V) throws {
+    if !self.scope.isEmpty {
+      try visitor.visitSingularStringField(value: self.scope, fieldNumber: 1)
+    }
+    if !self.repository.isEmpty {
+      try visitor.visitSingularStringField(value: self.repository, fieldNumber: 2)
+    }
+    if !self.digest.isEmpty {
+      try visitor.visitSingularBytesField(value: self.digest, fieldNumber: 3)
+    }
+    if !self.destination.isEmpty {
+      try visitor.visitSingularStringField(value: self.destination, fieldNumber: 4)
+    }
+    if self.insecure != false {
+      try visitor.visitSingularBoolField(value: self.insecure, fieldNumber: 5)
+    }
+    if !self.clientScope.isEmpty {
+      try visitor.visitSingularStringField(value: self.clientScope, fieldNumber: 6)
+    }
+    if !self.username.isEmpty {
+      try visitor.visitSingularStringField(value: self.username, fieldNumber: 7)
+    }
+    if !self.secret.isEmpty {
+      try visitor.visitSingularStringField(value: self.secret, fieldNumber: 8)
+    }
+    if !self.token.isEmpty {
+      try visitor.visitSingularStringField(value: self.token, fieldNumber: 9)
+    }
+    try unknownFields.traverse(visitor: &visitor)
+  }
+
+  package static func ==(lhs: Peerbuild_Peer_V1_ImagePushRequest, rhs: Peerbuild_Peer_V1_ImagePushRequest) -> Bool {
+    if lhs.scope != rhs.scope {return false}
+    if lhs.repository != rhs.repository {return false}
+    if lhs.digest != rhs.digest {return false}
+    if lhs.destination != rhs.destination {return false}
+    if lhs.insecure != rhs.insecure {return false}
+    if lhs.clientScope != rhs.clientScope {return false}
+    if lhs.username != rhs.username {return false}
+    if lhs.secret != rhs.secret {return false}
+    if lhs.token != rhs.token {return false}
     if lhs.unknownFields != rhs.unknownFields {return false}
     return true
   }

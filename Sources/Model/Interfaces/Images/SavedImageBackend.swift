@@ -1,0 +1,34 @@
+package import ClusterModel
+package import OCI
+
+/// A request to copy a saved image to a registry.
+package struct ImagePush: Sendable {
+    package var image: SavedImage
+    package var destination: Reference
+    /// The client's scope, which decides whether the node adds its own credentials.
+    package var clientScope: CacheScope
+    /// Whether HTTP and unverified TLS are allowed.
+    package var isInsecure = false
+    /// The client's credentials for the destination's host.
+    package var credentials: RegistryCredentials?
+    /// The client's bearer token for that host.
+    package var token: RegistryToken?
+
+    package init(_ image: SavedImage, to destination: Reference, clientScope: CacheScope) {
+        self.image = image
+        self.destination = destination
+        self.clientScope = clientScope
+    }
+}
+
+/// What `peerbuild image` needs from a node.
+package protocol SavedImageBackend: Sendable {
+    var index: any SavedImageIndex { get }
+    var blobs: any SavedBlobReader { get }
+
+    /// Returns the names of an image's live holders.
+    func holderNames(of image: SavedImage) -> [String]
+
+    /// Copies an image to a registry, from a holder if possible; `progress` gets lines for the user.
+    func push(_ push: ImagePush, progress: @escaping @Sendable (String) -> Void) async throws
+}

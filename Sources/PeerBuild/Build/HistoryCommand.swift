@@ -1,0 +1,171 @@
+internal import ArgumentParser
+internal import Client
+internal import DashboardModel
+internal import Foundation
+internal import GRPCCore
+internal import GoFormats
+internal import Protos
+internal import SwiftProtobuf
+
+/// `peerbuild history`.
+struct HistoryCommand: ParsableCommand {
+    typealias Record = Moby_Buildkit_V1_BuildHistoryRecord
+
+    static let configuration = CommandConfiguration(
+        commandName: "history", abstract: "Show the records of the cluster's builds",
+        subcommands: [List.self, Logs.self, Inspect.self])
+
+    /// Enough to read all records from the other nodes.
+    private static let timeout = Duration.seconds(120)
+    private static let buildHelp: ArgumentHelp = "Reference of the build (default: the newest build)"
+
+    /// Returns the matching records, newest first.
+    private static func records(
+        at connection: NodeConnection, reference: String = "", filters: [String] = [], limit: Int32
+    ) async throws -> [Record] {
+        let request = Moby_Buildkit_V1_BuildHistoryRequest.with {
+            ($0.ref, $0.filter, $0.limit, $0.earlyExit) = (reference, filters, limit, true)
+        }
+        return try await connection.call("history", timeout: timeout) { connection, options in
+            try await connection.control.listenBuildHistory(request, options: options) { response in
+                try await response.messages.reduce(into: [Record]()) { $0.append($1.record) }
+            }
+        }
+    }
+
+    private static func record(of build: String?, at connection: NodeConnection) async throws -> Record {
+        // An empty value, as from an unset shell variable, must not select another build.
+        guard build != "" else { throw CommandError(usage: "the reference of the build is empty") }
+        if let record = try await records(at: connection, reference: build ?? "", limit: 1).first { return record }
+        guard let build else { throw CommandError("the history has no builds") }
+        throw CommandError("no live node has a record of build \(build); `peerbuild history ls` lists the builds")
+    }
+
+    /// `peerbuild history ls`.
+    struct List: AsyncParsableCommand {
+        static let configuration = CommandConfiguration(
+            commandName: "ls", abstract: "List the builds of all nodes, newest first", aliases: ["list"])
+
+        @OptionGroup var node: ConnectionFlags
+        @Option(help: "Filter the builds, such as status==error or startedAt>24h") var filter: [String] = []
+        @Option(help: "List at most this many builds") var limit: Int32 = 50
+        @Option(help: "Format the output") var format = OutputFormat.table
+
+        func validate() throws {
+            if limit < 1 { throw ValidationError("--limit must be at least 1") }
+        }
+
+        func run() async throws {
+            let found = try await node.withAnyNode { try await records(at: $0, filters: filter, limit: limit) }
+            switch format {
+            case .json: for record in found { Terminal.printResult(record.json.text) }
+            case .table: Terminal.printResult(Self.table(found, now: Date().timeIntervalSince1970))
+            }
+        }
+
+        static func table(_ records: [Record], now: Double, columns: Int = Terminal.resultColumns) -> String {
+            let rows = records.map { record in
+                [
+                    record.ref, record.name, record.status, TextTable.age(now - record.createdAt.timeIntervalSince1970),
+                    record.durationText, "\(record.numCachedSteps)/\(record.numTotalSteps)",
+                ]
+            }
+            return TextTable.format(
+                ["BUILD", "NAME", "STATUS", "STARTED", "DURATION", "CACHED"], rows,
+                overflowing: [.hidden("CACHED"), .below("NAME")], columns: columns)
+        }
+    }
+
+    /// `peerbuild history logs`.
+    struct Logs: AsyncParsableCommand {
+        static let configuration = CommandConfiguration(
+            commandName: "logs", abstract: "Print the log of a build, and follow it while the build runs",
+            discussion: "Unlike `peerbuild attach`, it writes to standard output, and succeeds for a failed build.")
+
+        @OptionGroup var node: ConnectionFlags
+        @Option(help: "Set the type of progress output") var progress = Progress.plain
+        @Argument(help: buildHelp) var build: String?
+
+        enum Progress: String, ExpressibleByArgument, CaseIterable { case plain, rawjson }
+
+        func run() async throws {
+            let mode: ProgressMode = progress == .plain ? .plain : .rawjson
+            let display = ProgressDisplay(
+                mode.printer(isTerminal: false, columns: Terminal.columns), write: Terminal.writeResult)
+            try await node.withAnyNode { connection in
+                let build = AttachedBuild(reference: try await record(of: build, at: connection).ref)
+                async let _: Void = display.draw()
+                try await build.log(at: connection) {
+                    Terminal.printError("peerbuild: \($0)")
+                } report: {
+                    await display.show($0)
+                }
+            }
+            await display.finish()
+        }
+    }
+
+    /// `peerbuild history inspect`.
+    struct Inspect: AsyncParsableCommand {
+        static let configuration = CommandConfiguration(
+            commandName: "inspect", abstract: "Show the options, the outputs and the error of a build")
+
+        @OptionGroup var node: ConnectionFlags
+        @Option(help: "Format the output") var format = OutputFormat.table
+        @Argument(help: buildHelp) var build: String?
+
+        func run() async throws {
+            let found = try await node.withAnyNode { try await record(of: build, at: $0) }
+            Terminal.printResult(format == .json ? found.json.text : Self.text(found))
+        }
+
+        static func text(_ record: Record) -> String {
+            func pairs(_ values: [String: String]) -> [String] { values.map { "\($0)=\($1)" }.sorted() }
+            let steps =
+                "\(record.numCompletedSteps) of \(record.numTotalSteps) completed, \(record.numCachedSteps) cached"
+            var fields = [
+                ("Build", record.ref), ("Name", record.name), ("Status", record.status),
+                ("Error", record.error.message), ("Started", record.createdAt.text), ("Duration", record.durationText),
+                ("Steps", steps), ("Warnings", record.numWarnings > 0 ? "\(record.numWarnings)" : ""),
+                ("Scope", record.scope), ("Identity", record.identity), ("Pinned", record.pinned ? "yes" : ""),
+                ("Frontend", record.frontend),
+            ]
+            fields += pairs(record.frontendAttrs).map { ("Option", $0) }
+            fields += record.exporters.map {
+                ("Output", (["type=" + $0.type] + pairs($0.attrs)).joined(separator: ","))
+            }
+            fields += record.images.map { ("Image", $0) }
+            return TextTable.fields(fields)
+        }
+    }
+}
+
+extension HistoryCommand.Record {
+    fileprivate var name: String {
+        let names = exporters.compactMap { $0.attrs["name"] }
+        return BuildTimeline.Summary(reference: ref, attributes: frontendAttrs, imageNames: names, started: 0).name
+    }
+
+    fileprivate var scope: String { exporterResponse["peerbuild.scope"] ?? "/" }
+    fileprivate var identity: String { exporterResponse["peerbuild.identity"] ?? "" }
+    fileprivate var images: [String] { result.results.sorted { $0.key < $1.key }.map(\.value.digest) }
+
+    /// Empty while the build runs.
+    fileprivate var durationText: String {
+        guard hasCompletedAt else { return "" }
+        let seconds = max(0, completedAt.timeIntervalSince1970 - createdAt.timeIntervalSince1970)
+        return GoDuration.format(.milliseconds(100) * (Int(exactly: (seconds * 10).rounded()) ?? 0))
+    }
+
+    /// Scripts rely on the field names.
+    var json: JSONValue {
+        JSONValue([
+            "ref": ref, "name": name, "status": status, "error": hasError ? error.message : nil,
+            "createdAt": createdAt.text, "completedAt": hasCompletedAt ? completedAt.text : nil,
+            "totalSteps": Int(numTotalSteps), "completedSteps": Int(numCompletedSteps),
+            "cachedSteps": Int(numCachedSteps), "warnings": Int(numWarnings), "scope": scope, "identity": identity,
+            "pinned": pinned, "frontend": frontend, "options": JSONValue(sorting: frontendAttrs), "images": images,
+            "outputs": exporters.map { JSONValue(["type": $0.type, "attributes": JSONValue(sorting: $0.attrs)]) },
+        ])
+    }
+}
