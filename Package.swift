@@ -109,7 +109,9 @@ let package = Package(
         target("Authorization", in: "Sources/Model", ["ClusterModel", "GoFormats"]),
         target("ClusterModel", in: "Sources/Model", ["OCI"], settings: core),
         target("GoFormats", in: "Sources/Model", ["CRE2"], settings: core),
-        target("Interfaces", in: "Sources/Model", ["ClusterModel", "LLB", "OCI", "SourcePolicies", "Tasks", protobuf]),
+        target(
+            "Interfaces", in: "Sources/Model",
+            ["Authorization", "ClusterModel", "LLB", "OCI", "SourcePolicies", "Tasks", protobuf]),
         target("LLB", in: "Sources/Model", ["OCI", protobuf]),
         target("OCI", in: "Sources/Model", ["COpenSSL", "GoFormats"], settings: core),
         target("PathPatterns", in: "Sources/Model", [], settings: core),

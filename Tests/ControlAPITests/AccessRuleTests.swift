@@ -15,7 +15,7 @@ struct AccessRuleTests {
         ReleaseContainer ExecProcess ReadFileContainer ReadDirContainer StatFileContainer Warn Return
         """,
         "Content": "Info List Read", "Builds": "Watch Attach Why HandOver Cancel",
-        "Cluster": "Status Explain DiskUsage",
+        "Cluster": "Status Explain DiskUsage IssuePullToken",
     ]
     /// The methods that neither return nor change anything of a build.
     private static let unscoped = [

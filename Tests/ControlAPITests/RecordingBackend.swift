@@ -1,3 +1,4 @@
+import Authorization
 import ClusterModel
 import Foundation
 import Interfaces
@@ -236,6 +237,9 @@ struct LoneNode: ClusterView {
     func isRevoked(_ identity: String) -> Bool { false }
     func waitForRevocations() async -> String? { nil }
     func setRevoked(_ identity: String, _ isRevoked: Bool) async throws -> [String] { [] }
+    func signPullToken(_ token: PullToken) throws -> String { throw BuildError("the node has no key") }
+    func verifyPullToken(_ text: String) -> PullToken? { nil }
+    var registryHosts: [String] { [] }
     func report(ofBuild reference: String?, for viewer: BuildViewer) async -> BuildReport? { nil }
     func setDraining(node: String, _ draining: Bool) async throws { throw BuildError("no member is named \(node)") }
     func drain(

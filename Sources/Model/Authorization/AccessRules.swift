@@ -29,7 +29,7 @@ package enum AccessRules {
             .read: ["Watch", "Attach", "Why"], .build: ["HandOver", "Cancel"], .admin: ["Revoke"],
         ],
         "peerbuild.v1.Cluster": [
-            .read: ["Status", "Explain", "DiskUsage"],
+            .read: ["Status", "Explain", "DiskUsage", "IssuePullToken"],
             .build: ["Diagnose"],
             .admin: ["Drain", "DrainFully", "Leave", "Keys", "RevokeIdentity", "Prune"],
         ],
@@ -39,6 +39,9 @@ package enum AccessRules {
     ///
     /// buildx sends it before it reads a record's trace.
     package static let finalizeHistory = Role.read
+
+    /// The role for pulls of saved images.
+    package static let pull = Role.read
 
     /// The methods that need only the role `build` from a client with a cache scope, to which they are then limited.
     package static let limitedToScope: Set<String> = ["moby.buildkit.v1.Control/Prune", "peerbuild.v1.Cluster/Prune"]
@@ -63,9 +66,13 @@ package enum AccessRules {
         return services[parts[0]]?.first { $0.value.contains(parts[1]) }?.key
     }
 
+    /// Whether a path belongs to the OCI distribution API, whose clients may have a pull token instead of a certificate.
+    package static func isRegistryPath(_ path: String) -> Bool { path == "/v2" || path.hasPrefix("/v2/") }
+
     /// Returns the role that an HTTP path needs.
     package static func role(forPath path: String) -> Role? {
         if openPaths.contains(path) { return .noAccess }
+        if isRegistryPath(path) { return pull }
         return readPaths.contains(path) || assetExtensions.contains { path.hasSuffix($0) } ? .read : nil
     }
 }

@@ -6,6 +6,7 @@ package import Interfaces
 package import Logging
 package import Sodium
 internal import SwiftProtobuf
+internal import Synchronization
 internal import Tasks
 package import Wire
 
@@ -35,6 +36,7 @@ package actor KeyShell {
     private var rotation: Rotation
     /// The ring that the links use.
     private var used: ClusterKeyRing
+    private let persisted: Mutex<ClusterKeyRing>
     /// The task that applies the newest ring to the links, while it runs.
     private var applying: Task<Void, Never>?
     private var wakeAt = MonotonicInstant.zero
@@ -57,6 +59,7 @@ package actor KeyShell {
     ) {
         rotation = Rotation(ring: ring, settings: Rotation.Settings(graceSeconds: graceSeconds))
         used = ring
+        persisted = Mutex(ring)
         self.links = links
         self.cluster = cluster
         self.path = path
@@ -65,6 +68,8 @@ package actor KeyShell {
         self.mapKeyChanged = mapKeyChanged
     }
 
+    /// The ring that was last persisted.
+    package nonisolated var ring: ClusterKeyRing { persisted.withLock { $0 } }
     /// The hash of the ring for the load record.
     package var keySet: UInt16 { rotation.keySet }
     /// The number of completed and failed ring exchanges since the start.
@@ -172,6 +177,7 @@ package actor KeyShell {
             return false
         }
         rotation.didPersist()
+        persisted.withLock { $0 = ring }
         logger.notice(
             "the cluster keys changed: \(describe(cause))",
             metadata: [

@@ -19,6 +19,7 @@ struct ClusterComponents: Sendable {
     let cluster: ClusterShell
     let digests: CacheMapShell
     let keys: KeyShell
+    let pullTokens: PullTokenSigner
     let stalls: StallMonitor
     let seeds: SeedResolver
     let discovery: MDNSDiscovery?
@@ -94,6 +95,7 @@ struct ClusterComponents: Sendable {
             graceSeconds: UInt64(settings.cluster.keyGracePeriod.components.seconds), logger: logger,
             loadChanged: loadChanged,
             mapKeyChanged: { [digests] in await digests.rekey($0) })
+        pullTokens = try PullTokenSigner(clusterName: settings.cluster.name) { [keys] in keys.ring }
         discovery =
             settings.cluster.usesMulticastDNS
             ? MDNSDiscovery(

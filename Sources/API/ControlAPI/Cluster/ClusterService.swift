@@ -1,5 +1,6 @@
 internal import Authorization
 internal import ClusterModel
+internal import FoundationEssentials
 internal import GRPCCore
 internal import GarbageCollection
 internal import Interfaces
@@ -10,6 +11,7 @@ internal import SwiftProtobuf
 struct ClusterService: Peerbuild_V1_Cluster.SimpleServiceProtocol {
     let cluster: any ClusterView
     let authorizer: ClientAuthorizer
+    let requiresCertificates: Bool
 
     func status(
         request: Peerbuild_V1_StatusRequest, context: ServerContext
@@ -139,6 +141,25 @@ struct ClusterService: Peerbuild_V1_Cluster.SimpleServiceProtocol {
         }
         response.revoked = cluster.revokedIdentities
         return response
+    }
+
+    func issuePullToken(
+        request: Peerbuild_V1_IssuePullTokenRequest, context: ServerContext
+    ) async throws -> Peerbuild_V1_IssuePullTokenResponse {
+        let (client, scope) = (try context.client, try Self.selectedScope(request.scope, in: context))
+        let (now, seconds) = (Int(Date().timeIntervalSince1970), Int(request.ttlSeconds))
+        let token = try await Self.failing(with: .invalidArgument) {
+            try PullToken(for: client, scope: scope, repositories: request.repositories, seconds: seconds, at: now)
+        }
+        let text = try await Self.failing(with: .internalError) { try cluster.signPullToken(token) }
+        authorizer.audit(
+            "succeeded", context.descriptor.fullyQualifiedMethod, by: client, from: context.remotePeer,
+            target: scope.description)
+        return .with {
+            ($0.token, $0.scope, $0.expires) = (text, scope.description, Int64(token.expiry))
+            ($0.shortened, $0.required) = (token.expiry < now + seconds, requiresCertificates)
+            $0.registries = cluster.registryHosts
+        }
     }
 
     /// Runs `body` and reports its errors with `code`; cancellations and `RPCError`s pass unchanged.

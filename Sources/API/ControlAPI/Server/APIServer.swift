@@ -82,7 +82,7 @@ package final class APIServer: Sendable {
             ContentService(history: history),
             GatewayService(backend: backend, builds: builds, shutdown: shutdown),
             HealthService(gate: gate, isJoining: isJoining),
-            ClusterService(cluster: cluster, authorizer: authorizer),
+            ClusterService(cluster: cluster, authorizer: authorizer, requiresCertificates: tls?.authority != nil),
             BuildsService(
                 history: history, local: builds, cluster: running, live: live, gate: gate, shutdown: shutdown,
                 backend: backend, authorizer: authorizer),
@@ -138,6 +138,29 @@ package final class APIServer: Sendable {
             return authorizer.viewer(.anonymous, of: path, from: address, includesDescendants: false)
         }
         return authorizer.viewer(authorizer.roles.identity(of: described), of: path, from: address)
+    }
+
+    /// Decides a request below `/v2/`, with or without TLS, and records a denial.
+    ///
+    /// `repository` is nil for `/v2/` itself. A pull token in the `Authorization` header takes precedence over a
+    /// certificate. Where the client API requires no certificates, a request with neither reads the root scope.
+    package func pullAccess(
+        path: String, repository: String?, certificate: [UInt8]?, authorization: String?, from address: String
+    ) -> PullAccess {
+        if let password = ClientAuthorizer.password(in: authorization) {
+            guard let token = authorizer.cluster.verifyPullToken(password) else {
+                handshakes.log("HTTP request denied", client: address, reason: "no valid pull token", denying: path)
+                return .unauthorized(
+                    "the password is not a valid pull token of this cluster; get one with `peerbuild image token`")
+            }
+            return authorizer.access(to: path, in: repository, with: token, from: address)
+        }
+        guard requiresCertificates else { return .allowed(.root) }
+        guard let certificate, let described = tls?.context.describe(verified: certificate) else {
+            // Not recorded, because every client begins with a request without credentials.
+            return .unauthorized("log in with the output of `peerbuild image token` as the password")
+        }
+        return authorizer.access(to: path, by: authorizer.roles.identity(of: described), from: address)
     }
 
     /// Reads the TLS files again for new connections; established ones are not affected.

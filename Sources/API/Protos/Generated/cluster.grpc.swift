@@ -126,6 +126,19 @@ package enum Peerbuild_V1_Cluster: Sendable {
                 type: .unary
             )
         }
+        /// Namespace for "IssuePullToken" metadata.
+        package enum IssuePullToken: Sendable {
+            /// Request type for "IssuePullToken".
+            package typealias Input = Peerbuild_V1_IssuePullTokenRequest
+            /// Response type for "IssuePullToken".
+            package typealias Output = Peerbuild_V1_IssuePullTokenResponse
+            /// Descriptor for "IssuePullToken".
+            package static let descriptor = GRPCCore.MethodDescriptor(
+                service: GRPCCore.ServiceDescriptor(fullyQualifiedService: "peerbuild.v1.Cluster"),
+                method: "IssuePullToken",
+                type: .unary
+            )
+        }
         /// Namespace for "DiskUsage" metadata.
         package enum DiskUsage: Sendable {
             /// Request type for "DiskUsage".
@@ -162,6 +175,7 @@ package enum Peerbuild_V1_Cluster: Sendable {
             Leave.descriptor,
             Keys.descriptor,
             RevokeIdentity.descriptor,
+            IssuePullToken.descriptor,
             DiskUsage.descriptor,
             Prune.descriptor
         ]
@@ -321,6 +335,24 @@ extension Peerbuild_V1_Cluster {
             request: GRPCCore.StreamingServerRequest<Peerbuild_V1_RevokeIdentityRequest>,
             context: GRPCCore.ServerContext
         ) async throws -> GRPCCore.StreamingServerResponse<Peerbuild_V1_RevokeIdentityResponse>
+
+        /// Handle the "IssuePullToken" method.
+        ///
+        /// > Source IDL Documentation:
+        /// >
+        /// > Signs a short-lived password for pulls of saved images.
+        ///
+        /// - Parameters:
+        ///   - request: A streaming request of `Peerbuild_V1_IssuePullTokenRequest` messages.
+        ///   - context: Context providing information about the RPC.
+        /// - Throws: Any error which occurred during the processing of the request. Thrown errors
+        ///     of type `RPCError` are mapped to appropriate statuses. All other errors are converted
+        ///     to an internal error.
+        /// - Returns: A streaming response of `Peerbuild_V1_IssuePullTokenResponse` messages.
+        func issuePullToken(
+            request: GRPCCore.StreamingServerRequest<Peerbuild_V1_IssuePullTokenRequest>,
+            context: GRPCCore.ServerContext
+        ) async throws -> GRPCCore.StreamingServerResponse<Peerbuild_V1_IssuePullTokenResponse>
 
         /// Handle the "DiskUsage" method.
         ///
@@ -499,6 +531,24 @@ extension Peerbuild_V1_Cluster {
             context: GRPCCore.ServerContext
         ) async throws -> GRPCCore.ServerResponse<Peerbuild_V1_RevokeIdentityResponse>
 
+        /// Handle the "IssuePullToken" method.
+        ///
+        /// > Source IDL Documentation:
+        /// >
+        /// > Signs a short-lived password for pulls of saved images.
+        ///
+        /// - Parameters:
+        ///   - request: A request containing a single `Peerbuild_V1_IssuePullTokenRequest` message.
+        ///   - context: Context providing information about the RPC.
+        /// - Throws: Any error which occurred during the processing of the request. Thrown errors
+        ///     of type `RPCError` are mapped to appropriate statuses. All other errors are converted
+        ///     to an internal error.
+        /// - Returns: A response containing a single `Peerbuild_V1_IssuePullTokenResponse` message.
+        func issuePullToken(
+            request: GRPCCore.ServerRequest<Peerbuild_V1_IssuePullTokenRequest>,
+            context: GRPCCore.ServerContext
+        ) async throws -> GRPCCore.ServerResponse<Peerbuild_V1_IssuePullTokenResponse>
+
         /// Handle the "DiskUsage" method.
         ///
         /// > Source IDL Documentation:
@@ -675,6 +725,24 @@ extension Peerbuild_V1_Cluster {
             context: GRPCCore.ServerContext
         ) async throws -> Peerbuild_V1_RevokeIdentityResponse
 
+        /// Handle the "IssuePullToken" method.
+        ///
+        /// > Source IDL Documentation:
+        /// >
+        /// > Signs a short-lived password for pulls of saved images.
+        ///
+        /// - Parameters:
+        ///   - request: A `Peerbuild_V1_IssuePullTokenRequest` message.
+        ///   - context: Context providing information about the RPC.
+        /// - Throws: Any error which occurred during the processing of the request. Thrown errors
+        ///     of type `RPCError` are mapped to appropriate statuses. All other errors are converted
+        ///     to an internal error.
+        /// - Returns: A `Peerbuild_V1_IssuePullTokenResponse` to respond with.
+        func issuePullToken(
+            request: Peerbuild_V1_IssuePullTokenRequest,
+            context: GRPCCore.ServerContext
+        ) async throws -> Peerbuild_V1_IssuePullTokenResponse
+
         /// Handle the "DiskUsage" method.
         ///
         /// > Source IDL Documentation:
@@ -808,6 +876,17 @@ extension Peerbuild_V1_Cluster.StreamingServiceProtocol {
             }
         )
         router.registerHandler(
+            forMethod: Peerbuild_V1_Cluster.Method.IssuePullToken.descriptor,
+            deserializer: GRPCProtobuf.ProtobufDeserializer<Peerbuild_V1_IssuePullTokenRequest>(),
+            serializer: GRPCProtobuf.ProtobufSerializer<Peerbuild_V1_IssuePullTokenResponse>(),
+            handler: { request, context in
+                try await self.issuePullToken(
+                    request: request,
+                    context: context
+                )
+            }
+        )
+        router.registerHandler(
             forMethod: Peerbuild_V1_Cluster.Method.DiskUsage.descriptor,
             deserializer: GRPCProtobuf.ProtobufDeserializer<Peerbuild_V1_ClusterUsageRequest>(),
             serializer: GRPCProtobuf.ProtobufSerializer<Peerbuild_V1_NodeUsage>(),
@@ -917,6 +996,17 @@ extension Peerbuild_V1_Cluster.ServiceProtocol {
         context: GRPCCore.ServerContext
     ) async throws -> GRPCCore.StreamingServerResponse<Peerbuild_V1_RevokeIdentityResponse> {
         let response = try await self.revokeIdentity(
+            request: GRPCCore.ServerRequest(stream: request),
+            context: context
+        )
+        return GRPCCore.StreamingServerResponse(single: response)
+    }
+
+    package func issuePullToken(
+        request: GRPCCore.StreamingServerRequest<Peerbuild_V1_IssuePullTokenRequest>,
+        context: GRPCCore.ServerContext
+    ) async throws -> GRPCCore.StreamingServerResponse<Peerbuild_V1_IssuePullTokenResponse> {
+        let response = try await self.issuePullToken(
             request: GRPCCore.ServerRequest(stream: request),
             context: context
         )
@@ -1050,6 +1140,19 @@ extension Peerbuild_V1_Cluster.SimpleServiceProtocol {
     ) async throws -> GRPCCore.ServerResponse<Peerbuild_V1_RevokeIdentityResponse> {
         return GRPCCore.ServerResponse<Peerbuild_V1_RevokeIdentityResponse>(
             message: try await self.revokeIdentity(
+                request: request.message,
+                context: context
+            ),
+            metadata: [:]
+        )
+    }
+
+    package func issuePullToken(
+        request: GRPCCore.ServerRequest<Peerbuild_V1_IssuePullTokenRequest>,
+        context: GRPCCore.ServerContext
+    ) async throws -> GRPCCore.ServerResponse<Peerbuild_V1_IssuePullTokenResponse> {
+        return GRPCCore.ServerResponse<Peerbuild_V1_IssuePullTokenResponse>(
+            message: try await self.issuePullToken(
                 request: request.message,
                 context: context
             ),
@@ -1271,6 +1374,29 @@ extension Peerbuild_V1_Cluster {
             deserializer: some GRPCCore.MessageDeserializer<Peerbuild_V1_RevokeIdentityResponse>,
             options: GRPCCore.CallOptions,
             onResponse handleResponse: @Sendable @escaping (GRPCCore.ClientResponse<Peerbuild_V1_RevokeIdentityResponse>) async throws -> Result
+        ) async throws -> Result where Result: Sendable
+
+        /// Call the "IssuePullToken" method.
+        ///
+        /// > Source IDL Documentation:
+        /// >
+        /// > Signs a short-lived password for pulls of saved images.
+        ///
+        /// - Parameters:
+        ///   - request: A request containing a single `Peerbuild_V1_IssuePullTokenRequest` message.
+        ///   - serializer: A serializer for `Peerbuild_V1_IssuePullTokenRequest` messages.
+        ///   - deserializer: A deserializer for `Peerbuild_V1_IssuePullTokenResponse` messages.
+        ///   - options: Options to apply to this RPC.
+        ///   - handleResponse: A closure which handles the response and returns its result to
+        ///       the caller. Returning from the closure will cancel the RPC if it hasn't
+        ///       already finished.
+        /// - Returns: The result of `handleResponse`.
+        func issuePullToken<Result>(
+            request: GRPCCore.ClientRequest<Peerbuild_V1_IssuePullTokenRequest>,
+            serializer: some GRPCCore.MessageSerializer<Peerbuild_V1_IssuePullTokenRequest>,
+            deserializer: some GRPCCore.MessageDeserializer<Peerbuild_V1_IssuePullTokenResponse>,
+            options: GRPCCore.CallOptions,
+            onResponse handleResponse: @Sendable @escaping (GRPCCore.ClientResponse<Peerbuild_V1_IssuePullTokenResponse>) async throws -> Result
         ) async throws -> Result where Result: Sendable
 
         /// Call the "DiskUsage" method.
@@ -1594,6 +1720,40 @@ extension Peerbuild_V1_Cluster {
             )
         }
 
+        /// Call the "IssuePullToken" method.
+        ///
+        /// > Source IDL Documentation:
+        /// >
+        /// > Signs a short-lived password for pulls of saved images.
+        ///
+        /// - Parameters:
+        ///   - request: A request containing a single `Peerbuild_V1_IssuePullTokenRequest` message.
+        ///   - serializer: A serializer for `Peerbuild_V1_IssuePullTokenRequest` messages.
+        ///   - deserializer: A deserializer for `Peerbuild_V1_IssuePullTokenResponse` messages.
+        ///   - options: Options to apply to this RPC.
+        ///   - handleResponse: A closure which handles the response and returns its result to
+        ///       the caller. Returning from the closure will cancel the RPC if it hasn't
+        ///       already finished.
+        /// - Returns: The result of `handleResponse`.
+        package func issuePullToken<Result>(
+            request: GRPCCore.ClientRequest<Peerbuild_V1_IssuePullTokenRequest>,
+            serializer: some GRPCCore.MessageSerializer<Peerbuild_V1_IssuePullTokenRequest>,
+            deserializer: some GRPCCore.MessageDeserializer<Peerbuild_V1_IssuePullTokenResponse>,
+            options: GRPCCore.CallOptions = .defaults,
+            onResponse handleResponse: @Sendable @escaping (GRPCCore.ClientResponse<Peerbuild_V1_IssuePullTokenResponse>) async throws -> Result = { response in
+                try response.message
+            }
+        ) async throws -> Result where Result: Sendable {
+            try await self.client.unary(
+                request: request,
+                descriptor: Peerbuild_V1_Cluster.Method.IssuePullToken.descriptor,
+                serializer: serializer,
+                deserializer: deserializer,
+                options: options,
+                onResponse: handleResponse
+            )
+        }
+
         /// Call the "DiskUsage" method.
         ///
         /// > Source IDL Documentation:
@@ -1876,6 +2036,35 @@ extension Peerbuild_V1_Cluster.ClientProtocol {
             request: request,
             serializer: GRPCProtobuf.ProtobufSerializer<Peerbuild_V1_RevokeIdentityRequest>(),
             deserializer: GRPCProtobuf.ProtobufDeserializer<Peerbuild_V1_RevokeIdentityResponse>(),
+            options: options,
+            onResponse: handleResponse
+        )
+    }
+
+    /// Call the "IssuePullToken" method.
+    ///
+    /// > Source IDL Documentation:
+    /// >
+    /// > Signs a short-lived password for pulls of saved images.
+    ///
+    /// - Parameters:
+    ///   - request: A request containing a single `Peerbuild_V1_IssuePullTokenRequest` message.
+    ///   - options: Options to apply to this RPC.
+    ///   - handleResponse: A closure which handles the response and returns its result to
+    ///       the caller. Returning from the closure will cancel the RPC if it hasn't
+    ///       already finished.
+    /// - Returns: The result of `handleResponse`.
+    package func issuePullToken<Result>(
+        request: GRPCCore.ClientRequest<Peerbuild_V1_IssuePullTokenRequest>,
+        options: GRPCCore.CallOptions = .defaults,
+        onResponse handleResponse: @Sendable @escaping (GRPCCore.ClientResponse<Peerbuild_V1_IssuePullTokenResponse>) async throws -> Result = { response in
+            try response.message
+        }
+    ) async throws -> Result where Result: Sendable {
+        try await self.issuePullToken(
+            request: request,
+            serializer: GRPCProtobuf.ProtobufSerializer<Peerbuild_V1_IssuePullTokenRequest>(),
+            deserializer: GRPCProtobuf.ProtobufDeserializer<Peerbuild_V1_IssuePullTokenResponse>(),
             options: options,
             onResponse: handleResponse
         )
@@ -2183,6 +2372,39 @@ extension Peerbuild_V1_Cluster.ClientProtocol {
             metadata: metadata
         )
         return try await self.revokeIdentity(
+            request: request,
+            options: options,
+            onResponse: handleResponse
+        )
+    }
+
+    /// Call the "IssuePullToken" method.
+    ///
+    /// > Source IDL Documentation:
+    /// >
+    /// > Signs a short-lived password for pulls of saved images.
+    ///
+    /// - Parameters:
+    ///   - message: request message to send.
+    ///   - metadata: Additional metadata to send, defaults to empty.
+    ///   - options: Options to apply to this RPC, defaults to `.defaults`.
+    ///   - handleResponse: A closure which handles the response and returns its result to
+    ///       the caller. Returning from the closure will cancel the RPC if it hasn't
+    ///       already finished.
+    /// - Returns: The result of `handleResponse`.
+    package func issuePullToken<Result>(
+        _ message: Peerbuild_V1_IssuePullTokenRequest,
+        metadata: GRPCCore.Metadata = [:],
+        options: GRPCCore.CallOptions = .defaults,
+        onResponse handleResponse: @Sendable @escaping (GRPCCore.ClientResponse<Peerbuild_V1_IssuePullTokenResponse>) async throws -> Result = { response in
+            try response.message
+        }
+    ) async throws -> Result where Result: Sendable {
+        let request = GRPCCore.ClientRequest<Peerbuild_V1_IssuePullTokenRequest>(
+            message: message,
+            metadata: metadata
+        )
+        return try await self.issuePullToken(
             request: request,
             options: options,
             onResponse: handleResponse

@@ -182,6 +182,50 @@ package nonisolated struct Peerbuild_V1_RevokeIdentityResponse: Sendable {
   package init() {}
 }
 
+package nonisolated struct Peerbuild_V1_IssuePullTokenRequest: Sendable {
+  // SwiftProtobuf.Message conformance is added in an extension below. See the
+  // `Message` and `Message+*Additions` files in the SwiftProtobuf library for
+  // methods supported on all messages.
+
+  /// Empty is the client's scope.
+  package var scope: String = String()
+
+  /// Empty allows all repositories.
+  package var repositories: [String] = []
+
+  package var ttlSeconds: Int64 = 0
+
+  package var unknownFields = SwiftProtobuf.UnknownStorage()
+
+  package init() {}
+}
+
+package nonisolated struct Peerbuild_V1_IssuePullTokenResponse: Sendable {
+  // SwiftProtobuf.Message conformance is added in an extension below. See the
+  // `Message` and `Message+*Additions` files in the SwiftProtobuf library for
+  // methods supported on all messages.
+
+  package var token: String = String()
+
+  package var scope: String = String()
+
+  /// In Unix seconds.
+  package var expires: Int64 = 0
+
+  /// Whether the client's certificate expires before the requested time to live ends.
+  package var shortened: Bool = false
+
+  /// The HOST[:PORT] names from which clients pull.
+  package var registries: [String] = []
+
+  /// Whether the node asks pullers for a password.
+  package var required: Bool = false
+
+  package var unknownFields = SwiftProtobuf.UnknownStorage()
+
+  package init() {}
+}
+
 package nonisolated struct Peerbuild_V1_KeysResponse: Sendable {
   // SwiftProtobuf.Message conformance is added in an extension below. See the
   // `Message` and `Message+*Additions` files in the SwiftProtobuf library for
@@ -807,6 +851,101 @@ nonisolated extension Peerbuild_V1_RevokeIdentityResponse: SwiftProtobuf.Message
   package static func ==(lhs: Peerbuild_V1_RevokeIdentityResponse, rhs: Peerbuild_V1_RevokeIdentityResponse) -> Bool {
     if lhs.revoked != rhs.revoked {return false}
     if lhs.unconfirmedNodes != rhs.unconfirmedNodes {return false}
+    if lhs.unknownFields != rhs.unknownFields {return false}
+    return true
+  }
+}
+
+nonisolated extension Peerbuild_V1_IssuePullTokenRequest: SwiftProtobuf.Message, SwiftProtobuf._MessageImplementationBase, SwiftProtobuf._ProtoNameProviding {
+  package static let protoMessageName: String = _protobuf_package + ".IssuePullTokenRequest"
+  package static let _protobuf_nameMap = SwiftProtobuf._NameMap(bytecode: "\0\u{1}scope\0\u{1}repositories\0\u{3}ttl_seconds\0")
+
+  package mutating func decodeMessage<D: SwiftProtobuf.Decoder>(decoder: inout D) throws {
+    while let fieldNumber = try decoder.nextFieldNumber() {
+      // The use of inline closures is to circumvent an issue where the compiler
+      // allocates stack space for every case branch when no optimizations are
+      // enabled. https://github.com/apple/swift-protobuf/issues/1034
+      switch fieldNumber {
+      case 1: try { try decoder.decodeSingularStringField(value: &self.scope) }()
+      case 2: try { try decoder.decodeRepeatedStringField(value: &self.repositories) }()
+      case 3: try { try decoder.decodeSingularInt64Field(value: &self.ttlSeconds) }()
+      default: break
+      }
+    }
+  }
+
+  package func traverse<V: SwiftProtobuf.Visitor>(visitor: inout V) throws {
+    if !self.scope.isEmpty {
+      try visitor.visitSingularStringField(value: self.scope, fieldNumber: 1)
+    }
+    if !self.repositories.isEmpty {
+      try visitor.visitRepeatedStringField(value: self.repositories, fieldNumber: 2)
+    }
+    if self.ttlSeconds != 0 {
+      try visitor.visitSingularInt64Field(value: self.ttlSeconds, fieldNumber: 3)
+    }
+    try unknownFields.traverse(visitor: &visitor)
+  }
+
+  package static func ==(lhs: Peerbuild_V1_IssuePullTokenRequest, rhs: Peerbuild_V1_IssuePullTokenRequest) -> Bool {
+    if lhs.scope != rhs.scope {return false}
+    if lhs.repositories != rhs.repositories {return false}
+    if lhs.ttlSeconds != rhs.ttlSeconds {return false}
+    if lhs.unknownFields != rhs.unknownFields {return false}
+    return true
+  }
+}
+
+nonisolated extension Peerbuild_V1_IssuePullTokenResponse: SwiftProtobuf.Message, SwiftProtobuf._MessageImplementationBase, SwiftProtobuf._ProtoNameProviding {
+  package static let protoMessageName: String = _protobuf_package + ".IssuePullTokenResponse"
+  package static let _protobuf_nameMap = SwiftProtobuf._NameMap(bytecode: "\0\u{1}token\0\u{1}scope\0\u{1}expires\0\u{1}shortened\0\u{1}registries\0\u{1}required\0")
+
+  package mutating func decodeMessage<D: SwiftProtobuf.Decoder>(decoder: inout D) throws {
+    while let fieldNumber = try decoder.nextFieldNumber() {
+      // The use of inline closures is to circumvent an issue where the compiler
+      // allocates stack space for every case branch when no optimizations are
+      // enabled. https://github.com/apple/swift-protobuf/issues/1034
+      switch fieldNumber {
+      case 1: try { try decoder.decodeSingularStringField(value: &self.token) }()
+      case 2: try { try decoder.decodeSingularStringField(value: &self.scope) }()
+      case 3: try { try decoder.decodeSingularInt64Field(value: &self.expires) }()
+      case 4: try { try decoder.decodeSingularBoolField(value: &self.shortened) }()
+      case 5: try { try decoder.decodeRepeatedStringField(value: &self.registries) }()
+      case 6: try { try decoder.decodeSingularBoolField(value: &self.required) }()
+      default: break
+      }
+    }
+  }
+
+  package func traverse<V: SwiftProtobuf.Visitor>(visitor: inout V) throws {
+    if !self.token.isEmpty {
+      try visitor.visitSingularStringField(value: self.token, fieldNumber: 1)
+    }
+    if !self.scope.isEmpty {
+      try visitor.visitSingularStringField(value: self.scope, fieldNumber: 2)
+    }
+    if self.expires != 0 {
+      try visitor.visitSingularInt64Field(value: self.expires, fieldNumber: 3)
+    }
+    if self.shortened != false {
+      try visitor.visitSingularBoolField(value: self.shortened, fieldNumber: 4)
+    }
+    if !self.registries.isEmpty {
+      try visitor.visitRepeatedStringField(value: self.registries, fieldNumber: 5)
+    }
+    if self.required != false {
+      try visitor.visitSingularBoolField(value: self.required, fieldNumber: 6)
+    }
+    try unknownFields.traverse(visitor: &visitor)
+  }
+
+  package static func ==(lhs: Peerbuild_V1_IssuePullTokenResponse, rhs: Peerbuild_V1_IssuePullTokenResponse) -> Bool {
+    if lhs.token != rhs.token {return false}
+    if lhs.scope != rhs.scope {return false}
+    if lhs.expires != rhs.expires {return false}
+    if lhs.shortened != rhs.shortened {return false}
+    if lhs.registries != rhs.registries {return false}
+    if lhs.required != rhs.required {return false}
     if lhs.unknownFields != rhs.unknownFields {return false}
     return true
   }

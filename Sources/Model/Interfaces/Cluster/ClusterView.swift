@@ -1,3 +1,4 @@
+package import Authorization
 package import ClusterModel
 
 /// The node's side of `peerbuild status`, `explain`, `drain`, `du` and related commands.
@@ -20,6 +21,12 @@ package protocol ClusterView: Sendable {
     func waitForRevocations() async -> String?
     /// Revokes or restores a client identity on all members, and returns the live ones that did not confirm it.
     func setRevoked(_ identity: String, _ isRevoked: Bool) async throws -> [String]
+    /// Returns the text of a pull token, which all members accept.
+    func signPullToken(_ token: PullToken) throws -> String
+    /// Returns the token, which may have expired, if a member has signed the text.
+    func verifyPullToken(_ text: String) -> PullToken?
+    /// The `HOST[:PORT]` names from which clients pull saved images.
+    var registryHosts: [String] { get }
     /// Returns the report of a build that this node coordinated, by default the last one.
     ///
     /// Nil if it is unknown, or hidden from the viewer.

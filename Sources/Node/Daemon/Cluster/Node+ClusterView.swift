@@ -1,4 +1,4 @@
-internal import Authorization
+package import Authorization
 internal import Cluster
 internal import ClusterCache
 package import ClusterModel
@@ -159,6 +159,16 @@ extension Node: ClusterView {
 
     package func setRevoked(_ identity: String, _ isRevoked: Bool) async throws -> [String] {
         try await server.revocations.set(identity, isRevoked: isRevoked)
+    }
+
+    package func signPullToken(_ token: PullToken) throws -> String { try peers.pullTokens.sign(token) }
+
+    package func verifyPullToken(_ text: String) -> PullToken? {
+        peers.pullTokens.verify(text, at: PeerLinks.unixSeconds)
+    }
+
+    package var registryHosts: [String] {
+        dashboardURL.map { [String($0.drop { $0 != "/" }.dropFirst(2))] } ?? []
     }
 
     package func changeKeys(_ change: KeyChange) async throws -> [KeyView] {

@@ -1,0 +1,79 @@
+package import ClusterModel
+
+/// What a pull token permits: to pull saved images as a reader in one scope, for a limited time.
+///
+/// Nodes store no tokens. The text of a token has these claims and their signature.
+package struct PullToken: Sendable, Hashable {
+    /// The longest lifetime, which equals the default grace period of a retired cluster key.
+    package static let secondsMax = 24 * 3600
+    /// With both limits, a token fits into a header of 8 KiB, which proxies accept.
+    private static let repositoriesMax = 16
+    private static let repositoryBytesMax = 255
+
+    /// The name of the client that requested it, whose revocation also applies to the token.
+    package let name: String
+    package let scope: CacheScope
+    /// The only repositories that it is valid for; empty for all.
+    package let repositories: [String]
+    /// The Unix time after which it is refused.
+    package let expiry: Int
+
+    /// A request for a token that cannot be granted.
+    package struct Invalid: Error, Hashable, CustomStringConvertible {
+        package let description: String
+    }
+
+    /// Creates a client's token for a scope that the client may see; it does not outlive the client's certificate.
+    package init(
+        for client: ClientIdentity, scope: CacheScope, repositories: [String], seconds: Int, at now: Int
+    ) throws(Invalid) {
+        guard (1...Self.secondsMax).contains(seconds) else {
+            throw Invalid(description: "--ttl must be between 1s and 24h; request new tokens regularly")
+        }
+        guard repositories.count <= Self.repositoriesMax else {
+            throw Invalid(description: "--repository: a token has at most \(Self.repositoriesMax); request several")
+        }
+        if let invalid = repositories.first(where: { !Self.isRepository($0) }) {
+            throw Invalid(
+                description: "--repository: \"\(ClientIdentity.escaped(invalid))\" must be a name without a host or "
+                    + "a tag, such as team/app")
+        }
+        (name, self.scope, self.repositories) = (client.name, scope, repositories)
+        expiry = min(now + seconds, client.expiry)
+    }
+
+    /// The bytes that are signed: one field on each line, and last the name, which may contain anything.
+    package var claims: [UInt8] {
+        Array("\(expiry)\n\(scope.path)\n\(repositories.joined(separator: " "))\n\(name)".utf8)
+    }
+
+    /// Decodes `claims`, whose signature the caller must have verified.
+    package init?(claims: [UInt8]) {
+        let fields = claims.split(separator: UInt8(ascii: "\n"), maxSplits: 3, omittingEmptySubsequences: false)
+            .map { String(decoding: $0, as: UTF8.self) }
+        guard fields.count == 4, let expiry = Int(fields[0]), let scope = CacheScope(fields[1]) else { return nil }
+        (name, self.scope, self.expiry) = (fields[3], scope, expiry)
+        repositories = fields[2].split(separator: " ").map(String.init)
+    }
+
+    /// The identity of whoever presents it.
+    package var identity: ClientIdentity {
+        ClientIdentity(name: name, role: AccessRules.pull, scope: scope, expiry: expiry)
+    }
+
+    /// Decides a request for a repository, or with nil for `/v2/` itself, at a Unix time.
+    package func access(to repository: String?, at now: Int) -> PullAccess {
+        guard now <= expiry else {
+            return .unauthorized("the pull token has expired; get a new one with `peerbuild image token`")
+        }
+        guard let repository, !repositories.isEmpty, !repositories.contains(repository) else { return .allowed(scope) }
+        return .denied(
+            "the pull token is limited to \(repositories.joined(separator: ", ")); get one for "
+                + "\(ClientIdentity.escaped(repository)) with `peerbuild image token`")
+    }
+
+    private static func isRepository(_ text: String) -> Bool {
+        (1...repositoryBytesMax).contains(text.utf8.count)
+            && text.allSatisfy { $0.isASCII && ($0.isLowercase || $0.isNumber || "._-/".contains($0)) }
+    }
+}
