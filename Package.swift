@@ -109,7 +109,9 @@ let package = Package(
         target("Authorization", in: "Sources/Model", ["ClusterModel", "GoFormats"]),
         target("ClusterModel", in: "Sources/Model", ["OCI"], settings: core),
         target("GoFormats", in: "Sources/Model", ["CRE2"], settings: core),
-        target("Interfaces", in: "Sources/Model", ["ClusterModel", "LLB", "OCI", "SourcePolicies", "Tasks", protobuf]),
+        target(
+            "Interfaces", in: "Sources/Model",
+            ["Authorization", "ClusterModel", "LLB", "OCI", "SourcePolicies", "Tasks", protobuf]),
         target("LLB", in: "Sources/Model", ["OCI", protobuf]),
         target("OCI", in: "Sources/Model", ["COpenSSL", "GoFormats"], settings: core),
         target("PathPatterns", in: "Sources/Model", [], settings: core),
@@ -228,7 +230,7 @@ let package = Package(
             "Execution", in: "Sources/Node",
             [
                 "Authorization", "CacheMap", "CacheRecords", "Cluster", "ClusterCache", "ClusterModel", "ContentStore",
-                "DashboardModel", "Exporters", "Files", "GarbageCollection", "GitSource", "GoFormats", "Gossip",
+                "DashboardModel", "Exporters", "Files", "GarbageCollection", "GitSource", "GoFormats", "Gossip", "HTTP",
                 "ImageSource", "Interfaces", "LLB", "OCI", "Registry", "RemoteCache", "Scheduler", "Snapshots",
                 "Solver", "Tasks", "Telemetry", "Transfer", "Worker", logging, protobuf,
             ]),
@@ -268,10 +270,10 @@ let package = Package(
             name: "PeerBuild",
             dependencies: [
                 "Admission", "Authorization", "Client", "ClusterModel", "ControlAPI", "Daemon", "Dashboard",
-                "DockerfileFrontend", "Execution", "Exporters", "Files", "GarbageCollection", "GoFormats",
-                "GRPCTransport", "History", "HTTP", "HTTPServing", "ImageDiff", "Interfaces", "LLB", "OCI", "Protos",
-                "Provenance", "Registry", "Rootless", "Sodium", "Telemetry", "TOMLKit", "TraceExport", "Worker",
-                argumentParser, grpcCore, logging, protobuf,
+                "DashboardModel", "DockerfileFrontend", "Execution", "Exporters", "Files", "GarbageCollection",
+                "GoFormats", "GRPCTransport", "History", "HTTP", "HTTPServing", "ImageDiff", "Interfaces", "LLB", "OCI",
+                "Protos", "Provenance", "Registry", "Rootless", "Sodium", "Telemetry", "TOMLKit", "TraceExport",
+                "Worker", argumentParser, grpcCore, logging, protobuf,
             ],
             swiftSettings: own, linkerSettings: [staticRuntime]),
 

@@ -1,5 +1,6 @@
 internal import Authorization
 internal import ClusterModel
+internal import FoundationEssentials
 internal import GRPCCore
 internal import GarbageCollection
 internal import Interfaces
@@ -10,6 +11,7 @@ internal import SwiftProtobuf
 struct ClusterService: Peerbuild_V1_Cluster.SimpleServiceProtocol {
     let cluster: any ClusterView
     let authorizer: ClientAuthorizer
+    let requiresCertificates: Bool
 
     func status(
         request: Peerbuild_V1_StatusRequest, context: ServerContext
@@ -141,6 +143,25 @@ struct ClusterService: Peerbuild_V1_Cluster.SimpleServiceProtocol {
         return response
     }
 
+    func issuePullToken(
+        request: Peerbuild_V1_IssuePullTokenRequest, context: ServerContext
+    ) async throws -> Peerbuild_V1_IssuePullTokenResponse {
+        let (client, scope) = (try context.client, try Self.selectedScope(request.scope, in: context))
+        let (now, seconds) = (Int(Date().timeIntervalSince1970), Int(request.ttlSeconds))
+        let token = try await Self.failing(with: .invalidArgument) {
+            try PullToken(for: client, scope: scope, repositories: request.repositories, seconds: seconds, at: now)
+        }
+        let text = try await Self.failing(with: .internalError) { try cluster.signPullToken(token) }
+        authorizer.audit(
+            "succeeded", context.descriptor.fullyQualifiedMethod, by: client, from: context.remotePeer,
+            target: scope.description)
+        return .with {
+            ($0.token, $0.scope, $0.expires) = (text, scope.description, Int64(token.expiry))
+            ($0.shortened, $0.required) = (token.expiry < now + seconds, requiresCertificates)
+            $0.registries = cluster.registryHosts
+        }
+    }
+
     /// Runs `body` and reports its errors with `code`; cancellations and `RPCError`s pass unchanged.
     private static func failing<Value>(with code: RPCError.Code, _ body: () async throws -> Value) async throws -> Value
     {
@@ -189,7 +210,7 @@ extension ClusterService {
         request: Peerbuild_V1_ClusterUsageRequest, response: RPCWriter<Peerbuild_V1_NodeUsage>, context: ServerContext
     ) async throws {
         try RPCError.validatingFilter { try UsageFilter(request.filter) }
-        let scope = try Self.selectedScope(request.scope, in: context)
+        let scope = try context.selectedScope(request.scope)
         try await send(.list(filters: request.filter, scope: scope), at: request.nodes, response)
     }
 
@@ -197,24 +218,9 @@ extension ClusterService {
         request: Peerbuild_V1_ClusterPruneRequest, response: RPCWriter<Peerbuild_V1_NodeUsage>, context: ServerContext
     ) async throws {
         var policy = UsageMessage.policy(request.prune)
-        policy.scope = try Self.selectedScope(request.scope, in: context)
+        policy.scope = try context.selectedScope(request.scope)
         try RPCError.validatingFilter { try UsageFilter(policy.filters) }
         try await send(.prune(policy), at: request.nodes, response)
-    }
-
-    /// Returns the scope that `--scope` names, by default the client's; only an administrator may leave that.
-    private static func selectedScope(_ text: String, in context: ServerContext) throws -> CacheScope {
-        let client = try context.client
-        guard let scope = text.isEmpty ? client.scope : CacheScope(text == "/" ? "" : text) else {
-            throw RPCError(code: .invalidArgument, message: "--scope must be / or \(CacheScope.syntax)")
-        }
-        guard try context.viewer.mayAccess(scope) else {
-            throw RPCError(
-                code: .permissionDenied,
-                message:
-                    "permission denied: \(scope) is outside the client's scope; use \(client.scope) or a descendant")
-        }
-        return scope
     }
 
     private func send(
@@ -237,5 +243,22 @@ extension ClusterService {
             case .absent(let reason): $0.absence = reason
             }
         }
+    }
+}
+
+extension ServerContext {
+    /// Returns the scope that `--scope` names, by default the client's; only an administrator may leave that.
+    func selectedScope(_ text: String) throws -> CacheScope {
+        let client = try self.client
+        guard let scope = text.isEmpty ? client.scope : CacheScope(text == "/" ? "" : text) else {
+            throw RPCError(code: .invalidArgument, message: "--scope must be / or \(CacheScope.syntax)")
+        }
+        guard try viewer.mayAccess(scope) else {
+            throw RPCError(
+                code: .permissionDenied,
+                message:
+                    "permission denied: \(scope) is outside the client's scope; use \(client.scope) or a descendant")
+        }
+        return scope
     }
 }
