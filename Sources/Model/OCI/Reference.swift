@@ -76,7 +76,7 @@ package struct Reference: Hashable, Sendable {
         }
     }
 
-    private static func isRepository(_ text: String) -> Bool {
+    package static func isRepository(_ text: String) -> Bool {
         guard text.utf8.count <= nameBytesMax else { return false }
         return text.split(separator: "/", omittingEmptySubsequences: false).allSatisfy { part in
             guard let first = part.utf8.first, let last = part.utf8.last else { return false }

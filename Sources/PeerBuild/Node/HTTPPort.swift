@@ -58,7 +58,7 @@ struct HTTPPort {
             key: try text(files.key, "--tlskey"))
     }
 
-    var hasTLS: Bool { if case .certified = access { true } else { false } }
+    var hasTLS: Bool { access.hasTLS }
 
     /// Starts serving requests.
     func serve(_ running: RunningNode, logger: Logger) throws -> HTTPServer {

@@ -1,4 +1,5 @@
 internal import CMicroHTTPD
+internal import Files
 internal import Glibc
 internal import Synchronization
 internal import Tasks
@@ -21,6 +22,23 @@ package final class HTTPServer: Sendable {
         case everybody
         /// TLS clients with a certificate signed by the authority; the values are PEM texts.
         case certified(authority: String, certificate: String, key: String)
+
+        package var hasTLS: Bool { if case .certified = self { true } else { false } }
+    }
+
+    /// Paths whose clients may have a password instead of a certificate, and which the handler must authorize.
+    package struct PasswordPaths: Sendable {
+        let contains: @Sendable (String) -> Bool
+        let failure: @Sendable (_ message: String, _ status: Int) -> HTTPServerResponse
+
+        /// `failure` puts the server's own errors into the format of these paths.
+        package init(
+            matching contains: @escaping @Sendable (String) -> Bool,
+            failure: @escaping @Sendable (_ message: String, _ status: Int) -> HTTPServerResponse
+        ) {
+            self.contains = contains
+            self.failure = failure
+        }
     }
 
     /// libmicrohttpd failed to start or to load the certificates.
@@ -37,15 +55,19 @@ package final class HTTPServer: Sendable {
 
     /// The number of bytes that libmicrohttpd reads from a stream at once.
     private static let blockBytes = 16 << 10
+    /// The number of bytes that it reads from a file at once; its own file responses use 4 KiB with TLS.
+    private static let fileBlockBytes = 64 << 10
     /// The interval at which an open stream is authorized again, so that it ends when its client is revoked.
     private static let reauthorizationInterval = Duration.seconds(1)
 
     private let access: Access
     private let openPaths: Set<String>
+    private let passwordPaths: PasswordPaths?
     fileprivate let limits: HTTPServerLimits
     private let authorize: Authorizer?
     private let handler: Handler
     private let streams = Atomic(0)
+    fileprivate let downloads = Atomic(0)
     fileprivate let connections: HTTPServerConnections
     private let daemon = Mutex<Daemon?>(nil)
 
@@ -53,12 +75,13 @@ package final class HTTPServer: Sendable {
     ///
     /// The caller must call `stop`. `openPaths` are served to all clients, regardless of `access` and `authorize`.
     package init(
-        listening socket: Int32, access: Access, openPaths: Set<String> = [],
+        listening socket: Int32, access: Access, openPaths: Set<String> = [], passwordPaths: PasswordPaths? = nil,
         limits: HTTPServerLimits = HTTPServerLimits(), authorize: Authorizer? = nil,
         handler: @escaping Handler
     ) throws(StartError) {
         self.access = access
         self.openPaths = openPaths
+        self.passwordPaths = passwordPaths
         self.limits = limits
         self.authorize = authorize
         self.handler = handler
@@ -69,10 +92,9 @@ package final class HTTPServer: Sendable {
         }
         // The library's limit is higher, because the threads of evicted connections may not have exited yet.
         let handle = peerbuild_http_start(
-            socket, Self.callback, Self.connectionCallback, Unmanaged.passUnretained(self).toOpaque(),
-            UInt32(3 * limits.connectionsMax), limits.headBytesMax, UInt32(limits.idleTimeoutSeconds), texts[0],
-            texts[1],
-            texts[2])
+            socket, Self.callback, Self.endCallback, Self.connectionCallback, Unmanaged.passUnretained(self).toOpaque(),
+            UInt32(limits.connectionsMax + min(2 * limits.connectionsMax, 512)), limits.headBytesMax, UInt32(limits.idleTimeoutSeconds), texts[0],
+            texts[1], texts[2])
         guard let handle else {
             let hint = texts[0] == nil ? "" : "; check that the certificates and the key are valid PEM"
             for text in texts { free(text) }
@@ -110,6 +132,13 @@ package final class HTTPServer: Sendable {
         if event == peerbuild_http_started { connections.opened(connection) } else { connections.closed(connection) }
     }
 
+    /// Called by libmicrohttpd when a request has ended; its context is nil, the server, or its retained exchange.
+    private static let endCallback: MHD_RequestCompletedCallback = { context, _, requestContext, _ in
+        guard let exchange = requestContext?.pointee, exchange != context else { return }
+        requestContext?.pointee = nil
+        Unmanaged<Exchange>.fromOpaque(exchange).release()
+    }
+
     /// Called by libmicrohttpd with a request's headers, with each part of its body, and at its end.
     private static let callback: MHD_AccessHandlerCallback = {
         context, connection, path, method, _, _, bodyBytes, requestContext in
@@ -121,7 +150,10 @@ package final class HTTPServer: Sendable {
             method: String(cString: method), path: String(cString: path),
             query: HTTPServer.values(peerbuild_http_query, of: connection),
             headers: HTTPServer.values(peerbuild_http_header, of: connection))
-        guard requestContext.pointee == nil else { return server.handle(request, on: connection) }
+        guard requestContext.pointee == nil else {
+            guard requestContext.pointee == context else { return peerbuild_http_no }
+            return server.handle(request, on: connection, keptIn: &requestContext.pointee)
+        }
         // Responding in the first call closes the connection without reading a body.
         if let rejection = server.rejection(of: request, on: connection) {
             return server.send(rejection, on: connection)
@@ -146,25 +178,29 @@ package final class HTTPServer: Sendable {
         return values
     }
 
+    private func failure(of request: HTTPServerRequest, _ message: String, status: Int) -> HTTPServerResponse {
+        guard let passwordPaths, passwordPaths.contains(request.path) else { return .text(message, status: status) }
+        return passwordPaths.failure(message, status)
+    }
+
     private func rejection(of request: HTTPServerRequest, on connection: OpaquePointer) -> HTTPServerResponse? {
         guard request.method == "GET" || request.method == "HEAD" else {
-            var response = HTTPServerResponse.text("only GET and HEAD are allowed", status: 405)
+            var response = failure(of: request, "only GET and HEAD are allowed", status: 405)
             response.headers["Allow"] = "GET, HEAD"
             return response
         }
         guard !openPaths.contains(request.path) else { return nil }
-        let certificate = Self.certificate(of: connection)
-        let denial = authorize?(request, certificate, Self.address(of: connection))
-        switch access {
-        case .loopback where !request.hasLoopbackHost:
-            return .text(
+        if case .loopback = access, !request.hasLoopbackHost {
+            return failure(
+                of: request,
                 "this node accepts only localhost and 127.0.0.1 as Host; for other names, start it with --http HOST:PORT",
                 status: 403)
-        case .certified where certificate == nil:
-            return .text(
-                "this node requires an unexpired client certificate signed by its --tlscacert", status: 403)
-        default: return denial
         }
+        guard passwordPaths?.contains(request.path) != true else { return nil }
+        let certificate = Self.certificate(of: connection)
+        let denial = authorize?(request, certificate, Self.address(of: connection))
+        guard case .certified = access, certificate == nil else { return denial }
+        return .text("this node requires an unexpired client certificate signed by its --tlscacert", status: 403)
     }
 
     private static func certificate(of connection: OpaquePointer) -> [UInt8]? {
@@ -179,20 +215,37 @@ package final class HTTPServer: Sendable {
         return String(decoding: text.prefix { $0 != 0 }.map(UInt8.init(bitPattern:)), as: UTF8.self)
     }
 
-    private func handle(_ request: HTTPServerRequest, on connection: OpaquePointer) -> MHD_Result {
+    private func handle(
+        _ request: HTTPServerRequest, on connection: OpaquePointer, keptIn context: inout UnsafeMutableRawPointer?
+    ) -> MHD_Result {
         guard let stream = ResponseStream(unsentBytesMax: limits.unsentBytesMax) else { return peerbuild_http_no }
         var request = request
         (request.certificate, request.address) = (Self.certificate(of: connection), Self.address(of: connection))
         let task = Task { [request] in await respond(to: request, by: stream) }
         let exchange = Exchange(stream: stream, task: task, connection: connection, of: self)
-        let head = stream.head(socket: peerbuild_http_socket(connection), seconds: limits.responseTimeoutSeconds)
+        context = Unmanaged.passRetained(exchange).toOpaque()
+        var head = stream.head(socket: peerbuild_http_socket(connection), seconds: limits.responseTimeoutSeconds)
         exchange.restartIdleTime()
+        if case .file = head?.body, !exchange.beginDownload() {
+            let busy = "this node is sending \(limits.downloadsMax) files; try again, or use another node"
+            head = failure(of: request, busy, status: 429)
+        }
         let late = "the node did not respond within \(limits.responseTimeoutSeconds) s; try again"
-        return send(head ?? .text(late, status: 503), on: connection, exchange: exchange)
+        return send(head ?? failure(of: request, late, status: 503), on: connection, exchange: exchange)
     }
 
     private func respond(to request: HTTPServerRequest, by stream: ResponseStream) async {
         let response = await handler(request)
+        if case .file(_, let range, let readableEnd) = response.body {
+            stream.begin(response)
+            var end = range.lowerBound
+            while end < range.upperBound {
+                guard let next = try? await readableEnd?(end..<range.upperBound) ?? range.upperBound else { break }
+                end = next
+                stream.allowFile(upTo: end)
+            }
+            return stream.end(successfully: end >= range.upperBound)
+        }
         guard case .stream(let write) = response.body, request.method == "GET" else {
             stream.begin(response)
             return stream.end(successfully: true)
@@ -233,7 +286,12 @@ package final class HTTPServer: Sendable {
                 MHD_create_response_from_buffer(
                     $0.count, UnsafeMutableRawPointer(mutating: $0.baseAddress), peerbuild_http_copy)
             }
-        case .stream: made = exchange?.response(blockBytes: Self.blockBytes)
+        case .stream: made = exchange?.response(length: .max, blockBytes: Self.blockBytes)
+        case .omitted(let length): made = exchange?.response(length: UInt64(length), blockBytes: 1)
+        case .file(let file, let range, nil) where !access.hasTLS: made = Self.sendfileResponse(file, range)
+        case .file(let file, let range, _):
+            exchange?.file = (file, range.lowerBound)
+            made = exchange?.response(length: UInt64(range.count), blockBytes: Self.fileBlockBytes)
         }
         guard let made else { return peerbuild_http_no }
         defer { MHD_destroy_response(made) }
@@ -242,6 +300,15 @@ package final class HTTPServer: Sendable {
             MHD_add_response_header(made, name, value)
         }
         return MHD_queue_response(connection, UInt32(response.status), made)
+    }
+
+    private static func sendfileResponse(_ file: FileDescriptor, _ range: Range<Int64>) -> OpaquePointer? {
+        // The library closes the descriptor of a response.
+        let copy = fcntl(file.number, F_DUPFD_CLOEXEC, 0)
+        guard copy >= 0 else { return nil }
+        let response = MHD_create_response_from_fd_at_offset64(UInt64(range.count), copy, UInt64(range.lowerBound))
+        if response == nil { close(copy) }
+        return response
     }
 }
 
@@ -253,6 +320,9 @@ private final class Exchange {
     private let task: Task<Void, Never>
     private let connection: OpaquePointer
     private let server: HTTPServer
+    private var isDownload = false
+    /// The file that the body is read from instead of the stream, and the offset of the body in it.
+    var file: (descriptor: FileDescriptor, start: Int64)?
 
     init(stream: ResponseStream, task: Task<Void, Never>, connection: OpaquePointer, of server: HTTPServer) {
         server.connections.setBusy(true, connection)
@@ -266,30 +336,49 @@ private final class Exchange {
         stream.close()
         task.cancel()
         server.connections.setBusy(false, connection)
+        if isDownload { server.downloads.subtract(1, ordering: .relaxed) }
+    }
+
+    /// Counts the request as a download until it ends; returns false if there are too many.
+    func beginDownload() -> Bool {
+        isDownload = true
+        return server.downloads.add(1, ordering: .relaxed).newValue <= server.limits.downloadsMax
     }
 
     func restartIdleTime() { peerbuild_http_restart_idle_time(connection, UInt32(server.limits.idleTimeoutSeconds)) }
 
-    /// Creates a response of unknown length that reads the stream and retains this exchange.
-    func response(blockBytes: Int) -> OpaquePointer? {
+    /// Creates a response that reads from this exchange and retains it; the length `.max` means unknown.
+    func response(length: UInt64, blockBytes: Int) -> OpaquePointer? {
         let kept = Unmanaged.passRetained(self)
         let response = MHD_create_response_from_callback(
-            UInt64.max, blockBytes,
-            { context, _, buffer, count in
+            length, blockBytes,
+            { context, position, buffer, count in
                 guard let context else { return -2 }
                 return Unmanaged<Exchange>.fromOpaque(context).takeUnretainedValue()
-                    .read(into: UnsafeMutableRawBufferPointer(start: buffer, count: count))
+                    .read(into: UnsafeMutableRawBufferPointer(start: buffer, count: count), at: position)
             }, kept.toOpaque(), { context in context.map { Unmanaged<Exchange>.fromOpaque($0).release() } })
         if response == nil { kept.release() }
         return response
     }
 
-    private func read(into buffer: UnsafeMutableRawBufferPointer) -> Int {
+    private func read(into buffer: UnsafeMutableRawBufferPointer, at position: UInt64) -> Int {
         defer { restartIdleTime() }
-        return switch stream.read(into: buffer, socket: peerbuild_http_socket(connection)) {
+        return switch reading(into: buffer, at: Int64(position)) {
         case .bytes(let count): count
         case .end: -1  // MHD_CONTENT_READER_END_OF_STREAM
         case .broken: -2  // MHD_CONTENT_READER_END_WITH_ERROR
         }
+    }
+
+    private func reading(into buffer: UnsafeMutableRawBufferPointer, at position: Int64) -> ResponseStream.Reading {
+        let socket = peerbuild_http_socket(connection)
+        guard let file else { return stream.read(into: buffer, socket: socket) }
+        let offset = file.start + position
+        guard let readable = stream.readableBytes(at: offset, socket: socket) else { return .broken }
+        let part = UnsafeMutableRawBufferPointer(rebasing: buffer.prefix(Int(readable)))
+        guard let count = try? file.descriptor.read(into: part, at: offset, name: "a download"), count > 0 else {
+            return .broken
+        }
+        return .bytes(count)
     }
 }

@@ -3,11 +3,15 @@ internal import Admission
 /// The limits of an `HTTPServer`, which bound the resources that clients can consume.
 package struct HTTPServerLimits: Sendable {
     /// The maximum number of connections, each with a thread; beyond it, an idle one is evicted (`EvictionQueue`).
-    package var connectionsMax = DescriptorLimit.share(256, atMostOneIn: 16)
+    package var connectionsMax = DescriptorLimit.share(2_048, atMostOneIn: 16)
     /// The maximum number of streaming responses; further ones get status 503.
     ///
     /// It is below the connection limit, so that health probes and metric scrapes get through.
     package var streamsMax = DescriptorLimit.share(64, atMostOneIn: 64)
+    /// The maximum number of files that are sent at once, enough for 200 clients with six connections each.
+    ///
+    /// Further ones get status 429. Each takes up to four descriptors. With the streams, it is below the connection limit.
+    package var downloadsMax = DescriptorLimit.share(1_360, atMostOneIn: 24)
     /// The maximum size of the request line and headers; larger requests get status 431 or 414.
     ///
     /// Browsers send the cookies of all programs on `localhost`.

@@ -14,6 +14,8 @@ package final class ResponseStream: Sendable {
     private struct State {
         var head: HTTPServerResponse?
         var unsent: [UInt8] = []
+        /// The offset up to which a file may be sent.
+        var readableEnd: Int64 = 0
         /// Whether the writer finished without an error; nil while it is running.
         var succeeded: Bool?
         var isClosed = false
@@ -61,6 +63,11 @@ package final class ResponseStream: Sendable {
 
     func begin(_ head: HTTPServerResponse) {
         state.withLock { $0.head = head }
+        wake()
+    }
+
+    func allowFile(upTo end: Int64) {
+        state.withLock { $0.readableEnd = end }
         wake()
     }
 
@@ -118,6 +125,15 @@ package final class ResponseStream: Sendable {
             }
             if let succeeded { return succeeded ? .end : .broken }
             guard wait(socket: socket, for: Self.peerHasClosed, milliseconds: -1) else { return .broken }
+        }
+    }
+
+    /// Blocks until bytes of the file at `offset` may be sent, and returns their count; nil if none ever will.
+    func readableBytes(at offset: Int64, socket: Int32) -> Int64? {
+        while true {
+            let (end, succeeded) = state.withLock { ($0.readableEnd, $0.succeeded) }
+            if end > offset { return end - offset }
+            guard succeeded == nil, wait(socket: socket, for: Self.peerHasClosed, milliseconds: -1) else { return nil }
         }
     }
 

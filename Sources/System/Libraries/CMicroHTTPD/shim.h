@@ -15,12 +15,14 @@ static const enum MHD_ConnectionNotificationCode peerbuild_http_started = MHD_CO
 
 /// Serves a listening socket with a thread for each connection. The three PEM texts are all NULL, or none is.
 static inline struct MHD_Daemon *peerbuild_http_start(
-    int socket, MHD_AccessHandlerCallback answer, MHD_NotifyConnectionCallback notify, void *context, unsigned connections,
-    size_t head_bytes, unsigned idle_seconds, const char *authority, const char *certificate, const char *key) {
+    int socket, MHD_AccessHandlerCallback answer, MHD_RequestCompletedCallback end, MHD_NotifyConnectionCallback notify,
+    void *context, unsigned connections, size_t head_bytes, unsigned idle_seconds, const char *authority,
+    const char *certificate, const char *key) {
     unsigned flags = MHD_USE_POLL_INTERNAL_THREAD | MHD_USE_THREAD_PER_CONNECTION | MHD_USE_ITC;
     struct MHD_OptionItem options[] = {
         {MHD_OPTION_LISTEN_SOCKET, socket, NULL},
         {MHD_OPTION_CONNECTION_LIMIT, connections, NULL},
+        {MHD_OPTION_NOTIFY_COMPLETED, (intptr_t)end, context},
         {MHD_OPTION_NOTIFY_CONNECTION, (intptr_t)notify, context},
         {MHD_OPTION_CONNECTION_MEMORY_LIMIT, (intptr_t)head_bytes, NULL},
         {MHD_OPTION_CONNECTION_TIMEOUT, idle_seconds, NULL},
