@@ -1,3 +1,4 @@
+import Files
 import Glibc
 import HTTP
 import HTTPServing
@@ -100,6 +101,29 @@ import Testing
         try await serving(HTTPServerLimits(), handler, authorize: authorize) { url in
             let (streamed, next) = (try? await roundTrip(url), try await roundTrip(url))
             #expect(streamed == nil && next == "403")
+        }
+    }
+
+    @Test func `a stalled download occupies a slot until its idle timeout, while other requests are answered`()
+        async throws
+    {
+        var limits = HTTPServerLimits()
+        (limits.downloadsMax, limits.idleTimeoutSeconds) = (1, 2)
+        var name = Array("/tmp/peerbuild-download-XXXXXX".utf8CString)
+        let file = FileDescriptor(mkstemp(&name))
+        try #require(unlink(name) == 0 && ftruncate(file.number, 1 << 32) == 0)
+        let handler: HTTPServer.Handler = { request in
+            guard let size = request.query["size"].flatMap({ Int64($0) }) else { return .text("ok") }
+            return HTTPServerResponse(type: "text/plain", body: .file(file, 0..<size))
+        }
+        try await serving(limits, handler) { url in
+            let client = HTTPClient()
+            defer { client.shutdown() }
+            let stalled = try await client.send(HTTPRequest(url: url + "/?size=\(1 << 32)"))
+            let answers = [try await roundTrip(url + "/?size=1"), try await roundTrip(url)]
+            #expect(answers == ["429", "ok\n"])
+            while try await roundTrip(url + "/?size=1") != "\0" { try await Task.sleep(for: .milliseconds(50)) }
+            withExtendedLifetime(stalled) {}
         }
     }
 

@@ -18,7 +18,26 @@ enum FuzzTargets {
     static func targets(seed: UInt64) throws -> [FuzzTarget] {
         let keys = (0..<40).map { CacheKey(Digest.of([UInt8($0)])) }
         let nodes = try builds() + links() + members(seed: seed) + cacheMap(keys) + transfers()
-        return try nodes + egress() + logins() + scopes()
+        return try nodes + egress() + logins() + scopes() + pulls()
+    }
+
+    /// The decoders of the registry below `/v2/`.
+    private static func pulls() -> [FuzzTarget] {
+        let digest = Digest.of([1])
+        let paths = ["/v2/a/b/manifests/1", "/v2/a/blobs/\(digest)", "/v2/a/referrers/\(digest)", "/v2/a/tags/list"]
+        let manifest = #"{"subject":{"digest":"\#(digest)"},"config":{"mediaType":"a"},"annotations":{"b":"c"}}"#
+        return [
+            .crashOnly("registry path", corpus: paths.map { Array($0.utf8) }) {
+                _ = try DistributionRequest(path: String(decoding: $0, as: UTF8.self), query: ["n": "1"])
+            },
+            .crashOnly("byte range", corpus: ["bytes=1-5", "bytes=-3", "bytes=2-"].map { Array($0.utf8) }) {
+                _ = try ByteRange.parse(String(decoding: $0, as: UTF8.self), size: 9)
+            },
+            .crashOnly("referrer", corpus: [Array(manifest.utf8)]) {
+                let blob = Descriptor(mediaType: MediaType.ociManifest, digest: digest, size: 1)
+                guard Referrer(blob, content: $0) != nil else { throw Refused() }
+            },
+        ]
     }
 
     private static func links() throws -> [FuzzTarget] {

@@ -73,8 +73,16 @@ struct HTTPPort {
                 .map { .text($0, status: 403) }
         }
         let server = try HTTPServer(
-            listening: socket.descriptor, access: access, openPaths: AccessRules.openPaths, authorize: authorize,
+            listening: socket.descriptor, access: access, openPaths: AccessRules.openPaths,
+            passwordPaths: Routes.registryPaths, authorize: authorize,
             handler: { [hasTLS, api = running.server] request in
+                if Routes.registryPaths.contains(request.path) {
+                    return await routes.pull(request) { repository in
+                        api.pullAccess(
+                            path: request.path, repository: repository, certificate: request.certificate,
+                            authorization: request.headers["authorization"], from: request.address)
+                    }
+                }
                 if hasTLS, !AccessRules.openPaths.contains(request.path) {
                     if let refusal = await node.waitForRevocations() { return .text(refusal, status: 503) }
                     // The revocations may have arrived only now.

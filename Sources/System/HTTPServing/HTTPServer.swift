@@ -28,8 +28,8 @@ package final class HTTPServer: Sendable {
 
     /// Paths whose clients may have a password instead of a certificate, and which the handler must authorize.
     package struct PasswordPaths: Sendable {
-        let contains: @Sendable (String) -> Bool
-        let failure: @Sendable (_ message: String, _ status: Int) -> HTTPServerResponse
+        package let contains: @Sendable (String) -> Bool
+        package let failure: @Sendable (_ message: String, _ status: Int) -> HTTPServerResponse
 
         /// `failure` puts the server's own errors into the format of these paths.
         package init(

@@ -1,11 +1,16 @@
-internal import Authorization
+package import Authorization
 package import ClusterModel
 internal import Dashboard
+internal import Execution
 package import HTTPServing
 package import Interfaces
+internal import SavedImages
 
 /// Routes the requests on a node's HTTP port.
 package struct Routes: Sendable {
+    /// The paths of the registry, which `pull` serves.
+    package static let registryPaths = DistributionRoutes.paths
+
     private let node: Node
     private let metrics: NodeMetrics
     private let records: @Sendable (BuildViewer) -> any DashboardHistoryReader
@@ -20,6 +25,19 @@ package struct Routes: Sendable {
         self.node = node
         metrics = NodeMetrics(node, certificateExpiry: certificateExpiry)
         self.records = records
+    }
+
+    /// Responds to a request for one of the `registryPaths`, which `authorize` decides by its repository.
+    package func pull(
+        _ request: HTTPServerRequest, authorize: (_ repository: String?) -> PullAccess
+    ) async -> HTTPServerResponse {
+        // Only clients with credentials can be revoked.
+        let hasCredentials = request.certificate != nil || request.headers["authorization"] != nil
+        if hasCredentials, let refusal = await node.waitForRevocations() {
+            return Self.registryPaths.failure(refusal, 503)
+        }
+        return await DistributionRoutes(index: node.savedImages, blobs: node.executing.savedBlobs)
+            .respond(request, authorize: authorize)
     }
 
     /// Responds to a request that the server has authorized.
