@@ -6,7 +6,7 @@ struct UsageHint {
     private static let synonyms = [
         "ps": "status", "ls": "status", "info": "status", "nodes": "status", "members": "status", "run": "node",
         "start": "node", "serve": "node", "daemon": "node", "join": "node", "logs": "attach", "stop": "leave",
-        "kill": "cancel", "df": "du", "gc": "prune", "buildx": "build",
+        "kill": "cancel", "df": "du", "gc": "prune", "buildx": "build", "images": "image",
     ]
 
     /// The deepest subcommand that the arguments select, its path, and the remaining arguments.

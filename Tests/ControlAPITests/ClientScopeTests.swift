@@ -18,6 +18,7 @@ import Testing
 @Suite(.timeLimit(.minutes(1)))
 struct ClientScopeTests {
     private typealias Builds = Peerbuild_V1_Builds.Client<HTTP2ClientTransport>
+    private typealias Images = Peerbuild_V1_Images.Client<HTTP2ClientTransport>
     private typealias Content = Containerd_Services_Content_V1_Content.Client<HTTP2ClientTransport>
 
     /// Collects the audit log's denials as `IDENTITY SCOPE METHOD`.
@@ -46,6 +47,7 @@ struct ClientScopeTests {
 
     private struct Clients {
         let audit: AuditLog
+        let images: MemoryImages
         let main: Harness
         let pullRequest: Harness
         let other: Harness
@@ -76,11 +78,11 @@ struct ClientScopeTests {
                 build.emit(.vertex(VertexProgress(digest: .of([1]), inputs: [], name: build.request.reference)))
                 return [:]
             }), usage: [usage])
-        let (history, audit) = (MemoryHistory(), AuditLog())
+        let (history, audit, images) = (MemoryHistory(), AuditLog(), MemoryImages())
         let server = try APIServer(
             addresses: [try APIAddress("tcp://127.0.0.1:0")],
             tls: APITLS(authority: root, certificate: node.certificate, key: node.key), backend: backend,
-            cache: backend, history: history, cluster: LoneNode(), logger: Logger(label: "test") { _ in audit })
+            cache: backend, history: history, cluster: LoneNode(), images: images, logger: Logger(label: "test") { _ in audit })
         guard case .tcp(_, let port) = server.addresses[0] else { throw BuildError("the address is not TCP") }
         func connect(
             _ name: String, _ role: Role, _ path: String, seconds: Int = 3_600, _ use: (Harness) async throws -> Void
@@ -103,7 +105,7 @@ struct ClientScopeTests {
                     try await connect("other", .build, "bank") { other in
                         try await connect("admin", .admin, "ops") { admin in
                             try await body(
-                                Clients(audit: audit, main: main, pullRequest: pullRequest, other: other, admin: admin)
+                                Clients(audit: audit, images: images, main: main, pullRequest: pullRequest, other: other, admin: admin)
                                 { try await connect("brief", .build, "brief", seconds: $0, $1) })
                         }
                     }
@@ -135,6 +137,46 @@ struct ClientScopeTests {
     private static func failure(_ call: () async throws -> Void) async -> RPCError? {
         do { try await call() } catch { return error as? RPCError }
         return nil
+    }
+
+    @Test func `a name means the image of exactly one scope, and other scopes are hidden`() async throws {
+        try await Self.run { clients in
+            let (ofMain, ofChild) = (Digest.of([1]), Digest.of([2]))
+            clients.images.save("1", ofMain, in: try #require(CacheScope("shop/main")))
+            for tag in ["1", "2"] { clients.images.save(tag, ofChild, in: try #require(CacheScope("shop/main/pr-7"))) }
+            let (main, child) = (Images(wrapping: clients.main.client), Images(wrapping: clients.pullRequest.client))
+            let other = Images(wrapping: clients.other.client)
+            #expect(try await main.list(.init()).images.count == 3)
+            #expect(try await main.list(.with { $0.repository = "web" }).images.isEmpty)
+            #expect(try await child.list(.init()).images.count == 2)
+            #expect(try await other.list(.init()).images.isEmpty)
+            #expect(await Self.failure { _ = try await other.list(.with { $0.scope = "shop" }) }?.code == .permissionDenied)
+
+            for name in ["app:1", "registry.example/app:1", "app@\(ofMain)", String(ofMain.hex.prefix(12))] {
+                let found = try await main.inspect(.with { $0.name = name })
+                #expect(found.image.digest == "\(ofMain)" && found.error.contains("no holder"))
+                let hidden = await Self.failure { _ = try await other.remove(.with { $0.names = [name] }) }
+                #expect(hidden?.code == .notFound && hidden?.message.contains("shop") == false)
+            }
+            let partial = await Self.failure { _ = try await main.remove(.with { $0.names = ["app:1", "app:2"] }) }
+            #expect(partial?.message.contains("--scope shop/main/pr-7") == true)
+            #expect(await Self.failure { _ = try await main.inspect(.with { $0.name = "A" }) }?.code == .invalidArgument)
+
+            func push(to destination: String) async throws -> [String] {
+                try await main.push(.with { ($0.name, $0.destination) = ("app:1", destination) }) {
+                    try await $0.messages.reduce(into: [String]()) { $0.append($1.pushed) }
+                }
+            }
+            #expect(try await push(to: "r.example/app") == ["r.example/app:latest@\(ofMain)"])
+            #expect(await Self.failure { _ = try await push(to: "r.example/app@\(ofChild)") }?.code == .invalidArgument)
+            #expect(clients.images.pushes.withLock { $0.map(\.clientScope.path) } == ["shop/main"])
+
+            let removal = Peerbuild_V1_RemoveImagesRequest.with {
+                ($0.scope, $0.names) = ("shop/main/pr-7", ["app@\(ofChild)", "app:1"])
+            }
+            #expect(try await main.remove(removal).images.map(\.tag) == ["2", "1"])
+            #expect(try await main.list(.init()).images.map(\.digest) == ["\(ofMain)"])
+        }
     }
 
     @Test func `a client sees and changes the records of its own scope and its descendants only`() async throws {

@@ -34,7 +34,7 @@ package struct GCPlan: Sendable {
 
     /// Creates an empty plan; `now` is in nanoseconds since 1970.
     package init(_ report: DiskUsageReport, now: Int64) {
-        records = report.records
+        records = report.withSavedImagesInRoot.records
         let graph = UsageGraph(report.records)
         self.graph = graph
         effectiveLastUsed = graph.propagatedToParents(

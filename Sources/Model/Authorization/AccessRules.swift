@@ -56,6 +56,7 @@ package enum AccessRules {
     /// The other paths, except for static files.
     package static let readPaths: Set<String> = [
         "/", "/metrics", "/api/v1/load", "/live/events", "/live/builds", "/live/build", "/live/why", "/live/log",
+        "/live/images",
     ]
     /// The extensions of the dashboard's static files.
     private static let assetExtensions = [".html", ".css", ".js", ".svg"]

@@ -14,6 +14,7 @@ internal import ImageSource
 package import Interfaces
 internal import Logging
 internal import OCI
+internal import SavedImages
 internal import Snapshots
 internal import Tasks
 internal import Worker
@@ -45,17 +46,18 @@ extension Node: LocalCache {
         let contexts = await coordinator.local.usage()
         let repositories = await executing.repositories.store.usage()
         let awaited = await coordinator.solver.neededLocalLayers
+        let saved = await savedImages.images(below: .root).filter { $0.holders.contains(selfID) }
         // This takes a while for a large store, so it must not block other tasks.
         return try await BlockingThread.run { [self] in
             let versions = executing.mounts.snapshotLayers
             let directories = directoryUsage(contexts, repositories)
             let records = try withScopes(
-                layerUsage(awaited: awaited, keepers: keepers) + blobUsage() + directories + pullUsage()
+                layerUsage(awaited: awaited, keepers: keepers) + blobUsage().foldingBlobs(of: saved) + directories + pullUsage()
                     + internalUsage())
             let disk = FileSystem.space(at: settings.root)
             let report = DiskUsageReport(
                 records: Self.folding(versions, in: records), freeBytes: disk?.free ?? 0, diskBytes: disk?.total ?? 0)
-            executing.counters.scopes.measured(report.bytesByScope)
+            executing.counters.scopes.measured(report.withSavedImagesInRoot.bytesByScope)
             return report
         }
     }

@@ -98,7 +98,7 @@ final class RunningNode: Sendable {
                 addresses: configuration.api.addresses, inherited: inherited, tls: configuration.api.tls,
                 roles: configuration.roles, backend: node.builds, cache: node,
                 history: node.history, cluster: node, running: node.history, live: node.dashboard.cluster,
-                gate: node.admissionGate,
+                images: node.images, gate: node.admissionGate,
                 telemetry: APITelemetry(node: configuration.name, meters: node.meters, spans: node.spans),
                 isJoining: { node.isJoining }, logger: logger)
             let running = RunningNode(node: node, server: server, tracing: tracing)

@@ -2,9 +2,12 @@ package import ClusterModel
 
 /// One cache entry of a node, as `du` lists it.
 package struct CacheUsage: Sendable, Hashable {
+    /// The kind of the entries that stand for the blobs of saved images.
+    package static let savedImageKind = "saved.image"
+
     /// Unique on its node.
     package var id: String
-    /// BuildKit's kinds: `regular`, `source.local`, `exec.cachemount`, `internal` or `frontend`.
+    /// BuildKit's kinds: `regular`, `source.local`, `exec.cachemount`, `internal` or `frontend`; or `savedImageKind`.
     package var kind: String
     package var text = ""
     package var parents: [String] = []
@@ -47,6 +50,15 @@ package struct DiskUsageReport: Sendable {
         self.records = records
         self.freeBytes = freeBytes
         self.diskBytes = diskBytes
+    }
+
+    /// The report for the limits and the expiry of scopes, which do not apply to saved images.
+    package var withSavedImagesInRoot: DiskUsageReport {
+        var report = self
+        for index in records.indices where records[index].kind == CacheUsage.savedImageKind {
+            report.records[index].scope = .root
+        }
+        return report
     }
 
     /// The size of each scope with its descendants, except for the root.

@@ -1,7 +1,9 @@
 internal import ClusterModel
 internal import DashboardAssets
+internal import DashboardModel
 internal import HTTPServing
 internal import Interfaces
+internal import OCI
 
 /// Serves the dashboard's files, its event stream and builds from the history.
 struct DashboardRoutes: Sendable {
@@ -19,9 +21,12 @@ struct DashboardRoutes: Sendable {
     ]
     /// The interval at which a log stream sends a zero byte, so that the server does not close it as idle.
     private static let keepaliveInterval = Duration.seconds(10)
+    /// The number of saved images that the dashboard lists.
+    private static let imagesMax = 200
 
     let cluster: any DashboardStream
     let records: any DashboardHistoryReader
+    let images: any SavedImageBackend
     let viewer: BuildViewer
 
     /// Returns nil for a path that does not belong to the dashboard.
@@ -38,10 +43,33 @@ struct DashboardRoutes: Sendable {
         case "/live/build":
             return await records.timeline(of: build).map { Self.lines(.bytes($0)) }
                 ?? .text("no live node has a record of this build", status: 404)
+        case "/live/images": return Self.lines(.bytes(await savedImages()))
         case "/live/why": return Self.lines(.bytes(await records.why(of: build, step: step)))
         case "/live/log" where !step.isEmpty: return Self.lines(.stream { try await log(build, step, to: $0) })
         default: return nil
         }
+    }
+
+    /// Returns the totals and the newest of the visible images, as a JSON object.
+    private func savedImages() async -> [UInt8] {
+        let visible = await images.index.images(below: viewer.scope).filter { viewer.sees($0.scope) }
+        let sizes = Dictionary(visible.flatMap(\.blobs).map { ($0.digest, $0.size) }) { first, _ in first }
+        let newest = visible.prefix(Self.imagesMax).map { image in
+            var line = ItemLine("")
+            line.add("name", image.repository + (image.tag.map { ":" + $0 } ?? ""))
+            line.add("digest", image.root.digest.hex)
+            line.add("scope", image.scope.path)
+            line.add("build", image.build)
+            line.add("bytes", number: image.bytes)
+            line.add("expires", seconds: Double(image.expires))
+            line.add("holders", texts: images.holderNames(of: image))
+            return line
+        }
+        var answer = ItemLine("")
+        answer.add("count", count: visible.count)
+        answer.add("bytes", number: sizes.values.reduce(0, +))
+        answer.add("newest", objects: newest)
+        return answer.object
     }
 
     private static func lines(_ body: HTTPServerResponse.Body) -> HTTPServerResponse {

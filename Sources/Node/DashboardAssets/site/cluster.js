@@ -1,6 +1,6 @@
-// The text panels of the cluster view: summary, queue, savings, builds and node health.
+// The text panels of the cluster view: summary, queue, savings, builds, saved images and node health.
 
-import {allBuilds, hue, model, now} from './model.js';
+import {allBuilds, hue, model, now, savedImages} from './model.js';
 import {badge, buildLink, buildState, count, duration, h, meter, moment, parts, size, sum, tile, title} from './format.js';
 
 // The lists that the user has expanded.
@@ -110,6 +110,15 @@ export function builds() {
         build.cached && `${build.cached} cached`].filter(Boolean).join(' · '))),
     h('span.side', {'--hue': hue(build)}, h('b', duration((build.end ?? build.isLost ?? now()) - build.start)), !build.end && meter(build.completed / build.total)));
   return [heading('Builds', ''), all.length ? firstOf('builds', all, 12, row) : h('p.empty', 'The cluster has built nothing yet.')];
+}
+
+export function images() {
+  const all = savedImages();
+  const row = image => h('a.row', {href: buildLink(image.build ?? '')},
+    h('span.main', h('span.line', h('code', image.name)),
+      h('small', [image.digest.slice(0, 12), image.scope, image.holders ? `on ${image.holders.join(', ')}` : 'no holder is alive'].filter(Boolean).join(' · '))),
+    h('span.side', h('b', size(image.bytes)), h('small', `expires ${moment(image.expires, now())}`)));
+  return all.count && [heading('Saved images', `${count(all.count, 'image')}, ${size(all.bytes)}`), firstOf('images', all.newest, 6, row)];
 }
 
 const conditions = {

@@ -18,7 +18,7 @@ export const count = (number, thing) => `${number} ${thing}${number === 1 ? '' :
 export const sum = (things, value) => things.reduce((total, thing) => total + (value(thing) || 0), 0);
 const clock = new Intl.DateTimeFormat([], {hour: '2-digit', minute: '2-digit'});
 const day = new Intl.DateTimeFormat([], {month: 'short', day: 'numeric'});
-export const moment = (time, now) => (now - time > 20 * 3600e3 ? `${day.format(time)}, ` : '') + clock.format(time || 0);
+export const moment = (time, now) => (Math.abs(now - time) > 20 * 3600e3 ? `${day.format(time)}, ` : '') + clock.format(time || 0);
 
 export const title = build => build.name || `build ${build.ref.slice(0, 6)}`;
 export const buildLink = (ref, step) => `#b/${encodeURIComponent(ref)}${step ? '/' + encodeURIComponent(step) : ''}`;

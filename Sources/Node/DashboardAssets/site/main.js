@@ -56,7 +56,7 @@ function navigate() {
     comparison: () => [part('comparison', () => comparison(route[1], route[2]))],
     cluster: () => [
       () => { lanes.arrange(); show(element('spans'), spans()); }, lanes.draw,
-      ...['headline', 'saved', 'queue', 'builds', 'health'].map(name => part(name, cluster[name])),
+      ...['headline', 'saved', 'queue', 'builds', 'images', 'health'].map(name => part(name, cluster[name])),
     ],
   }[view]()];
   todo = [];

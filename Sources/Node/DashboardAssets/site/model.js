@@ -164,6 +164,17 @@ export function allBuilds() {
   return [...builds.values()].sort((a, b) => !b.end - !a.end || (a.end ? b.end - a.end : a.start - b.start));
 }
 
+const saved = {fetchAt: 0, images: {}};
+// Returns the count, the size and the newest of the saved images, and refreshes them every five seconds.
+export function savedImages() {
+  if (Date.now() > saved.fetchAt) {
+    saved.fetchAt = Infinity;
+    fetch('live/images', {signal: AbortSignal.timeout(30e3)}).then(answer => answer.json()).then(images => { saved.images = images; }, () => {})
+      .then(() => { saved.fetchAt = Date.now() + 5e3; model.onChange(); });
+  }
+  return saved.images;
+}
+
 // Returns the build that executed a shared step: the one that the coordinator reports, or a concurrent one with the same cache key.
 export function partner(step, build) {
   if (step.state !== 'shared' && step.state !== 'following') return undefined;
