@@ -180,6 +180,9 @@ let package = Package(
             "GarbageCollection", in: "Sources/Cache",
             ["Authorization", "ClusterModel", "GoFormats", "Interfaces", "OCI"]),
         target(
+            "ImageCatalog", in: "Sources/Cache",
+            ["Authorization", "ClusterModel", "GoFormats", "Interfaces", "OCI"]),
+        target(
             "RemoteCache", in: "Sources/Cache",
             [
                 "ClusterModel", "ContentStore", "Exporters", "GitSource", "GoFormats", "HTTP", "ImageSource",
@@ -216,8 +219,8 @@ let package = Package(
                 "Authorization", "CacheMap", "CacheRecords", "Cluster", "ClusterCache", "ClusterKeys", "ClusterModel",
                 "ContentStore", "Coordinator", "Dashboard", "DashboardAssets", "DashboardModel", "Execution", "Files",
                 "GarbageCollection", "GitSource", "GoFormats", "Gossip", "History", "HTTP", "HTTPServing",
-                "ImageSource", "Interfaces", "OCI", "Registry", "Scheduler", "Signatures", "Snapshots", "Sodium",
-                "Solver", "Tasks", "Telemetry", "Transfer", "Wire", "Worker", logging, protobuf,
+                "ImageSource", "Interfaces", "OCI", "Registry", "SavedImages", "Scheduler", "Signatures", "Snapshots",
+                "Sodium", "Solver", "Tasks", "Telemetry", "Transfer", "Wire", "Worker", logging, protobuf,
             ]),
         target(
             "Dashboard", in: "Sources/Node",
@@ -239,6 +242,12 @@ let package = Package(
             [
                 "Cluster", "ClusterModel", "ContentStore", "Files", "Gossip", "Interfaces", "OCI", "Tasks", logging,
                 protobuf,
+            ]),
+        target(
+            "SavedImages", in: "Sources/Node",
+            [
+                "Authorization", "Cluster", "ClusterCache", "ClusterModel", "ContentStore", "Gossip", "ImageCatalog",
+                "Interfaces", "OCI", "Sodium", "Tasks", logging, protobuf,
             ]),
 
         // BuildKit's API, and its client.

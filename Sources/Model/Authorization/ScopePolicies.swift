@@ -21,6 +21,10 @@ package struct ScopePolicy: Sendable, Hashable {
     package var bytesMax: Int64?
     /// The time without use after which its cache is removed; zero is never.
     package var expiresAfter: Duration?
+    /// The most bytes of saved images of the scope and its descendants in the whole cluster.
+    package var savedImageQuota: Int64?
+    /// The longest time for which its saved images are kept.
+    package var savedImageTTL: Duration?
 
     package init() {}
 }

@@ -18,6 +18,8 @@ package struct NodeCapabilities: OptionSet, Hashable, Sendable {
     package static let login = NodeCapabilities(rawValue: 1 << 7)
     /// The node enforces egress lists, and has the recording proxy.
     package static let egressControl = NodeCapabilities(rawValue: 1 << 24)
+    /// The node has the index of saved images, and holds and serves them.
+    package static let savedImages = NodeCapabilities(rawValue: 1 << 25)
 
     /// The entitlements that a node's policy controls, in the order of their bits.
     package static let restrictedEntitlements: [Entitlement] = [.networkHost, .securityInsecure]

@@ -19,6 +19,7 @@ internal import Interfaces
 package import Logging
 internal import OCI
 internal import Registry
+package import SavedImages
 internal import Scheduler
 internal import Snapshots
 internal import Solver
@@ -44,6 +45,8 @@ package final class Node: Sendable {
     package let builds: BuildController
     /// Records of the cluster's builds.
     package let history: ClusterHistory
+    /// The cluster's saved images.
+    package let savedImages: SavedImageService
     let server: PeerServer
 
     let machine: MachineSampler
@@ -86,6 +89,10 @@ package final class Node: Sendable {
             trees: settings.process.treeSender, diskLimits: settings.disk, mountSettings: mounts,
             stores: root.stores, steps: steps, capabilities: settings.capabilities(of: root.selfID, steps: steps),
             registry: registry, cluster: peers.cluster, digests: peers.digests, jobs: jobs, logger: logger)
+        savedImages = try SavedImageService(
+            settings.savedImages, scopes: settings.scopes, stores: root.stores, cluster: peers.cluster,
+            remembersPeers: peers.remembersPeers, fetcher: executing.fetcher, disk: executing.disk, jobs: jobs,
+            logger: logger)
 
         coordinator = try Coordinator(
             stores: root.stores, executing: executing, cluster: peers.cluster, jobs: jobs,
@@ -106,7 +113,8 @@ package final class Node: Sendable {
 
         history = try Self.history(
             settings, root.stores, executing, hasClusterKey: hasClusterKey, cluster: peers.cluster, jobs: jobs, logger)
-        let drain = NodeDrain(settings, stores: root.stores, peers: peers, executing: executing, builds: builds)
+        let drain = NodeDrain(
+            settings, stores: root.stores, peers: peers, executing: executing, builds: builds, images: savedImages)
         let revocations = try Revocations(
             root: root.path, startupTimeout: Revocations.startupTimeout(settings, remembersPeers: peers.remembersPeers),
             dialer: peers.cluster, jobs: jobs, logger: logger)
@@ -116,7 +124,7 @@ package final class Node: Sendable {
                 root: root.path, records: root.stores.records, digests: peers.digests, dialer: peers.cluster, jobs: jobs
             ), drains: DrainService(cluster: peers.cluster, own: drain),
             doctor: Doctor(settings, peers: peers, executing: executing, steps: steps),
-            revocations: revocations,
+            revocations: revocations, savedImages: savedImages,
             logins: LoginService(settings, dialer: peers.cluster, revocations: revocations, jobs: jobs, logger: logger),
             spans: settings.process.spans, logger: logger)
         server.services = server.registry()
@@ -226,6 +234,7 @@ package final class Node: Sendable {
         }
         jobs.start { [executing] in await executing.runner.capabilities.watchNetwork() }
         jobs.start { [server] in await server.revocations.run() }
+        jobs.start { [savedImages] in await savedImages.run() }
         jobs.start { [dashboard] in await dashboard.run() }
         let scrubber = Scrubber(
             executing.integrity, bytesPerSecond: settings.scrub.bytesPerSecond, interval: settings.scrub.interval)
@@ -301,6 +310,7 @@ package final class Node: Sendable {
         if change.kind != .load, change.kind != .cacheSummary { listeners.put(()) }
         await peers.digests.memberChanged(change, clusterSize: peers.cluster.livePeers.count + 1)
         server.revocations.memberChanged(change)
+        savedImages.memberChanged(change)
         await executing.reconciliation.memberChanged(change)
         await executing.records.invalidations.memberChanged(change)
         guard peer != selfID, change.kind == .died || change.kind == .left || change.kind == .restarted else { return }

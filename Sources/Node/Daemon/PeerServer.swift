@@ -11,6 +11,7 @@ internal import History
 internal import Interfaces
 internal import Logging
 internal import OCI
+internal import SavedImages
 internal import Scheduler
 internal import Snapshots
 internal import Solver
@@ -37,6 +38,7 @@ struct PeerServer: Sendable {
     let drains: DrainService
     let doctor: Doctor
     let revocations: Revocations
+    let savedImages: SavedImageService
     let logins: LoginService
     let spans: SpanQueue?
     let logger: Logger
@@ -81,6 +83,7 @@ struct PeerServer: Sendable {
         services.register(.layer) { stream, _ in try await layer(stream) }
         services.register(.blob) { stream, _ in try await blob(stream) }
         services.register(.image) { stream, _ in try await executing.sharing.serve(stream) }
+        savedImages.register(in: &services)
         services.register(unary: .prefetch) { request, _ in try prefetch(request) }
         services.register(unary: .corruption) { try await corruption($0, from: $1) }
 

@@ -7,6 +7,8 @@ struct BlobLeases {
     private var open: Set<UInt64> = []
     /// The number of the newest lease at each blob's last access.
     private var touched: [Digest: UInt64] = [:]
+    /// The blobs that are protected without a lease.
+    var pinned: Set<Digest> = []
 
     mutating func begin() -> UInt64 {
         begun += 1
@@ -26,6 +28,7 @@ struct BlobLeases {
     var isEmpty: Bool { open.isEmpty }
 
     func isInUse(_ blob: Digest) -> Bool {
+        if pinned.contains(blob) { return true }
         guard let touched = touched[blob] else { return false }
         return open.contains { $0 <= touched }
     }
@@ -55,10 +58,15 @@ extension ContentStore {
 
     package func isInUse(_ blob: Digest) -> Bool { leases.withLock { $0.isInUse(blob) } }
 
+    /// Replaces the set of blobs that are never evicted: those of the saved images that the node holds.
+    package func setPinned(_ blobs: Set<Digest>) { leases.withLock { $0.pinned = blobs } }
+
+    package func isPinned(_ blob: Digest) -> Bool { leases.withLock { $0.pinned.contains(blob) } }
+
     /// Whether any lease is open, such as for a build, or for a step or export of another node.
     package var hasLeases: Bool { leases.withLock { !$0.isEmpty } }
 
-    /// Deletes a blob unless a lease protects it; returns whether it was deleted.
+    /// Deletes a blob unless a lease or a pin protects it; returns whether it was deleted.
     package func evict(_ blob: Digest) throws(ContentStoreError) -> Bool {
         try leases.withLock { (leases) throws(ContentStoreError) in
             guard !leases.isInUse(blob) else { return false }

@@ -77,6 +77,77 @@ package nonisolated struct Peerbuild_Peer_V1_Blob: Sendable {
   package init() {}
 }
 
+/// An entry of the index of saved images. Also the request of service "holdImage", which replies with a
+/// google.protobuf.StringValue: empty, or the reason why the node does not hold the image.
+package nonisolated struct Peerbuild_Peer_V1_SavedImage: Sendable {
+  // SwiftProtobuf.Message conformance is added in an extension below. See the
+  // `Message` and `Message+*Additions` files in the SwiftProtobuf library for
+  // methods supported on all messages.
+
+  package var scope: String = String()
+
+  package var repository: String = String()
+
+  package var tag: String = String()
+
+  /// The digest of one of the blobs.
+  package var root: Data = Data()
+
+  package var blobs: [Peerbuild_Peer_V1_Blob] = []
+
+  package var build: String = String()
+
+  package var secret: Bool = false
+
+  /// Unix seconds.
+  package var created: Int64 = 0
+
+  package var expires: Int64 = 0
+
+  package var holders: [UInt64] = []
+
+  package var stamp: Int64 = 0
+
+  package var writer: UInt64 = 0
+
+  package var removed: Bool = false
+
+  package var generation: UInt32 = 0
+
+  package var unknownFields = SwiftProtobuf.UnknownStorage()
+
+  package init() {}
+}
+
+/// Service "savedImages": request and response.
+package nonisolated struct Peerbuild_Peer_V1_SavedImageExchange: Sendable {
+  // SwiftProtobuf.Message conformance is added in an extension below. See the
+  // `Message` and `Message+*Additions` files in the SwiftProtobuf library for
+  // methods supported on all messages.
+
+  /// Of the sender's table. If that of a request differs, the response has the fingerprints of all entries.
+  package var checksum: UInt64 {
+    get {_checksum ?? 0}
+    set {_checksum = newValue}
+  }
+  /// Returns true if `checksum` has been explicitly set.
+  package var hasChecksum: Bool {self._checksum != nil}
+  /// Clears the value of `checksum`. Subsequent reads from it will return its default value.
+  package mutating func clearChecksum() {self._checksum = nil}
+
+  /// In a request: the entries to send back.
+  package var fingerprints: [UInt64] = []
+
+  /// The receiver merges them.
+  package var entries: [Peerbuild_Peer_V1_SavedImage] = []
+
+  package var unknownFields = SwiftProtobuf.UnknownStorage()
+
+  package init() {}
+
+  fileprivate var _checksum: UInt64? = nil
+}
+
 /// A snapshot as layers, lowest first. `absent` marks an output that the op does not have.
 package nonisolated struct Peerbuild_Peer_V1_Chain: Sendable {
   // SwiftProtobuf.Message conformance is added in an extension below. See the
@@ -2890,6 +2961,145 @@ nonisolated extension Peerbuild_Peer_V1_Blob: SwiftProtobuf.Message, SwiftProtob
     if lhs.digest != rhs.digest {return false}
     if lhs.size != rhs.size {return false}
     if lhs.annotations != rhs.annotations {return false}
+    if lhs.unknownFields != rhs.unknownFields {return false}
+    return true
+  }
+}
+
+nonisolated extension Peerbuild_Peer_V1_SavedImage: SwiftProtobuf.Message, SwiftProtobuf._MessageImplementationBase, SwiftProtobuf._ProtoNameProviding {
+  package static let protoMessageName: String = _protobuf_package + ".SavedImage"
+  package static let _protobuf_nameMap = SwiftProtobuf._NameMap(bytecode: "\0\u{1}scope\0\u{1}repository\0\u{1}tag\0\u{1}root\0\u{1}blobs\0\u{1}build\0\u{1}secret\0\u{1}created\0\u{1}expires\0\u{1}holders\0\u{1}stamp\0\u{1}writer\0\u{1}removed\0\u{1}generation\0")
+
+  package mutating func decodeMessage<D: SwiftProtobuf.Decoder>(decoder: inout D) throws {
+    while let fieldNumber = try decoder.nextFieldNumber() {
+      // The use of inline closures is to circumvent an issue where the compiler
+      // allocates stack space for every case branch when no optimizations are
+      // enabled. https://github.com/apple/swift-protobuf/issues/1034
+      switch fieldNumber {
+      case 1: try { try decoder.decodeSingularStringField(value: &self.scope) }()
+      case 2: try { try decoder.decodeSingularStringField(value: &self.repository) }()
+      case 3: try { try decoder.decodeSingularStringField(value: &self.tag) }()
+      case 4: try { try decoder.decodeSingularBytesField(value: &self.root) }()
+      case 5: try { try decoder.decodeRepeatedMessageField(value: &self.blobs) }()
+      case 6: try { try decoder.decodeSingularStringField(value: &self.build) }()
+      case 7: try { try decoder.decodeSingularBoolField(value: &self.secret) }()
+      case 8: try { try decoder.decodeSingularInt64Field(value: &self.created) }()
+      case 9: try { try decoder.decodeSingularInt64Field(value: &self.expires) }()
+      case 10: try { try decoder.decodeRepeatedFixed64Field(value: &self.holders) }()
+      case 11: try { try decoder.decodeSingularInt64Field(value: &self.stamp) }()
+      case 12: try { try decoder.decodeSingularFixed64Field(value: &self.writer) }()
+      case 13: try { try decoder.decodeSingularBoolField(value: &self.removed) }()
+      case 14: try { try decoder.decodeSingularUInt32Field(value: &self.generation) }()
+      default: break
+      }
+    }
+  }
+
+  package func traverse<V: SwiftProtobuf.Visitor>(visitor: inout V) throws {
+    if !self.scope.isEmpty {
+      try visitor.visitSingularStringField(value: self.scope, fieldNumber: 1)
+    }
+    if !self.repository.isEmpty {
+      try visitor.visitSingularStringField(value: self.repository, fieldNumber: 2)
+    }
+    if !self.tag.isEmpty {
+      try visitor.visitSingularStringField(value: self.tag, fieldNumber: 3)
+    }
+    if !self.root.isEmpty {
+      try visitor.visitSingularBytesField(value: self.root, fieldNumber: 4)
+    }
+    if !self.blobs.isEmpty {
+      try visitor.visitRepeatedMessageField(value: self.blobs, fieldNumber: 5)
+    }
+    if !self.build.isEmpty {
+      try visitor.visitSingularStringField(value: self.build, fieldNumber: 6)
+    }
+    if self.secret != false {
+      try visitor.visitSingularBoolField(value: self.secret, fieldNumber: 7)
+    }
+    if self.created != 0 {
+      try visitor.visitSingularInt64Field(value: self.created, fieldNumber: 8)
+    }
+    if self.expires != 0 {
+      try visitor.visitSingularInt64Field(value: self.expires, fieldNumber: 9)
+    }
+    if !self.holders.isEmpty {
+      try visitor.visitPackedFixed64Field(value: self.holders, fieldNumber: 10)
+    }
+    if self.stamp != 0 {
+      try visitor.visitSingularInt64Field(value: self.stamp, fieldNumber: 11)
+    }
+    if self.writer != 0 {
+      try visitor.visitSingularFixed64Field(value: self.writer, fieldNumber: 12)
+    }
+    if self.removed != false {
+      try visitor.visitSingularBoolField(value: self.removed, fieldNumber: 13)
+    }
+    if self.generation != 0 {
+      try visitor.visitSingularUInt32Field(value: self.generation, fieldNumber: 14)
+    }
+    try unknownFields.traverse(visitor: &visitor)
+  }
+
+  package static func ==(lhs: Peerbuild_Peer_V1_SavedImage, rhs: Peerbuild_Peer_V1_SavedImage) -> Bool {
+    if lhs.scope != rhs.scope {return false}
+    if lhs.repository != rhs.repository {return false}
+    if lhs.tag != rhs.tag {return false}
+    if lhs.root != rhs.root {return false}
+    if lhs.blobs != rhs.blobs {return false}
+    if lhs.build != rhs.build {return false}
+    if lhs.secret != rhs.secret {return false}
+    if lhs.created != rhs.created {return false}
+    if lhs.expires != rhs.expires {return false}
+    if lhs.holders != rhs.holders {return false}
+    if lhs.stamp != rhs.stamp {return false}
+    if lhs.writer != rhs.writer {return false}
+    if lhs.removed != rhs.removed {return false}
+    if lhs.generation != rhs.generation {return false}
+    if lhs.unknownFields != rhs.unknownFields {return false}
+    return true
+  }
+}
+
+nonisolated extension Peerbuild_Peer_V1_SavedImageExchange: SwiftProtobuf.Message, SwiftProtobuf._MessageImplementationBase, SwiftProtobuf._ProtoNameProviding {
+  package static let protoMessageName: String = _protobuf_package + ".SavedImageExchange"
+  package static let _protobuf_nameMap = SwiftProtobuf._NameMap(bytecode: "\0\u{1}checksum\0\u{1}fingerprints\0\u{1}entries\0")
+
+  package mutating func decodeMessage<D: SwiftProtobuf.Decoder>(decoder: inout D) throws {
+    while let fieldNumber = try decoder.nextFieldNumber() {
+      // The use of inline closures is to circumvent an issue where the compiler
+      // allocates stack space for every case branch when no optimizations are
+      // enabled. https://github.com/apple/swift-protobuf/issues/1034
+      switch fieldNumber {
+      case 1: try { try decoder.decodeSingularFixed64Field(value: &self._checksum) }()
+      case 2: try { try decoder.decodeRepeatedFixed64Field(value: &self.fingerprints) }()
+      case 3: try { try decoder.decodeRepeatedMessageField(value: &self.entries) }()
+      default: break
+      }
+    }
+  }
+
+  package func traverse<V: SwiftProtobuf.Visitor>(visitor: inout V) throws {
+    // The use of inline closures is to circumvent an issue where the compiler
+    // allocates stack space for every if/case branch local when no optimizations
+    // are enabled. https://github.com/apple/swift-protobuf/issues/1034 and
+    // https://github.com/apple/swift-protobuf/issues/1182
+    try { if let v = self._checksum {
+      try visitor.visitSingularFixed64Field(value: v, fieldNumber: 1)
+    } }()
+    if !self.fingerprints.isEmpty {
+      try visitor.visitPackedFixed64Field(value: self.fingerprints, fieldNumber: 2)
+    }
+    if !self.entries.isEmpty {
+      try visitor.visitRepeatedMessageField(value: self.entries, fieldNumber: 3)
+    }
+    try unknownFields.traverse(visitor: &visitor)
+  }
+
+  package static func ==(lhs: Peerbuild_Peer_V1_SavedImageExchange, rhs: Peerbuild_Peer_V1_SavedImageExchange) -> Bool {
+    if lhs._checksum != rhs._checksum {return false}
+    if lhs.fingerprints != rhs.fingerprints {return false}
+    if lhs.entries != rhs.entries {return false}
     if lhs.unknownFields != rhs.unknownFields {return false}
     return true
   }

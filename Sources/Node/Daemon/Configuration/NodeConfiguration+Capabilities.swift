@@ -7,7 +7,7 @@ internal import Worker
 extension NodeConfiguration {
     /// The capabilities that follow from the settings alone.
     var configuredCapabilities: NodeCapabilities {
-        NodeCapabilities(entitlements: Array(worker.entitlements)).union(.scopes)
+        NodeCapabilities(entitlements: Array(worker.entitlements)).union([.scopes, .savedImages])
             .union(process.signCertificate == nil ? [] : .login)
             .union(worker.networkMode == .none ? .noStepNetwork : []).subtracting(process.hiddenCapabilities)
     }

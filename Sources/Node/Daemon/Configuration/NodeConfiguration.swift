@@ -36,6 +36,7 @@ package struct NodeConfiguration: Sendable {
     package var mounts = MountSettings()
     package var scrub = Scrub()
     package var history = HistoryLimits.standard
+    package var savedImages = SavedImageSettings()
     package var frontends = FrontendRestrictions()
     package var httpLimits = HTTPLimits()
     package var dns = DNSSettings()
@@ -56,6 +57,7 @@ package struct NodeConfiguration: Sendable {
         ("Dashboard and metrics", Monitoring.settings), ("Cluster", Cluster.settings), ("Worker", Worker.settings),
         ("Step limits", stepLimitSettings), ("Garbage collection and replication", cacheSettings),
         ("Integrity", Scrub.settings), ("Build history", historySettings), ("Frontends", frontendSettings),
+        ("Saved images", savedImageSettings),
         ("HTTP client", httpClientSettings), ("DNS and devices of steps", dnsAndDeviceSettings),
     ]
     package static let settings = sections.flatMap(\.settings)
@@ -436,6 +438,20 @@ package struct NodeConfiguration: Sendable {
             key: "history.maxEntries", help: "Number of the newest build records that are kept regardless of their age"),
     ]
 
+    private static let savedImageSettings: [NodeSetting] = [
+        Setting(
+            \.savedImages.registryNames, .list(.registryHost), .flag("registry-name"),
+            key: "saved-images.registry-names",
+            help: "Save images that are pushed to this registry host in the cluster, and upload nothing"),
+        Setting(
+            \.savedImages.ttl, savedImageTTL, .flag("saved-image-ttl"), key: "saved-images.ttl",
+            help: "Time after which a saved image expires"),
+        Setting(
+            \.savedImages.quota, .size(), .flag("saved-image-quota"), key: "saved-images.quota",
+            help: "Total size of the cluster's saved images, of which two nodes keep a copy each; 0 refuses saves"),
+    ]
+    private static var savedImageTTL: SettingType<Duration> { .duration(min: .seconds(1), max: day * 3_650) }
+
     private static let frontendSettings: [NodeSetting] = [
         Setting(
             \.frontends.allowsDockerfile, .boolean, .variable("PEERBUILD_DOCKERFILE_FRONTEND"),
@@ -543,6 +559,12 @@ package struct NodeConfiguration: Sendable {
             \.expiresAfter, .optional(.duration()), .file, key: "expire-after",
             help: "Time without use after which the scope's cache is removed; 0 is never",
             default: "336h; never for a top-level scope"),
+        Setting(
+            \.savedImageQuota, .optional(.size()), .file, key: "saved-image-quota",
+            help: "Total size of the saved images of the scope and its descendants", default: "the cluster's"),
+        Setting(
+            \.savedImageTTL, .optional(savedImageTTL), .file, key: "saved-image-ttl",
+            help: "Time after which the scope's saved images expire, if shorter than the node's", default: "the node's"),
         Setting(
             \.sharesSecretResults, .boolean, .file, key: "share-secret-results",
             help: "Let child scopes read the results and cache mounts of steps that used a secret or an SSH agent"),

@@ -183,6 +183,13 @@ extension SettingType<String> {
         .scalar("name", "a repository name, such as docker/dockerfile") { (try? Reference(parsing: $0))?.name }
     }
 
+    /// The host of an image name, which clients tell from a repository by its dot or port.
+    static var registryHost: Self {
+        .string("host", "HOST or HOST:PORT as in an image name, such as images.example.com") { text in
+            (try? Reference(parsing: text + "/name"))?.host.lowercased() == text.lowercased()
+        }
+    }
+
     static var ipAddress: Self {
         .string("address", "an IP address") { text in
             var dns = DNSSettings()

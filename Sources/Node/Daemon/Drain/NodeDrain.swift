@@ -5,6 +5,7 @@ internal import Coordinator
 internal import Execution
 package import Interfaces
 internal import Logging
+internal import SavedImages
 internal import Scheduler
 internal import Solver
 internal import SwiftProtobuf
@@ -31,6 +32,9 @@ final class NodeDrain: Sendable {
     private let peers: ClusterComponents
     private let executing: ExecutionParts
     private let builds: BuildController
+    private let images: SavedImageService
+    /// The reason why the last pass could not copy a saved image.
+    private let imageError = Mutex<String?>(nil)
     /// The number of steps and exports that this node runs for other nodes.
     private let peerCalls = Mutex(0)
     private let isStopping = Atomic(false)
@@ -41,13 +45,14 @@ final class NodeDrain: Sendable {
 
     init(
         _ settings: NodeConfiguration, stores: NodeStores, peers: ClusterComponents, executing: ExecutionParts,
-        builds: BuildController
+        builds: BuildController, images: SavedImageService
     ) {
         (name, timeout) = (settings.name, settings.cluster.drainTimeout)
         self.stores = stores
         self.peers = peers
         self.executing = executing
         self.builds = builds
+        self.images = images
     }
 
     /// Cordons the node, or returns it to service, which also ends a drain.
@@ -90,7 +95,14 @@ final class NodeDrain: Sendable {
         let (status, timedOut) = try await drive(timeout, replicator, mounts, onProgress)
         try await onProgress(
             remembering(
-                await DrainFormatter(node: name, status, replicator, mounts).last(after: timedOut ? timeout : nil)))
+                await formatter(status, replicator, mounts).last(after: timedOut ? timeout : nil)))
+    }
+
+    private func formatter(
+        _ status: DrainState.Status, _ results: Replicator, _ mounts: MountReplicator
+    ) async -> DrainFormatter {
+        await DrainFormatter(
+            node: name, status, results, mounts, images: (images.imagesToHandOver, imageError.withLock(\.self)))
     }
 
     private func remembering(_ progress: DrainProgress) -> DrainProgress {
@@ -124,6 +136,9 @@ final class NodeDrain: Sendable {
                     case .replicate:
                         isReplicating = true
                         group.addTask {
+                            // Unlike results, saved images are not rebuilt on demand.
+                            let failure = await self.images.handOver()
+                            self.imageError.withLock { $0 = failure }
                             await replicator.runPass()
                             await mounts.runPass()
                             return .passEnded
@@ -133,7 +148,7 @@ final class NodeDrain: Sendable {
                 if .now - reportedAt >= Self.progressInterval {
                     reportedAt = .now
                     try await onProgress(
-                        remembering(await DrainFormatter(node: name, status, replicator, mounts).underWay))
+                        remembering(await formatter(status, replicator, mounts).underWay))
                 }
                 if wakeup == .poll {
                     group.addTask {
@@ -177,15 +192,19 @@ struct DrainFormatter {
     /// The reason why something is not replicated.
     private let lastError: String?
 
-    init(node: String, _ nodeStatus: DrainState.Status, _ results: Replicator, _ mounts: MountReplicator) async {
+    init(
+        node: String, _ nodeStatus: DrainState.Status, _ results: Replicator, _ mounts: MountReplicator,
+        images: (remaining: Int, lastError: String?) = (0, nil)
+    ) async {
         self.node = node
         let (status, mountsLeft, mountError) = await (results.status, mounts.remaining, mounts.lastError)
         self.status = status
-        lastError = status.remaining > 0 ? status.lastError : mountsLeft > 0 ? mountError : nil
+        lastError = status.remaining > 0 ? status.lastError : mountsLeft > 0 ? mountError : images.lastError
         remaining = [
             (nodeStatus.builds, "build", ""), (nodeStatus.steps, "step", ""),
             (status.remaining, "result", " without a replica on a node in service"),
             (mountsLeft, "cache mount", " without a replica on a node in service"),
+            (images.remaining, "saved image", " without a replica on a node in service"),
         ].filter { $0.0 > 0 }.map { Self.count($0.0, $0.1) + $0.2 }
     }
 

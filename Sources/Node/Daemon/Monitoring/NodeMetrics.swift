@@ -3,6 +3,7 @@ internal import ClusterModel
 internal import Execution
 internal import HTTPServing
 internal import Interfaces
+internal import SavedImages
 internal import Telemetry
 
 /// Serves `/metrics`.
@@ -33,6 +34,7 @@ struct NodeMetrics: Sendable {
         }
         Self.addSavings(meters, counters, to: &text)
         addDisk(sizes, meters, to: &text)
+        Self.addSavedImages(node.savedImages.usage, to: &text)
         let teams = node.executing.counters.scopes.teams
         Self.addScopes(teams.filter { CacheScope($0.key).map(viewer.sees) ?? viewer.seesAll }, to: &text)
         text.add(
@@ -54,6 +56,16 @@ struct NodeMetrics: Sendable {
         text.add(
             "buildkit_build_duration_seconds", "Time from the request of a build to its end.",
             [(["status": "failure"], meters.failed), (["status": "success"], meters.succeeded)])
+    }
+
+    private static func addSavedImages(_ usage: SavedImageService.Usage, to text: inout MetricsText) {
+        text.add("peerbuild_saved_images", "Saved images of the cluster.", usage.images)
+        text.add(
+            "peerbuild_saved_images_under_replicated", "Saved images with fewer live holders than they should have.",
+            usage.underReplicated)
+        text.add("peerbuild_saved_images_unavailable", "Saved images without a live holder.", usage.unavailable)
+        text.add("peerbuild_saved_images_bytes", "Size of the distinct blobs of all saved images.", usage.bytes)
+        text.add("peerbuild_saved_images_quota_bytes", "Limit of the size of all saved images.", usage.quota)
     }
 
     private func addLoad(

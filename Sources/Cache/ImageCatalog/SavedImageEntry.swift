@@ -1,0 +1,67 @@
+package import ClusterModel
+package import Interfaces
+package import OCI
+
+/// One save of an image under one name, as nodes store and exchange it.
+package struct SavedImageEntry: Hashable, Sendable {
+    /// Identifies an entry; saving the same image under the same name replaces it.
+    package struct Key: Hashable, Sendable {
+        let scope: CacheScope
+        let repository: String
+        let tag: String?
+        let root: Digest
+
+        package init(_ image: SavedImage) {
+            (scope, repository, tag, root) = (image.scope, image.repository, image.tag, image.root.digest)
+        }
+
+        /// A hash that is the same on all nodes.
+        package var digest: Digest { Digest.of("\(scope.path)\n\(repository)\n\(tag ?? "")\n\(root)".utf8) }
+    }
+
+    /// The image with the tag under which it was saved, even if a newer image has taken it.
+    package let image: SavedImage
+    /// Orders the saves of a tag: Unix milliseconds, but above every earlier save that the writer knew.
+    package let stamp: Int64
+    package let writer: PeerID
+    /// Whether this is a tombstone, which lasts until the image would have expired.
+    package let isRemoved: Bool
+    /// The number of changes of the holders.
+    package let generation: UInt32
+    /// A hash of the key and the version, by which nodes compare their tables.
+    package let fingerprint: UInt64
+
+    package init(_ image: SavedImage, stamp: Int64, writer: PeerID, isRemoved: Bool = false, generation: UInt32 = 0) {
+        (self.image, self.stamp, self.writer) = (image, stamp, writer)
+        (self.isRemoved, self.generation) = (isRemoved, generation)
+        let text = "\(Key(image).digest) \(stamp) \(writer) \(isRemoved) \(generation) \(image.holders.map(\.rawValue))"
+        fingerprint = Digest.of(text.utf8).bytes.prefix(8).reduce(0) { $0 << 8 | UInt64($1) }
+    }
+
+    package var key: Key { Key(image) }
+
+    /// Whether it is neither removed nor expired at a Unix time in seconds.
+    package func isLive(at now: Int64) -> Bool { !isRemoved && now < image.expires }
+
+    /// Returns the next version, with other holders.
+    package func held(by holders: [PeerID]) -> Self {
+        var image = image
+        image.holders = holders
+        return Self(image, stamp: stamp, writer: writer, isRemoved: isRemoved, generation: generation &+ 1)
+    }
+
+    /// The tombstone of this save, which does not affect a later one.
+    package var removed: Self {
+        var image = image
+        (image.blobs, image.holders) = ([image.root], [])
+        return Self(image, stamp: stamp, writer: writer, isRemoved: true)
+    }
+
+    /// Orders all versions and saves totally, so that every node picks the same winner.
+    func isNewer(than other: Self) -> Bool {
+        (stamp, writer, image.root.digest, isRemoved ? 1 : 0, generation, fingerprint) > (
+            other.stamp, other.writer, other.image.root.digest, other.isRemoved ? 1 : 0, other.generation,
+            other.fingerprint
+        )
+    }
+}

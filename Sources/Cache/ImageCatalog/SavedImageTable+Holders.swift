@@ -1,0 +1,60 @@
+package import ClusterModel
+package import Interfaces
+internal import OCI
+
+/// The choice of the nodes that keep an image.
+extension SavedImageTable {
+    /// The number of nodes that keep an image.
+    package static let copies = 2
+    /// The most holders of an entry, including absent ones that could not be replaced.
+    package static let holdersMax = 4
+
+    /// Orders nodes by their suitability as holders of an image.
+    ///
+    /// Its present holders come first, then the nodes that keep most of its bytes for other images of the repository.
+    package func ranked(_ nodes: [PeerID], toHold image: SavedImage, at now: Int64) -> [PeerID] {
+        var held: [PeerID: Set<Digest>] = [:]
+        for (_, other) in live(in: image.repository, at: now) {
+            for holder in other.holders { held[holder, default: []].formUnion(other.blobs.lazy.map(\.digest)) }
+        }
+        let name = Digest.of(image.repository.utf8)
+        let others = nodes.filter { !image.holders.contains($0) }.map { node in
+            let bytes = image.blobs.filter { held[node]?.contains($0.digest) == true }.reduce(0) { $0 + $1.size }
+            return (bytes, RendezvousHash.weight(of: node, for: name), node)
+        }
+        return image.holders.filter(nodes.contains) + others.sorted { $0 > $1 }.map(\.2)
+    }
+}
+
+/// One node's view of the cluster, by which it decides whether to change the holders of an image.
+package struct HolderRepair: Sendable {
+    package let own: PeerID
+    /// The reachable nodes that support saved images, including this one.
+    package let live: [PeerID]
+    /// Those of them that are not draining.
+    package let inService: [PeerID]
+    /// The nodes that have been out of service for longer than a restart takes.
+    package var lost: Set<PeerID> = []
+
+    package init(own: PeerID, live: [PeerID], inService: [PeerID]) {
+        (self.own, self.live, self.inService) = (own, live, inService)
+    }
+
+    /// Whether this node should choose the holders again, provided that it has the blobs.
+    ///
+    /// That is the task of the first live holder. If all holders are lost, any node may take over.
+    package func isDue(_ holders: [PeerID]) -> Bool {
+        let remaining = holders.filter { !lost.contains($0) }
+        guard holders.first(where: live.contains).map({ $0 == own }) ?? remaining.isEmpty else { return false }
+        let serving = holders.count(where: inService.contains)
+        if serving >= SavedImageTable.copies { return holders.count > SavedImageTable.copies }
+        return remaining.count < SavedImageTable.copies && inService.count > serving
+    }
+
+    /// Returns the holders after some nodes have confirmed their copies; former holders stay unless those are enough.
+    package static func holders(confirmed: [PeerID], former: [PeerID]) -> [PeerID] {
+        guard confirmed.count < SavedImageTable.copies else { return confirmed }
+        guard !confirmed.allSatisfy(former.contains) else { return former }
+        return Array((confirmed + former.filter { !confirmed.contains($0) }).prefix(SavedImageTable.holdersMax))
+    }
+}

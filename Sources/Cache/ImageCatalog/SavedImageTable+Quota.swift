@@ -1,0 +1,111 @@
+package import Authorization
+package import ClusterModel
+internal import GoFormats
+package import Interfaces
+internal import OCI
+
+/// The limits on saves.
+///
+/// Each node checks them against its own table, so concurrent saves at different nodes may exceed them.
+extension SavedImageTable {
+    /// The most live entries; every node has them in memory.
+    package static let imagesMax = 10_000
+    /// The most blobs of one image, whose entry must fit into one message.
+    package static let blobsPerImageMax = 2_048
+    /// The most blobs of all live entries, with repetitions; each takes about 200 bytes of memory.
+    static let referencesMax = 500_000
+    /// The seconds after its save during which an image is not evicted, because a pipeline may still pull its digest.
+    static let evictionAgeMin: Int64 = 3_600
+
+    /// Returns the size of the distinct blobs of all images.
+    package func bytes(at now: Int64) -> Int64 {
+        var usage = Usage(scope: .root, limit: .max)
+        for entry in entries where entry.isLive(at: now) { usage.count(entry.image, 1) }
+        return usage.bytes
+    }
+
+    /// Returns the tombstones that make room for images of one scope.
+    ///
+    /// Only images of that scope are evicted, only if they have lost their tag, and the oldest first.
+    ///
+    /// - Throws: `SavedImageLimitError` if that is not enough.
+    package func evictions(
+        toSave images: [SavedImage], quota: Int64, _ policies: ScopePolicies, at now: Int64
+    ) throws(SavedImageLimitError) -> [SavedImageEntry] {
+        guard let scope = images.first?.scope else { return [] }
+        var usages = policies.applying(to: scope).compactMap { scope, policy in
+            policy.savedImageQuota.map { Usage(scope: scope, limit: $0) }
+        }
+        usages.append(Usage(scope: .root, limit: quota))
+        var (imageCount, references) = (0, 0)
+        func tally(_ image: SavedImage, _ change: Int) {
+            for index in usages.indices { usages[index].count(image, change) }
+            imageCount += change
+            references += change * image.blobs.count
+        }
+        let keys = Set(images.map(SavedImageEntry.Key.init))
+        let others = live(at: now).filter { !keys.contains($0.entry.key) }
+        for image in images + others.map(\.image) { tally(image, 1) }
+
+        var evictable = others.filter { entry, image in
+            guard image.scope == scope, let tag = entry.image.tag, image.created + Self.evictionAgeMin <= now else {
+                return false
+            }
+            return image.tag == nil || images.contains { $0.repository == image.repository && $0.tag == tag }
+        }
+        var tombstones: [SavedImageEntry] = []
+        while true {
+            let full = usages.first { $0.bytes > $0.limit }
+            guard full != nil || imageCount > Self.imagesMax || references > Self.referencesMax else { break }
+            guard let (entry, image) = evictable.popLast() else {
+                throw full.map { .quota($0.scope, limit: $0.limit, excess: $0.bytes - $0.limit) } ?? .images
+            }
+            tally(image, -1)
+            tombstones.append(entry.removed)
+        }
+        // The rest is a reserve for concurrent saves, without which tables could not converge.
+        guard count + images.count <= Self.entriesMax * 3 / 4 else { throw .entries }
+        return tombstones
+    }
+
+    /// The distinct blobs of a scope and its descendants.
+    private struct Usage {
+        let scope: CacheScope
+        let limit: Int64
+        private(set) var bytes: Int64 = 0
+        private var references: [Digest: Int] = [:]
+
+        init(scope: CacheScope, limit: Int64) { (self.scope, self.limit) = (scope, limit) }
+
+        mutating func count(_ image: SavedImage, _ change: Int) {
+            guard scope.contains(image.scope) else { return }
+            for blob in image.blobs {
+                let before = references[blob.digest] ?? 0
+                references[blob.digest] = before + change
+                if before == 0 || before + change == 0 { bytes &+= Int64(change) * blob.size }
+            }
+        }
+    }
+}
+
+/// The limit that refuses a save.
+package enum SavedImageLimitError: Error, Hashable, CustomStringConvertible {
+    case quota(CacheScope, limit: Int64, excess: Int64)
+    case images
+    case entries
+
+    package var description: String {
+        switch self {
+        case .quota(let scope, let limit, let excess):
+            "cannot save the image: it would exceed the quota of \(ByteSize.formatExact(limit)) for saved images"
+                + (scope.isRoot ? "" : " of scope \(scope)")
+                + " by \((excess + 1_023) / 1_024) KiB; remove images with "
+                + "`peerbuild image rm`, or raise \(scope.isRoot ? "--saved-image-quota" : "its saved-image-quota")"
+        case .images:
+            "cannot save the image: the cluster has too many saved images; remove some with `peerbuild image rm`"
+        case .entries:
+            "cannot save the image: too many were saved within their time to live; wait until some expire, and "
+                + "lower --saved-image-ttl"
+        }
+    }
+}

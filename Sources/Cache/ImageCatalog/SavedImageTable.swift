@@ -1,0 +1,143 @@
+package import Authorization
+package import ClusterModel
+package import Interfaces
+package import OCI
+
+/// A node's replica of the index of saved images: a last-writer-wins map.
+///
+/// Merging is commutative and idempotent. A tag belongs to its newest entry, and to no image if that one has expired or
+/// was removed. Older entries of the tag remain as untagged images. `now` is always a Unix time in seconds.
+package struct SavedImageTable: Sendable {
+    /// The most entries, with tombstones; their fingerprints must fit into one message.
+    package static let entriesMax = 40_000
+
+    private var repositories: [String: [SavedImageEntry.Key: SavedImageEntry]] = [:]
+    package private(set) var count = 0
+    /// Equal at nodes that have the same entries; zero for none.
+    package private(set) var checksum: UInt64 = 0
+
+    package init() {}
+
+    /// All entries, in no particular order.
+    package var entries: [SavedImageEntry] { repositories.values.flatMap(\.values) }
+
+    package subscript(key: SavedImageEntry.Key) -> SavedImageEntry? { repositories[key.repository]?[key] }
+
+    // MARK: Changes
+
+    /// Keeps the entries that are newer than this table's, and returns them.
+    @discardableResult
+    package mutating func merge(_ entries: [SavedImageEntry]) -> [SavedImageEntry] {
+        entries.filter { entry in
+            let known = self[entry.key]
+            guard known.map(entry.isNewer) ?? (count < Self.entriesMax) else { return false }
+            repositories[entry.image.repository, default: [:]][entry.key] = entry
+            checksum ^= entry.fingerprint ^ (known?.fingerprint ?? 0)
+            if known == nil { count += 1 }
+            return true
+        }
+    }
+
+    /// Deletes the expired entries and returns them.
+    ///
+    /// An entry stays while an older one of its tag does, because that one would otherwise get the tag back.
+    @discardableResult
+    package mutating func purge(at now: Int64) -> [SavedImageEntry] {
+        var purged: [SavedImageEntry] = []
+        for (name, entries) in repositories where entries.values.contains(where: { $0.image.expires <= now }) {
+            var lasting: Set<Tag> = []
+            for entry in entries.values.sorted(by: { $1.isNewer(than: $0) }) {
+                let tag = Tag(entry.image)
+                if now < entry.image.expires {
+                    if let tag { lasting.insert(tag) }
+                } else if tag.map(lasting.contains) != true {
+                    purged.append(entry)
+                }
+            }
+            if purged.count(where: { $0.image.repository == name }) == entries.count { repositories[name] = nil }
+        }
+        for entry in purged {
+            repositories[entry.image.repository]?[entry.key] = nil
+            checksum ^= entry.fingerprint
+        }
+        count -= purged.count
+        return purged
+    }
+
+    /// Returns the entry for a save, which wins over all that this table has for the name, whatever the clock says.
+    package func entry(saving image: SavedImage, by writer: PeerID, atMilliseconds time: Int64) -> SavedImageEntry {
+        let earlier = (repositories[image.repository] ?? [:]).values.filter { $0.image.scope == image.scope }
+        return SavedImageEntry(image, stamp: max(time, (earlier.map(\.stamp).max() ?? 0) + 1), writer: writer)
+    }
+
+    /// Returns the tombstones for images as the queries return them.
+    package func tombstones(for images: [SavedImage], at now: Int64) -> [SavedImageEntry] {
+        let keys = Set(images.map(SavedImageEntry.Key.init))
+        return Set(images.map(\.repository)).sorted().flatMap { live(in: $0, at: now) }
+            .filter { keys.contains(SavedImageEntry.Key($0.image)) }.map(\.entry.removed)
+    }
+
+    // MARK: Queries
+
+    /// Returns the images of a repository that a scope may read: those of the nearest scope first, then the newest.
+    ///
+    /// An image whose tag a nearer scope has too is returned without it.
+    package func images(
+        in repository: String, for reader: CacheScope, _ policies: ScopePolicies, at now: Int64
+    ) -> [SavedImage] {
+        let all = live(in: repository, at: now).map(\.image)
+        var (visible, tags) = ([SavedImage](), Set<String>())
+        for scope in reader.readable {
+            let seesSecrets = scope == reader || policies.sharesSecretResults(of: scope)
+            for var image in all where image.scope == scope && (seesSecrets || !image.isSecret) {
+                if let tag = image.tag, !tags.insert(tag).inserted { image.tag = nil }
+                visible.append(image)
+            }
+        }
+        return Self.distinct(visible)
+    }
+
+    /// Returns the images of a scope and its descendants, newest first.
+    package func images(below scope: CacheScope, at now: Int64) -> [SavedImage] {
+        Self.distinct(live(at: now).map(\.image).filter { scope.contains($0.scope) })
+    }
+
+    /// Returns the blobs that a node must keep.
+    package func blobs(heldBy node: PeerID, at now: Int64) -> Set<Digest> {
+        let held = entries.filter { $0.isLive(at: now) && $0.image.holders.contains(node) }
+        return Set(held.lazy.flatMap(\.image.blobs).map(\.digest))
+    }
+
+    /// An entry, and its image with the tag only if it still has it.
+    typealias Resolved = (entry: SavedImageEntry, image: SavedImage)
+
+    /// Returns the live entries, newest first.
+    func live(at now: Int64) -> [Resolved] {
+        repositories.keys.flatMap { live(in: $0, at: now) }.sorted { $0.entry.isNewer(than: $1.entry) }
+    }
+
+    func live(in repository: String, at now: Int64) -> [Resolved] {
+        var taken: Set<Tag> = []
+        return (repositories[repository] ?? [:]).values.sorted { $0.isNewer(than: $1) }.compactMap { entry in
+            var image = entry.image
+            if let tag = Tag(image), !taken.insert(tag).inserted { image.tag = nil }
+            return entry.isLive(at: now) ? (entry, image) : nil
+        }
+    }
+
+    private static func distinct(_ images: [SavedImage]) -> [SavedImage] {
+        var seen: Set<SavedImageEntry.Key> = []
+        return images.filter { seen.insert(SavedImageEntry.Key($0)).inserted }
+    }
+
+    /// A tag within one repository.
+    private struct Tag: Hashable {
+        let scope: CacheScope
+        let name: String
+
+        init?(_ image: SavedImage) {
+            guard let tag = image.tag else { return nil }
+            (scope, name) = (image.scope, tag)
+        }
+    }
+}

@@ -1,0 +1,31 @@
+/// A node's settings for saved images.
+package struct SavedImageSettings: Hashable, Sendable {
+    /// The registry host that is the cluster's own without any configuration.
+    package static let builtInName = "peerbuild.internal"
+
+    /// The further registry hosts that are the cluster's own, each `HOST` or `HOST:PORT`.
+    package var registryNames: [String] = []
+    /// The time for which an image is kept.
+    package var ttl = Duration.seconds(7 * 86_400)
+    /// The most bytes of distinct blobs in the cluster's saved images; zero refuses every save.
+    package var quota: Int64 = 20 << 30
+    /// The time for which a holder may be absent or draining before it is replaced, which allows for a restart.
+    package var repairDelay = Duration.seconds(60)
+
+    package init() {}
+
+    /// Whether a registry host, with its port if it has one, is the cluster's own.
+    package func isOwn(host: String) -> Bool {
+        let host = host.lowercased()
+        return host == Self.builtInName || registryNames.contains { $0.lowercased() == host }
+    }
+}
+
+/// Adds images to the cluster's index of saved images.
+package protocol SavedImageWriter: Sendable {
+    /// Pins images at two nodes and announces them to all, and returns warnings for the client.
+    ///
+    /// Each image's `holders` are the nodes that have its blobs now; none means this node. Its `created` and `expires`
+    /// are replaced.
+    func save(_ images: [SavedImage]) async throws -> [String]
+}

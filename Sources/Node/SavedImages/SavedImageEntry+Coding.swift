@@ -1,0 +1,61 @@
+package import Cluster
+internal import ClusterModel
+internal import Foundation
+package import ImageCatalog
+package import Interfaces
+internal import OCI
+internal import SwiftProtobuf
+
+/// The wire and disk form of saved images.
+extension PeerMessage {
+    private static let savedTextBytesMax = 255
+    /// Bounds times and sizes, so that sums of them cannot overflow.
+    private static let savedNumberRange: ClosedRange<Int64> = 0...1 << 48
+
+    package static func savedImage(_ entry: SavedImageEntry) -> Peerbuild_Peer_V1_SavedImage {
+        var message = savedImage(entry.image)
+        (message.stamp, message.writer) = (entry.stamp, entry.writer.rawValue)
+        (message.removed, message.generation) = (entry.isRemoved, entry.generation)
+        return message
+    }
+
+    package static func savedImage(_ image: SavedImage) -> Peerbuild_Peer_V1_SavedImage {
+        var message = Peerbuild_Peer_V1_SavedImage()
+        (message.scope, message.repository, message.tag) = (image.scope.path, image.repository, image.tag ?? "")
+        message.root = Data(image.root.digest.bytes)
+        message.blobs = image.blobs.map { blob in
+            .with { ($0.mediaType, $0.digest, $0.size) = (blob.mediaType, Data(blob.digest.bytes), blob.size) }
+        }
+        (message.build, message.secret) = (image.build, image.isSecret)
+        (message.created, message.expires) = (image.created, image.expires)
+        message.holders = image.holders.map(\.rawValue)
+        return message
+    }
+
+    /// Decodes an entry and checks its fields.
+    package static func savedImageEntry(_ message: Peerbuild_Peer_V1_SavedImage) throws -> SavedImageEntry {
+        let numbers = [message.created, message.expires, message.stamp] + message.blobs.map(\.size)
+        guard message.blobs.count <= SavedImageTable.blobsPerImageMax,
+            message.holders.count <= SavedImageTable.holdersMax, Set(message.holders).count == message.holders.count,
+            !message.repository.isEmpty, numbers.allSatisfy(savedNumberRange.contains)
+        else { throw PeerCallError.malformed("a saved image with a field that is out of range") }
+        let blobs = try message.blobs.map {
+            Descriptor(
+                mediaType: try text($0.mediaType, bytesMax: savedTextBytesMax), digest: try digest($0.digest),
+                size: $0.size)
+        }
+        let rootDigest = try digest(message.root)
+        guard let root = blobs.first(where: { $0.digest == rootDigest }) else {
+            throw PeerCallError.malformed("a saved image without its manifest")
+        }
+        var image = SavedImage(
+            scope: try scope(message.scope), repository: try text(message.repository, bytesMax: savedTextBytesMax),
+            tag: message.tag.isEmpty ? nil : try text(message.tag, bytesMax: savedTextBytesMax), root: root,
+            blobs: blobs, build: try text(message.build, bytesMax: 4 * savedTextBytesMax), isSecret: message.secret,
+            created: message.created, expires: message.expires)
+        image.holders = message.holders.map(PeerID.init(rawValue:))
+        return SavedImageEntry(
+            image, stamp: message.stamp, writer: PeerID(rawValue: message.writer), isRemoved: message.removed,
+            generation: message.generation)
+    }
+}

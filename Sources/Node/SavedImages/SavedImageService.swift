@@ -1,0 +1,224 @@
+package import Authorization
+package import Cluster
+package import ClusterCache
+package import ClusterModel
+internal import ContentStore
+package import Gossip
+internal import ImageCatalog
+package import Interfaces
+package import Logging
+package import OCI
+internal import SwiftProtobuf
+internal import Tasks
+
+/// A node's access to the saved images of its cluster.
+///
+/// Every node has the whole index, so reads are local. `SavedImageTable` makes the decisions.
+package final class SavedImageService: Sendable {
+    /// The saved images of the whole cluster, in numbers.
+    package struct Usage: Sendable {
+        package let images: Int
+        /// The images with fewer than two live holders, although the cluster has more nodes.
+        package let underReplicated: Int
+        /// The images without a live holder.
+        package let unavailable: Int
+        /// The size of the distinct blobs.
+        package let bytes: Int64
+        package let quota: Int64
+    }
+
+    /// The longest time between two rounds of expiry, anti-entropy and repair.
+    private static let maintenanceInterval = Duration.seconds(15)
+    /// The time after a restart for which reads wait for a peer's table, because tags may have moved meanwhile.
+    private static let startupTimeout = Duration.seconds(5)
+    private static let retryDelay = Duration.seconds(1)
+    private static let attempts = 5
+
+    package let settings: SavedImageSettings
+    private let scopes: ScopePolicies
+    private let store: SavedImageStore
+    private let exchange: SavedImageExchange
+    private let holders: SavedImageHolders
+    private let selfID: PeerID
+    private let jobs: TaskRegistry
+    private let logger: Logger
+    /// Fulfilled once the table has been compared with a peer's, or if there is no need to.
+    private let current = Promise<Void>()
+
+    /// Reads the index, and pins the blobs that this node holds.
+    package init(
+        _ settings: SavedImageSettings, scopes: ScopePolicies, stores: NodeStores, cluster: any ClusterMembership,
+        remembersPeers: Bool, fetcher: LayerFetcher, disk: GarbageCollector, jobs: TaskRegistry, logger: Logger
+    ) throws {
+        (self.settings, self.scopes, self.jobs, self.logger) = (settings, scopes, jobs, logger)
+        selfID = cluster.selfID
+        store = try SavedImageStore(
+            directory: stores.root + "/saved-images", selfID: selfID, blobs: stores.blobs, logger: logger)
+        exchange = SavedImageExchange(store: store, dialer: cluster)
+        holders = SavedImageHolders(
+            exchange: exchange, cluster: cluster, blobs: stores.blobs, fetcher: fetcher, disk: disk,
+            repairDelay: settings.repairDelay, logger: logger)
+        if !remembersPeers || store.table.count == 0 { current.fulfil(()) }
+    }
+
+    package func register(in services: inout PeerServiceRegistry) {
+        services.register(unary: .savedImages) { [exchange] request, _ in try await exchange.serve(request) }
+        services.register(unary: .holdImage) { [holders] (request: Peerbuild_Peer_V1_SavedImage, _) in
+            let image = try PeerMessage.savedImageEntry(request).image
+            do { try await holders.hold(image) } catch { return Google_Protobuf_StringValue("\(error)") }
+            return Google_Protobuf_StringValue()
+        }
+    }
+
+    /// Expires, replicates and repairs images until the task is cancelled.
+    package func run() async {
+        let interval = min(Self.maintenanceInterval, settings.repairDelay)
+        await withDiscardingTaskGroup { group in
+            group.addTask {
+                try? await Task.sleep(for: Self.startupTimeout)
+                self.current.fulfil(())
+            }
+            // Copies can take minutes, which must not delay the index.
+            group.addTask { while (try? await Task.sleep(for: interval)) != nil { await self.holders.repair() } }
+            while (try? await Task.sleep(for: interval)) != nil {
+                store.purge()
+                do {
+                    try await store.flush()
+                    guard store.table.count > 0, let peer = exchange.peers.randomElement() else { continue }
+                    try await exchange.synchronize(with: peer.id)
+                } catch {
+                    logger.debug("cannot synchronize the saved images", metadata: ["error": "\(error)"])
+                }
+            }
+        }
+    }
+
+    /// Compares the index with that of a peer that has joined or returned.
+    package func memberChanged(_ change: MemberChange) {
+        let peer = change.member.id
+        guard [.joined, .restarted, .returned, .refuted].contains(change.kind), peer != selfID,
+            change.member.supportsSavedImages, store.table.count > 0
+        else { return }
+        jobs.start { [self] in
+            for _ in 0..<Self.attempts {
+                if (try? await exchange.synchronize(with: peer)) != nil {
+                    current.fulfil(())
+                    return
+                }
+                guard (try? await Task.sleep(for: Self.retryDelay)) != nil else { return }
+            }
+        }
+    }
+
+    /// Copies the images that no other node in service holds, for a drain; returns the last failure.
+    package func handOver() async -> String? { await holders.handOver() }
+
+    /// The number of this node's images that no node in service holds.
+    package var imagesToHandOver: Int {
+        let (inService, now) = (holders.view.inService, UnixTime.seconds)
+        return store.table.entries.count {
+            $0.isLive(at: now) && $0.image.holders.contains(selfID)
+                && !$0.image.holders.contains(where: inService.contains)
+        }
+    }
+
+    package var usage: Usage {
+        let (table, live, now) = (store.table, holders.view.live, UnixTime.seconds)
+        let copies = table.images(below: .root, at: now).map { $0.holders.count(where: live.contains) }
+        return Usage(
+            images: copies.count, underReplicated: copies.count { $0 < min(SavedImageTable.copies, live.count) },
+            unavailable: copies.count { $0 == 0 }, bytes: table.bytes(at: now), quota: settings.quota)
+    }
+
+    private func currentTable() async -> SavedImageTable {
+        if current.outcome == nil { _ = try? await withTimeout(Self.startupTimeout) { try await self.current.value } }
+        return store.table
+    }
+}
+
+extension SavedImageService: SavedImageIndex {
+    package func image(in repository: String, tagged tag: String, for reader: CacheScope) async -> SavedImage? {
+        await images(in: repository, for: reader).first { $0.tag == tag }
+    }
+
+    package func images(in repository: String, containing digest: Digest, for reader: CacheScope) async -> [SavedImage]
+    {
+        await images(in: repository, for: reader).filter { $0.blobs.contains { $0.digest == digest } }
+    }
+
+    package func images(in repository: String, for reader: CacheScope) async -> [SavedImage] {
+        await currentTable().images(in: repository, for: reader, scopes, at: UnixTime.seconds)
+    }
+
+    package func images(below scope: CacheScope) async -> [SavedImage] {
+        await currentTable().images(below: scope, at: UnixTime.seconds)
+    }
+
+    package func remove(_ images: [SavedImage]) async throws {
+        let missed = try await exchange.publish(store.update { $0.tombstones(for: images, at: UnixTime.seconds) })
+        guard !missed.isEmpty else { return }
+        logger.warning(
+            "nodes did not confirm the removal of saved images, and serve them until they are reached",
+            metadata: ["nodes": "\(missed.joined(separator: ", "))"])
+    }
+}
+
+extension SavedImageService: SavedImageWriter {
+    package func save(_ images: [SavedImage]) async throws -> [String] {
+        var images = try images.map(prepared)
+        _ = try await evictions(toSave: images, in: currentTable())
+        var warnings: [String] = []
+        for index in images.indices {
+            let (image, view) = (images[index], holders.view)
+            // The names of one image get the same holders.
+            if let same = images[..<index].first(where: { $0.root == image.root }) {
+                images[index].holders = same.holders
+            }
+            let (placed, failure) = try await holders.place(images[index], at: view.inService)
+            var confirmed = placed
+            // A draining node is better than none.
+            if confirmed.isEmpty { confirmed = try await holders.place(image, at: view.live, count: 1).holders }
+            let reason = failure ?? "no node is in service"
+            guard !confirmed.isEmpty else { throw BuildError("cannot save \(image.repository): \(reason)") }
+            if confirmed.count < SavedImageTable.copies, failure != nil {
+                warnings.append("only one node holds \(image.repository) until a copy succeeds: \(reason)")
+            }
+            images[index].holders = confirmed
+        }
+        let entries = try store.update { table in
+            let time = Int64(UnixTime.milliseconds)
+            return try evictions(toSave: images, in: table)
+                + images.map { table.entry(saving: dated($0), by: selfID, atMilliseconds: time) }
+        }
+        return try await warnings
+            + exchange.publish(entries).map { "node \($0) did not confirm the save, and may not serve the image yet" }
+    }
+
+    private func evictions(toSave images: [SavedImage], in table: SavedImageTable) throws -> [SavedImageEntry] {
+        do { return try table.evictions(toSave: images, quota: settings.quota, scopes, at: UnixTime.seconds) } catch {
+            throw BuildError(error.description)
+        }
+    }
+
+    /// Returns the image as peers will decode it, so that all nodes have the same entry.
+    private func prepared(_ image: SavedImage) throws -> SavedImage {
+        var image = dated(image)
+        if image.holders.isEmpty { image.holders = [selfID] }
+        guard image.blobs.count <= SavedImageTable.blobsPerImageMax else {
+            throw BuildError(
+                "cannot save \(image.repository): it has \(image.blobs.count) blobs, and the maximum is "
+                    + "\(SavedImageTable.blobsPerImageMax); save fewer platforms under one name")
+        }
+        do { return try PeerMessage.savedImageEntry(PeerMessage.savedImage(image)).image } catch {
+            throw BuildError("cannot save \(image.repository): its name or one of its descriptors is too long")
+        }
+    }
+
+    private func dated(_ image: SavedImage) -> SavedImage {
+        let limits = scopes.applying(to: image.scope).compactMap(\.policy.savedImageTTL)
+        var image = image
+        image.created = UnixTime.seconds
+        image.expires = image.created + limits.reduce(settings.ttl, min).components.seconds
+        return image
+    }
+}
