@@ -34,7 +34,9 @@ struct AccessRuleTests {
             }
             #expect(undecided == [])
         }
-        let scoped: Set = ["/metrics", "/live/events", "/live/builds", "/live/build", "/live/why", "/live/log", "/live/images"]
+        let scoped: Set = [
+            "/metrics", "/live/events", "/live/builds", "/live/build", "/live/why", "/live/log", "/live/images",
+        ]
         let unscoped: Set = ["/", "/api/v1/load"]
         #expect(AccessRules.readPaths == scoped.union(unscoped))
     }

@@ -82,7 +82,8 @@ struct ClientScopeTests {
         let server = try APIServer(
             addresses: [try APIAddress("tcp://127.0.0.1:0")],
             tls: APITLS(authority: root, certificate: node.certificate, key: node.key), backend: backend,
-            cache: backend, history: history, cluster: LoneNode(), images: images, logger: Logger(label: "test") { _ in audit })
+            cache: backend, history: history, cluster: LoneNode(), images: images,
+            logger: Logger(label: "test") { _ in audit })
         guard case .tcp(_, let port) = server.addresses[0] else { throw BuildError("the address is not TCP") }
         func connect(
             _ name: String, _ role: Role, _ path: String, seconds: Int = 3_600, _ use: (Harness) async throws -> Void
@@ -105,8 +106,10 @@ struct ClientScopeTests {
                     try await connect("other", .build, "bank") { other in
                         try await connect("admin", .admin, "ops") { admin in
                             try await body(
-                                Clients(audit: audit, images: images, main: main, pullRequest: pullRequest, other: other, admin: admin)
-                                { try await connect("brief", .build, "brief", seconds: $0, $1) })
+                                Clients(
+                                    audit: audit, images: images, main: main, pullRequest: pullRequest, other: other,
+                                    admin: admin
+                                ) { try await connect("brief", .build, "brief", seconds: $0, $1) })
                         }
                     }
                 }
@@ -150,7 +153,8 @@ struct ClientScopeTests {
             #expect(try await main.list(.with { $0.repository = "web" }).images.isEmpty)
             #expect(try await child.list(.init()).images.count == 2)
             #expect(try await other.list(.init()).images.isEmpty)
-            #expect(await Self.failure { _ = try await other.list(.with { $0.scope = "shop" }) }?.code == .permissionDenied)
+            #expect(
+                await Self.failure { _ = try await other.list(.with { $0.scope = "shop" }) }?.code == .permissionDenied)
 
             for name in ["app:1", "registry.example/app:1", "app@\(ofMain)", String(ofMain.hex.prefix(12))] {
                 let found = try await main.inspect(.with { $0.name = name })
@@ -160,7 +164,8 @@ struct ClientScopeTests {
             }
             let partial = await Self.failure { _ = try await main.remove(.with { $0.names = ["app:1", "app:2"] }) }
             #expect(partial?.message.contains("--scope shop/main/pr-7") == true)
-            #expect(await Self.failure { _ = try await main.inspect(.with { $0.name = "A" }) }?.code == .invalidArgument)
+            #expect(
+                await Self.failure { _ = try await main.inspect(.with { $0.name = "A" }) }?.code == .invalidArgument)
 
             func push(to destination: String) async throws -> [String] {
                 try await main.push(.with { ($0.name, $0.destination) = ("app:1", destination) }) {

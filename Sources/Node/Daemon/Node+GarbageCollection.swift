@@ -52,7 +52,8 @@ extension Node: LocalCache {
             let versions = executing.mounts.snapshotLayers
             let directories = directoryUsage(contexts, repositories)
             let records = try withScopes(
-                layerUsage(awaited: awaited, keepers: keepers) + blobUsage().foldingBlobs(of: saved) + directories + pullUsage()
+                layerUsage(awaited: awaited, keepers: keepers) + blobUsage().foldingBlobs(of: saved) + directories
+                    + pullUsage()
                     + internalUsage())
             let disk = FileSystem.space(at: settings.root)
             let report = DiskUsageReport(

@@ -84,6 +84,8 @@ struct PeerServer: Sendable {
         services.register(.blob) { stream, _ in try await blob(stream) }
         services.register(.image) { stream, _ in try await executing.sharing.serve(stream) }
         savedImages.register(in: &services)
+        let imagePush = SavedImagePush(exports, index: savedImages, blobs: executing.savedBlobs)
+        services.register(.imagePush) { stream, _ in try await imagePush.serve(stream) }
         services.register(unary: .prefetch) { request, _ in try prefetch(request) }
         services.register(unary: .corruption) { try await corruption($0, from: $1) }
 

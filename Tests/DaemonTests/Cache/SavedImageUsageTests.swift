@@ -13,7 +13,9 @@ import Testing
                 scope: try #require(CacheScope(scope)), repository: repository, tag: nil, root: blobs[0], blobs: blobs,
                 build: "", isSecret: false, created: 0, expires: 0)
         }
-        let images = try [image("app", "shop/a", [1, 2]), image("app", "shop/a", [1, 4]), image("web", "shop/b", [1, 8])]
+        let images = try [
+            image("app", "shop/a", [1, 2]), image("app", "shop/a", [1, 4]), image("web", "shop/b", [1, 8]),
+        ]
         let blobs = ([1, 2, 4, 8, 16] as [UInt8]).map {
             CacheUsage(id: Digest.of([$0]).description, kind: "regular", size: Int64($0), created: 0)
         }

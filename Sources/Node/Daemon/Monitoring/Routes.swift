@@ -37,7 +37,8 @@ package struct Routes: Sendable {
             return .text("a login needs TLS; start the node with --http HOST:PORT and the --tls flags", status: 403)
         case "/metrics": return await metrics.response(for: viewer)
         default:
-            let dashboard = DashboardRoutes(cluster: node.dashboard.cluster, records: records(viewer), images: node.images, viewer: viewer)
+            let dashboard = DashboardRoutes(
+                cluster: node.dashboard.cluster, records: records(viewer), images: node.images, viewer: viewer)
             return await dashboard.respond(request) ?? .text("not found", status: 404)
         }
     }

@@ -14,7 +14,9 @@ actor StoreSizes {
     /// The time that a scrape waits for a count before it uses the previous one.
     private static let timeout = Duration.seconds(2)
     /// BuildKit's record types, which are reported even if they are empty.
-    private static let kinds = ["regular", "source.local", "source.git.checkout", "exec.cachemount", "internal", CacheUsage.savedImageKind]
+    private static let kinds = [
+        "regular", "source.local", "source.git.checkout", "exec.cachemount", "internal", CacheUsage.savedImageKind,
+    ]
 
     private let cache: any LocalCache
     private var sizes: [String: UInt64] = [:]
