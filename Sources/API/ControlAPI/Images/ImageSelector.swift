@@ -23,7 +23,7 @@ struct ImageSelector {
             return
         }
         let name = try Self.reference(text)
-        let repository = Self.repository(of: name)
+        let repository = name.savedRepository
         // As in a registry, a digest overrides the tag.
         matches = { image in
             image.repository == repository && (name.digest.map { $0 == image.root.digest } ?? (name.tag == image.tag))
@@ -34,10 +34,6 @@ struct ImageSelector {
         do { return try Reference(parsing: text) } catch {
             throw RPCError(code: .invalidArgument, message: error.description)
         }
-    }
-
-    static func repository(of name: Reference) -> String {
-        name.host == "docker.io" ? String(name.repository.trimmingPrefix("library/")) : name.repository
     }
 
     /// Returns the entries of one image in exactly this scope; there is at least one.

@@ -31,7 +31,7 @@ struct ImagesService: Peerbuild_V1_Images.SimpleServiceProtocol {
     ) async throws -> Peerbuild_V1_ListImagesResponse {
         var found = try await backend.index.images(below: context.selectedScope(request.scope))
         if !request.repository.isEmpty {
-            let repository = ImageSelector.repository(of: try ImageSelector.reference(request.repository))
+            let repository = try ImageSelector.reference(request.repository).savedRepository
             found.removeAll { $0.repository != repository }
         }
         return try .with { $0.images = try found.map(message) }

@@ -32,3 +32,11 @@ package protocol SavedImageBackend: Sendable {
     /// Copies an image to a registry, from a holder if possible; `progress` gets lines for the user.
     func push(_ push: ImagePush, progress: @escaping @Sendable (String) -> Void) async throws
 }
+
+extension Reference {
+    /// The repository of a saved image with this name, without the `library/` that parsing adds to `app`.
+    package var savedRepository: String {
+        let parts = repository.split(separator: "/")
+        return host == "docker.io" && parts.count == 2 && parts[0] == "library" ? String(parts[1]) : repository
+    }
+}

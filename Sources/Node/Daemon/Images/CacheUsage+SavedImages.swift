@@ -7,10 +7,6 @@ extension [CacheUsage] {
     ///
     /// An entry belongs to the deepest scope that contains all its images, so it names no image of another scope.
     func foldingBlobs(of images: [SavedImage]) -> [CacheUsage] {
-        struct Owners: Hashable {
-            var scope: CacheScope
-            var repositories: Set<String> = []
-        }
         var owners: [String: Owners] = [:]
         for image in images {
             for id in image.blobs.map(\.digest.description) {
@@ -34,4 +30,10 @@ extension [CacheUsage] {
         }
         return others + folded.sorted { $0.id < $1.id }
     }
+}
+
+/// The images that contain a blob.
+private struct Owners: Hashable {
+    var scope: CacheScope
+    var repositories: Set<String> = []
 }

@@ -1,5 +1,6 @@
 internal import Cluster
 internal import ClusterCache
+internal import ClusterKeys
 internal import ClusterModel
 internal import Execution
 package import Interfaces
