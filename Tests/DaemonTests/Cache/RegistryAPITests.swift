@@ -1,3 +1,4 @@
+import Admission
 import Authorization
 import ClusterModel
 import ContentStore
@@ -235,6 +236,7 @@ import Wire
     }
 
     @Test func `200 pullers share one fetch, which another holder continues after the image was removed`() async throws {
+        DescriptorLimit.raise()
         let fails = Promise<Void>()
         try await Self.pullingThroughThirdNode { stream, sample in
             try await Self.send(sample.content[..<1_000_000], on: stream)
