@@ -95,7 +95,7 @@ let package = Package(
         target("Admission", in: "Sources/System", []),
         target("Files", in: "Sources/System", ["CLinux"]),
         target("HTTP", in: "Sources/System", ["CCurl"]),
-        target("HTTPServing", in: "Sources/System", ["Admission", "CLinux", "CMicroHTTPD", "Tasks"]),
+        target("HTTPServing", in: "Sources/System", ["Admission", "CLinux", "CMicroHTTPD", "Files", "Tasks"]),
         target("Isolation", in: "Sources/System", ["CLinux", "Files", "Tasks"]),
         target("Processes", in: "Sources/System", ["CLinux", "Files"]),
         target("Rootless", in: "Sources/System", ["CLinux", "Files", "Processes"]),
@@ -246,8 +246,8 @@ let package = Package(
         target(
             "SavedImages", in: "Sources/Node",
             [
-                "Authorization", "Cluster", "ClusterCache", "ClusterModel", "ContentStore", "Gossip", "ImageCatalog",
-                "Interfaces", "OCI", "Sodium", "Tasks", logging, protobuf,
+                "Authorization", "Cluster", "ClusterCache", "ClusterModel", "ContentStore", "GoFormats", "Gossip",
+                "HTTPServing", "ImageCatalog", "Interfaces", "OCI", "Sodium", "Tasks", logging, protobuf,
             ]),
 
         // BuildKit's API, and its client.
@@ -341,11 +341,12 @@ let package = Package(
         tests(
             "DaemonTests",
             [
-                "Authorization", "CacheMap", "CacheRecords", "Cluster", "ClusterCache", "ClusterKeys", "ClusterModel",
-                "ContentStore", "Coordinator", "Daemon", "Execution", "Exporters", "Files", "GarbageCollection",
-                "Gossip", "History", "HTTP", "HTTPServing", "ImageSource", "Interfaces", "LLB", "OCI", "Provenance",
-                "Registry", "RegistryFixtures", "RemoteCache", "Scheduler", "Snapshots", "Sodium", "Solver",
-                "SourcePolicies", "Tasks", "Wire", "Worker", logging, protobuf,
+                "Admission", "Authorization", "CacheMap", "CacheRecords", "Cluster", "ClusterCache", "ClusterKeys",
+                "ClusterModel", "ContentStore", "Coordinator", "Daemon", "Execution", "Exporters", "Files",
+                "GarbageCollection", "GoFormats", "Gossip", "History", "HTTP", "HTTPServing", "ImageSource",
+                "Interfaces", "LLB", "OCI", "Provenance", "Registry", "RegistryFixtures", "RemoteCache", "SavedImages",
+                "Scheduler", "Snapshots", "Sodium", "Solver", "SourcePolicies", "Tasks", "Wire", "Worker", logging,
+                protobuf,
             ]),
         tests("DashboardModelTests", ["ClusterModel", "DashboardModel", "Interfaces", "OCI"]),
         tests("DockerfileFrontendTests", ["DockerfileFrontend", "LLB", "OCI"], exclude: ["Golden"]),
@@ -366,7 +367,7 @@ let package = Package(
         tests(
             "HistoryTests",
             ["Cluster", "ClusterModel", "ContentStore", "History", "Interfaces", "OCI", logging, protobuf]),
-        tests("HTTPServingTests", ["HTTP", "HTTPServing"]),
+        tests("HTTPServingTests", ["Files", "HTTP", "HTTPServing"]),
         tests("HTTPTests", ["HTTP", "RegistryFixtures"]),
         tests("ImageDiffTests", ["Archive", "ImageDiff", "OCI", "Transfer"]),
         tests(
@@ -376,7 +377,7 @@ let package = Package(
                 "Interfaces", "OCI", "Registry", "RegistryFixtures", "Snapshots", logging,
             ]),
         tests("LLBTests", ["LLB", "OCI", protobuf]),
-        tests("OCITests", ["OCI"]),
+        tests("OCITests", ["GoFormats", "OCI"]),
         tests("PathPatternsTests", ["PathPatterns"]),
         tests(
             "PeerBuildTests",

@@ -99,7 +99,8 @@ package struct DistributionRoutes: Sendable {
         _ blob: Descriptor, of image: SavedImage, isManifest: Bool, _ request: HTTPServerRequest
     ) async throws -> HTTPServerResponse {
         let tag = "\"\(blob.digest)\""
-        var response = Self.response(.omitted(blob.size), type: isManifest ? blob.mediaType : "application/octet-stream")
+        var response = Self.response(
+            .omitted(blob.size), type: isManifest ? blob.mediaType : "application/octet-stream")
         response.headers["Docker-Content-Digest"] = blob.digest.description
         response.headers["ETag"] = tag
         response.headers["Accept-Ranges"] = "bytes"

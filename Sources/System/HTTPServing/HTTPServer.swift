@@ -93,7 +93,8 @@ package final class HTTPServer: Sendable {
         // The library's limit is higher, because the threads of evicted connections may not have exited yet.
         let handle = peerbuild_http_start(
             socket, Self.callback, Self.endCallback, Self.connectionCallback, Unmanaged.passUnretained(self).toOpaque(),
-            UInt32(limits.connectionsMax + min(2 * limits.connectionsMax, 512)), limits.headBytesMax, UInt32(limits.idleTimeoutSeconds), texts[0],
+            UInt32(limits.connectionsMax + min(2 * limits.connectionsMax, 512)), limits.headBytesMax,
+            UInt32(limits.idleTimeoutSeconds), texts[0],
             texts[1], texts[2])
         guard let handle else {
             let hint = texts[0] == nil ? "" : "; check that the certificates and the key are valid PEM"

@@ -66,7 +66,9 @@ import Wire
         let url: String
         let client: HTTPClient
 
-        func begin(_ path: String, _ method: String = "GET", _ headers: [String: String] = [:]) async throws
+        func begin(
+            _ path: String, _ method: String = "GET", _ headers: [String: String] = [:]
+        ) async throws
             -> HTTPResponse
         {
             var request = HTTPRequest(method, url: url + path)
@@ -235,7 +237,8 @@ import Wire
         }
     }
 
-    @Test func `200 pullers share one fetch, which another holder continues after the image was removed`() async throws {
+    @Test func `200 pullers share one fetch, which another holder continues after the image was removed`() async throws
+    {
         DescriptorLimit.raise()
         let fails = Promise<Void>()
         try await Self.pullingThroughThirdNode { stream, sample in
@@ -267,7 +270,7 @@ import Wire
             await stream.finish()
         } _: { puller, sample, _, _ in
             #expect((try? await puller.get(sample.layerPath, "GET", ["Range": range]))?.head.status != 206)
-            #expect(Digest.of(try await puller.get(sample.layerPath).body) == sample.layer.digest)
+            #expect(try await Digest.of( puller.get(sample.layerPath).body) == sample.layer.digest)
         }
     }
 
@@ -276,7 +279,7 @@ import Wire
             try Data([9] + sample.content[1...])
                 .write(to: URL(filePath: holders[0].stores.blobs.path(of: sample.layer.digest)))
             try await Self.pulling(from: holders[0]) { damaged in
-                #expect(Digest.of(try await damaged.get(sample.layerPath).body) == sample.layer.digest)
+                #expect(try await Digest.of( damaged.get(sample.layerPath).body) == sample.layer.digest)
             }
             for holder in holders { await holder.peers.links.setHandler { _, _, stream in stream.reset() } }
             #expect(try await puller.get(sample.layerPath).failure == "404 BLOB_UNKNOWN")
