@@ -263,6 +263,8 @@ struct ClientScopeTests {
                     await Self.failure { try await Self.solve(building, "b") }?.message.contains("expired") == true
                 }
                 #expect(hasExpired)
+                let removal = await Self.failure { _ = try await Images(wrapping: building.client).remove(.init()) }
+                #expect(removal?.code == .permissionDenied)
                 _ = try await building.bridge.return(.init(), metadata: Harness.metadata("b"))
                 try await build
                 #expect(try await Self.records(building).map(\.hasError) == [false])

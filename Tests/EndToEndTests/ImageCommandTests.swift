@@ -74,7 +74,7 @@ extension EndToEnd {
                 let (builder, other) = (cluster.nodes[0], cluster.nodes[1])
                 #expect(try await other.command(["history", "logs"]).errors.contains("has no builds"))
                 let context = try workspace.context("FROM base\nRUN echo mark$((6*7)); exit 3\n")
-                #expect(try await builder.build(context, base: cluster.base, ["-t", "broken"]).status == 1)
+                #expect(try await builder.build(context, base: cluster.base).status == 1)
                 try await eventually("the build is listed") {
                     try await other.command(["history", "ls", "--filter", "status==error"]).output.contains(" error ")
                 }

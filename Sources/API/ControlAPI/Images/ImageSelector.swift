@@ -19,7 +19,9 @@ struct ImageSelector {
         self.text = ClientIdentity.escaped(text)
         let hex = text.trimmingPrefix("sha256:")
         if Self.prefixLengths.contains(hex.utf8.count), hex.allSatisfy(\.isHexDigit) {
-            matches = { $0.root.digest.hex.hasPrefix(hex) }
+            // The first byte saves formatting every digest.
+            let first = UInt8(hex.prefix(2), radix: 16)
+            matches = { $0.root.digest.bytes.first == first && $0.root.digest.hex.hasPrefix(hex) }
             return
         }
         let name = try Self.reference(text)

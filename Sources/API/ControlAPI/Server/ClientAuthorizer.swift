@@ -33,7 +33,7 @@ struct ClientAuthorizer: Sendable {
         of method: String, needing role: Role?, by identity: ClientIdentity, from address: String,
         isBuilding: Bool = false
     ) -> String? {
-        let finishesBuild = isBuilding && role != .admin && method != AccessRules.solve
+        let finishesBuild = isBuilding && role != .admin && AccessRules.mayFinishBuild(method)
         let isRevoked = identity != .unauthenticatedAdmin && !finishesBuild && cluster.isRevoked(identity.name)
         let now = Int(Date().timeIntervalSince1970)
         let denial =
