@@ -150,6 +150,7 @@ package struct Solver: Sendable {
             }
         case .timed(let id, let seconds): for build in builds(of: id) { forecasts[build]?.ran(id, seconds: seconds) }
         case .released(let build): release(build)
+        case .secretSourceFound(let id): markSecret(id)
         case .sourceIdentified(let id, let key, let result): sourceIdentified(id, key, result)
         case .lookedUp(let id, let key, let record): lookedUp(id, key, record)
         case .remoteCacheHit(let id, let key, let hit): remoteCacheHit(id, key, hit, reads: hit.reads)

@@ -73,6 +73,8 @@ internal import Testing
             (["-o", "type=docker"], "docker", [:], .dockerEngine),
             (["--load"], "docker", [:], .dockerEngine),
             (["-o", "type=registry", "-t", "r/a", "-t", "r/b"], "image", ["push": "true", "name": "r/a,r/b"], .none),
+            (["--save", "-t", "r/a"], "image", ["save": "true", "name": "r/a"], .none),
+            (["--save", "--push", "-t", "r/a"], "image", ["push": "true", "save": "true", "name": "r/a"], .none),
             (["--push", "-t", "r/a"], "image", ["push": "true", "name": "r/a"], .none),
             (["-o", "type=image,name=r/x", "--push", "-t", "r/a"], "image", ["push": "true", "name": "r/a"], .none),
             (["-o", "type=oci,dest=x,tar=false", "--push=false", "-o", ""], "oci", ["tar": "false"], .layout("x")),
@@ -89,6 +91,7 @@ internal import Testing
     }
 
     @Test(arguments: [
+        ["--save", "/tmp"],
         ["--push", "/tmp"], ["-o", "type=cake,dest=x", "/tmp"], ["-o", "dest=x", "/tmp"], ["-o", "type=local", "/tmp"],
         ["-o", "type=tar,\"dest=x", "/tmp"], ["--network", "bridge", "/tmp"], ["--secret", "src=x", "/tmp"],
         ["--secret", "id=a,src=/no/such/file", "/tmp"], ["--add-host", "h", "/tmp"], ["/no/such/directory"],

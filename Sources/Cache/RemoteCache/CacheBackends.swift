@@ -13,15 +13,29 @@ package struct CacheBackends: Sendable {
     private let registry: RegistryClient
     private let session: (any StepSession)?
     private let scope: CacheScope
+    private let savedImages: SavedImageClient?
 
-    package init(registry: RegistryClient, session: (any StepSession)?, scope: CacheScope) {
+    package init(
+        registry: RegistryClient, session: (any StepSession)?, scope: CacheScope, savedImages: SavedImageClient? = nil
+    ) {
+        self.savedImages = savedImages
         self.scope = scope
         self.registry = registry
         self.session = session
     }
 
+    /// Throws if a cache is in the cluster's own registry, which accepts no uploads.
+    package func rejectOwnHost(in target: CacheTarget) throws(CacheOptionError) {
+        guard case .registry(let reference, _) = target.backend, savedImages?.isOwn(host: reference.host) == true
+        else { return }
+        throw .unsupported(
+            "\(reference) cannot be a remote cache: \(reference.host) is this cluster, which keeps only saved images; "
+                + "its nodes already share their cache, so remove the option or use another registry")
+    }
+
     /// Opens the backend of a `--cache-from`.
     package func reader(of target: CacheTarget) throws -> any CacheReader {
+        try rejectOwnHost(in: target)
         switch target.backend {
         case .registry(let reference, let isInsecure):
             let repository = repository(reference, isInsecure)

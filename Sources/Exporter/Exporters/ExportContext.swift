@@ -1,8 +1,11 @@
 package import ClusterModel
+package import ImageSource
 package import Interfaces
 
 /// The services of the node that runs an export.
 package protocol ExportHost: Sendable {
+    var savedImages: SavedImageClient { get }
+
     func imageWriter(
         for session: (any StepSession)?, in scope: CacheScope, progress: @escaping OperationContext.Progress
     ) -> ImageWriter
@@ -22,23 +25,23 @@ package struct ExportContext: Sendable {
     let host: any ExportHost
     /// Nil if the build has no client session.
     let session: (any StepSession)?
-    let scope: CacheScope
+    let build: BuildIdentity
     /// The position among the build's exporters, by which the client finds the destination.
     let index: Int
     let progress: OperationContext.Progress
 
     package init(
-        host: any ExportHost, session: (any StepSession)?, scope: CacheScope, index: Int,
+        host: any ExportHost, session: (any StepSession)?, build: BuildIdentity, index: Int,
         progress: @escaping OperationContext.Progress
     ) {
         self.host = host
         self.session = session
-        self.scope = scope
+        self.build = build
         self.index = index
         self.progress = progress
     }
 
-    func imageWriter() -> ImageWriter { host.imageWriter(for: session, in: scope, progress: progress) }
+    func imageWriter() -> ImageWriter { host.imageWriter(for: session, in: build.scope, progress: progress) }
 
     /// The session that receives files and directories.
     func client() throws(BuildError) -> any ClientSession {

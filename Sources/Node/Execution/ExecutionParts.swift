@@ -83,7 +83,8 @@ package struct ExecutionParts: Sendable {
             blobPath: { blobs.path(of: $0) }, forwardAgent: { try await ForwardedAgent.withSocket($0, of: $1, $2) })
         exports = PeerExportService(
             runner: ExportRunner(
-                loader: loader, registry: registry, fetcher: fetcher, workDirectory: stores.root + "/exports"),
+                loader: loader, registry: registry, fetcher: fetcher, workDirectory: stores.root + "/exports",
+                savedImages: images.saved),
             dialer: cluster, trees: trees)
 
         probe = RuntimeProbe(steps: steps, snapshots: snapshots)

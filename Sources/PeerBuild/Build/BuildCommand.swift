@@ -1,5 +1,6 @@
 internal import ArgumentParser
 internal import Client
+internal import Exporters
 internal import Foundation
 
 /// `peerbuild build`.
@@ -35,7 +36,19 @@ struct BuildCommand: AsyncParsableCommand {
         let runner = BuildRunner(
             node: node, environment: environment, progress: options.quiet ? .quiet : options.progress, detaches: detach,
             summarises: try !detach && options.frontendCall == nil)
-        try report(try await runner.run(request))
+        let outcome = try await runner.run(request)
+        try report(outcome)
+        try reportSavedImages(outcome, of: request)
+    }
+
+    /// Prints the references to pull, unless standard output has another result.
+    private func reportSavedImages(_ outcome: ClientBuild.Outcome, of request: SolveOptions) throws {
+        guard let references = outcome.exporterResponse[ImageDestinations.responseKey] else {
+            guard options.save, !request.exporters.isEmpty else { return }
+            throw CommandError("the node did not save the image; --save needs a node newer than release 0.1.0")
+        }
+        guard !options.quiet, !request.exporters.contains(where: { $0.target == .standardOutput }) else { return }
+        for reference in references.split(separator: ",") { Terminal.printResult(String(reference)) }
     }
 
     private func startInBackground() throws {

@@ -44,8 +44,8 @@ struct LiveVertex: Sendable {
     let ignoresCache: Bool
     /// The scope of all its builds.
     let scope: CacheScope
-    /// Whether it or an ancestor declares a secret or an SSH agent.
-    let isSecret: Bool
+    /// Whether it or an ancestor declares a secret or an SSH agent, or is a saved image that derives from one.
+    var isSecret: Bool
 
     var state = State.idle
     /// The vertices that use an output of this one, in insertion order.

@@ -18,6 +18,16 @@ extension Solver {
         }
     }
 
+    /// Marks a source and its descendants, none of which has a key yet.
+    mutating func markSecret(_ source: VertexID) {
+        var stack = [source]
+        while let id = stack.popLast() {
+            guard live[id]?.isSecret == false else { continue }
+            live[id]?.isSecret = true
+            stack += live[id]?.consumers ?? []
+        }
+    }
+
     mutating func lookedUp(_ id: VertexID, _ key: CacheKey, _ record: FoundRecord?) {
         guard let vertex = live[id], vertex.state == .lookingUp(key) else { return }
         if var record = record?.without(vertex.failedHolders), let runs = AssumedRuns(of: record, for: id, in: self) {

@@ -17,6 +17,8 @@ package enum SolverEvent: Sendable {
     case timed(VertexID, seconds: Double)
     /// A build has ended or was cancelled; the vertices that only it needed are dropped.
     case released(build: BuildID)
+    /// A source that is about to be identified derives from a secret.
+    case secretSourceFound(VertexID)
     /// A source was identified; local directories come with their result.
     case sourceIdentified(VertexID, CacheKey, result: VertexResult?)
     case lookedUp(VertexID, key: CacheKey, record: FoundRecord?)

@@ -1,3 +1,4 @@
+internal import ClusterModel
 internal import ContentStore
 internal import ImageSource
 internal import Interfaces
@@ -5,7 +6,9 @@ internal import OCI
 internal import Registry
 internal import Tasks
 
-/// The `image` exporter: assembles an image, and pushes it if `push` is set.
+/// The `image` exporter: assembles an image, pushes it if `push` is set, and saves it if `save` is set.
+///
+/// A push to one of the cluster's own hosts is a save.
 struct ContainerImageExporter: Exporter {
     let type = ExporterType.image
     let stepName = "exporting to image"
@@ -13,7 +16,7 @@ struct ContainerImageExporter: Exporter {
     ///
     /// They have no effect, as with buildkitd's OCI worker (BuildKit v0.33).
     let attributes = ImageWriter.attributes.union([
-        "push", "push-by-digest", "registry.insecure", "unpack", "store", "name-canonical",
+        "push", "save", "push-by-digest", "registry.insecure", "unpack", "store", "name-canonical",
     ])
     let makesImage = true
 
@@ -21,31 +24,63 @@ struct ContainerImageExporter: Exporter {
 
     /// Other machines cannot reach a registry on the coordinator's loopback interface.
     func canRunAtHolder(_ input: ExportInput, sharesLoopback: Bool) throws -> Bool {
-        guard try input.flag("push", default: false) else { return true }
-        return try !input.names().contains { RegistryClient.isLoopback($0.host) } || sharesLoopback
+        try !ImageDestinations(input).pushed.contains { RegistryClient.isLoopback($0.host) } || sharesLoopback
     }
 
     func export(_ input: ExportInput, in context: ExportContext) async throws -> [String: String] {
         try await context.host.packing(input.chains, context.progress) {
-            try await context.imageWriter().exportImage(input)
+            let writer = context.imageWriter()
+            return try await writer.exportImage(input) {
+                try await writer.save($0, to: $1, for: context.build, context.host.savedImages)
+            }
         }
     }
 }
 
 extension ImageWriter {
-    /// Assembles the image, pushes it if `push` is set, and returns the exporter response.
-    func exportImage(_ input: ExportInput) async throws -> [String: String] {
+    /// Assembles the image, pushes and saves it as requested, and returns the exporter response.
+    ///
+    /// The response has the references of saved images without a host; the coordinator adds its own.
+    func exportImage(
+        _ input: ExportInput, save: (AssembledImage, ImageDestinations) async throws -> Void = { _, _ in }
+    ) async throws -> [String: String] {
+        let destinations = try ImageDestinations(input)
         let image = try await assemble(input, kind: .image)
-        if try input.flag("push", default: false) {
-            guard !image.names.isEmpty else {
-                throw ExportError.result(
-                    "cannot push an image without a name; add name=REGISTRY/REPOSITORY:TAG to the output")
-            }
-            let isInsecure = try input.flag("registry.insecure", default: false)
-            let byDigest = try input.flag("push-by-digest", default: false)
-            for name in image.names { try await push(image, to: name, isInsecure: isInsecure, byDigest: byDigest) }
+        for name in destinations.pushed {
+            try await push(
+                image, to: name, isInsecure: try input.flag("registry.insecure", default: false),
+                byDigest: destinations.isByDigest)
         }
-        return image.response.merging(input.responseMetadata) { own, _ in own }
+        var response = image.response.merging(input.responseMetadata) { own, _ in own }
+        guard destinations.saves else { return response }
+        try await save(image, destinations)
+        response[ImageDestinations.responseKey] =
+            destinations.saved.map { "\($0)@\(image.root.digest)" }.joined(separator: ",")
+        return response
+    }
+
+    /// Completes the image's blobs on this node, and saves it under each name.
+    fileprivate func save(
+        _ image: AssembledImage, to destinations: ImageDestinations, for build: BuildIdentity,
+        _ client: SavedImageClient
+    ) async throws {
+        progress(.started("saving image"))
+        let origins = image.origins
+        let blobs = image.blobs.map(\.descriptor).map {
+            Descriptor(mediaType: $0.mediaType, digest: $0.digest, size: $0.size)
+        }
+        // Stored blobs are not hashed again, which would cost seconds per gigabyte: their readers verify them.
+        _ = try await blobs.filter { !content.contains($0.digest) }.concurrentMap(limit: ImageLoader.parallelMax) {
+            try await require($0, origins: origins[$0.digest] ?? [])
+        }
+        let root = Descriptor(mediaType: image.root.mediaType, digest: image.root.digest, size: image.root.size)
+        let images = destinations.saved.map {
+            SavedImage(
+                scope: build.scope, repository: $0.repository, tag: $0.tag, root: root, blobs: blobs,
+                build: build.id.rawValue, isSecret: destinations.isSecret, created: 0, expires: 0)
+        }
+        for warning in try await client.save(images) { progress(.done("warning: " + warning)) }
+        progress(.done("saving image"))
     }
 
     /// Pushes blobs and configs, then manifests, then the root under its tag.

@@ -161,7 +161,8 @@ package struct ImageWriter: Sendable {
         if let blobFetcher, try await blobFetcher(blob), content.contains(blob.digest) { return }
         var failure: (any Error)?
         var wanted = blob
-        for origin in origins {
+        // Only nodes have the blobs of saved images.
+        for origin in origins where origin.host != SavedImageSettings.builtInName {
             let repository = registry.repository(
                 of: Reference(host: origin.host, repository: origin.repository, digest: blob.digest),
                 credentials: credentials)

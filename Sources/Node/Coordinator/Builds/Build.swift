@@ -7,6 +7,7 @@ internal import ContentStore
 internal import Execution
 internal import Exporters
 internal import Foundation
+internal import ImageSource
 internal import Interfaces
 internal import LLB
 internal import Logging
@@ -76,7 +77,9 @@ final class Build: BuildHandle {
 
     var imports: [RemoteCacheImports] { caches.withLock(\.imports) }
     var cacheBackends: CacheBackends {
-        CacheBackends(registry: node.exports.runner.registry, session: request.session, scope: request.identity.scope)
+        CacheBackends(
+            registry: node.exports.runner.registry, session: request.session, scope: request.identity.scope,
+            savedImages: node.metadata.images.saved)
     }
 
     /// Starts importing the caches that are new to the build; nil if there are none.

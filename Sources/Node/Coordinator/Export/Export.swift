@@ -4,6 +4,7 @@ internal import ClusterModel
 internal import Execution
 internal import Exporters
 internal import Files
+internal import ImageSource
 internal import Interfaces
 internal import LLB
 internal import Logging
@@ -43,7 +44,9 @@ struct Export: Sendable {
             }
             build.progress.addExport(moved)
             build.recordExport(index, keys)
+            let saved = [response, keys].compactMap { $0[ImageDestinations.responseKey] }
             response.merge(keys) { $1 }
+            if !saved.isEmpty { response[ImageDestinations.responseKey] = saved.joined(separator: ",") }
         }
         if usesSession { try await session().finishExport(response) }
         return response
@@ -76,15 +79,30 @@ struct Export: Sendable {
                 if isRetry { progress(.done("replacing corrupt data")) }
                 var trees = isRetry ? try await build.trees(of: result) : trees
                 trees = try await StatementReader(build: build, blobs: node.blobs).add(result, to: trees)
-                let input = ExportInput(
+                var input = ExportInput(
                     items: try Self.items(trees, result), metadata: result.metadata, attributes: attributes,
                     isMultiPlatform: result.isMultiPlatform)
+                if exporter.type == .image {
+                    try ImageDestinations.prepare(
+                        &input, isSecret: await node.solver.hasUsedSecrets(build.id),
+                        isOwn: node.metadata.images.saved.isOwn(host:))
+                }
                 let request = ExportRunner.Request(
                     build: build.request.identity, exporter: exporter, index: index, input: input,
                     session: build.request.session)
-                return try await place(request, trees, result, progress)
+                return addingPullHost(to: try await place(request, trees, result, progress), progress)
             }
         }
+    }
+
+    /// Completes the references of saved images in an exporter's response, and prints them.
+    private func addingPullHost(
+        to response: [String: String], _ progress: OperationContext.Progress
+    ) -> [String: String] {
+        guard let names = response[ImageDestinations.responseKey] else { return response }
+        let references = names.split(separator: ",").map { "\(node.metadata.images.saved.pullHost)/\($0)" }
+        for reference in references { progress(.done("saved as " + reference)) }
+        return response.merging([ImageDestinations.responseKey: references.joined(separator: ",")]) { $1 }
     }
 
     /// Runs one export at a holder of the layers or on this node.
@@ -101,7 +119,7 @@ struct Export: Sendable {
             try node.hasClusterKey && (isPush || request.session != nil)
             && request.exporter.canRunAtHolder(request.input, sharesLoopback: node.dialer.sharesLoopback)
         let selfID = node.dialer.selfID
-        let holders: [PeerID] =
+        var holders: [PeerID] =
             if !canDelegate {
                 []
             } else if isPush {
@@ -109,6 +127,11 @@ struct Export: Sendable {
             } else {
                 trees.flatMap(\.tree.holders).filter { $0 != selfID }
             }
+        if request.exporter.type == .image, try ImageDestinations(request.input).saves {
+            // Release 0.1.0 would ignore `save`, or upload to the cluster's own host.
+            let able = node.dialer.livePeers.filter(\.supportsSavedImages).map(\.id)
+            holders.removeAll { !able.contains($0) }
+        }
         if !holders.isEmpty, isPush || !hasDiskSpace(for: trees) {
             do {
                 if let response = try await export(request, of: trees, by: holders, progress) { return response }

@@ -27,7 +27,11 @@ struct RemoteCacheExports: Sendable {
     init(build: Build) throws {
         self.build = build
         destinations = try build.request.cacheExports.compactMap { option in
-            do { return try CacheDestination(option) } catch {
+            do {
+                let destination = try CacheDestination(option)
+                try build.cacheBackends.rejectOwnHost(in: destination.target)
+                return destination
+            } catch {
                 guard option.attributes["ignore-error"] == "true" else { throw error }
                 build.progress.warn("ignoring a failed cache export", "the cache will not be exported: \(error)")
                 return nil

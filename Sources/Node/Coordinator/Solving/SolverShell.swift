@@ -166,6 +166,12 @@ package actor SolverShell {
     /// The vertices of a running build that declare a secret or an SSH agent, and their descendants.
     func secretVertices(of build: BuildID) -> Set<Digest> { solver.secretVertices(of: build) }
 
+    /// Whether any result of a running build may derive from a secret or an SSH agent.
+    func hasUsedSecrets(_ build: BuildID) -> Bool {
+        !solver.secretVertices(of: build).isEmpty
+            || solver.outcomes(for: build).values.contains { $0.result?.lineage.isSecret == true }
+    }
+
     /// Returns the records that a build in `scope` may read for a vertex.
     nonisolated func readable(in scope: CacheScope, isSecret: Bool) -> ScopedRecords {
         ScopedRecords(records, in: scope, policies: policies, isSecret: isSecret)
@@ -336,6 +342,7 @@ package actor SolverShell {
             let identity = try await sources.serving(client.identity).identify(vertex, for: reader) {
                 broadcaster.status($0)
             }
+            if identity.isSecret { handle(.secretSourceFound(id)) }
             handle(.sourceIdentified(id, identity.key, result: identity.result))
         } catch {
             // A cancelled job reports nothing: the solver has dropped the vertex, or placed it anew.

@@ -25,6 +25,8 @@ package protocol SourceResolver: Sendable {
 package struct SourceIdentity: Sendable {
     var key: CacheKey
     var result: VertexResult?
+    /// Whether it is a saved image that derives from a secret.
+    var isSecret = false
 
     package init(key: CacheKey, result: VertexResult? = nil) {
         self.key = key

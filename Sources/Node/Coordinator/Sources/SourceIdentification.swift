@@ -90,7 +90,13 @@ struct SourceIdentification: SourceResolver {
                 credentials: metadata.credentials(of: reader.clients), progress: progress)
         }
         let identity = [digest.description, platform.description, limit, source.attrs["image.checksum"] ?? ""]
-        return SourceIdentity(key: CacheKeyDerivation.sourceKey(kind: "image", identity: identity))
+        // The layers of a saved image name no registry, so its results must not replace those of a pushed copy.
+        let kind = metadata.images.saved.isOwn(host: reference.host) ? "saved-image" : "image"
+        var found = SourceIdentity(key: CacheKeyDerivation.sourceKey(kind: kind, identity: identity))
+        found.isSecret = try await metadata.images.isSecret(
+            Reference(host: reference.host, repository: reference.repository, digest: digest),
+            credentials: metadata.credentials(of: reader.owner))
+        return found
     }
 
     private func directory(
@@ -278,12 +284,15 @@ extension SourceIdentification {
     /// Pins the vertex to the digest that its tag had when it got `key`, because the tag may have moved since.
     func pinned(_ vertex: Vertex, key: CacheKey, session: (any ClientSession)?) async -> Vertex {
         if let source = Self.repository(of: vertex) { return await pinned(vertex, source, key: key, session) }
-        guard let name = vertex.source?.imageName, var reference = try? Reference(parsing: name),
-            reference.digest == nil,
-            let digest = try? await metadata.images.digest(
-                of: reference, credentials: metadata.credentials(of: session))
-        else { return vertex }
-        reference.digest = digest
+        guard let name = vertex.source?.imageName, let original = try? Reference(parsing: name) else { return vertex }
+        var reference = original
+        if reference.digest == nil {
+            reference.digest = try? await metadata.images.digest(
+                of: original, credentials: metadata.credentials(of: session))
+        }
+        // Other nodes may not know the host as the cluster's own.
+        if metadata.images.saved.isOwn(host: reference.host) { reference.host = SavedImageSettings.builtInName }
+        guard reference != original else { return vertex }
         var vertex = vertex
         vertex.operation.source.identifier = Pb_SourceOp.registryScheme + reference.description
         return vertex

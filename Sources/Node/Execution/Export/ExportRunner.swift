@@ -33,6 +33,7 @@ package struct ExportRunner: ExportHost {
     package let fetcher: LayerFetcher
     /// The directory for temporary mount points and attestation files.
     let workDirectory: String
+    package var savedImages = SavedImageClient()
 
     /// Fetches the layers that are missing here, runs the exporter, and returns its response.
     package func run(
@@ -43,7 +44,7 @@ package struct ExportRunner: ExportHost {
         defer { held.release() }
         for item in request.input.items { try await fetcher.hold(item.chain, from: item.holders, in: held) }
         let context = ExportContext(
-            host: self, session: request.session, scope: request.build.scope, index: request.index, progress: progress)
+            host: self, session: request.session, build: request.build, index: request.index, progress: progress)
         return try await request.exporter.export(request.input, in: context)
     }
 

@@ -74,6 +74,8 @@ struct BuildFlags: ParsableArguments {
         help: "Set the output destination (format: type=local|tar|oci|docker|image|registry|cacheonly,...)")
     var outputs: [String] = []
     @Flag(help: "Shorthand for --output type=registry") var push = false
+    @Flag(help: "Keep the image in the cluster for pulls; shorthand for --output type=image,save=true")
+    var save = false
     @Flag(help: "Shorthand for --output type=docker") var load = false
     @Option(
         name: .customLong("attest"),

@@ -2,7 +2,7 @@ internal import Client
 internal import Exporters
 internal import Interfaces
 
-/// Translates `--output`, `--push`, `--load`, `--tag` and `--annotation` to exporters.
+/// Translates `--output`, `--push`, `--save`, `--load`, `--tag` and `--annotation` to exporters.
 struct OutputFlags {
     private(set) var exporters: [SolveOptions.Exporter] = []
 
@@ -11,8 +11,8 @@ struct OutputFlags {
             if let exporter = try Self.exporter(text) { exporters.append(exporter) }
         }
         let tags = options.tags.filter { !$0.isEmpty }
-        if options.push, !exporters.contains(where: { $0.type == "image" }) {
-            exporters.append(.init(type: "image", attributes: ["push": "true"]))
+        if options.push || options.save, !exporters.contains(where: { $0.type == "image" }) {
+            exporters.append(.init(type: "image", attributes: [:]))
         }
         if options.load, !exporters.contains(where: { $0.target == .dockerEngine }) {
             exporters.append(.init(type: "docker", target: .dockerEngine))
@@ -20,10 +20,14 @@ struct OutputFlags {
         for index in exporters.indices
         where ExporterRegistry.exporter(for: ExporterType(exporters[index].type))?.makesImage == true {
             if options.push, exporters[index].type == "image" { exporters[index].attributes["push"] = "true" }
+            if options.save, exporters[index].type == "image" { exporters[index].attributes["save"] = "true" }
             if !tags.isEmpty { exporters[index].attributes["name"] = tags.joined(separator: ",") }
             let attributes = exporters[index].attributes
             if BuildxSyntax.boolean(attributes["push"] ?? "") == true, attributes["name", default: ""].isEmpty {
                 throw CommandError(usage: "a tag is needed when pushing to a registry; add -t")
+            }
+            if BuildxSyntax.boolean(attributes["save"] ?? "") == true, attributes["name", default: ""].isEmpty {
+                throw CommandError(usage: "a tag is needed when saving an image; add -t")
             }
             for text in options.annotations where !text.isEmpty { try Self.annotate(&exporters[index], text) }
         }

@@ -14,6 +14,8 @@ package enum ImageError: Error, Sendable, CustomStringConvertible {
     case attribute(String, String, String)
     /// The image's source does not have a blob.
     case missing(String, Digest)
+    /// The build's scope sees no saved image with this reference.
+    case notSaved(String)
 
     package var description: String {
         switch self {
@@ -27,6 +29,9 @@ package enum ImageError: Error, Sendable, CustomStringConvertible {
             "image digest \(actual) for \(image) does not match expected checksum \(wanted)"
         case .attribute(let name, let value, let remedy): "invalid source attribute \(name)=\(value): \(remedy)"
         case .missing(let image, let digest): "\(image): blob \(digest) not found"
+        case .notSaved(let image):
+            "\(image): not found; it has expired or was removed, or was never saved for this scope; "
+                + "save it with `peerbuild build --save`"
         }
     }
 }

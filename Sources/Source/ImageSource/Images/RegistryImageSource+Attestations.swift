@@ -22,13 +22,18 @@ extension RegistryImageSource {
     ) async throws -> AttestationChain {
         try await Self.wrappingErrors(reference) {
             let access = access(reference, credentials) { _ in }
-            let root = try await root(mode, access).0
+            let savedImage = try await saved.open(reference, credentials)
+            let root = if let savedImage { savedImage.root } else { try await self.root(mode, access).0 }
+            // Nothing can be attached to a saved image.
+            func referrers(of digest: Digest) async throws -> [Descriptor] {
+                savedImage == nil ? try await access.repository.referrers(of: digest) : []
+            }
             guard ImageDocument.indexTypes.contains(root.mediaType) else {
                 return AttestationChain(root: root.digest, image: root.digest)
             }
             var (size, count) = (0, 0)
             func read(_ descriptor: Descriptor) async throws -> AttestationChain.Blob {
-                let bytes = try await loader.document(descriptor, from: access.provider, access: access.blobs)
+                let bytes = try await loader.document(descriptor, from: savedImage ?? access.provider, access: savedImage == nil ? access.blobs : nil)
                 size += bytes.count
                 count += 1
                 guard size <= Self.chainBytesMax, count <= Self.chainDocumentsMax else {
@@ -52,14 +57,13 @@ extension RegistryImageSource {
             chain.blobs = indexes
             var attestations = AttestationStorage.entry(about: image.digest, in: index)
             if attestations == nil, AttestationStorage.usesReferrers(index) {
-                attestations = try await access.repository.referrers(of: image.digest)
-                    .first(where: AttestationStorage.isProvenance)
+                attestations = try await referrers(of: image.digest).first(where: AttestationStorage.isProvenance)
             }
             guard let attestations else { return chain }
             let manifest = try await read(attestations)
             chain.attestations = attestations.digest
             chain.blobs.append(manifest)
-            let signatures = try await access.repository.referrers(of: attestations.digest)
+            let signatures = try await referrers(of: attestations.digest)
             let signature = Self.signatureTypes.lazy.compactMap { type in
                 signatures.first { $0.artifactType == type }
             }.first

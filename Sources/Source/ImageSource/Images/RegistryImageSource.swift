@@ -12,12 +12,15 @@ package final class RegistryImageSource: Sendable {
     private let resolutions: ResolutionCache
 
     private let sharing: (any ImageSharing)?
+    /// Serves the references that name the cluster itself.
+    package let saved: SavedImageClient
 
     /// Creates the source; with `sharing`, blobs are fetched through the cluster.
     package init(
         registry: RegistryClient, loader: ImageLoader, resolutions: ResolutionCache = ResolutionCache(),
-        sharing: (any ImageSharing)? = nil
+        sharing: (any ImageSharing)? = nil, saved: SavedImageClient = SavedImageClient()
     ) {
+        self.saved = saved
         self.registry = registry
         self.loader = loader
         self.resolutions = resolutions
@@ -36,6 +39,10 @@ package final class RegistryImageSource: Sendable {
         let span = Span.begin("resolving \(reference)")
         defer { span?.end() }
         return try await Self.wrappingErrors(reference) {
+            if let image = try await saved.open(reference, credentials) {
+                let loaded = try await loader.load(image.root, for: platform, from: image)
+                return ResolvedImage(digest: image.root.digest, config: loaded.config)
+            }
             let access = access(reference, credentials, progress)
             let (root, warning) = try await root(mode, access)
             let loaded = try await loader.load(root, for: platform, from: access.provider, access: access.blobs)
@@ -49,8 +56,14 @@ package final class RegistryImageSource: Sendable {
         progress: @escaping OperationContext.Progress = { _ in }
     ) async throws -> Digest {
         try await Self.wrappingErrors(reference) {
-            try await root(mode, access(reference, credentials, progress)).0.digest
+            if let image = try await saved.open(reference, credentials) { return image.root.digest }
+            return try await root(mode, access(reference, credentials, progress)).0.digest
         }
+    }
+
+    /// Whether the reference names a saved image that derives from a secret.
+    package func isSecret(_ reference: Reference, credentials: any CredentialSource) async throws -> Bool {
+        try await saved.open(reference, credentials)?.image.isSecret ?? false
     }
 
     /// Verifies that the repository has supplied all blobs of an image, and pulls those that it has not.
@@ -60,6 +73,7 @@ package final class RegistryImageSource: Sendable {
         _ digest: Digest, of reference: Reference, platform: Platform, attributes: ImageAttributes,
         credentials: any CredentialSource, progress: @escaping OperationContext.Progress
     ) async throws {
+        guard !saved.isOwn(host: reference.host) else { return }
         let access = access(reference, credentials, progress)
         try await access.blobs?.require(
             image: ImageLoader.root(digest), platform: platform, limit: attributes.layerLimit, from: access.provider,
@@ -70,6 +84,7 @@ package final class RegistryImageSource: Sendable {
     ///
     /// Also true if the reference has only ever resolved with credentials, because a client may have just a token.
     package func hasCredentials(for reference: Reference, credentials: any CredentialSource) async throws -> Bool {
+        if saved.isOwn(host: reference.host) { return false }
         if await resolutions.isPrivate(reference) { return true }
         return try await !access(reference, credentials) { _ in }.credentialHashes().isEmpty
     }
@@ -81,6 +96,10 @@ package final class RegistryImageSource: Sendable {
         _ blob: Digest, of reference: Reference, credentials: any CredentialSource,
         progress: @escaping OperationContext.Progress
     ) async throws {
+        guard !saved.isOwn(host: reference.host) else {
+            throw ImageError.unresolved(
+                reference.description, "single blobs of saved images cannot be sources; use the whole image")
+        }
         try await Self.wrappingErrors(reference) {
             let access = access(reference, credentials, progress)
             let found = try await access.repository.blob(blob)
@@ -116,6 +135,18 @@ package final class RegistryImageSource: Sendable {
         credentials: any CredentialSource, isAuthorized: Bool = false, blobFetcher: BlobFetcher? = nil,
         progress: @escaping OperationContext.Progress = { _ in }
     ) async throws -> LayerChain {
+        if let image = try await saved.open(reference, credentials) {
+            // The coordinator could not pin the tag, so it now names another image than that of the cache key.
+            guard reference.digest != nil || !isAuthorized else { throw ImageError.notSaved(reference.description) }
+            try attributes.check(image.root.digest, of: reference.description)
+            return try await loader.layers(
+                of: try await loader.load(image.root, for: platform, from: image), limit: attributes.layerLimit,
+                from: image,
+                blobFetcher: {
+                    try await image.reader.fetch($0, of: image.image)
+                    return true
+                }, progress: progress)
+        }
         let access = access(reference, credentials, progress)
         let id = "resolve \(reference)"
         progress(.started(id))

@@ -1,0 +1,64 @@
+internal import OCI
+
+/// The names under which the `image` exporter pushes an image to registries, and saves it in the cluster.
+package struct ImageDestinations: Sendable {
+    /// The name of a saved image, which has no host.
+    struct SavedName: Hashable, CustomStringConvertible {
+        var repository: String
+        var tag: String?
+
+        var description: String { repository + (tag.map { ":" + $0 } ?? "") }
+    }
+
+    /// The key of the exporter response with the references of the saved images, separated by commas.
+    package static let responseKey = "peerbuild.saved"
+    /// The attributes in which the coordinator passes its decisions to the node that exports.
+    private static let (ownHostsKey, secretKey) = ("peerbuild.own-hosts", "peerbuild.secret")
+
+    private(set) var pushed: [Reference] = []
+    private(set) var saved: [SavedName] = []
+    let isByDigest: Bool
+    /// Whether the image may derive from a secret.
+    let isSecret: Bool
+
+    /// Whether the export saves an image.
+    package var saves: Bool { !saved.isEmpty }
+
+    /// Reads the attributes; throws if they are invalid, or if a push or save has no name.
+    package init(_ input: ExportInput) throws {
+        let (pushes, saves) = (try input.flag("push", default: false), try input.flag("save", default: false))
+        isByDigest = try (pushes || saves) && input.flag("push-by-digest", default: false)
+        isSecret = input.attributes[Self.secretKey] != "false"
+        let names = try input.names()
+        guard !names.isEmpty || !pushes else {
+            throw ExportError.result(
+                "cannot push an image without a name; add name=REGISTRY/REPOSITORY:TAG to the output")
+        }
+        guard !names.isEmpty || !saves else {
+            throw ExportError.result("cannot save an image without a name; add name=REPOSITORY:TAG to the output")
+        }
+        let ownHosts = input.attributes[Self.ownHostsKey, default: ""].split(separator: ",").map(String.init)
+        for name in names {
+            let isOwn = ownHosts.contains(name.host)
+            if pushes, !isOwn { pushed.append(name) }
+            guard saves || pushes && isOwn else { continue }
+            let savedName = SavedName(repository: Self.repository(of: name), tag: isByDigest ? nil : name.tag)
+            if !saved.contains(savedName) { saved.append(savedName) }
+        }
+    }
+
+    /// Records which hosts of the names are the cluster's own, and whether the build has used a secret.
+    ///
+    /// It replaces whatever the client has sent in these attributes.
+    package static func prepare(_ input: inout ExportInput, isSecret: Bool, isOwn: (String) -> Bool) throws {
+        input.attributes[ownHostsKey] = try input.names().map(\.host).filter(isOwn).joined(separator: ",")
+        input.attributes[secretKey] = "\(isSecret)"
+    }
+
+    /// Returns the repository without the `library/` that parsing adds to a name such as `app`.
+    private static func repository(of name: Reference) -> String {
+        let parts = name.repository.split(separator: "/")
+        return name.host == "docker.io" && parts.count == 2 && parts[0] == "library"
+            ? String(parts[1]) : name.repository
+    }
+}

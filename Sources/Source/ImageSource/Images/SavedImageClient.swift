@@ -1,0 +1,112 @@
+package import ClusterModel
+package import Interfaces
+package import OCI
+internal import Registry
+internal import Synchronization
+
+/// Gives a node's image source and image exporter access to the cluster's saved images.
+package final class SavedImageClient: Sendable {
+    private struct Services {
+        var settings: SavedImageSettings
+        var pullHost: String
+        var images: any SavedImageIndex & SavedImageWriter
+        var reader: any SavedBlobReader
+    }
+
+    private let services = Mutex<Services?>(nil)
+    private let resolutions = Mutex(SessionCache<Reference, Digest>())
+
+    package init() {}
+
+    /// Supplies the services, which are created after the sources and exporters.
+    ///
+    /// `httpAddress` is the node's `HOST:PORT`, or nil if it has no HTTP server.
+    package func connect(
+        _ settings: SavedImageSettings, httpAddress: String?, images: any SavedImageIndex & SavedImageWriter,
+        reader: any SavedBlobReader
+    ) {
+        let host = settings.registryNames.first ?? httpAddress ?? SavedImageSettings.builtInName
+        services.withLock { $0 = Services(settings: settings, pullHost: host, images: images, reader: reader) }
+    }
+
+    /// The host of the references that builds print.
+    package var pullHost: String { services.withLock { $0?.pullHost } ?? SavedImageSettings.builtInName }
+
+    /// Whether a registry host stands for the cluster itself.
+    package func isOwn(host: String) -> Bool {
+        host == pullHost || services.withLock { $0?.settings.isOwn(host: host) } == true
+    }
+
+    /// Saves images whose blobs are all on this node, and returns warnings.
+    package func save(_ images: [SavedImage]) async throws -> [String] {
+        try await connected().images.save(images)
+    }
+
+    /// Resolves a reference in the scope of `credentials`; nil if it names a registry.
+    ///
+    /// A tag keeps its digest for the rest of the session, but access to that digest is checked each time.
+    func open(_ reference: Reference, _ credentials: any CredentialSource) async throws -> SavedImageBlobs? {
+        guard isOwn(host: reference.host) else { return nil }
+        let services = try connected()
+        let (repository, scope, session) = (reference.repository, credentials.scope, credentials.session)
+        var resolved = reference.digest ?? resolutions.withLock { $0[session, reference] }
+        if resolved == nil, let tag = reference.tag,
+            let image = await services.images.image(in: repository, tagged: tag, for: scope)
+        {
+            resolved = resolutions.withLock {
+                let first = $0[session, reference] ?? image.root.digest
+                $0[session, reference] = first
+                return first
+            }
+        }
+        guard let digest = resolved else { throw ImageError.notSaved(reference.description) }
+        let images = await services.images.images(in: repository, containing: digest, for: scope)
+        // A build controls the bytes of configs and layers, so they must not pass for a manifest that names other blobs.
+        let isRoot = { (blob: Descriptor) in
+            blob.digest == digest && ImageDocument.manifestTypes.contains(blob.mediaType)
+        }
+        let candidates = images.filter { $0.blobs.contains(where: isRoot) }
+        guard let image = candidates.first(where: { !$0.isSecret }) ?? candidates.first,
+            let root = image.blobs.first(where: isRoot)
+        else { throw ImageError.notSaved(reference.description) }
+        return SavedImageBlobs(name: reference.description, root: root, image: image, reader: services.reader)
+    }
+
+    private func connected() throws(BuildError) -> Services {
+        guard let services = services.withLock({ $0 }) else { throw BuildError("this node keeps no saved images") }
+        return services
+    }
+}
+
+/// The blobs of a saved image that a build may read.
+///
+/// They need no `BlobAccess`: an exporter wrote the manifests, from layers that its build was allowed to use.
+struct SavedImageBlobs: BlobProvider {
+    private struct Sink: ByteSink {
+        let piece: @Sendable ([UInt8]) async throws -> Void
+
+        func write(_ bytes: [UInt8]) async throws { try await piece(bytes) }
+    }
+
+    let name: String
+    /// The index or manifest that the reference names.
+    let root: Descriptor
+    let image: SavedImage
+    let reader: any SavedBlobReader
+
+    /// With an origin, an export keeps a layer's blob instead of packing the layer again.
+    var layerAnnotations: [String: String] {
+        [BlobOrigin.annotationPrefix + SavedImageSettings.builtInName: image.repository]
+    }
+
+    func document(_ descriptor: Descriptor, bytesMax: Int) async throws -> [UInt8] {
+        guard descriptor.size <= Int64(bytesMax) else {
+            throw ImageError.malformed(name, descriptor.digest, "more than the \(bytesMax) bytes of a document")
+        }
+        return try await reader.document(descriptor, of: image)
+    }
+
+    func read(_ descriptor: Descriptor, _ piece: @escaping @Sendable ([UInt8]) async throws -> Void) async throws {
+        try await reader.write(descriptor, of: image, range: 0..<descriptor.size, to: Sink(piece: piece))
+    }
+}
