@@ -5,7 +5,8 @@ import Testing
 
 /// Which names of an image are pushed, and which are saved.
 @Suite struct ImageDestinationsTests {
-    private static func destinations(_ attributes: [String: String], isSecret: Bool = false) throws -> ImageDestinations {
+    private static func destinations(_ attributes: [String: String], isSecret: Bool = false) throws -> ImageDestinations
+    {
         var input = ExportInput(items: [], attributes: attributes)
         try ImageDestinations.prepare(&input, isSecret: isSecret) { $0 == "own.example:8443" }
         return try ImageDestinations(input)
@@ -35,6 +36,7 @@ import Testing
     }
 
     @Test func `a client cannot remove the secret marker`() throws {
-        #expect(try Self.destinations(["name": "app", "save": "", "peerbuild.secret": "false"], isSecret: true).isSecret)
+        #expect(
+            try Self.destinations(["name": "app", "save": "", "peerbuild.secret": "false"], isSecret: true).isSecret)
     }
 }

@@ -206,6 +206,9 @@ package final class Node: Sendable {
         await executing.records.invalidations.start { [weak solver = coordinator.solver] in
             await solver?.invalidated($0)
         }
+        executing.images.saved.connect(
+            settings.savedImages, pullHost: settings.savedImages.registryNames.first ?? registryHosts.first,
+            images: savedImages, reader: executing.savedBlobs)
         dashboard.show(self)
         if let damage = root.recordsDamage { executing.integrity.recordCorruption(.records, damage) }
         builds.observer.fulfil(dashboard)

@@ -4,6 +4,7 @@ internal import ClusterModel
 internal import Execution
 internal import Exporters
 internal import Files
+internal import Gossip
 internal import ImageSource
 internal import Interfaces
 internal import LLB
@@ -129,7 +130,7 @@ struct Export: Sendable {
             }
         if request.exporter.type == .image, try ImageDestinations(request.input).saves {
             // Release 0.1.0 would ignore `save`, or upload to the cluster's own host.
-            let able = node.dialer.livePeers.filter(\.supportsSavedImages).map(\.id)
+            let able = node.dialer.livePeers.filter { $0.metadata.capabilities.contains(.savedImages) }.map(\.id)
             holders.removeAll { !able.contains($0) }
         }
         if !holders.isEmpty, isPush || !hasDiskSpace(for: trees) {

@@ -33,7 +33,8 @@ extension RegistryImageSource {
             }
             var (size, count) = (0, 0)
             func read(_ descriptor: Descriptor) async throws -> AttestationChain.Blob {
-                let bytes = try await loader.document(descriptor, from: savedImage ?? access.provider, access: savedImage == nil ? access.blobs : nil)
+                let bytes = try await loader.document(
+                    descriptor, from: savedImage ?? access.provider, access: savedImage == nil ? access.blobs : nil)
                 size += bytes.count
                 count += 1
                 guard size <= Self.chainBytesMax, count <= Self.chainDocumentsMax else {

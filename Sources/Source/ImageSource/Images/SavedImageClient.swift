@@ -1,6 +1,6 @@
-package import ClusterModel
+internal import ClusterModel
 package import Interfaces
-package import OCI
+internal import OCI
 internal import Registry
 internal import Synchronization
 
@@ -20,12 +20,12 @@ package final class SavedImageClient: Sendable {
 
     /// Supplies the services, which are created after the sources and exporters.
     ///
-    /// `httpAddress` is the node's `HOST:PORT`, or nil if it has no HTTP server.
+    /// `pullHost` is nil if the node has neither a registry name nor an HTTP server.
     package func connect(
-        _ settings: SavedImageSettings, httpAddress: String?, images: any SavedImageIndex & SavedImageWriter,
+        _ settings: SavedImageSettings, pullHost: String?, images: any SavedImageIndex & SavedImageWriter,
         reader: any SavedBlobReader
     ) {
-        let host = settings.registryNames.first ?? httpAddress ?? SavedImageSettings.builtInName
+        let host = pullHost ?? SavedImageSettings.builtInName
         services.withLock { $0 = Services(settings: settings, pullHost: host, images: images, reader: reader) }
     }
 
