@@ -59,7 +59,8 @@ struct BuildPlan {
             }
             if request.exporters.isEmpty, options.outputs.isEmpty {
                 warnings.append(
-                    "no output is given, so the result stays only in the build cache; use --output, --push, --load, --save"
+                    "no output is given, so the result stays only in the build cache; "
+                        + "use --output, --push, --load or --save"
                 )
             }
         }

@@ -61,7 +61,7 @@ package final class SavedImageClient: Sendable {
         }
         guard let digest = resolved else { throw ImageError.notSaved(reference.description) }
         let images = await services.images.images(in: repository, containing: digest, for: scope)
-        // A build controls the bytes of configs and layers, so they must not pass for a manifest that names other blobs.
+        // A build controls the bytes of configs and layers, so they must not pass for manifests.
         let isRoot = { (blob: Descriptor) in
             blob.digest == digest && ImageDocument.manifestTypes.contains(blob.mediaType)
         }
