@@ -1,3 +1,4 @@
+internal import Interfaces
 internal import OCI
 
 /// The names under which the `image` exporter pushes an image to registries, and saves it in the cluster.
@@ -44,7 +45,7 @@ package struct ImageDestinations: Sendable {
             let isOwn = ownHosts.contains(name.host)
             if pushes, !isOwn { pushed.append(name) }
             guard saves || pushes && isOwn else { continue }
-            let savedName = SavedName(repository: Self.repository(of: name), tag: isByDigest ? nil : name.tag)
+            let savedName = SavedName(repository: name.savedRepository, tag: isByDigest ? nil : name.tag)
             if !saved.contains(savedName) { saved.append(savedName) }
         }
     }
@@ -55,12 +56,5 @@ package struct ImageDestinations: Sendable {
     package static func prepare(_ input: inout ExportInput, isSecret: Bool, isOwn: (String) -> Bool) throws {
         input.attributes[ownHostsKey] = try input.names().map(\.host).filter(isOwn).joined(separator: ",")
         input.attributes[secretKey] = "\(isSecret)"
-    }
-
-    /// Returns the repository without the `library/` that parsing adds to a name such as `app`.
-    private static func repository(of name: Reference) -> String {
-        let parts = name.repository.split(separator: "/")
-        return name.host == "docker.io" && parts.count == 2 && parts[0] == "library"
-            ? String(parts[1]) : name.repository
     }
 }
