@@ -49,6 +49,7 @@ sandbox_image = "registry.example/pause:latest"
 # Root may lack CAP_SYS_RESOURCE.
 restrict_oom_score_adj = true
 disable_apparmor = true
+registry = {config_path = "/etc/containerd/certs.d"}
 cni = {bin_dir = "$cache/debian/usr/lib/cni", conf_dir = "$dir/cni"}
 END
     daemon kube containerd --config "$dir/containerd.toml"

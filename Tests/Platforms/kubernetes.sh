@@ -304,3 +304,27 @@ test_kubernetes_driver() {
     scenario "Kubernetes: buildx's kubernetes driver" use_driver 1
     scenario "Kubernetes: buildx's kubernetes driver with rootless=true" use_driver 2
 }
+
+pull_is_refused() { in_namespace get events --field-selector involvedObject.name=anonymous | grep -E '401|authorization failed'; }
+
+start_from_saved_image() {
+    local heading="Start a pod from a saved image"
+    install_chart "Deploy on Kubernetes"
+    follow client kubernetes "$heading" 1
+    follow client kubernetes "Connect buildx" 1
+    follow client kubernetes "Connect buildx" 2
+    # The cluster IP stands in for a load balancer.
+    on kube sh -c 'echo "$0 peerbuild.example" >>/etc/hosts' \
+        "$(in_namespace get service peerbuild -o jsonpath='{.spec.clusterIP}')"
+    cp -r "$work/hosts/client/home/peerbuild-client" "$work/hosts/kube/home"
+    follow kube kubernetes "$heading" 2
+    follow client kubernetes "$heading" 3
+    in_namespace logs hello | grep 'equal nodes built together'
+    in_namespace run anonymous --image peerbuild.example:7980/hello:1 --image-pull-policy Always --restart Never
+    await 60 "the refusal of a pull without a secret" pull_is_refused
+}
+
+test_kubernetes_pull() {
+    ensure_kubernetes
+    scenario "Kubernetes: a pod starts from a saved image, and only with a pull secret" start_from_saved_image
+}

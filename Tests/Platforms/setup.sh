@@ -57,15 +57,8 @@ push_peerbuild() { # ARCHIVE TAG
     rm -rf "$layout"
 }
 
-publish_images() {
-    local rootless= inputs
-    if selected 'compose|kubernetes-(rootless|driver)'; then rootless=rootless; fi
-    inputs=$(find "$peerbuild" packaging scripts/package -type f,l | sort | xargs -d '\n' cat | sha256sum)
-    if ! grep -qsF "$inputs image $rootless" "$cache/package/inputs"; then
-        rm -f "$cache/package/inputs"
-        PEERBUILD_BINARY=$peerbuild XZ_LEVEL=0 scripts/package "$cache/package" image $rootless
-        echo "$inputs image $rootless" >"$cache/package/inputs"
-    fi
+# Prepares what every host gets, and starts the registry with the base image.
+publish_examples() {
     # Each build of the example also checks that steps can resolve a name and reach another machine.
     cp -r examples "$work"
     echo 'RUN wget -qO- http://www.example | tee /facts/network | grep reachable' >>"$work/examples/hello/Dockerfile"
@@ -79,6 +72,18 @@ END
     start_network
     scripts/make-base-image "$work/busybox"
     push_image "$work/busybox:latest" library/busybox
+}
+
+publish_images() {
+    local rootless= inputs
+    if selected 'compose|kubernetes-(rootless|driver)'; then rootless=rootless; fi
+    inputs=$(find "$peerbuild" packaging scripts/package -type f,l | sort | xargs -d '\n' cat | sha256sum)
+    if ! grep -qsF "$inputs image $rootless" "$cache/package/inputs"; then
+        rm -f "$cache/package/inputs"
+        PEERBUILD_BINARY=$peerbuild XZ_LEVEL=0 scripts/package "$cache/package" image $rootless
+        echo "$inputs image $rootless" >"$cache/package/inputs"
+    fi
+    publish_examples
     push_peerbuild peerbuild-image.tar 0.1.0
     if [ -n "$rootless" ]; then push_peerbuild peerbuild-image-rootless.tar 0.1.0-rootless; fi
 }

@@ -11,7 +11,7 @@ internal import SwiftProtobuf
 struct ImageCommand: ParsableCommand {
     static let configuration = CommandConfiguration(
         commandName: "image", abstract: "Manage the images that builds have saved in the cluster",
-        subcommands: [List.self, Inspect.self, Remove.self, Push.self])
+        subcommands: [List.self, Inspect.self, Remove.self, Push.self, ImageTokenCommand.self])
 
     /// Enough for a node to ask the holders of an image, or to tell all members.
     private static let timeout = Duration.seconds(120)

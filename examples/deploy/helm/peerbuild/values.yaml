@@ -144,11 +144,16 @@ login:
   #      scope: "shop/{branch}"}
   rules: []
 
+# The HOST:PORT names under which clients reach port 7980 of the Service to pull saved images, such as
+# peerbuild.example:7980. They are added to the server certificate; an IP address also needs tls.extraIPAddresses.
+registryNames: []
+
 networkPolicy:
   # Only the release's own pods may reach the peer port.
   enabled: true
   # `from` rules for the client API and for the HTTP port. Empty allows every source; both ports require a client certificate,
-  # except for logins. With `login.enabled`, clients may also reach the HTTP port.
+  # except for logins and pulls with a token. With `login.enabled` or `registryNames`, clients may also reach the HTTP port.
+  # Kubernetes pulls images from the addresses of its machines.
   clients: []
   monitoring: []
 

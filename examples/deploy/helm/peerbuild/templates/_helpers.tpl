@@ -29,6 +29,7 @@ app.kubernetes.io/instance: {{ .Release.Name }}
 {{- $host := include "peerbuild.host" . }}
 {{- $names := list .Release.Name (trimSuffix ".svc" $host) $host (printf "%s.cluster.local" $host) "localhost" }}
 {{- $names = append $names (printf "%s-http.%s.svc" .Release.Name .Release.Namespace) }}
+{{- range .Values.registryNames }}{{ $names = append $names (regexReplaceAll ":[0-9]+$" . "") }}{{ end }}
 {{- concat $names .Values.tls.extraDNSNames | toJson }}
 {{- end }}
 
@@ -112,8 +113,9 @@ guest-scope = {{ quote . }}
 {{- end }}
 {{- end }}
 
-{{/* Not empty if any pool issues certificates. */}}
-{{- define "peerbuild.hasLogin" -}}
+{{/* Not empty if clients need the HTTP port: to pull saved images, or because a pool issues certificates. */}}
+{{- define "peerbuild.clientsUseHTTP" -}}
+{{- if .Values.registryNames }}true{{ end }}
 {{- range include "peerbuild.pools" . | fromJson }}{{ if .login.enabled }}true{{ end }}{{ end }}
 {{- end }}
 

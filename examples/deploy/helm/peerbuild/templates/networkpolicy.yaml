@@ -13,7 +13,7 @@ spec:
       from:
         - podSelector:
             matchLabels: {{- include "peerbuild.selector" . | nindent 14 }}
-    - ports: [{port: 1234}{{ if include "peerbuild.hasLogin" . }}, {port: 7980}{{ end }}]
+    - ports: [{port: 1234}{{ if include "peerbuild.clientsUseHTTP" . }}, {port: 7980}{{ end }}]
       {{- with .Values.networkPolicy.clients }}
       from: {{- toYaml . | nindent 8 }}
       {{- end }}

@@ -25,7 +25,7 @@ spec:
       {{- with .Values.service.nodePort }}
       nodePort: {{ . }}
       {{- end }}
-    {{- if include "peerbuild.hasLogin" . }}
+    {{- if include "peerbuild.clientsUseHTTP" . }}
     - {name: https, port: 7980}
     {{- end }}
 ---

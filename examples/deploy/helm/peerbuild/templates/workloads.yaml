@@ -117,6 +117,9 @@ spec:
             {{- with .roles.default }}
             - --default-role={{ . }}
             {{- end }}
+            {{- range $.Values.registryNames }}
+            - {{ printf "--registry-name=%s" . | quote }}
+            {{- end }}
             {{- range .extraArgs }}
             - {{ quote . }}
             {{- end }}
