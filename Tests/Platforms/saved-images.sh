@@ -22,7 +22,7 @@ start_saving_cluster() {
     start_saving_node spare 32 --slots 0
     start_saving_node server 33 --slots 0
     start_docker puller 34
-    on puller sh -c "echo $subnet.33 peerbuild.example >>/etc/hosts; cp '$work/ci/ca.pem' ."
+    on puller cp "$work/ci/ca.pem" .
     # The documentation's commands leave out the flags of the connection.
     install -D /dev/stdin "$work/bin/peerbuild" <<END
 #!/bin/sh

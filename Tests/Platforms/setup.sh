@@ -38,7 +38,7 @@ http: {addr: "$subnet.1:443", tls: {certificate: "$work/registry.crt", key: "$wo
 END
     daemon network docker-registry serve "$work/registry.yml"
     daemon network dnsmasq --no-daemon --conf-file=/dev/null --no-resolv --no-hosts --local=/#/ \
-        --host-record="registry.example,registry-1.docker.io,www.example,$subnet.1"
+        --host-record="registry.example,registry-1.docker.io,www.example,$subnet.1" --host-record="peerbuild.example,$subnet.33"
     on network sh -c 'echo reachable >index.html'
     daemon network busybox httpd -f -p 80
     await 60 "the registry" on network curl -fs https://registry.example/v2/

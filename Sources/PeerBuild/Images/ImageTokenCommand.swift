@@ -57,7 +57,9 @@ struct ImageTokenCommand: AsyncParsableCommand {
             throw CommandError(usage: "--ttl: \"\(ttl)\" must be a duration, such as 10m or 8h")
         }
         let request = Peerbuild_V1_IssuePullTokenRequest.with {
-            ($0.scope, $0.repositories, $0.ttlSeconds) = (selection.scope ?? "", repository, lifetime.components.seconds)
+            ($0.scope, $0.repositories, $0.ttlSeconds) = (
+                selection.scope ?? "", repository, lifetime.components.seconds
+            )
         }
         let issued = try await selection.node.call("image token") {
             try await $0.cluster.issuePullToken(request, options: $1)

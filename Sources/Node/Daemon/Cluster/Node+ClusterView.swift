@@ -168,7 +168,8 @@ extension Node: ClusterView {
     }
 
     package var registryHosts: [String] {
-        dashboardURL.map { [String($0.drop { $0 != "/" }.dropFirst(2))] } ?? []
+        guard settings.savedImages.registryNames.isEmpty else { return settings.savedImages.registryNames }
+        return dashboardURL.map { [String($0.drop { $0 != "/" }.dropFirst(2))] } ?? []
     }
 
     package func changeKeys(_ change: KeyChange) async throws -> [KeyView] {
