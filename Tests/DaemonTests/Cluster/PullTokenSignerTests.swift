@@ -1,6 +1,7 @@
 import Authorization
 import ClusterKeys
 import ClusterModel
+import Interfaces
 import Sodium
 import Testing
 

@@ -146,7 +146,7 @@ struct ClusterService: Peerbuild_V1_Cluster.SimpleServiceProtocol {
     func issuePullToken(
         request: Peerbuild_V1_IssuePullTokenRequest, context: ServerContext
     ) async throws -> Peerbuild_V1_IssuePullTokenResponse {
-        let (client, scope) = (try context.client, try Self.selectedScope(request.scope, in: context))
+        let (client, scope) = (try context.client, try context.selectedScope(request.scope))
         let (now, seconds) = (Int(Date().timeIntervalSince1970), Int(request.ttlSeconds))
         let token = try await Self.failing(with: .invalidArgument) {
             try PullToken(for: client, scope: scope, repositories: request.repositories, seconds: seconds, at: now)
