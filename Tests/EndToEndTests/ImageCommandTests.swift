@@ -22,11 +22,14 @@ extension EndToEnd {
             let registry = try await DockerRegistry.start(user: "ci", password: "marker")
             defer { registry.stop() }
             try await withWorkspace { workspace in
-                let cluster = try await TestCluster.start(["a", "b", "c"], in: workspace)
+                let cluster = try await TestCluster.start(
+                    ["a", "b", "c"], in: workspace, more: ["--http", "127.0.0.1:0"])
                 let context = try workspace.context("FROM scratch\nCOPY one /\n", ["one": "1"])
-                try await cluster.nodes[0].mustBuild(
+                let built = try await cluster.nodes[0].mustBuild(
                     context, base: cluster.base,
-                    ["--save", "-t", "app:1", "--platform", "linux/amd64,linux/arm64", "--provenance", "mode=min"])
+                    ["--save", "-t", "app:1", "-t", "app:old", "--provenance", "mode=min"] + [
+                        "--platform", "linux/amd64,linux/arm64",
+                    ])
                 let inspected = try await cluster.nodes[1].command(["image", "inspect", "--format", "json", "app:1"])
                 try #require(inspected.status == 0, "\(inspected)")
                 let image = try JSONDecoder().decode(Image.self, from: Data(inspected.output.utf8))
@@ -39,8 +42,12 @@ extension EndToEnd {
                 #expect(try await other.command(["image", "ls", "app"]).output.contains("app:1 "))
                 let usage = try await other.command(["du", "--node", holder.name, "--filter", "type==saved.image"])
                 #expect(usage.output.contains("saved images of app"), "\(usage)")
+                let listed = try await workspace.check([
+                    "curl", "-sf", "\(built.output.prefix { $0 != "/" })/live/images",
+                ])
+                #expect(listed.contains(#""count":2"#) && listed.contains(#""name":"app:1""#))
 
-                let destination = registry.host + "/released:1"
+                var destination = registry.host + "/released:1"
                 func push(password: String) async throws -> Command.Result {
                     try workspace.write(
                         #"{"auths":{"\#(registry.host)":{"username":"ci","password":"\#(password)"}}}"#,
@@ -60,11 +67,16 @@ extension EndToEnd {
                 let own = try await other.command(["image", "push", "app:1", "peerbuild.internal/app:2"])
                 #expect(own.status == 1 && own.errors.contains("the cluster itself"), "\(own)")
 
-                #expect(try await other.command(["image", "rm", "app:1"]).output == "app:1@\(image.digest)\n")
-                let gone = try await holder.command(["image", "inspect", "app:1"])
-                #expect(gone.status == 1 && gone.errors.contains("no saved image app:1"), "\(gone)")
+                #expect(try await other.command(["image", "rm", "app:old"]).output == "app:old@\(image.digest)\n")
+                let gone = try await holder.command(["image", "inspect", "app:old"])
+                #expect(gone.status == 1 && gone.errors.contains("no saved image app:old"), "\(gone)")
                 let record = try await other.command(["history", "inspect", image.build])
                 #expect(record.output.contains("completed") && record.output.contains(image.digest), "\(record)")
+
+                try await holder.crash()
+                destination = registry.host + "/again:1"
+                let again = try await push(password: "marker")
+                #expect(again.output == "\(destination)@\(image.digest)\n", "\(again)")
             }
         }
 
