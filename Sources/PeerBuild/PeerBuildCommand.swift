@@ -101,6 +101,8 @@ extension ParsableCommand {
 /// The exit codes, which scripts rely on.
 enum ExitStatus {
     static let failed: Int32 = 1
+    /// `build --dry-run --exit-code`: a step would or may run.
+    static let wouldRun: Int32 = 2
     /// EX_USAGE of sysexits.h: an unknown flag or a bad value.
     static let usage: Int32 = 64
     /// EX_TEMPFAIL of sysexits.h: no node is reachable.

@@ -80,6 +80,9 @@ final class RecordingBuild: BuildHandle {
     var timelineText: [UInt8]? { nil }
     func recordProvenance(of result: BuildResult) async throws -> [String: RecordedStatement] { [:] }
     func recordInputs() -> RecordedInputs? { nil }
+    func finishDryRun(_ outcome: Result<BuildResult, any Error>) async throws -> DryRunReport {
+        throw BuildError("the recording backend has no dry runs")
+    }
     var recordedLineage: [UInt8]? { nil }
 
     var calls: [String] { state.withLock { $0.calls } }

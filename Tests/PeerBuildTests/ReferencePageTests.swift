@@ -26,6 +26,7 @@ internal import Testing
             | --- | --- |
             | 0 | Success |
             | \(ExitStatus.failed) | The build or command failed |
+            | \(ExitStatus.wouldRun) | `build --dry-run --exit-code`: a step would or may run |
             | \(ExitStatus.usage) | Usage error: an unknown flag or an invalid value |
             | \(ExitStatus.unreachable) | No node is reachable |
             | \(ExitStatus.cancelled) | Cancelled |

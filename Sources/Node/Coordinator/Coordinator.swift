@@ -17,7 +17,7 @@ internal import Worker
 /// The components of a node that coordinate the builds of its own clients.
 package struct Coordinator: Sendable {
     let dialer: any PeerDialer
-    package let solver: SolverShell
+    package internal(set) var solver: SolverShell
     let snapshots: SnapshotStore
     let blobs: ContentStore
     var fetcher: LayerFetcher

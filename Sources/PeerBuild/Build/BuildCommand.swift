@@ -16,6 +16,7 @@ struct BuildCommand: AsyncParsableCommand {
 
     func run() async throws {
         let environment = ProcessInfo.processInfo.environment
+        try options.dryRun.check(isCall: try options.frontendCall != nil, detaches: detach)
         if detach, !BackgroundClient.isThisProcess { return try startInBackground() }
         if !detach { try await BuildRunner.enterUserNamespaceIfNeeded(node, environment) }
         let scratch = ScratchDirectories()
@@ -32,9 +33,10 @@ struct BuildCommand: AsyncParsableCommand {
         var request = plan.request
         request.credentials = try BuildRunner.credentials(environment)
         for warning in plan.warnings where !options.quiet { Terminal.printError("peerbuild: \(warning)") }
+        let isQuiet = options.quiet || request.isDryRun && options.progress == nil
         let runner = BuildRunner(
-            node: node, environment: environment, progress: options.quiet ? .quiet : options.progress, detaches: detach,
-            summarises: try !detach && options.frontendCall == nil)
+            node: node, environment: environment, progress: isQuiet ? .quiet : options.progress, detaches: detach,
+            summarises: try !detach && options.frontendCall == nil && !request.isDryRun)
         try report(try await runner.run(request))
     }
 
@@ -50,6 +52,7 @@ struct BuildCommand: AsyncParsableCommand {
     }
 
     private func report(_ outcome: ClientBuild.Outcome) throws {
+        if options.dryRun.isOn { return try options.dryRun.report(outcome.exporterResponse) }
         if let call = try options.frontendCall { return try report(outcome, of: call) }
         let response = outcome.exporterResponse
         let imageID = response["containerimage.config.digest"] ?? response["containerimage.digest"]

@@ -124,7 +124,8 @@ package struct ClientBuild: Sendable {
     // MARK: The build
 
     private func solve(_ sessionID: String) async throws -> Outcome {
-        try await withThrowingTaskGroup(of: Part.self) { group in
+        if request.isDryRun { return try await dryRun(sessionID) }
+        return try await withThrowingTaskGroup(of: Part.self) { group in
             group.addTask { .exported(try await solveCall(sessionID)) }
             group.addTask { .frontend(try await gateway(sessionID)) }
             var exported: [String: String]?
@@ -145,6 +146,16 @@ package struct ClientBuild: Sendable {
         }
     }
 
+    /// Makes no gateway call, so that the one call which an older node refuses is all that it gets.
+    private func dryRun(_ sessionID: String) async throws -> Outcome {
+        do {
+            return Outcome(exporterResponse: try await solveCall(sessionID), metadata: [:])
+        } catch let error as RPCError where error.message.contains(DryRunReport.frontendPrefix) {
+            let text = "the node at \(connection.address) does not support --dry-run and built nothing; upgrade it"
+            throw RPCError(code: .unimplemented, message: text)
+        }
+    }
+
     private enum Part: Sendable {
         case exported([String: String])
         case frontend(Result<[String: [UInt8]], any Error>)
@@ -155,6 +166,7 @@ package struct ClientBuild: Sendable {
         var message = Moby_Buildkit_V1_SolveRequest()
         message.ref = reference
         message.session = sessionID
+        if request.isDryRun { message.frontend = DryRunReport.frontendPrefix + request.frontend }
         message.frontendAttrs = request.attributes
         message.entitlements = request.entitlements
         message.internal = request.isInternal

@@ -31,6 +31,8 @@ package struct SolveOptions: Sendable {
     package var compatibilityVersion = 0
     /// Whether the build is left out of the history.
     package var isInternal = false
+    /// Whether the node only reports what would run, under `DryRunReport.key` in the exporter response.
+    package var isDryRun = false
     /// Set for a detached build.
     package var detachment: Detachment?
     /// The client's span, which is the parent of the nodes' spans.

@@ -35,21 +35,14 @@ struct CacheMissQuery: Sendable {
     ///
     /// - Throws: `BuildError`, with advice, if the query cannot be answered.
     func answer(step: String, build: String?, against: String? = nil) async throws -> Peerbuild_V1_WhyResponse {
-        let outlines = await history.outlines(noOlderThan: .zero).filter { !$0.isDeleted && $0.completed != nil }
+        let outlines = await finishedBuilds()
         let (record, requested, places) = try await find(step, in: build, outlines)
         var earlier: [BuildComparison.Build] = []
         if let against {
             earlier = [try await read(try await self.record(of: against))]
         } else {
-            // Only builds whose results it could read explain a miss.
-            let before = outlines.filter { $0.created < record.entry.created && $0.scope.contains(record.entry.scope) }
-            let ranked = await records(of: before).compactMap { other in
-                record.fingerprint.rank(of: other.fingerprint).map { (rank: $0, record: other) }
-            }.sorted { ($0.rank, $0.record.entry.created) > ($1.rank, $1.record.entry.created) }
-            for other in ranked.prefix(Self.comparedMax) {
-                // Its holders may be gone by now.
-                if let read = try? await read(other.record) { earlier.append(read) }
-            }
+            let before = outlines.filter { $0.created < record.entry.created }
+            earlier = await builds(like: record.fingerprint, in: record.entry.scope, among: before)
         }
         let comparison = BuildComparison(requested, earlier: earlier)
         var response = Peerbuild_V1_WhyResponse()
@@ -70,6 +63,55 @@ struct CacheMissQuery: Sendable {
             response.steps.append(message)
         }
         return response
+    }
+
+    /// Explains the steps of a dry run that would run and have no reason yet.
+    ///
+    /// The first `stepsMax` of them are compared with similar builds.
+    func addReasons(
+        to report: inout DryRunReport, inputs recorded: RecordedInputs?, attributes: [String: String],
+        in scope: CacheScope
+    ) async {
+        let open = report.steps.indices.filter {
+            report.steps[$0].status == .wouldRun && report.steps[$0].reasons.isEmpty
+        }
+        for index in open { report.steps[index].reasons = [.init(kind: "not-cached", text: "no cache has its result")] }
+        guard !open.isEmpty, let recorded, var inputs = BuildInputs(decoding: recorded.bytes),
+            let fingerprint = BuildFingerprint(words: recorded.fingerprint)
+        else { return }
+        let places = open.prefix(Self.stepsMax).compactMap { index in
+            inputs.steps.firstIndex { $0.digest == report.steps[index].digest }.map { (index, $0) }
+        }
+        for (_, place) in places { inputs.steps[place].outcome = .ran }
+        let arguments = Self.arguments(in: SecretRedaction.redactingSecrets(attributes))
+        let comparison = BuildComparison(
+            BuildComparison.Build(reference: "", inputs: inputs, arguments: arguments),
+            earlier: await builds(like: fingerprint, in: scope, among: finishedBuilds()))
+        for (index, place) in places {
+            report.steps[index].reasons = comparison.reasons(ofStep: place).reasons.map {
+                .init(kind: $0.kind.rawValue, subject: $0.subject, text: $0.text, origin: $0.origin)
+            }
+        }
+    }
+
+    private func finishedBuilds() async -> [HistoryEntry] {
+        await history.outlines(noOlderThan: .zero).filter { !$0.isDeleted && $0.completed != nil }
+    }
+
+    /// Reads the builds to compare with, the most similar first.
+    private func builds(
+        like fingerprint: BuildFingerprint, in scope: CacheScope, among outlines: [HistoryEntry]
+    ) async -> [BuildComparison.Build] {
+        // Only builds whose results it could read explain a miss.
+        let ranked = await records(of: outlines.filter { $0.scope.contains(scope) }).compactMap { other in
+            fingerprint.rank(of: other.fingerprint).map { (rank: $0, record: other) }
+        }.sorted { ($0.rank, $0.record.entry.created) > ($1.rank, $1.record.entry.created) }
+        var builds: [BuildComparison.Build] = []
+        for other in ranked.prefix(Self.comparedMax) {
+            // Its holders may be gone by now.
+            if let read = try? await read(other.record) { builds.append(read) }
+        }
+        return builds
     }
 
     private func find(
@@ -126,14 +168,20 @@ struct CacheMissQuery: Sendable {
             let blob = words.first.flatMap({ Digest($0) }),
             let fingerprint = BuildFingerprint(words: Array(words.dropFirst()))
         else { return nil }
+        return Record(
+            entry: entry, blob: blob, fingerprint: fingerprint, arguments: arguments(in: message.frontendAttrs))
+    }
+
+    /// The build arguments in redacted frontend attributes; the value is nil if it is hidden.
+    private static func arguments(in attributes: [String: String]) -> [String: String?] {
         var arguments: [String: String?] = [:]
-        for (option, value) in message.frontendAttrs where option.hasPrefix("build-arg:") {
+        for (option, value) in attributes where option.hasPrefix("build-arg:") {
             let name = String(option.dropFirst("build-arg:".count))
             let isHidden =
                 value.contains(SecretRedaction.mask) || hiddenWords.contains { name.lowercased().contains($0) }
             arguments[name] = .some(isHidden ? nil : value)
         }
-        return Record(entry: entry, blob: blob, fingerprint: fingerprint, arguments: arguments)
+        return arguments
     }
 
     private func read(_ record: Record) async throws -> BuildComparison.Build {

@@ -73,6 +73,9 @@ extension ControlService {
         _ request: Moby_Buildkit_V1_SolveRequest, of client: ClientTraits, _ viewer: BuildViewer,
         as build: ActiveBuild
     ) async throws -> [String: String] {
+        var request = request
+        let isDryRun = request.frontend.hasPrefix(DryRunReport.frontendPrefix)
+        if isDryRun { request.frontend.removeFirst(DryRunReport.frontendPrefix.count) }
         let caller = build.client
         var identity = BuildIdentity(
             id: BuildID(request.ref), priority: try BuildPriority(attributes: request.frontendAttrs),
@@ -96,7 +99,8 @@ extension ControlService {
         }
         wanted.cacheExports = request.cache.exports.map { CacheOption(type: $0.type, attributes: $0.attrs) }
         wanted.client = client
-        wanted.isInternal = request.internal
+        wanted.isInternal = request.internal || isDryRun
+        wanted.isDryRun = isDryRun
         wanted.usesProxyNetwork = request.proxyNetwork
         wanted.compatibility = try CompatibilityVersion(requested: request.compatibilityVersion)
         let handle = try await backend.beginBuild(wanted)
@@ -109,6 +113,7 @@ extension ControlService {
                 build.cancel()
                 throw CancellationError()
             }
+            if isDryRun { return try await dryRun(request, viewer, build, handle) }
             let result = try await body(of: request, build: build, handle: handle)
             recording?.observe(result)
             // The client may inspect the result before it chooses exporters.
@@ -118,6 +123,22 @@ extension ControlService {
             await handle.abandon(reason: "\(error)")
             throw error
         }
+    }
+
+    /// Returns an exporter response that has only the report of a dry run.
+    private func dryRun(
+        _ request: Moby_Buildkit_V1_SolveRequest, _ viewer: BuildViewer, _ build: ActiveBuild, _ handle: any BuildHandle
+    ) async throws -> [String: String] {
+        let outcome: Result<BuildResult, any Error>
+        do { outcome = .success(try await body(of: request, build: build, handle: handle)) } catch {
+            outcome = .failure(error)
+        }
+        var report = try await handle.finishDryRun(outcome)
+        await CacheMissQuery(history: VisibleHistory(history, to: viewer)).addReasons(
+            to: &report, inputs: handle.recordInputs(), attributes: request.frontendAttrs, in: build.cacheScope)
+        let encoder = JSONEncoder()
+        encoder.outputFormatting = [.sortedKeys, .withoutEscapingSlashes]
+        return [DryRunReport.key: String(decoding: try encoder.encode(report), as: UTF8.self)]
     }
 
     /// Produces the result to export: from the request's frontend or definition, or from the client's gateway calls.

@@ -37,9 +37,10 @@ struct FrontendImage: Sendable {
         let root = try await handle.load(try builder.definition(of: image))
         var mount = Pb_Mount()
         mount.dest = "/"
-        let container = try await handle.newContainer(
-            ContainerRequest(
-                mounts: [.init(mount, tree: .reference(root))], network: config.isOffline ? .none : .unset))
+        var wanted = ContainerRequest(
+            mounts: [.init(mount, tree: .reference(root))], network: config.isOffline ? .none : .unset)
+        wanted.isFrontend = true
+        let container = try await handle.newContainer(wanted)
         do {
             let result = try await serve(
                 container.start(ProcessRequest(meta: try meta(config), descriptors: [0, 1, 2])))

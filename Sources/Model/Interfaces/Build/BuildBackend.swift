@@ -57,6 +57,11 @@ package protocol BuildHandle: AnyObject, Sendable {
     func newContainer(_ request: ContainerRequest) async throws -> any BuildContainer
     /// Evaluates the result, runs the exporters and returns the exporter response. Ends `events`.
     func run(exporting result: BuildResult) async throws -> [String: String]
+    /// Replaces `run` in a dry run: reports what evaluating the frontend's result would do, and ends the build.
+    ///
+    /// The frontend's error is thrown, unless the dry run has refused one of its requests. The caller then abandons the
+    /// build.
+    func finishDryRun(_ outcome: Result<BuildResult, any Error>) async throws -> DryRunReport
     /// Runs `body`, and fails with the node's reason if the node stops the build in the meantime.
     func untilStopped<Value: Sendable>(_ body: @escaping @Sendable () async throws -> Value) async throws -> Value
     /// Ends the build with an error and cancels its running steps.
@@ -136,6 +141,8 @@ package struct BuildRequest: Sendable {
     package var cacheExports: [CacheOption] = []
     /// Whether it is a client's probe, which the history does not record.
     package var isInternal = false
+    /// Whether it must run, record and export nothing.
+    package var isDryRun = false
     /// Whether steps reach the network only through the recording proxy.
     package var usesProxyNetwork = false
     package var compatibility = CompatibilityVersion.current

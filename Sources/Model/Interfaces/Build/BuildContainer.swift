@@ -67,6 +67,8 @@ package struct ContainerRequest: Sendable {
     package var hostname: String
     package var extraHosts: [Pb_HostIP]
     package var platform: Pb_Platform?
+    /// Whether it runs a frontend image, the only kind of container that a dry run allows.
+    package var isFrontend = false
 
     package init(
         mounts: [Mount], network: Pb_NetMode = .unset, hostname: String = "", extraHosts: [Pb_HostIP] = [],

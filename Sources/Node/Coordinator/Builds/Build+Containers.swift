@@ -13,6 +13,7 @@ internal import Worker
 /// They run on the coordinator, wherever their mounts were built.
 extension Build {
     func newContainer(_ wanted: ContainerRequest) async throws -> any BuildContainer {
+        if request.isDryRun, !wanted.isFrontend { throw await node.solver.refusal() }
         // The build's entitlements were checked when it began.
         if let denial = node.capabilities.denial(ofProgramIn: request.identity.scope, using: []) {
             throw BuildError(

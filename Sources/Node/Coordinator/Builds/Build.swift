@@ -187,6 +187,7 @@ final class Build: BuildHandle {
             let incidents = node.integrity.incidents
             try await node.integrity.waitForRepairs()
             let tree = try await tree(of: reference)
+            if request.isDryRun, tree.holders.isEmpty { throw await node.solver.refusal() }
             if held.hold(tree.chain.layers.map(\.id)) { return tree.chain }
             do {
                 let (_, moved) = try await CoordinatorDiskFullError.explaining(
@@ -355,6 +356,7 @@ final class Build: BuildHandle {
     func run(exporting result: BuildResult) async throws -> [String: String] {
         debugSnapshots.close()
         do {
+            guard !request.isDryRun else { throw DryRunRefusal() }
             let response = try await untilStopped { [node] in
                 let caches = try RemoteCacheExports(build: self)
                 let scanned = try await SBOMScan(build: self).added(to: result, attributes: self.request.attributes)
@@ -370,6 +372,23 @@ final class Build: BuildHandle {
             await end(failure: "\(error)")
             throw error
         }
+    }
+
+    func finishDryRun(_ outcome: Result<BuildResult, any Error>) async throws -> DryRunReport {
+        guard request.isDryRun else { throw BuildError("build \(request.reference) is not a dry run") }
+        let report = try await untilStopped { [self] in
+            let isComplete = await !node.solver.hasRefused
+            // A frontend may report a refusal in its own words, or ignore it.
+            if let result = isComplete ? try outcome.get() : try? outcome.get() {
+                let scanned = try await SBOMScan(build: self).added(to: result, attributes: request.attributes)
+                _ = try await scanned.allReferences.concurrentMap { reference in
+                    do { try await self.evaluate(reference) } catch is DryRunRefusal {}
+                }
+            }
+            return try await node.solver.dryRunReport(isComplete: isComplete)
+        }
+        await end()
+        return report
     }
 
     var exportResponses: [Int: [String: String]] { exports.withLock(\.self) }
@@ -449,7 +468,7 @@ final class Build: BuildHandle {
         await containers.end()
         debugSnapshots.end()
         await closeTimeline(failure: failure)
-        if !request.isInternal {
+        if !request.isInternal || request.isDryRun {
             let recording = await InputRecording(of: self)
             inputs.withLock { $0 = recording }
         }

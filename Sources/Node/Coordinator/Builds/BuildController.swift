@@ -88,7 +88,11 @@ package final class BuildController: BuildBackend {
         _ = try SBOMScan.request(request.attributes)
         var limits = try BuildLimits(options: request.attributes)
         limits.scope = scopeLimits
-        let build = Build(request, node: coordinator) { [weak self] build in self?.ended(build) }
+        var node = coordinator
+        if request.isDryRun {
+            (request.isInternal, node.solver) = (true, node.solver.forDryRun(of: request.identity.id))
+        }
+        let build = Build(request, node: node) { [weak self] build in self?.ended(build) }
         if build.isShown, let link = try? await observer.outcome?.get().link(to: request.reference) {
             build.progress.keep(link: link)
         }
@@ -108,7 +112,7 @@ package final class BuildController: BuildBackend {
         // Only the client knows the time spent at earlier coordinators, and it must not be able to extend a TTL.
         identity.expiry = CacheExpiry(
             shortestOf: cacheTTLs(identity.scope) + [limits.cacheTTL], started: UnixTime.now())
-        await coordinator.solver.begin(
+        await node.solver.begin(
             SolverShell.Client(
                 identity: identity, session: request.session, progress: build.progress,
                 findSession: request.findSession, imports: imports.map { [$0] } ?? [],

@@ -65,6 +65,9 @@ actor RemoteCacheImports {
     private static let sourcesTimeout = Duration.seconds(60)
     private static let sourcesPollInterval = Duration.milliseconds(250)
 
+    /// The most blobs that a dry run checks at once for one result.
+    private static let checksMax = 4
+
     private let options: [CacheOption]
     private let backends: CacheBackends
     private let keys: VertexKeys
@@ -312,6 +315,38 @@ actor RemoteCacheImports {
             }
         }
         return results
+    }
+
+    /// Checks for a dry run that `load` would find all blobs, by reading their first bytes.
+    ///
+    /// - Returns: a result that has no holders and whose layers do not exist, with its backend's name; nil if a blob is
+    ///   unavailable.
+    func checkLoad(_ id: VertexID) async -> (result: VertexResult, backend: String)? {
+        guard let outputs = offers[id], let backend = outputs.values.first?.cache.backend else { return nil }
+        var chains = [LayerChain?](repeating: nil, count: (outputs.keys.max() ?? 0) + 1)
+        for (output, offer) in outputs {
+            // A scope may have to prove its access to blobs that the node has.
+            let blobs = offer.cache.access == nil ? loader.missing(offer.layers) : offer.blobs
+            let found = await blobs.concurrentMap(limit: Self.checksMax) { await Self.has($0, offer.cache.reader) }
+            guard !found.contains(false) else {
+                failed.insert(id)
+                return nil
+            }
+            chains[output] = LayerChain(
+                offer.layers.map { blob, diffID in
+                    LayerDescriptor(id: Digest.of("not loaded \(diffID)".utf8), bytes: 0, diffID: diffID, blob: blob)
+                })
+        }
+        return (VertexResult(outputs: chains, holders: [], lineage: lineages[id] ?? Lineage()), backend)
+    }
+
+    private static func has(_ blob: Descriptor, _ reader: any CacheReader) async -> Bool {
+        let firstBytes = Promise<Void>()
+        try? await reader.read(blob) { _ in
+            firstBytes.fulfil(())
+            throw CancellationError()
+        }
+        return firstBytes.outcome != nil
     }
 
     /// Loads an offered result to this node.

@@ -74,6 +74,10 @@ struct InputRecording: Sendable {
                     step.expiry = .own
                 } else if outcome.result?.lineage.runs.contains(where: { expired[$0.key] != nil }) == true {
                     step.expiry = .inherited
+                } else if outcome.result == nil,
+                    taken.contains(where: { !$0.isContent && inputs.steps[$0.step].expiry != nil })
+                {
+                    step.expiry = .inherited
                 }
             }
             inputs.steps.append(step)

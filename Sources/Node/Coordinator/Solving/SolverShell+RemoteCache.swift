@@ -38,8 +38,9 @@ extension SolverShell {
         let span = beginSpan("cache request: ", of: id)
         defer { span?.end() }
         // A peer may have just imported this result without its dependencies, which would run until its digest arrives.
-        // And no claim leads to a result that an ancestor scope has just made.
-        let queriesAll = !scope.isRoot || hasFailedOver(id) || Solver.View.mightSkipSteps(id, in: solver)
+        // And no claim leads to a result that an ancestor scope has just made, or that a dry run needs.
+        let queriesAll =
+            dryRun != nil || !scope.isRoot || hasFailedOver(id) || Solver.View.mightSkipSteps(id, in: solver)
         if let record = await records.find(
             key, queriesAll: queriesAll, preferring: solver.assumedRun(of: id), accepts: filter(for: id))
         {

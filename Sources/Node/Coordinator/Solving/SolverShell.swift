@@ -25,7 +25,9 @@ package actor SolverShell {
     private(set) var offers: [VertexID: RemoteCacheHit] = [:]
     /// For each build, the keys whose results had expired, with the generation of their replacements.
     var expiredKeys: [BuildID: [CacheKey: Int64]] = [:]
-    private var waiting: [BuildID: [Edge: [CheckedContinuation<Assignment.Input, any Error>]]] = [:]
+    private(set) var waiting: [BuildID: [Edge: [CheckedContinuation<Assignment.Input, any Error>]]] = [:]
+    /// Nil for the shell of the node's real builds.
+    var dryRun: DryRun?
 
     let records: any RecordProvider
     let layers: any LayerStore
@@ -42,8 +44,9 @@ package actor SolverShell {
 
     package init(
         dispatcher: Dispatcher, sources: any SourceResolver, leases: LeaseRenewal,
-        policies: ScopePolicies = ScopePolicies()
+        policies: ScopePolicies = ScopePolicies(), dryRunOf build: BuildID? = nil
     ) {
+        dryRun = build.map { DryRun(build: $0) }
         (records, layers) = (dispatcher.executor.records, dispatcher.executor.layers)
         self.sources = sources
         self.dispatcher = dispatcher
@@ -129,6 +132,7 @@ package actor SolverShell {
                     build: build, session: client.session?.id ?? build.rawValue, graph: graph, edges: [edge],
                     scope: client.identity.scope))
             handle(.expected(build: build, seconds))
+            refuseRequestsIfIdle()
             guard !unknown.isEmpty else { return }
             jobs.start { [dispatcher] in
                 guard await dispatcher.scheduler.learn(unknown) else { return }
@@ -141,7 +145,7 @@ package actor SolverShell {
     ///
     /// The result then survives the loss of the node that built it.
     func adopt(_ edge: Edge, for build: BuildID, name: String) async {
-        guard let known = solver.completedRecord(edge.vertex, for: build) else { return }
+        guard dryRun == nil, let known = solver.completedRecord(edge.vertex, for: build) else { return }
         let record = known.record
         guard records.local(record.scopedKey) == nil,
             record.result.outputs.layers.allSatisfy({ layers.contains($0.id) })
@@ -211,7 +215,7 @@ package actor SolverShell {
     func resultLost(_ edge: Edge, for build: BuildID) { handle(.resultLost(build: build, edge)) }
 
     func handle(_ event: SolverEvent) {
-        for effect in solver.handle(event) { apply(effect) }
+        for effect in solver.handle(event) where !withholds(effect) { apply(effect) }
     }
 
     /// The builds that share the vertex, in the order in which they joined.
@@ -237,6 +241,7 @@ package actor SolverShell {
             broadcaster(of: id).updateReport { $0.candidates = offer.candidates }
         case .fellBack(let id, let failure):
             for (_, client) in owners(of: id) { client.progress.warn(failure, instead: solver.vertex(id)?.name ?? "") }
+        case .load(let id, let key) where dryRun != nil: start(id) { await $0.checkLoad(id, key) }
         case .load(let id, let key): start(id) { await $0.load(id, key) }
         case .digestContent(let id, let input, let tree, let selections):
             start(id) { await $0.digest(id, input, tree, selections) }
@@ -246,7 +251,7 @@ package actor SolverShell {
                 guard (try? await clock.sleep(for: .seconds(seconds))) != nil else { return }
                 await self.handle(.overdue(id))
             }
-        case .cancel(let id): jobs.cancel(Self.name(of: id))
+        case .cancel(let id): jobs.cancel(jobName(of: id))
         case .alias(let alias, let record):
             guard record.result.holders.contains(dialer.selfID) else { break }
             jobs.start(for: .current) { [records, logger] in
@@ -268,14 +273,24 @@ package actor SolverShell {
         }
     }
 
-    private func failRequests(of build: BuildID, with error: any Error) {
+    func failRequests(of build: BuildID, with error: any Error) {
         for request in (waiting.removeValue(forKey: build) ?? [:]).values.joined() { request.resume(throwing: error) }
     }
 
-    static func name(of id: VertexID) -> String { "\(id.digest)/\(id.salt)" }
+    /// Dry runs share the node's task registry, and must not cancel the jobs of other builds.
+    private func jobName(of id: VertexID) -> String {
+        (dryRun.map { "dry run \($0.build) " } ?? "") + "\(id.digest)/\(id.salt)"
+    }
 
     private func start(_ id: VertexID, _ work: @escaping @Sendable (isolated SolverShell) async -> Void) {
-        jobs.start(Self.name(of: id), for: owners(of: id).first?.1.scope) { await work(self) }
+        dryRun?.jobCount += 1
+        jobs.start(jobName(of: id), for: owners(of: id).first?.1.scope) { await self.perform(work) }
+    }
+
+    private func perform(_ work: @Sendable (isolated SolverShell) async -> Void) async {
+        await work(self)
+        dryRun?.jobCount -= 1
+        refuseRequestsIfIdle()
     }
 
     private func completed(_ id: VertexID, _ outcome: VertexOutcome, _ ancestors: [VertexID]) {
@@ -332,7 +347,7 @@ package actor SolverShell {
         do {
             let reader = SourceClients(
                 owner: try await owner(of: vertex, id: id, client), clients: session(of: id),
-                sessions: sessions(of: id), held: held, scope: client.identity.scope)
+                sessions: sessions(of: id), held: held, scope: client.identity.scope, isDryRun: dryRun != nil)
             let identity = try await sources.serving(client.identity).identify(vertex, for: reader) {
                 broadcaster.status($0)
             }
@@ -431,7 +446,7 @@ extension SolverShell {
     /// The longest time that the end of a build waits for holders; the leases at a slower holder end a little later.
     private static let releaseTimeout = Duration.seconds(1)
 
-    private var leaseOwner: String { "coordinator \(dialer.selfID)" }
+    private var leaseOwner: String { dryRun.map { "dry run \($0.build)" } ?? "coordinator \(dialer.selfID)" }
 
     /// The layers that running builds still need, by the peer that holds them.
     private var neededLayers: [PeerID: Set<Digest>] {

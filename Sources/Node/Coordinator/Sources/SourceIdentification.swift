@@ -192,6 +192,7 @@ struct SourceIdentification: SourceResolver {
         }
         await metadata.layouts.restoreBlobs(of: chain, from: blobs, progress: progress)
         let result = VertexResult(outputs: [chain], holders: [dialer.selfID])
+        guard !reader.isDryRun else { return SourceIdentity(key: key, result: result) }
         try await records.add(
             FoundRecord(canonicalKey: key, result: result, scope: reader.scope), key: key.scoped(reader.scope),
             aliases: [], cost: 0, name: vertex.name)
@@ -359,6 +360,8 @@ package struct SourceClients: Sendable {
     let held: LayerPins
     /// The scope of the builds that share the source.
     var scope: CacheScope
+    /// Whether the source must get no cache record.
+    var isDryRun = false
 }
 
 /// The session that a source names is not open.

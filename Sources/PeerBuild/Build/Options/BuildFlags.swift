@@ -103,6 +103,7 @@ struct BuildFlags: ParsableArguments {
     @Option(
         name: .customLong("policy"), help: "Skip Dockerfile.rego with disabled=true; only buildx evaluates policies")
     var policies: [String] = []
+    @OptionGroup var dryRun: DryRunFlags
     @OptionGroup var ignored: IgnoredFlags
 
     /// The frontend subrequest that replaces the build, or nil for a normal build.

@@ -48,6 +48,10 @@ struct BuildPlan {
         if let call = try options.frontendCall {
             request.attributes.merge(call.attributes) { $1 }
             request.isInternal = true
+        } else if options.dryRun.isOn {
+            // Outputs are checked and then ignored, so that the command of the real build can be reused.
+            _ = try OutputFlags(options)
+            (request.isDryRun, request.isInternal, request.cacheExports) = (true, true, [])
         } else {
             request.exporters = try OutputFlags(options).exporters
             for exporter in request.exporters {

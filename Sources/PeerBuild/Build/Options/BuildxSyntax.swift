@@ -6,7 +6,7 @@ enum BuildxSyntax {
     /// The flags of `peerbuild build` that take no value.
     static let switches: Set<String> = [
         "no-cache", "pull", "push", "load", "quiet", "check", "debug", "detach", "compress", "squash", "rm", "force-rm",
-        "proxy-network", "help", "help-hidden", "version",
+        "proxy-network", "help", "help-hidden", "dry-run", "exit-code", "version",
     ]
     private static let letters: [Character: String] = [
         "q": "quiet", "D": "debug", "d": "detach", "h": "help", "f": "file", "t": "tag", "o": "output", "m": "memory",
