@@ -1,5 +1,6 @@
 internal import ArgumentParser
 internal import Client
+internal import Exporters
 internal import Foundation
 
 /// `peerbuild build`.
@@ -16,6 +17,7 @@ struct BuildCommand: AsyncParsableCommand {
 
     func run() async throws {
         let environment = ProcessInfo.processInfo.environment
+        try options.dryRun.check(isCall: try options.frontendCall != nil, detaches: detach)
         if detach, !BackgroundClient.isThisProcess { return try startInBackground() }
         if !detach { try await BuildRunner.enterUserNamespaceIfNeeded(node, environment) }
         let scratch = ScratchDirectories()
@@ -32,10 +34,23 @@ struct BuildCommand: AsyncParsableCommand {
         var request = plan.request
         request.credentials = try BuildRunner.credentials(environment)
         for warning in plan.warnings where !options.quiet { Terminal.printError("peerbuild: \(warning)") }
+        let isQuiet = options.quiet || request.isDryRun && options.progress == nil
         let runner = BuildRunner(
-            node: node, environment: environment, progress: options.quiet ? .quiet : options.progress, detaches: detach,
-            summarises: try !detach && options.frontendCall == nil)
-        try report(try await runner.run(request))
+            node: node, environment: environment, progress: isQuiet ? .quiet : options.progress, detaches: detach,
+            summarises: try !detach && options.frontendCall == nil && !request.isDryRun)
+        let outcome = try await runner.run(request)
+        try report(outcome)
+        try reportSavedImages(outcome, of: request)
+    }
+
+    /// Prints the references to pull, unless standard output has another result.
+    private func reportSavedImages(_ outcome: ClientBuild.Outcome, of request: SolveOptions) throws {
+        guard let references = outcome.exporterResponse[ImageDestinations.responseKey] else {
+            guard options.save, !request.exporters.isEmpty else { return }
+            throw CommandError("the node did not save the image; --save needs a node newer than release 0.1.0")
+        }
+        guard !options.quiet, !request.exporters.contains(where: { $0.target == .standardOutput }) else { return }
+        for reference in references.split(separator: ",") { Terminal.printResult(String(reference)) }
     }
 
     private func startInBackground() throws {
@@ -50,6 +65,7 @@ struct BuildCommand: AsyncParsableCommand {
     }
 
     private func report(_ outcome: ClientBuild.Outcome) throws {
+        if options.dryRun.isOn { return try options.dryRun.report(outcome.exporterResponse) }
         if let call = try options.frontendCall { return try report(outcome, of: call) }
         let response = outcome.exporterResponse
         let imageID = response["containerimage.config.digest"] ?? response["containerimage.digest"]

@@ -10,7 +10,7 @@ package struct HTTPServerLimits: Sendable {
     package var streamsMax = DescriptorLimit.share(64, atMostOneIn: 64)
     /// The maximum number of files that are sent at once, enough for 200 clients with six connections each.
     ///
-    /// Further ones get status 429. Each takes up to four descriptors. With the streams, it is below the connection limit.
+    /// Further ones get status 429. Each takes up to four descriptors. It leaves connections for health probes.
     package var downloadsMax = DescriptorLimit.share(1_360, atMostOneIn: 24)
     /// The maximum size of the request line and headers; larger requests get status 431 or 414.
     ///

@@ -12,7 +12,7 @@ package struct HTTPServerResponse: Sendable {
         case omitted(Int64)
     }
 
-    /// Waits until a file that is still being written has the start of a range, and returns the end of what may be sent.
+    /// Waits until a growing file has the start of a range, and returns the end of what may be sent.
     package typealias ReadableEnd = @Sendable (Range<Int64>) async throws -> Int64
 
     package var status: Int
