@@ -52,6 +52,15 @@ package struct Digest: Hashable, Sendable, Comparable {
         return hasher.finish()
     }
 
+    /// Computes the chain id of each layer (OCI image-spec, "Layer ChainID").
+    package static func chainIDs(_ diffIDs: [Digest]) -> [Digest] {
+        var result: [Digest] = []
+        for diffID in diffIDs {
+            result.append(result.last.map { Digest.of("\($0) \(diffID)".utf8) } ?? diffID)
+        }
+        return result
+    }
+
     /// The 64 hex digits without the algorithm.
     package var hex: String {
         var text: [UInt8] = []

@@ -4,6 +4,7 @@ internal import GRPCTransport
 internal import Interfaces
 internal import Protos
 internal import SwiftProtobuf
+internal import Tasks
 
 /// A build's session: the client's gRPC services, which the node calls through `Control.Session`.
 ///
@@ -28,6 +29,7 @@ struct ClientSessionTunnel: Sendable {
         "/moby.sshforward.v1.SSH/ForwardAgent",
     ]
     private var services: [any RegistrableRPCService]
+    private var engines: [Int: DockerEngine] = [:]
 
     /// Creates a session with the services that the request needs.
     init(_ request: SolveOptions) {
@@ -41,8 +43,11 @@ struct ClientSessionTunnel: Sendable {
                 DirectoryService(directories: request.directories, detachment: request.detachment),
                 ["/moby.filesync.v1.FileSync/DiffCopy"])
         }
+        for (index, exporter) in request.exporters.enumerated() where exporter.target == .dockerEngine {
+            engines[index] = DockerEngine(context: exporter.attributes["context"])
+        }
         if request.exporters.contains(where: { $0.target != .none }) {
-            add(ExportService(exporters: request.exporters), ["/moby.filesync.v1.FileSend/DiffCopy"])
+            add(ExportService(exporters: request.exporters, engines: engines), ["/moby.filesync.v1.FileSend/DiffCopy"])
         }
         if !request.uploads.isEmpty {
             add(UploadService(uploads: request.uploads), ["/moby.upload.v1.Upload/Pull"])
@@ -58,10 +63,10 @@ struct ClientSessionTunnel: Sendable {
         }
         writable["export"] = request.exporters.compactMap(\.layoutDirectory).first
         stores.merge(writable) { $1 }
-        guard !stores.isEmpty else { return }
+        guard !stores.isEmpty || !engines.isEmpty else { return }
         let name = "/containerd.services.content.v1.Content/"
         if !writable.isEmpty { add(ContentWriteService(stores: writable), [name + "Write"]) }
-        add(ContentReadService(stores: stores), [name + "Info", name + "Read"])
+        add(ContentReadService(stores: stores, engines: engines), [name + "Info", name + "Read"])
     }
 
     private mutating func add(_ service: any RegistrableRPCService, _ names: [String]) {
@@ -71,6 +76,7 @@ struct ClientSessionTunnel: Sendable {
 
     /// Serves the node until `end` finishes or the node closes the session.
     func run(over connection: NodeConnection, until end: AsyncStream<Never>) async throws {
+        for engine in engines.values { BlockingThread.detach { engine.prefetch() } }
         var limits = HTTP2Limits()
         limits.windowBytes = Self.windowBytes
         limits.messageBytesMax = NodeConnection.messageBytesMax

@@ -1,11 +1,15 @@
 internal import Foundation
 internal import GRPCCore
 internal import GRPCProtobuf
+internal import Interfaces
 internal import OCI
 internal import Protos
 internal import SwiftProtobuf
+internal import Tasks
 
 /// Serves the blobs of OCI layout directories to the node (`Content.Info` and `Content.Read`).
+///
+/// `Content.Info` also answers for each `DockerEngineStore`.
 struct ContentReadService: RegistrableRPCService {
     /// The maximum number of blob bytes in one message.
     private static let chunkBytes = 1 << 20
@@ -14,6 +18,8 @@ struct ContentReadService: RegistrableRPCService {
 
     /// Directories by store id, such as `oci:NAME` or `local:PATH`.
     let stores: [String: String]
+    /// The engines of the exporters that load into Docker, by exporter index.
+    let engines: [Int: DockerEngine]
 
     func registerMethods<Transport: ServerTransport>(with router: inout RPCRouter<Transport>) {
         router.registerHandler(
@@ -22,10 +28,9 @@ struct ContentReadService: RegistrableRPCService {
             serializer: ProtobufSerializer<Containerd_Services_Content_V1_InfoResponse>()
         ) { request, _ in
             let single = try await ServerRequest(stream: request)
-            let file = try blob(single.message.digest, single.metadata)
             var response = Containerd_Services_Content_V1_InfoResponse()
             response.info.digest = single.message.digest
-            response.info.size = Int64(try file.seekToEnd())
+            response.info.size = try await size(of: single.message.digest, single.metadata)
             return StreamingServerResponse(single: ServerResponse(message: response))
         }
         router.registerHandler(
@@ -50,6 +55,21 @@ struct ContentReadService: RegistrableRPCService {
                 return [:]
             }
         }
+    }
+
+    /// Returns the size of a blob, or 0 for a layer that a Docker engine has.
+    private func size(of digest: String, _ metadata: Metadata) async throws -> Int64 {
+        let id = metadata.values("buildkit-attachable-store-id").first
+        for (index, engine) in engines {
+            guard let store = DockerEngineStore.allCases.first(where: { $0.id(exporter: index) == id }) else {
+                continue
+            }
+            guard let layer = Digest(digest), try await BlockingThread.run({ engine.has(layer, in: store) }) else {
+                throw RPCError(code: .notFound, message: "content \(digest): not found")
+            }
+            return 0
+        }
+        return Int64(try blob(digest, metadata).seekToEnd())
     }
 
     private func blob(_ digest: String, _ metadata: Metadata) throws -> FileHandle {

@@ -1,5 +1,4 @@
 internal import Foundation
-internal import Glibc
 
 /// Runs a Docker credential helper.
 ///
@@ -12,24 +11,12 @@ enum CredentialHelper {
         process.executableURL = URL(fileURLWithPath: "/usr/bin/env")
         process.arguments = [program, "get"]
         let standardOutput = Pipe()
-        process.standardInput = try file(holding: Array(input.utf8))
+        process.standardInput = try FileHandle.temporary(holding: Array(input.utf8))
         process.standardOutput = standardOutput
         process.standardError = FileHandle.nullDevice
         try process.run()
         let bytes = try standardOutput.fileHandleForReading.readToEnd() ?? Data()
         process.waitUntilExit()
         return (process.terminationStatus, bytes)
-    }
-
-    /// Returns an unlinked temporary file, positioned at its start.
-    ///
-    /// A pipe would raise SIGPIPE if the program exited without reading, as happens if it does not exist.
-    private static func file(holding bytes: [UInt8]) throws -> FileHandle {
-        guard let stream = tmpfile() else { throw POSIXError(POSIXErrorCode(rawValue: errno) ?? .EIO) }
-        defer { fclose(stream) }
-        let handle = FileHandle(fileDescriptor: dup(fileno(stream)), closeOnDealloc: true)
-        try handle.write(contentsOf: Data(bytes))
-        try handle.seek(toOffset: 0)
-        return handle
     }
 }

@@ -63,15 +63,16 @@ struct StandardOutput: ExportOutput {
 
 /// Loads an image into a Docker engine with `docker load`.
 final class DockerLoad: ExportOutput {
-    private let process = Process()
+    private let process: Process
     private let input = Pipe()
+    private let output: FileHandle
 
-    /// `context` is the Docker context of another engine.
-    init(context: String?) throws {
-        process.executableURL = URL(fileURLWithPath: "/usr/bin/env")
-        process.arguments = ["docker"] + (context.map { ["--context", $0] } ?? []) + ["load", "--quiet"]
+    init(into engine: DockerEngine) throws {
+        output = try FileHandle.temporary()
+        process = engine.command(["load", "--quiet"])
         process.standardInput = input
-        process.standardOutput = FileHandle.standardError
+        process.standardOutput = output
+        process.standardError = output
         try process.run()
     }
 
@@ -80,19 +81,31 @@ final class DockerLoad: ExportOutput {
     }
 
     func write(_ data: Data) throws {
-        do { try input.fileHandleForWriting.write(contentsOf: data) } catch { throw OutputError.dockerLoad }
+        do { try input.fileHandleForWriting.write(contentsOf: data) } catch {
+            throw OutputError.dockerLoad(try close())
+        }
     }
 
     func finish() throws {
+        let text = try close()
+        // With the containerd image store, newer engines report a missing layer and still exit with 0.
+        guard process.terminationStatus == 0, !text.contains("Error unpacking image") else {
+            throw OutputError.dockerLoad(text)
+        }
+        try? FileHandle.standardError.write(contentsOf: Data(text.utf8))
+    }
+
+    /// Ends the input, waits for the process, and returns what it has printed.
+    private func close() throws -> String {
         try input.fileHandleForWriting.close()
         process.waitUntilExit()
-        guard process.terminationStatus == 0 else { throw OutputError.dockerLoad }
+        return try output.wholeText()
     }
 }
 
 enum OutputError: Error, Hashable, CustomStringConvertible {
     case cannotWrite(String, reason: String)
-    case dockerLoad
+    case dockerLoad(String)
 
     /// Creates a directory and its parents.
     static func makeDirectory(_ path: String) throws(OutputError) {
@@ -108,8 +121,9 @@ enum OutputError: Error, Hashable, CustomStringConvertible {
     var description: String {
         switch self {
         case .cannotWrite(let path, let reason): "cannot write the build's result to \(path): \(reason)"
-        case .dockerLoad:
-            "`docker load` failed; is Docker running here? To write the image to a file, use -o type=docker,dest=FILE"
+        case .dockerLoad(let output):
+            "`docker load` failed (\(output.trimmingCharacters(in: .whitespacesAndNewlines))); is Docker running here? "
+                + "To write the image to a file, use -o type=docker,dest=FILE"
         }
     }
 }

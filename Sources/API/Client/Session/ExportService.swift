@@ -12,6 +12,8 @@ internal import SwiftProtobuf
 /// therefore registered with raw messages.
 struct ExportService: RegistrableRPCService {
     let exporters: [SolveOptions.Exporter]
+    /// The engines of the exporters that load into Docker, by exporter index.
+    let engines: [Int: DockerEngine]
 
     func registerMethods<Transport: ServerTransport>(with router: inout RPCRouter<Transport>) {
         router.registerHandler(
@@ -25,10 +27,11 @@ struct ExportService: RegistrableRPCService {
         guard let index = Int(id), exporters.indices.contains(index) else {
             throw RPCError(code: .notFound, message: "no exporter \(id)")
         }
-        let exporter = exporters[index]
+        let image = request.metadata.values("exporter-md-containerimage.digest").first
         return StreamingServerResponse { writer in
             do {
-                try await receive(request.messages, for: exporter, writer)
+                try await receive(request.messages, for: index, writer)
+                if let image { engines[index]?.recordLoad(of: image) }
             } catch let error as RPCError {
                 throw error
             } catch {
@@ -39,9 +42,10 @@ struct ExportService: RegistrableRPCService {
     }
 
     private func receive(
-        _ messages: RPCAsyncSequence<[UInt8], any Error>, for exporter: SolveOptions.Exporter,
+        _ messages: RPCAsyncSequence<[UInt8], any Error>, for index: Int,
         _ writer: RPCWriter<[UInt8]>
     ) async throws {
+        let exporter = exporters[index]
         switch exporter.target {
         case .none, .layout:
             throw RPCError(code: .notFound, message: "exporter \(exporter.type) has no destination on the client")
@@ -57,7 +61,9 @@ struct ExportService: RegistrableRPCService {
             if let slash = path.lastIndex(of: "/") { try OutputError.makeDirectory(String(path[..<slash])) }
             try await write(messages, to: AtomicFileOutput(path))
         case .standardOutput: try await write(messages, to: StandardOutput())
-        case .dockerEngine: try await write(messages, to: DockerLoad(context: exporter.attributes["context"]))
+        case .dockerEngine:
+            guard let engine = engines[index] else { preconditionFailure("exporter \(index) has no engine") }
+            try await write(messages, to: DockerLoad(into: engine))
         }
     }
 

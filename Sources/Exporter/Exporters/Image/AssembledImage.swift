@@ -10,6 +10,8 @@ package struct AssembledImage: Sendable {
         package var manifest: Descriptor
         package var config: Descriptor
         package var layers: [Descriptor]
+        /// The digest of each layer without compression.
+        package var diffIDs: [Digest]
         /// The registries that have each layer's blob, by digest.
         package var origins: [Digest: [BlobOrigin]]
         package var attestation: Attested?

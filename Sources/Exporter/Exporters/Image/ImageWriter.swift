@@ -120,7 +120,8 @@ package struct ImageWriter: Sendable {
         var manifest = try store(document.indented, mediaType: manifestType, label: "exporting manifest")
         manifest.platform = item.platform
         let origins = Dictionary(layers.map { ($0.descriptor.digest, $0.origins) }) { first, _ in first }
-        let part = AssembledImage.Part(manifest: manifest, config: config, layers: blobs, origins: origins)
+        let part = AssembledImage.Part(
+            manifest: manifest, config: config, layers: blobs, diffIDs: layers.map(\.diffID), origins: origins)
         return (part, patched.created)
     }
 

@@ -8,6 +8,11 @@ internal import Tasks
 
 /// The `oci` and `docker` exporters: send an image to the client as an OCI layout.
 struct OCIExporter: Exporter {
+    /// The limit for the client's answers about the layers in its Docker engine.
+    private static let dockerTimeout = Duration.seconds(15)
+    /// The number of such questions at a time; each occupies a thread of the client.
+    private static let dockerQueriesMax = 16
+
     let type: ExporterType
     /// `context` names the Docker context to load into; only the client reads it.
     let attributes = ImageWriter.attributes.union(["tar", "context"])
@@ -20,34 +25,68 @@ struct OCIExporter: Exporter {
     }
 
     func export(_ input: ExportInput, in context: ExportContext) async throws -> [String: String] {
-        let writer = context.imageWriter()
-        let image = try await context.host.packing(input.chains, context.progress) {
-            let image = try await writer.assemble(input, kind: type)
-            try await writer.requireAll(image)
-            return image
-        }
         let client = try context.client()
-        if try input.flag("tar", default: true) {
-            try await client.sendFile(exporter: context.index, metadata: image.response) { sink in
-                try await writer.exportArchive(image, kind: type, to: sink)
+        let writer = context.imageWriter()
+        let isArchive = try input.flag("tar", default: true)
+
+        func assemble(askingDocker: Bool) async throws -> (image: AssembledImage, omitted: Set<Digest>) {
+            try await context.host.packing(input.chains, context.progress) {
+                let image = try await writer.assemble(input, kind: type)
+                let omitted = askingDocker ? await Self.layersInDocker(of: image, client, exporter: context.index) : []
+                try await writer.requireAll(image, omitting: omitted)
+                return (image, omitted)
             }
-        } else {
-            try await writer.exportContent(image, to: client.contentStore("export"))
+        }
+
+        func send(_ image: AssembledImage, omitting omitted: Set<Digest>) async throws {
+            guard isArchive else { return try await writer.exportContent(image, to: client.contentStore("export")) }
+            try await client.sendFile(exporter: context.index, metadata: image.response) { sink in
+                try await writer.exportArchive(image, kind: type, omitting: omitted, to: sink)
+            }
+        }
+
+        var (image, omitted) = try await assemble(askingDocker: type == .docker && isArchive)
+        if !omitted.isEmpty { context.progress(.done("skipping layers that Docker has: \(omitted.count)")) }
+        do { try await send(image, omitting: omitted) } catch  where !omitted.isEmpty && !Task.isCancelled {
+            // An image may have been removed from the engine since the client answered.
+            context.progress(.done("Docker did not load the image; sending all layers"))
+            (image, omitted) = try await assemble(askingDocker: false)
+            try await send(image, omitting: omitted)
         }
         return image.response.merging(input.responseMetadata) { own, _ in own }
+    }
+
+    /// Returns the blobs that the client's Docker engine does not need; none if the client does not answer.
+    private static func layersInDocker(
+        of image: AssembledImage, _ client: any ClientSession, exporter index: Int
+    ) async -> Set<Digest> {
+        guard client.serves("/containerd.services.content.v1.Content/Info") else { return [] }
+        let blobs = client.contentStore(DockerEngineStore.blobs.id(exporter: index))
+        let chains = client.contentStore(DockerEngineStore.chains.id(exporter: index))
+        let layers = image.parts.flatMap { zip($0.layers.map(\.digest), Digest.chainIDs($0.diffIDs)) }
+        let present = try? await withTimeout(dockerTimeout) {
+            try await layers.concurrentMap(limit: dockerQueriesMax) { (blob, chain) async throws -> Bool in
+                if try await blobs.size(of: blob) != nil { return true }
+                return try await chains.size(of: chain) != nil
+            }
+        }
+        guard let present else { return [] }
+        // A blob that occurs twice in the image is needed if one occurrence is missing.
+        return Set(layers.map(\.0)).subtracting(zip(layers, present).filter { !$0.1 }.map(\.0.0))
     }
 }
 
 extension ImageWriter {
     /// Writes the image as a tar archive in OCI layout; `.docker` adds the `manifest.json` that `docker load` reads.
     func exportArchive(
-        _ image: AssembledImage, kind: ExporterType, to sink: any ByteSink
+        _ image: AssembledImage, kind: ExporterType, omitting omitted: Set<Digest> = [], to sink: any ByteSink
     ) async throws {
-        try await requireAll(image)
+        try await requireAll(image, omitting: omitted)
         progress(.started("sending tarball"))
         try await Self.directory("blobs/", to: sink)
         try await Self.directory("blobs/sha256/", to: sink)
-        for blob in image.blobs.map(\.descriptor).sorted(by: { $0.digest < $1.digest }) {
+        for blob in image.blobs.map(\.descriptor).sorted(by: { $0.digest < $1.digest })
+        where !omitted.contains(blob.digest) {
             try await send(blob, to: sink)
         }
         try await Self.file("index.json", image.layoutIndex.compact, to: sink)
@@ -74,9 +113,10 @@ extension ImageWriter {
     /// Verifies the image's blobs and fetches those that are missing or damaged, before anything is sent to the client.
     ///
     /// - Throws: `ExportError.missingBlob` if no peer or registry has a blob; `assemble` then packs its layer again.
-    func requireAll(_ image: AssembledImage) async throws {
+    func requireAll(_ image: AssembledImage, omitting omitted: Set<Digest> = []) async throws {
         let origins = image.origins
-        _ = try await image.blobs.map(\.descriptor).concurrentMap(limit: ImageLoader.parallelMax) { blob in
+        let blobs = image.blobs.map(\.descriptor).filter { !omitted.contains($0.digest) }
+        _ = try await blobs.concurrentMap(limit: ImageLoader.parallelMax) { blob in
             try await require(blob, origins: origins[blob.digest] ?? [])
         }
     }

@@ -113,7 +113,7 @@ package struct ImageLoader: Sendable {
         progress: @escaping OperationContext.Progress
     ) async throws -> LayerChain {
         try Self.checkTypes(of: wanted, in: provider.name)
-        let chainIDs = Self.chainIDs(wanted.map(\.1))
+        let chainIDs = Digest.chainIDs(wanted.map(\.1))
         // Pin the existing layers until the chain is complete: garbage collection may run at any time.
         let found = zip(chainIDs, wanted).map { chainID, layer in pinned(chainID: chainID, diffID: layer.1) }
         var held = found.compactMap { $0?.id }
@@ -156,18 +156,9 @@ package struct ImageLoader: Sendable {
 
     /// Returns the blobs that `layers` would have to fetch.
     package func missing(_ wanted: [(Descriptor, Digest)]) -> [Descriptor] {
-        zip(wanted, Self.chainIDs(wanted.map(\.1))).filter { layer, chainID in
+        zip(wanted, Digest.chainIDs(wanted.map(\.1))).filter { layer, chainID in
             known(chainID: chainID, diffID: layer.1) == nil && !content.contains(layer.0.digest)
         }.map(\.0.0)
-    }
-
-    /// Computes the chain id of each layer (OCI image-spec, "Layer ChainID").
-    static func chainIDs(_ diffIDs: [Digest]) -> [Digest] {
-        var result: [Digest] = []
-        for diffID in diffIDs {
-            result.append(result.last.map { Digest.of("\($0) \(diffID)".utf8) } ?? diffID)
-        }
-        return result
     }
 
     /// Returns the layer that was unpacked for a chain id, if it still exists.

@@ -1,0 +1,125 @@
+internal import Foundation
+internal import Glibc
+internal import Interfaces
+internal import OCI
+internal import Synchronization
+
+/// Knows which layers a Docker engine has, so that the archive for `docker load` can omit them.
+///
+/// The containerd image store does not list its blobs, and chain IDs are not enough: it accepts an archive without a
+/// layer that it has in another compression, and that image runs but cannot be pushed. The client therefore records
+/// the blobs of the images that it loads, and relies on those of the images that still exist.
+///
+/// An engine that does not answer has no layers. The methods block.
+final class DockerEngine: Sendable {
+    /// The limit for one query of the engine.
+    private static let queryTimeoutSeconds = 10
+    /// The age at which the list of layers is read again, because images may be removed during a long build.
+    private static let inventoryAgeMax = Duration.seconds(5)
+    /// The number of images, newest first, whose layers are considered; it bounds the time and the command line.
+    private static let imagesMax = 500
+    /// The number of loaded images that are recorded.
+    private static let recordsMax = 100
+
+    private struct Inventory {
+        var layers: [DockerEngineStore: Set<Digest>] = [:]
+        /// The engine's ID, if it uses the containerd image store.
+        var containerdEngine: String?
+        let time = ContinuousClock.now
+    }
+
+    private struct LoadedImage: Codable {
+        var engine: String
+        var id: String
+        var blobs: [String]
+    }
+
+    private let context: String?
+    private let inventory = Mutex<Inventory?>(nil)
+    /// The blobs that the node has asked about, which are the layers of the image that it sends.
+    private let requested = Mutex<Set<Digest>>([])
+
+    /// `context` is the Docker context of another engine.
+    init(context: String?) { self.context = context }
+
+    /// Reads the list of layers ahead of the first question.
+    func prefetch() { _ = currentInventory() }
+
+    func has(_ digest: Digest, in store: DockerEngineStore) -> Bool {
+        if store == .blobs { requested.withLock { _ = $0.insert(digest) } }
+        return currentInventory().layers[store]?.contains(digest) == true
+    }
+
+    /// Records the blobs of an image that was loaded; a failure only makes the next load slower.
+    func recordLoad(of image: String) {
+        let blobs = requested.withLock { $0.map(\.description) }
+        guard !blobs.isEmpty, let engine = inventory.withLock({ $0?.containerdEngine }), let file = Self.recordFile
+        else { return }
+        let others = Self.records().filter { $0.engine != engine || $0.id != image }
+        let records = [LoadedImage(engine: engine, id: image, blobs: blobs)] + others.prefix(Self.recordsMax - 1)
+        try? FileManager.default.createDirectory(
+            at: file.deletingLastPathComponent(), withIntermediateDirectories: true)
+        try? JSONEncoder().encode(records).write(to: file, options: .atomic)
+    }
+
+    /// Returns a `docker` process for this engine that is not started yet.
+    func command(_ arguments: [String]) -> Process {
+        let process = Process()
+        process.executableURL = URL(fileURLWithPath: "/usr/bin/env")
+        process.arguments = ["docker"] + (context.map { ["--context", $0] } ?? []) + arguments
+        return process
+    }
+
+    private func currentInventory() -> Inventory {
+        inventory.withLock { known in
+            if let known, known.time.duration(to: .now) < Self.inventoryAgeMax { return known }
+            let fresh = readInventory()
+            known = fresh
+            return fresh
+        }
+    }
+
+    private func readInventory() -> Inventory {
+        guard let info = query(["info", "--format", "{{.ID}} {{.DriverStatus}}"]).first else { return Inventory() }
+        let images = query(["image", "ls", "--quiet", "--no-trunc"])
+        if info.contains("io.containerd.snapshotter") {
+            let engine = String(info.prefix { $0 != " " })
+            let blobs = Self.records().filter { $0.engine == engine && images.contains($0.id) }.flatMap(\.blobs)
+            return Inventory(layers: [.blobs: Set(blobs.compactMap { Digest($0) })], containerdEngine: engine)
+        }
+        guard !images.isEmpty else { return Inventory() }
+        let format = "{{range .RootFS.Layers}}{{.}} {{end}}"
+        let chains = query(["image", "inspect", "--format", format] + images.prefix(Self.imagesMax)).flatMap { line in
+            Digest.chainIDs(line.split(separator: " ").compactMap { Digest(String($0)) })
+        }
+        return Inventory(layers: [.chains: Set(chains)])
+    }
+
+    /// Returns the lines that a command prints, also if it fails, as `inspect` does when one image is gone.
+    private func query(_ arguments: [String]) -> [String] {
+        guard let output = try? FileHandle.temporary() else { return [] }
+        let process = command(arguments)
+        let ended = DispatchSemaphore(value: 0)
+        process.standardInput = FileHandle.nullDevice
+        process.standardOutput = output
+        process.standardError = FileHandle.nullDevice
+        process.terminationHandler = { _ in ended.signal() }
+        guard (try? process.run()) != nil else { return [] }
+        guard ended.wait(timeout: .now() + .seconds(Self.queryTimeoutSeconds)) == .success else {
+            if process.isRunning { kill(process.processIdentifier, SIGKILL) }
+            return []
+        }
+        return ((try? output.wholeText()) ?? "").split(separator: "\n").map(String.init)
+    }
+
+    private static var recordFile: URL? {
+        let environment = ProcessInfo.processInfo.environment
+        let caches = [environment["XDG_CACHE_HOME"], environment["HOME"].map { $0 + "/.cache" }]
+        return caches.compactMap { $0 }.first { $0.hasPrefix("/") }
+            .map { URL(fileURLWithPath: $0 + "/peerbuild/loaded-images.json") }
+    }
+
+    private static func records() -> [LoadedImage] {
+        recordFile.flatMap { try? JSONDecoder().decode([LoadedImage].self, from: Data(contentsOf: $0)) } ?? []
+    }
+}
