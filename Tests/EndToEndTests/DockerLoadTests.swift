@@ -43,8 +43,7 @@ extension EndToEnd {
         func `only missing layers are sent, and all if the engine has lost some`(store: String) async throws {
             try await withWorkspace { workspace in
                 let node = try await TestCluster.start(["a"], in: workspace)["a"]
-                try workspace.write(Self.docker, to: "bin/docker")
-                try await workspace.check(["chmod", "+x", workspace.path + "/bin/docker"])
+                try workspace.write(Self.docker, to: "bin/docker", mode: 0o755)
                 let environment = [
                     "PATH": workspace.path + "/bin:" + (ProcessInfo.processInfo.environment["PATH"] ?? ""),
                     "XDG_CACHE_HOME": workspace.path, "STORE": store,

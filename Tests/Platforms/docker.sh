@@ -51,6 +51,18 @@ build_beside_docker() { # HOST
     drops_forwarded_packets "$1"
 }
 
+load_missing_layers() { # HOST
+    local text
+    mkdir "$work/load"
+    printf 'FROM busybox\nCOPY changed /\n' >"$work/load/Dockerfile"
+    for text in first second; do
+        echo $text >"$work/load/changed"
+        on "$1" timeout 300 "$peerbuild" build --progress plain --load -t loaded "$work/load" 2>&1 | tee "$work/progress"
+        [ "$(on "$1" docker run --rm loaded cat /changed)" = $text ]
+    done
+    grep 'skipping layers that Docker has' "$work/progress" && ! grep 'sending all layers' "$work/progress"
+}
+
 test_docker() {
     local version
     for version in 1 2; do
@@ -62,6 +74,7 @@ test_docker() {
     done
     scenario "Docker's FORWARD DROP: steps of a container on the host's network have a network" node_on_host_network v2
     scenario "Docker's FORWARD DROP: steps of peerbuild build on the host have a network" build_beside_docker v2
+    scenario "Docker: --load sends only the layers that the engine lacks" load_missing_layers v2
 }
 
 compose_cluster() {

@@ -81,7 +81,7 @@ final class DockerEngine: Sendable {
 
     private func readInventory() -> Inventory {
         guard let info = query(["info", "--format", "{{.ID}} {{.DriverStatus}}"]).first else { return Inventory() }
-        let images = query(["image", "ls", "--quiet", "--no-trunc"])
+        let images = query(["image", "ls", "--all", "--quiet", "--no-trunc"])
         if info.contains("io.containerd.snapshotter") {
             let engine = String(info.prefix { $0 != " " })
             let blobs = Self.records().filter { $0.engine == engine && images.contains($0.id) }.flatMap(\.blobs)
