@@ -47,7 +47,8 @@ struct OCIExporter: Exporter {
 
         var (image, omitted) = try await assemble(askingDocker: type == .docker && isArchive)
         if !omitted.isEmpty { context.progress(.done("skipping layers that Docker has: \(omitted.count)")) }
-        do { try await send(image, omitting: omitted) } catch  where !omitted.isEmpty && !Task.isCancelled {
+        do { try await send(image, omitting: omitted) } catch {
+            guard !omitted.isEmpty, !Task.isCancelled else { throw error }
             // An image may have been removed from the engine since the client answered.
             context.progress(.done("Docker did not load the image; sending all layers"))
             (image, omitted) = try await assemble(askingDocker: false)
