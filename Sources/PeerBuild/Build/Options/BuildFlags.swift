@@ -74,6 +74,8 @@ struct BuildFlags: ParsableArguments {
         help: "Set the output destination (format: type=local|tar|oci|docker|image|registry|cacheonly,...)")
     var outputs: [String] = []
     @Flag(help: "Shorthand for --output type=registry") var push = false
+    @Flag(help: "Keep the image in the cluster for pulls; shorthand for --output type=image,save=true")
+    var save = false
     @Flag(help: "Shorthand for --output type=docker") var load = false
     @Option(
         name: .customLong("attest"),
@@ -103,6 +105,7 @@ struct BuildFlags: ParsableArguments {
     @Option(
         name: .customLong("policy"), help: "Skip Dockerfile.rego with disabled=true; only buildx evaluates policies")
     var policies: [String] = []
+    @OptionGroup var dryRun: DryRunFlags
     @OptionGroup var ignored: IgnoredFlags
 
     /// The frontend subrequest that replaces the build, or nil for a normal build.

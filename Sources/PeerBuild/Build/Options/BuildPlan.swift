@@ -48,6 +48,10 @@ struct BuildPlan {
         if let call = try options.frontendCall {
             request.attributes.merge(call.attributes) { $1 }
             request.isInternal = true
+        } else if options.dryRun.isOn {
+            // Outputs are checked and then ignored, so that the command of the real build can be reused.
+            _ = try OutputFlags(options)
+            (request.isDryRun, request.isInternal, request.cacheExports) = (true, true, [])
         } else {
             request.exporters = try OutputFlags(options).exporters
             for exporter in request.exporters {
@@ -59,7 +63,9 @@ struct BuildPlan {
             }
             if request.exporters.isEmpty, options.outputs.isEmpty {
                 warnings.append(
-                    "no output is given, so the result stays only in the build cache; use --output, --push, --load")
+                    "no output is given, so the result stays only in the build cache; "
+                        + "use --output, --push, --load or --save"
+                )
             }
         }
     }
