@@ -298,8 +298,9 @@ let package = Package(
             "Fuzz", in: "Tools",
             [
                 "Archive", "ArchiveFixtures", "Authorization", "CacheMap", "Cluster", "ClusterCache", "ClusterKeys",
-                "ClusterModel", "DashboardModel", "Gossip", "History", "HTTP", "HTTPServing", "Interfaces", "OCI",
-                "Signatures", "Snapshots", "Sodium", "Transfer", "Wire", "Worker", protobuf,
+                "ClusterModel", "DashboardModel", "Gossip", "History", "HTTP", "HTTPServing", "ImageCatalog",
+                "Interfaces", "OCI", "SavedImages", "Signatures", "Snapshots", "Sodium", "Transfer", "Wire", "Worker",
+                protobuf,
             ]),
         tool(
             "Simulate", in: "Tools",
@@ -343,9 +344,9 @@ let package = Package(
             [
                 "Authorization", "CacheMap", "CacheRecords", "Cluster", "ClusterCache", "ClusterKeys", "ClusterModel",
                 "ContentStore", "Coordinator", "Daemon", "Execution", "Exporters", "Files", "GarbageCollection",
-                "Gossip", "History", "HTTP", "HTTPServing", "ImageSource", "Interfaces", "LLB", "OCI", "Provenance",
-                "Registry", "RegistryFixtures", "RemoteCache", "Scheduler", "Snapshots", "Sodium", "Solver",
-                "SourcePolicies", "Tasks", "Wire", "Worker", logging, protobuf,
+                "Gossip", "History", "HTTP", "HTTPServing", "ImageCatalog", "ImageSource", "Interfaces", "LLB", "OCI",
+                "Provenance", "Registry", "RegistryFixtures", "RemoteCache", "SavedImages", "Scheduler", "Snapshots",
+                "Sodium", "Solver", "SourcePolicies", "Tasks", "Wire", "Worker", logging, protobuf,
             ]),
         tests("DashboardModelTests", ["ClusterModel", "DashboardModel", "Interfaces", "OCI"]),
         tests("DockerfileFrontendTests", ["DockerfileFrontend", "LLB", "OCI"], exclude: ["Golden"]),
@@ -368,6 +369,7 @@ let package = Package(
             ["Cluster", "ClusterModel", "ContentStore", "History", "Interfaces", "OCI", logging, protobuf]),
         tests("HTTPServingTests", ["HTTP", "HTTPServing"]),
         tests("HTTPTests", ["HTTP", "RegistryFixtures"]),
+        tests("ImageCatalogTests", ["Authorization", "ClusterModel", "ImageCatalog", "Interfaces", "OCI"]),
         tests("ImageDiffTests", ["Archive", "ImageDiff", "OCI", "Transfer"]),
         tests(
             "ImageTests",

@@ -4,7 +4,10 @@ internal import Cluster
 internal import ClusterCache
 internal import ClusterModel
 internal import Foundation
+internal import ImageCatalog
+internal import Interfaces
 internal import OCI
+internal import SavedImages
 internal import SwiftProtobuf
 
 /// The decoders of cache scopes, identities and revocations, and of the peer messages that carry them.
@@ -15,7 +18,21 @@ extension FuzzTargets {
         build.secretSharingScopes = [build.scope]
         build.egress = [EgressRules(allow: ["a.test"], deny: ["10.0.0.0/8"])]
         (build.expiry, build.stepTimeout) = (CacheExpiry(ttl: 1 << 40, started: 1 << 60), .seconds(9))
-        return try scopedMessages(of: build) + revocations(of: build) + scopeTexts()
+        return try scopedMessages(of: build) + revocations(of: build) + scopeTexts() + [savedImage(in: build.scope)]
+    }
+
+    private static func savedImage(in scope: CacheScope) throws -> FuzzTarget {
+        let root = Descriptor(mediaType: MediaType.ociManifest, digest: Digest.of([1]), size: 1 << 40)
+        let image = SavedImage(
+            scope: scope, repository: "app", tag: "1", root: root, blobs: [root], build: "b", isSecret: true,
+            created: 1, expires: 9)
+        return .crashOnly("saved image", corpus: [try PeerMessage.savedImage(image).serializedBytes()]) {
+            let entry = try PeerMessage.savedImageEntry(Peerbuild_Peer_V1_SavedImage(serializedBytes: $0))
+            var table = SavedImageTable()
+            table.merge([entry, table.entry(saving: entry.image, by: entry.writer, atMilliseconds: 0)])
+            _ = try table.evictions(toSave: [image], quota: entry.image.bytes, ScopePolicies(), at: 1)
+            table.purge(at: 9)
+        }
     }
 
     private static func scopedMessages(of build: BuildIdentity) throws -> [FuzzTarget] {

@@ -244,6 +244,7 @@ extension Node: LocalCache {
     private func internalUsage() -> [CacheUsage] {
         let names = [
             "records.sqlite", "records.sqlite-wal", "records.sqlite.corrupt", "layer-blobs", "downloads", "history",
+            "saved-images",
         ]
         let bytes = names.reduce(0) { $0 + TreeDiskUsage(of: "\(settings.root)/\($1)").bytes }
         guard bytes >= Self.internalBytesMin else { return [] }

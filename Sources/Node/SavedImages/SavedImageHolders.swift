@@ -26,6 +26,8 @@ actor SavedImageHolders {
     private let logger: Logger
     /// When each holder that is not in service was first seen so.
     private var absentSince: [PeerID: ContinuousClock.Instant] = [:]
+    /// The number of images that the last pass could not repair; only a change is logged.
+    private var unrepaired = 0
 
     init(
         exchange: SavedImageExchange, cluster: any ClusterMembership, blobs: ContentStore, fetcher: LayerFetcher,
@@ -110,7 +112,8 @@ actor SavedImageHolders {
                 (failures, lastFailure) = (failures + 1, "\(image.repository)@\(image.root.digest): \(error)")
             }
         }
-        guard failures > 0, !Task.isCancelled else { return }
+        defer { unrepaired = failures }
+        guard failures > 0, failures != unrepaired, !Task.isCancelled else { return }
         logger.warning("cannot repair saved images", metadata: ["images": "\(failures)", "last": "\(lastFailure)"])
     }
 

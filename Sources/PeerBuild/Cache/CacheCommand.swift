@@ -18,6 +18,7 @@ struct CacheCommand: ParsableCommand {
             discussion: """
                 Revokes the results that meet all conditions, and those derived from them. Cache mounts start empty, \
                 and older entries of remote caches are ignored: within --scope, or else in the whole cluster. \
+                The saved images of the affected builds are removed. \
                 A time is an RFC 3339 timestamp, or a duration before now such as 48h.
                 """)
 
@@ -96,6 +97,16 @@ struct CacheCommand: ParsableCommand {
                         + "--format json lists them")
             }
             if response.buildsLeftOut > 0 { lines.append("Older builds not listed: \(response.buildsLeftOut)") }
+            for (title, images) in [
+                ("Saved images that \(response.revoked ? "were" : "would be") removed", response.savedImages),
+                ("Saved images that are kept because their builds cannot be checked", response.uncheckedSavedImages),
+            ] where !images.isEmpty {
+                lines.append("\(title): \(images.count)")
+                lines += images.map { "  " + ScreenText.oneLine("\($0.reference) in scope \($0.scope)") }
+            }
+            if response.savedImagesLeftOut > 0 {
+                lines.append("Older saved images not listed: \(response.savedImagesLeftOut)")
+            }
             return lines.joined(separator: "\n")
         }
     }

@@ -33,6 +33,7 @@ struct BuildsService: Peerbuild_V1_Builds.SimpleServiceProtocol {
     let shutdown: ServerShutdown
     let backend: any BuildBackend
     let authorizer: ClientAuthorizer
+    let images: (any SavedImageIndex)?
 
     private var running: any RunningBuilds { cluster ?? local }
 
@@ -164,8 +165,11 @@ struct BuildsService: Peerbuild_V1_Builds.SimpleServiceProtocol {
                 target: selection.auditText)
             generation = await backend.revoke(selection)
         }
-        let query = RevocationQuery(history: history, revocation: Revocation(selection, generation: generation))
-        var response = try await cancelledByClient(context, shutdown) { try await query.answer() }
+        let query = RevocationQuery(
+            history: history, images: images, revocation: Revocation(selection, generation: generation))
+        var response = try await cancelledByClient(context, shutdown) {
+            try await query.answer(removingImages: !request.dryRun)
+        }
         response.revoked = !request.dryRun
         response.outdatedNodes = backend.nodesIgnoringRevocations
         return response

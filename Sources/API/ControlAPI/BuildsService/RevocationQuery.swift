@@ -7,12 +7,14 @@ internal import Protos
 internal import SwiftProtobuf
 internal import Tasks
 
-/// Finds the builds in the cluster's history that made or used revoked results.
+/// Finds the builds in the cluster's history that made or used revoked results, and their saved images.
 struct RevocationQuery: Sendable {
     /// The number of records that are read concurrently.
     private static let batchSize = 32
     /// The most builds per list of a response, which must fit into one message.
     private static let buildsMax = 2_000
+    /// The most saved images per list of a response.
+    private static let imagesMax = 1_000
 
     private enum Finding: Sendable {
         case affected(Peerbuild_V1_RevokeResponse.Build)
@@ -21,12 +23,14 @@ struct RevocationQuery: Sendable {
     }
 
     let history: any BuildHistory
+    let images: (any SavedImageIndex)?
     let revocation: Revocation
 
-    /// Lists the builds, newest first.
-    func answer() async throws -> Peerbuild_V1_RevokeResponse {
+    /// Lists the builds and their saved images, newest first.
+    func answer(removingImages: Bool) async throws -> Peerbuild_V1_RevokeResponse {
         let references = await history.outlines(noOlderThan: .zero).filter { !$0.isDeleted }.map(\.reference)
         var response = Peerbuild_V1_RevokeResponse()
+        var isAffected: [String: Bool] = [:]
         for end in stride(from: references.count, to: 0, by: -Self.batchSize) {
             try Task.checkCancellation()
             let batch = Array(references[max(0, end - Self.batchSize)..<end].reversed())
@@ -37,7 +41,9 @@ struct RevocationQuery: Sendable {
                 }
                 return await check(entry)
             }
-            for finding in findings {
+            for (reference, finding) in zip(batch, findings) {
+                if case .affected = finding { isAffected[reference] = true }
+                if case .unaffected = finding { isAffected[reference] = false }
                 switch finding {
                 case .affected(let build) where response.builds.count < Self.buildsMax: response.builds.append(build)
                 case .unchecked(let reference) where response.unchecked.count < Self.buildsMax:
@@ -47,7 +53,20 @@ struct RevocationQuery: Sendable {
                 }
             }
         }
+        let saved = await images?.images(below: .root) ?? []
+        let affected = saved.filter { isAffected[$0.build] == true }
+        let unchecked = saved.filter { isAffected[$0.build] == nil }
+        if removingImages, !affected.isEmpty { try await images?.remove(affected) }
+        response.savedImages = affected.prefix(Self.imagesMax).map(Self.message)
+        response.uncheckedSavedImages = unchecked.prefix(Self.imagesMax).map(Self.message)
+        response.savedImagesLeftOut = UInt32(
+            max(0, affected.count - Self.imagesMax) + max(0, unchecked.count - Self.imagesMax))
         return response
+    }
+
+    private static func message(_ image: SavedImage) -> Peerbuild_V1_RevokeResponse.SavedImage {
+        let name = image.repository + (image.tag.map { ":" + $0 } ?? "")
+        return .with { ($0.scope, $0.reference) = (image.scope.description, "\(name)@\(image.root.digest)") }
     }
 
     private func check(_ entry: HistoryEntry) async -> Finding {

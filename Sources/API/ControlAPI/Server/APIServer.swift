@@ -86,7 +86,7 @@ package final class APIServer: Sendable {
             ClusterService(cluster: cluster, authorizer: authorizer, requiresCertificates: tls?.authority != nil),
             BuildsService(
                 history: history, local: builds, cluster: running, live: live, gate: gate, shutdown: shutdown,
-                backend: backend, authorizer: authorizer),
+                backend: backend, authorizer: authorizer, images: images?.index),
             ImagesService(images: images, shutdown: shutdown, authorizer: authorizer),
         ]
         if let spans = telemetry.spans { services.append(TraceService(spans: spans)) }

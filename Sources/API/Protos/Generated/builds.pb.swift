@@ -382,6 +382,14 @@ package nonisolated struct Peerbuild_V1_RevokeResponse: Sendable {
   /// The names of the members that are up and too old to apply revocations.
   package var outdatedNodes: [String] = []
 
+  /// The saved images of the affected builds, which are removed unless this is a dry run.
+  package var savedImages: [Peerbuild_V1_RevokeResponse.SavedImage] = []
+
+  /// The saved images whose builds are unchecked or no longer in the history. They are kept.
+  package var uncheckedSavedImages: [Peerbuild_V1_RevokeResponse.SavedImage] = []
+
+  package var savedImagesLeftOut: UInt32 = 0
+
   package var unknownFields = SwiftProtobuf.UnknownStorage()
 
   package nonisolated struct Image: Sendable {
@@ -421,6 +429,21 @@ package nonisolated struct Peerbuild_V1_RevokeResponse: Sendable {
     package init() {}
 
     fileprivate var _created: SwiftProtobuf.Google_Protobuf_Timestamp? = nil
+  }
+
+  package nonisolated struct SavedImage: Sendable {
+    // SwiftProtobuf.Message conformance is added in an extension below. See the
+    // `Message` and `Message+*Additions` files in the SwiftProtobuf library for
+    // methods supported on all messages.
+
+    package var scope: String = String()
+
+    /// NAME[:TAG]@DIGEST
+    package var reference: String = String()
+
+    package var unknownFields = SwiftProtobuf.UnknownStorage()
+
+    package init() {}
   }
 
   package init() {}
@@ -1047,7 +1070,7 @@ nonisolated extension Peerbuild_V1_RevokeRequest: SwiftProtobuf.Message, SwiftPr
 
 nonisolated extension Peerbuild_V1_RevokeResponse: SwiftProtobuf.Message, SwiftProtobuf._MessageImplementationBase, SwiftProtobuf._ProtoNameProviding {
   package static let protoMessageName: String = _protobuf_package + ".RevokeResponse"
-  package static let _protobuf_nameMap = SwiftProtobuf._NameMap(bytecode: "\0\u{1}revoked\0\u{1}builds\0\u{1}unchecked\0\u{3}builds_left_out\0\u{3}outdated_nodes\0")
+  package static let _protobuf_nameMap = SwiftProtobuf._NameMap(bytecode: "\0\u{1}revoked\0\u{1}builds\0\u{1}unchecked\0\u{3}builds_left_out\0\u{3}outdated_nodes\0\u{3}saved_images\0\u{3}unchecked_saved_images\0\u{3}saved_images_left_out\0")
 
   package mutating func decodeMessage<D: SwiftProtobuf.Decoder>(decoder: inout D) throws {
     while let fieldNumber = try decoder.nextFieldNumber() {
@@ -1060,6 +1083,9 @@ nonisolated extension Peerbuild_V1_RevokeResponse: SwiftProtobuf.Message, SwiftP
       case 3: try { try decoder.decodeRepeatedStringField(value: &self.unchecked) }()
       case 4: try { try decoder.decodeSingularUInt32Field(value: &self.buildsLeftOut) }()
       case 5: try { try decoder.decodeRepeatedStringField(value: &self.outdatedNodes) }()
+      case 6: try { try decoder.decodeRepeatedMessageField(value: &self.savedImages) }()
+      case 7: try { try decoder.decodeRepeatedMessageField(value: &self.uncheckedSavedImages) }()
+      case 8: try { try decoder.decodeSingularUInt32Field(value: &self.savedImagesLeftOut) }()
       default: break
       }
     }
@@ -1085,6 +1111,15 @@ nonisolated extension Peerbuild_V1_RevokeResponse: SwiftProtobuf.Message, SwiftP
     if !self.outdatedNodes.isEmpty {
       try visitor.visitRepeatedStringField(value: self.outdatedNodes, fieldNumber: 5)
     }
+    if !self.savedImages.isEmpty {
+      try visitor.visitRepeatedMessageField(value: self.savedImages, fieldNumber: 6)
+    }
+    if !self.uncheckedSavedImages.isEmpty {
+      try visitor.visitRepeatedMessageField(value: self.uncheckedSavedImages, fieldNumber: 7)
+    }
+    if self.savedImagesLeftOut != 0 {
+      try visitor.visitSingularUInt32Field(value: self.savedImagesLeftOut, fieldNumber: 8)
+    }
     try unknownFields.traverse(visitor: &visitor)
   }
 
@@ -1094,6 +1129,9 @@ nonisolated extension Peerbuild_V1_RevokeResponse: SwiftProtobuf.Message, SwiftP
     if lhs.unchecked != rhs.unchecked {return false}
     if lhs.buildsLeftOut != rhs.buildsLeftOut {return false}
     if lhs.outdatedNodes != rhs.outdatedNodes {return false}
+    if lhs.savedImages != rhs.savedImages {return false}
+    if lhs.uncheckedSavedImages != rhs.uncheckedSavedImages {return false}
+    if lhs.savedImagesLeftOut != rhs.savedImagesLeftOut {return false}
     if lhs.unknownFields != rhs.unknownFields {return false}
     return true
   }
@@ -1173,6 +1211,41 @@ nonisolated extension Peerbuild_V1_RevokeResponse.Build: SwiftProtobuf.Message, 
     if lhs.ref != rhs.ref {return false}
     if lhs._created != rhs._created {return false}
     if lhs.images != rhs.images {return false}
+    if lhs.unknownFields != rhs.unknownFields {return false}
+    return true
+  }
+}
+
+nonisolated extension Peerbuild_V1_RevokeResponse.SavedImage: SwiftProtobuf.Message, SwiftProtobuf._MessageImplementationBase, SwiftProtobuf._ProtoNameProviding {
+  package static let protoMessageName: String = Peerbuild_V1_RevokeResponse.protoMessageName + ".SavedImage"
+  package static let _protobuf_nameMap = SwiftProtobuf._NameMap(bytecode: "\0\u{1}scope\0\u{1}reference\0")
+
+  package mutating func decodeMessage<D: SwiftProtobuf.Decoder>(decoder: inout D) throws {
+    while let fieldNumber = try decoder.nextFieldNumber() {
+      // The use of inline closures is to circumvent an issue where the compiler
+      // allocates stack space for every case branch when no optimizations are
+      // enabled. https://github.com/apple/swift-protobuf/issues/1034
+      switch fieldNumber {
+      case 1: try { try decoder.decodeSingularStringField(value: &self.scope) }()
+      case 2: try { try decoder.decodeSingularStringField(value: &self.reference) }()
+      default: break
+      }
+    }
+  }
+
+  package func traverse<V: SwiftProtobuf.Visitor>(visitor: inout V) throws {
+    if !self.scope.isEmpty {
+      try visitor.visitSingularStringField(value: self.scope, fieldNumber: 1)
+    }
+    if !self.reference.isEmpty {
+      try visitor.visitSingularStringField(value: self.reference, fieldNumber: 2)
+    }
+    try unknownFields.traverse(visitor: &visitor)
+  }
+
+  package static func ==(lhs: Peerbuild_V1_RevokeResponse.SavedImage, rhs: Peerbuild_V1_RevokeResponse.SavedImage) -> Bool {
+    if lhs.scope != rhs.scope {return false}
+    if lhs.reference != rhs.reference {return false}
     if lhs.unknownFields != rhs.unknownFields {return false}
     return true
   }

@@ -1,0 +1,161 @@
+import Authorization
+import ClusterModel
+import ImageCatalog
+import Interfaces
+import OCI
+import Testing
+
+struct SavedImageTableTests {
+    private static let nodes = (1...4).map { PeerID(rawValue: $0) }
+
+    /// An image whose blobs have 100 bytes each; the first is its manifest.
+    private static func image(
+        _ blobs: UInt8..., tag: String? = "1", scope: String = "", created: Int64 = 0, expires: Int64 = 100_000
+    ) throws -> SavedImage {
+        let blobs = blobs.map { Descriptor(mediaType: MediaType.ociManifest, digest: Digest.of([$0]), size: 100) }
+        return SavedImage(
+            scope: try #require(CacheScope(scope)), repository: "app", tag: tag, root: blobs[0], blobs: blobs,
+            build: "b", isSecret: false, created: created, expires: expires)
+    }
+
+    private static func table(_ images: [SavedImage]) -> SavedImageTable {
+        var table = SavedImageTable()
+        for image in images { table.merge([table.entry(saving: image, by: nodes[0], atMilliseconds: 0)]) }
+        return table
+    }
+
+    private static func tagged(
+        _ table: SavedImageTable, for scope: String = "", _ policies: ScopePolicies = .init(), at now: Int64 = 0
+    ) throws -> [SavedImage] {
+        table.images(in: "app", for: try #require(CacheScope(scope)), policies, at: now).filter { $0.tag != nil }
+    }
+
+    @Test func `a tag moves to the later save whatever the clock says, and the old image stays untagged`() throws {
+        var (old, new, table) = (try Self.image(1), try Self.image(2), SavedImageTable())
+        table.merge([table.entry(saving: old, by: Self.nodes[1], atMilliseconds: 9_000)])
+        table.merge([table.entry(saving: new, by: Self.nodes[0], atMilliseconds: 5)])
+        old.tag = nil
+        #expect(table.images(below: .root, at: 0) == [new, old])
+        table.merge(table.tombstones(for: [new], at: 0))
+        #expect(table.images(below: .root, at: 0) == [old])
+        new.build = "again"
+        table.merge([table.entry(saving: new, by: Self.nodes[0], atMilliseconds: 5)])
+        #expect(try Self.tagged(table) == [new])
+    }
+
+    @Test func `an expired image does not return its tag to an older one`() throws {
+        var table = Self.table([try Self.image(1, expires: 20), try Self.image(2, expires: 10)])
+        #expect(try Self.tagged(table, at: 9).count == 1)
+        table.purge(at: 10)
+        #expect(try Self.tagged(table, at: 10).isEmpty)
+        #expect(table.purge(at: 20).count == 2)
+        #expect(table.count == 0 && table.checksum == 0 && table.entries.isEmpty)
+    }
+
+    @Test func `a reader finds the nearest scope's tag, and no secret image of an ancestor`() throws {
+        var (main, pull) = (try Self.image(1, scope: "main"), try Self.image(2, scope: "main/pr"))
+        let table = Self.table([main, pull])
+        #expect(try Self.tagged(table, for: "main") == [main])
+        #expect(try Self.tagged(table, for: "main/pr") == [pull])
+        #expect(try Self.tagged(table, for: "main/other") == [main])
+        #expect(table.images(in: "app", for: .root, ScopePolicies(), at: 0).isEmpty)
+        #expect(table.images(below: pull.scope, at: 0) == [pull])
+
+        main.isSecret = true
+        var (policies, sharing) = (ScopePolicies(), ScopePolicy())
+        sharing.sharesSecretResults = true
+        policies.tables[try #require(ScopePattern("main"))] = sharing
+        #expect(Self.table([main]).images(in: "app", for: pull.scope, ScopePolicies(), at: 0).isEmpty)
+        #expect(try Self.tagged(Self.table([main]), for: "main") == [main])
+        #expect(try Self.tagged(Self.table([main]), for: "main/pr", policies) == [main])
+        pull.tag = nil
+        #expect(try Self.tagged(Self.table([main, pull]), for: "main/pr", policies) == [main])
+    }
+
+    @Test func `the quota counts shared blobs once, and evicts only old untagged images of the saving scope`() throws {
+        let images = [
+            try Self.image(1, 9), try Self.image(2, 9), try Self.image(3, tag: nil), try Self.image(4, scope: "a"),
+            try Self.image(5, scope: "a"),
+        ]
+        let (table, next) = (Self.table(images), [try Self.image(6, 9, tag: "2")])
+        func evicted(quota: Int64, at now: Int64) throws -> [Descriptor] {
+            try table.evictions(toSave: next, quota: quota, ScopePolicies(), at: now).map(\.image.root)
+        }
+        #expect(table.bytes(at: 0) == 600)
+        #expect(try evicted(quota: 700, at: 0).isEmpty)
+        #expect(try evicted(quota: 600, at: 3_600) == [images[0].root])
+        #expect(throws: SavedImageLimitError.quota(.root, limit: 600, excess: 100)) { try evicted(quota: 600, at: 9) }
+        #expect(throws: SavedImageLimitError.self) { try evicted(quota: 500, at: 3_600) }
+    }
+
+    @Test func `a scope cannot escape its quota through a child scope`() throws {
+        var (policies, limited) = (ScopePolicies(), ScopePolicy())
+        limited.savedImageQuota = 100
+        policies.tables[try #require(ScopePattern("a"))] = limited
+        let (first, child) = (try Self.image(1, scope: "a"), try Self.image(2, scope: "a/b"))
+        let (table, other) = (Self.table([first]), try Self.image(3, scope: "b"))
+        #expect(throws: SavedImageLimitError.quota(first.scope, limit: 100, excess: 100)) {
+            try table.evictions(toSave: [child], quota: .max, policies, at: 0)
+        }
+        #expect(try table.evictions(toSave: [other], quota: .max, policies, at: 0).isEmpty)
+    }
+
+    @Test(arguments: 0..<4) func `the node with the repository's earlier layers is preferred`(keeper: Int) throws {
+        var (old, new) = (try Self.image(1, 9), try Self.image(2, 9))
+        (old.holders, new.holders) = ([Self.nodes[keeper]], [Self.nodes[(keeper + 1) % 4]])
+        let ranked = Self.table([old]).ranked(Self.nodes, toHold: new, at: 0)
+        #expect(Array(ranked.prefix(2)) == new.holders + old.holders)
+    }
+
+    @Test func `the first live holder repairs, but not while the other one restarts`() {
+        let (a, b, c, d) = (Self.nodes[0], Self.nodes[1], Self.nodes[2], Self.nodes[3])
+        var view = HolderRepair(own: a, live: [a, c], inService: [a, c])
+        #expect(!view.isDue([b, a]) && !view.isDue([a, c]) && !view.isDue([b, d]) && !view.isDue([c]))
+        #expect(view.isDue([a]) && view.isDue([a, c, b]))
+        view.lost = [b, d]
+        #expect(view.isDue([b, a]) && view.isDue([b, d]) && !view.isDue([b, c]))
+        #expect(!HolderRepair(own: a, live: [a], inService: [a]).isDue([a]))
+        #expect(HolderRepair.holders(confirmed: [a, c], former: [b, a]) == [a, c])
+        #expect(HolderRepair.holders(confirmed: [c], former: [b, a]) == [c, b, a])
+        #expect(HolderRepair.holders(confirmed: [], former: [b, a]) == [b, a])
+    }
+
+    /// Nodes with wrong clocks save, remove and move images, and their messages are lost, repeated and reordered.
+    @Test(arguments: UInt64(0)..<32) func `concurrent writers converge`(seed: UInt64) throws {
+        var random = SplitMix64(seed: seed)
+        var tables = Self.nodes.map { _ in SavedImageTable() }
+        var sent: [SavedImageEntry] = []
+        for step in Int64(0)..<200 {
+            let (node, now) = (Int.random(in: 0..<4, using: &random), step / 4)
+            let own = tables[node].entries.sorted { $0.fingerprint < $1.fingerprint }
+            var made: [SavedImageEntry] = []
+            switch Int.random(in: 0..<6, using: &random) {
+            case 0:
+                let image = try Self.image(
+                    .random(in: 0..<4, using: &random), tag: ["1", "2"].randomElement(using: &random),
+                    expires: now + .random(in: 1..<80, using: &random))
+                let time = Int64.random(in: 0..<50, using: &random)
+                made = [tables[node].entry(saving: image, by: Self.nodes[node], atMilliseconds: time)]
+                var saved = tables[node]
+                saved.merge(made)
+                #expect(try Self.tagged(saved, at: now).contains(image))
+            case 1:
+                let images = tables[node].images(below: .root, at: now).shuffled(using: &random)
+                made = tables[node].tombstones(for: Array(images.prefix(1)), at: now)
+            case 2: made = own.shuffled(using: &random).prefix(1).map { $0.held(by: [Self.nodes[node]]) }
+            case 3: tables[node].purge(at: now)
+            default: tables[node].merge(Array(sent.shuffled(using: &random).prefix(3)))
+            }
+            tables[node].merge(made)
+            sent += made
+        }
+        let all = tables.flatMap(\.entries).sorted { $0.fingerprint < $1.fingerprint }
+        for node in tables.indices {
+            tables[node].merge(all.shuffled(using: &random))
+            tables[node].purge(at: 50)
+            #expect(tables[node].checksum == tables[node].entries.reduce(0) { $0 ^ $1.fingerprint })
+            #expect(Set(tables[node].entries) == Set(tables[0].entries))
+            #expect(try Self.tagged(tables[node], at: 50) == Self.tagged(tables[0], at: 50))
+        }
+    }
+}
