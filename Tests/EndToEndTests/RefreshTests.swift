@@ -124,9 +124,11 @@ extension EndToEnd {
                 try await admin.mustBuild(
                     context, base: cluster.base,
                     ["-o", "type=oci,name=example.com/app:1,dest=\(workspace.path)/app.tar"])
+                try await admin.mustBuild(context, base: cluster.base, ["--save", "-t", "tainted:1"])
                 #expect(try await admin.command(["cache", "revoke", "--identity", ""]).status != 0)
                 let revoke = ["cache", "revoke", "--since", "1h"]
                 #expect(try await admin.command(revoke + ["--dry-run"]).output.contains("example.com/app:1"))
+                #expect(try await absent.command(["image", "ls"]).output.contains("tainted"))
                 #expect(try await Self.build(context, at: admin, of: cluster) == old)
 
                 try await absent.crash()
@@ -138,6 +140,10 @@ extension EndToEnd {
                 try await eventually("a new result at b", within: 30, state: { absent.log }) {
                     let flags = ["--cache-from", "type=local,src=" + cache]
                     return try await Self.build(context, at: absent, of: cluster, flags)["copied"] != old["copied"]
+                }
+                try await eventually("the saved image is gone at b", within: 30, state: { absent.log }) {
+                    let listed = try await absent.command(["image", "ls"])
+                    return listed.status == 0 && !listed.output.contains("tainted")
                 }
             }
         }

@@ -30,7 +30,9 @@ struct RevocationQuery: Sendable {
     func answer(removingImages: Bool) async throws -> Peerbuild_V1_RevokeResponse {
         let references = await history.outlines(noOlderThan: .zero).filter { !$0.isDeleted }.map(\.reference)
         var response = Peerbuild_V1_RevokeResponse()
-        var isAffected: [String: Bool] = [:]
+        var affectedBuilds: Set<String> = []
+        // The Unix time in seconds at which each unaffected build started.
+        var unaffectedStarts: [String: Int64] = [:]
         for end in stride(from: references.count, to: 0, by: -Self.batchSize) {
             try Task.checkCancellation()
             let batch = Array(references[max(0, end - Self.batchSize)..<end].reversed())
@@ -42,8 +44,12 @@ struct RevocationQuery: Sendable {
                 return await check(entry)
             }
             for (reference, finding) in zip(batch, findings) {
-                if case .affected = finding { isAffected[reference] = true }
-                if case .unaffected = finding { isAffected[reference] = false }
+                if case .affected = finding { affectedBuilds.insert(reference) }
+                if case .unaffected = finding {
+                    unaffectedStarts[reference] = entries.first { $0.reference == reference }.map {
+                        $0.created / 1_000_000_000
+                    }
+                }
                 switch finding {
                 case .affected(let build) where response.builds.count < Self.buildsMax: response.builds.append(build)
                 case .unchecked(let reference) where response.unchecked.count < Self.buildsMax:
@@ -54,8 +60,11 @@ struct RevocationQuery: Sendable {
             }
         }
         let saved = await images?.images(below: .root) ?? []
-        let affected = saved.filter { isAffected[$0.build] == true }
-        let unchecked = saved.filter { isAffected[$0.build] == nil }
+        let affected = saved.filter { affectedBuilds.contains($0.build) }
+        // A client can delete a record and reuse its reference, so a later build says nothing about an image.
+        let unchecked = saved.filter {
+            !affectedBuilds.contains($0.build) && unaffectedStarts[$0.build] ?? .max > $0.created
+        }
         if removingImages, !affected.isEmpty { try await images?.remove(affected) }
         response.savedImages = affected.prefix(Self.imagesMax).map(Self.message)
         response.uncheckedSavedImages = unchecked.prefix(Self.imagesMax).map(Self.message)
