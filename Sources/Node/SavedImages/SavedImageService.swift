@@ -176,6 +176,10 @@ extension SavedImageService: SavedImageWriter {
             }
             let (placed, failure) = try await holders.place(images[index], at: view.inService)
             var confirmed = placed
+            // The copy may have failed on a corrupt blob, which its holder has now deleted.
+            if failure != nil, placed.count == 1 {
+                confirmed = try await holders.place(images[index], at: placed).holders
+            }
             // A draining node is better than none.
             if confirmed.isEmpty { confirmed = try await holders.place(image, at: view.live, count: 1).holders }
             let reason = failure ?? "no node is in service"
