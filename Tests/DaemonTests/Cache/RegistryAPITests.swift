@@ -270,7 +270,8 @@ import Wire
             await stream.finish()
         } _: { puller, sample, _, _ in
             #expect((try? await puller.get(sample.layerPath, "GET", ["Range": range]))?.head.status != 206)
-            #expect(try await Digest.of( puller.get(sample.layerPath).body) == sample.layer.digest)
+            let reply = try await puller.get(sample.layerPath)
+            #expect(Digest.of(reply.body) == sample.layer.digest)
         }
     }
 
@@ -279,7 +280,8 @@ import Wire
             try Data([9] + sample.content[1...])
                 .write(to: URL(filePath: holders[0].stores.blobs.path(of: sample.layer.digest)))
             try await Self.pulling(from: holders[0]) { damaged in
-                #expect(try await Digest.of( damaged.get(sample.layerPath).body) == sample.layer.digest)
+                let reply = try await damaged.get(sample.layerPath)
+                #expect(Digest.of(reply.body) == sample.layer.digest)
             }
             for holder in holders { await holder.peers.links.setHandler { _, _, stream in stream.reset() } }
             #expect(try await puller.get(sample.layerPath).failure == "404 BLOB_UNKNOWN")
