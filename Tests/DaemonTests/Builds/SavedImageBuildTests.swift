@@ -1,4 +1,6 @@
+import ClusterCache
 import ClusterModel
+import ContentStore
 import Foundation
 import Interfaces
 import LLB
@@ -95,6 +97,43 @@ import Testing
         }
     }
 
+    @Test func `every platform and attestation of an image is saved`() async throws {
+        try await Self.withCluster(2) { cluster in
+            var request = BuildRequest(reference: "platforms", session: cluster.session("platforms"))
+            request.exporters = [ExporterRequest(type: .image, attributes: Self.saving("app:1"))]
+            let handle = try await cluster.nodes[0].builds.beginBuild(request)
+            var (references, listed) = ([String: BuildReference](), [String]())
+            for architecture in ["amd64", "arm64"] {
+                var graph = TestGraph()
+                let root = graph.directory()
+                let step = graph.run("echo \(architecture) > /o", on: root)
+                references["linux/" + architecture] = try await handle.load(try graph.definition(for: step))
+                listed.append(
+                    #"{"ID":"linux/\#(architecture)","Platform":{"os":"linux","architecture":"\#(architecture)"}}"#)
+            }
+            let platforms = #"{"Platforms":[\#(listed.joined(separator: ","))]}"#
+            var result = BuildResult(
+                references: .platforms(references), metadata: ["refs.platforms": Array(platforms.utf8)])
+            let note = Attestation(predicateType: "urn:note", contents: .bytes(Array("{}".utf8)), path: "note.json")
+            result.attestations = references.mapValues { _ in [note] }
+            _ = try await handle.run(exporting: result)
+
+            let other = cluster.nodes[1]
+            let image = try #require(await other.savedImages.image(in: "app", tagged: "1", for: .root))
+            func read<Document: Decodable>(_ blob: Descriptor, as type: Document.Type) throws -> Document {
+                try JSONDecoder().decode(type, from: Data(other.stores.blobs.read(blob.digest)))
+            }
+            let index = try read(image.root, as: ImageIndex.self)
+            #expect(index.manifests.map { $0.platform?.architecture } == ["amd64", "arm64", "unknown", "unknown"])
+            let manifests = try index.manifests.map { try read($0, as: ImageManifest.self) }
+            let needed = [image.root] + index.manifests + manifests.flatMap { [$0.config] + $0.layers }
+            #expect(Set(needed.map(\.digest)) == Set(image.blobs.map(\.digest)))
+            #expect(needed.allSatisfy { other.stores.blobs.contains($0.digest) })
+            let built = try await Self.build(from: "peerbuild.internal/app:1", at: 1, cluster)
+            #expect(built.output == Platform.host.architecture + "\n")
+        }
+    }
+
     @Test func `a push saves the own names and uploads the others`() async throws {
         let registry = try await DockerRegistry.start()
         defer { registry.stop() }
@@ -136,6 +175,42 @@ import Testing
                 }
             }
             #expect(try await Self.build(from: app, in: "main", cluster).output == "marker")
+        }
+    }
+
+    @Test func `a config cannot name other layers under a second spelling of rootfs`() async throws {
+        try await Self.withCluster(1) { cluster in
+            var request = BuildRequest(reference: "forged", session: cluster.session("forged"))
+            request.exporters = [ExporterRequest(type: .image, attributes: Self.saving("app:1"))]
+            let handle = try await cluster.nodes[0].builds.beginBuild(request)
+            var graph = TestGraph()
+            let root = graph.directory()
+            let step = graph.run("true", on: root)
+            let rootfs = #"{"type":"layers","diff_ids":["\#(Digest.of("foreign".utf8))"]}"#
+            let config = #"{"os":"linux","architecture":"amd64","r\u006fotfs":\#(rootfs)}"#
+            let result = BuildResult(
+                references: .single(try await handle.load(try graph.definition(for: step))),
+                metadata: ["containerimage.config": Array(config.utf8)])
+            await Self.expectError("names other layers") { ("", try await handle.run(exporting: result)) }
+            #expect(await cluster.nodes[0].savedImages.images(below: .root).isEmpty)
+        }
+    }
+
+    @Test func `a base image cannot understate the size of a layer`() async throws {
+        try await Self.withCluster(1) { cluster in
+            let node = cluster.nodes[0]
+            try await Self.build("echo one > /o", exporting: Self.saving("base:1"), cluster)
+            var base = try #require(await node.savedImages.image(in: "base", tagged: "1", for: .root))
+            let text = String(decoding: try node.stores.blobs.read(base.root.digest), as: UTF8.self)
+            let forged = Array(
+                text.replacingOccurrences(of: "\"size\": \(base.blobs[0].size)", with: "\"size\": 1").utf8)
+            base.root = Descriptor(
+                mediaType: base.root.mediaType, digest: try node.stores.blobs.put(forged), size: Int64(forged.count))
+            base.blobs.append(base.root)
+            _ = try await node.savedImages.save([base])
+            await Self.expectError("wrong size") {
+                try await Self.build(from: "peerbuild.internal/base:1", exporting: Self.saving("app:1"), cluster)
+            }
         }
     }
 

@@ -1,5 +1,6 @@
 internal import ClusterModel
 internal import ContentStore
+internal import Foundation
 internal import ImageSource
 internal import Interfaces
 internal import OCI
@@ -65,6 +66,13 @@ extension ImageWriter {
         _ client: SavedImageClient
     ) async throws {
         progress(.started("saving image"))
+        // Builds trust the diff ids of a saved image, and a frontend can write a second `rootfs` with an escaped name.
+        for part in image.parts {
+            let config = try? JSONDecoder().decode(ImageConfig.self, from: Data(content.read(part.config.digest)))
+            guard config?.rootfs.diffIDs ?? part.diffIDs == part.diffIDs else {
+                throw ExportError.config("it names other layers than those of the image; remove its second `rootfs`")
+            }
+        }
         let origins = image.origins
         let blobs = image.blobs.map(\.descriptor).map {
             Descriptor(mediaType: $0.mediaType, digest: $0.digest, size: $0.size)
@@ -72,6 +80,11 @@ extension ImageWriter {
         // Stored blobs are not hashed again, which would cost seconds per gigabyte: their readers verify them.
         _ = try await blobs.filter { !content.contains($0.digest) }.concurrentMap(limit: ImageLoader.parallelMax) {
             try await require($0, origins: origins[$0.digest] ?? [])
+        }
+        // The quota counts these sizes, and those of base layers come from a manifest that the client may have written.
+        if let wrong = blobs.first(where: { (try? content.size(of: $0.digest)) ?? $0.size != $0.size }) {
+            throw ExportError.result(
+                "cannot save the image: its base image states a wrong size for \(wrong.digest); repair that image")
         }
         let root = Descriptor(mediaType: image.root.mediaType, digest: image.root.digest, size: image.root.size)
         let images = destinations.saved.map {
