@@ -100,6 +100,24 @@ struct SavedImageTableTests {
         #expect(try table.evictions(toSave: [other], quota: .max, policies, at: 0).isEmpty)
     }
 
+    @Test func `a scope's quota also limits its tags and its removed images`() throws {
+        var (policies, limited) = (ScopePolicies(), ScopePolicy())
+        limited.savedImageQuota = 1_000
+        policies.tables[try #require(ScopePattern("a"))] = limited
+        let scope = try #require(CacheScope("a"))
+        let images = try (0...300).map { try Self.image(1, tag: "\($0)", scope: "a/b") }
+        func save(_ image: SavedImage, in table: SavedImageTable) throws {
+            _ = try table.evictions(toSave: [image], quota: 100_000, policies, at: 0)
+        }
+        try save(images[300], in: Self.table(Array(images[..<99])))
+        var table = Self.table(Array(images[..<100]))
+        #expect(throws: SavedImageLimitError.images(scope)) { try save(images[300], in: table) }
+        table = Self.table(Array(images[..<300]))
+        table.merge(table.tombstones(for: images, at: 0))
+        #expect(throws: SavedImageLimitError.entries(scope)) { try save(images[300], in: table) }
+        try save(try Self.image(1, scope: "b"), in: table)
+    }
+
     @Test(arguments: 0..<4) func `the node with the repository's earlier layers is preferred`(keeper: Int) throws {
         var (old, new) = (try Self.image(1, 9), try Self.image(2, 9))
         (old.holders, new.holders) = ([Self.nodes[keeper]], [Self.nodes[(keeper + 1) % 4]])

@@ -14,6 +14,8 @@ extension SavedImageTable {
     package static let blobsPerImageMax = 2_048
     /// The most blobs of all live entries, with repetitions; each takes about 200 bytes of memory.
     static let referencesMax = 500_000
+    /// The smallest share of these limits that a scope with a quota gets.
+    static let shareMin = 0.01
     /// The seconds after its save during which an image is not evicted, because a pipeline may still pull its digest.
     static let evictionAgeMin: Int64 = 3_600
 
@@ -26,7 +28,8 @@ extension SavedImageTable {
 
     /// Returns the tombstones that make room for images of one scope.
     ///
-    /// Only images of that scope are evicted, only if they have lost their tag, and the oldest first.
+    /// Only images of that scope are evicted, only if they have lost their tag, and the oldest first. A scope
+    /// with a quota gets the same share of the other limits, because further tags of an image cost no bytes.
     ///
     /// - Throws: `SavedImageLimitError` if that is not enough.
     package func evictions(
@@ -34,14 +37,14 @@ extension SavedImageTable {
     ) throws(SavedImageLimitError) -> [SavedImageEntry] {
         guard let scope = images.first?.scope else { return [] }
         var usages = policies.applying(to: scope).compactMap { scope, policy in
-            policy.savedImageQuota.map { Usage(scope: scope, limit: $0) }
+            policy.savedImageQuota.map { limit in
+                let share = min(1, max(Self.shareMin, Double(limit) / Double(max(1, quota))))
+                return Usage(scope: scope, limit: limit, share: scope.isRoot ? 1 : share)
+            }
         }
         usages.append(Usage(scope: .root, limit: quota))
-        var (imageCount, references) = (0, 0)
         func tally(_ image: SavedImage, _ change: Int) {
             for index in usages.indices { usages[index].count(image, change) }
-            imageCount += change
-            references += change * image.blobs.count
         }
         let keys = Set(images.map(SavedImageEntry.Key.init))
         let others = live(at: now).filter { !keys.contains($0.entry.key) }
@@ -56,29 +59,44 @@ extension SavedImageTable {
         var tombstones: [SavedImageEntry] = []
         while true {
             let full = usages.first { $0.bytes > $0.limit }
-            guard full != nil || imageCount > Self.imagesMax || references > Self.referencesMax else { break }
+            guard let exceeded = full ?? usages.first(where: \.hasTooManyImages) else { break }
             guard let (entry, image) = evictable.popLast() else {
-                throw full.map { .quota($0.scope, limit: $0.limit, excess: $0.bytes - $0.limit) } ?? .images
+                throw full.map { .quota($0.scope, limit: $0.limit, excess: $0.bytes - $0.limit) }
+                    ?? .images(exceeded.scope)
             }
             tally(image, -1)
             tombstones.append(entry.removed)
         }
         // The rest is a reserve for concurrent saves, without which tables could not converge.
-        guard count + images.count <= Self.entriesMax * 3 / 4 else { throw .entries }
+        for usage in usages {
+            let stored = entries.count { usage.scope.contains($0.image.scope) }
+            guard usage.allows(stored + images.count, of: Self.entriesMax * 3 / 4) else { throw .entries(usage.scope) }
+        }
         return tombstones
     }
 
-    /// The distinct blobs of a scope and its descendants.
+    /// The images and distinct blobs of a scope and its descendants.
     private struct Usage {
         let scope: CacheScope
         let limit: Int64
         private(set) var bytes: Int64 = 0
+        private let share: Double
+        private var images = 0
+        private var blobs = 0
         private var references: [Digest: Int] = [:]
 
-        init(scope: CacheScope, limit: Int64) { (self.scope, self.limit) = (scope, limit) }
+        init(scope: CacheScope, limit: Int64, share: Double = 1) {
+            (self.scope, self.limit, self.share) = (scope, limit, share)
+        }
+
+        var hasTooManyImages: Bool { !allows(images, of: imagesMax) || !allows(blobs, of: referencesMax) }
+
+        func allows(_ count: Int, of total: Int) -> Bool { count <= Int((share * Double(total)).rounded()) }
 
         mutating func count(_ image: SavedImage, _ change: Int) {
             guard scope.contains(image.scope) else { return }
+            images += change
+            blobs += change * image.blobs.count
             for blob in image.blobs {
                 let before = references[blob.digest] ?? 0
                 references[blob.digest] = before + change
@@ -91,8 +109,8 @@ extension SavedImageTable {
 /// The limit that refuses a save.
 package enum SavedImageLimitError: Error, Hashable, CustomStringConvertible {
     case quota(CacheScope, limit: Int64, excess: Int64)
-    case images
-    case entries
+    case images(CacheScope)
+    case entries(CacheScope)
 
     package var description: String {
         switch self {
@@ -101,6 +119,12 @@ package enum SavedImageLimitError: Error, Hashable, CustomStringConvertible {
                 + (scope.isRoot ? "" : " of scope \(scope)")
                 + " by \((excess + 1_023) / 1_024) KiB; remove images with "
                 + "`peerbuild image rm`, or raise \(scope.isRoot ? "--saved-image-quota" : "its saved-image-quota")"
+        case .images(let scope) where !scope.isRoot:
+            "cannot save the image: scope \(scope) has too many saved images; remove some with `peerbuild image rm`, "
+                + "or raise its saved-image-quota"
+        case .entries(let scope) where !scope.isRoot:
+            "cannot save the image: scope \(scope) has saved too many within their time to live; wait until some "
+                + "expire, or raise its saved-image-quota"
         case .images:
             "cannot save the image: the cluster has too many saved images; remove some with `peerbuild image rm`"
         case .entries:
