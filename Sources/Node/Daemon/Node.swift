@@ -91,8 +91,8 @@ package final class Node: Sendable {
             registry: registry, cluster: peers.cluster, digests: peers.digests, jobs: jobs, logger: logger)
         savedImages = try SavedImageService(
             settings.savedImages, scopes: settings.scopes, stores: root.stores, cluster: peers.cluster,
-            remembersPeers: peers.remembersPeers, fetcher: executing.fetcher, disk: executing.disk, jobs: jobs,
-            logger: logger)
+            expectsPeers: peers.remembersPeers || !settings.cluster.join.isEmpty, fetcher: executing.fetcher,
+            disk: executing.disk, jobs: jobs, logger: logger)
 
         coordinator = try Coordinator(
             stores: root.stores, executing: executing, cluster: peers.cluster, jobs: jobs,

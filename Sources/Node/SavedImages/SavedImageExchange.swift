@@ -31,10 +31,10 @@ struct SavedImageExchange: Sendable {
 
     var peers: [Member] { dialer.livePeers.filter(\.supportsSavedImages) }
 
-    /// Makes entries durable here and at all live peers, and returns the names of the peers that did not confirm.
-    func publish(_ entries: [SavedImageEntry]) async throws -> [String] {
-        async let missed = peers.concurrentMap { peer -> String? in
-            (try? await send(entries, to: peer.id)) == nil ? peer.name : nil
+    /// Makes entries durable here and at all live peers, and returns the peers that did not confirm.
+    func publish(_ entries: [SavedImageEntry]) async throws -> [Member] {
+        async let missed = peers.concurrentMap { peer -> Member? in
+            (try? await send(entries, to: peer.id)) == nil ? peer : nil
         }
         try await store.flush()
         return await missed.compactMap(\.self)

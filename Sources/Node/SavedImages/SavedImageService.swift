@@ -9,6 +9,7 @@ package import Interfaces
 package import Logging
 package import OCI
 internal import SwiftProtobuf
+internal import Synchronization
 internal import Tasks
 
 /// A node's access to the saved images of its cluster.
@@ -29,8 +30,10 @@ package final class SavedImageService: Sendable {
 
     /// The longest time between two rounds of expiry, anti-entropy and repair.
     private static let maintenanceInterval = Duration.seconds(15)
-    /// The time after a restart for which reads wait for a peer's table, because tags may have moved meanwhile.
+    /// The time after the start, and after joining, for which reads wait for the tables of peers.
     private static let startupTimeout = Duration.seconds(5)
+    /// The number of tables that a joining node reads; one is not enough, because that peer may be new too.
+    private static let startupPeers = 3
     private static let retryDelay = Duration.seconds(1)
     private static let attempts = 5
 
@@ -42,13 +45,15 @@ package final class SavedImageService: Sendable {
     private let selfID: PeerID
     private let jobs: TaskRegistry
     private let logger: Logger
-    /// Fulfilled once the table has been compared with a peer's, or if there is no need to.
-    private let current = Promise<Void>()
+    /// Fulfilled once the node has joined and read the tables of peers, or no longer expects to.
+    private let started = Promise<Void>()
+    /// Nil until the node has a peer; fulfilled once it has read the tables.
+    private let joined = Mutex<Promise<Void>?>(nil)
 
     /// Reads the index, and pins the blobs that this node holds.
     package init(
         _ settings: SavedImageSettings, scopes: ScopePolicies, stores: NodeStores, cluster: any ClusterMembership,
-        remembersPeers: Bool, fetcher: LayerFetcher, disk: GarbageCollector, jobs: TaskRegistry, logger: Logger
+        expectsPeers: Bool, fetcher: LayerFetcher, disk: GarbageCollector, jobs: TaskRegistry, logger: Logger
     ) throws {
         (self.settings, self.scopes, self.jobs, self.logger) = (settings, scopes, jobs, logger)
         selfID = cluster.selfID
@@ -58,7 +63,7 @@ package final class SavedImageService: Sendable {
         holders = SavedImageHolders(
             exchange: exchange, cluster: cluster, blobs: stores.blobs, fetcher: fetcher, disk: disk,
             repairDelay: settings.repairDelay, logger: logger)
-        if !remembersPeers || store.table.count == 0 { current.fulfil(()) }
+        if !expectsPeers { started.fulfil(()) }
     }
 
     package func register(in services: inout PeerServiceRegistry) {
@@ -76,7 +81,7 @@ package final class SavedImageService: Sendable {
         await withDiscardingTaskGroup { group in
             group.addTask {
                 try? await Task.sleep(for: Self.startupTimeout)
-                self.current.fulfil(())
+                self.started.fulfil(())
             }
             // Copies can take minutes, which must not delay the index.
             group.addTask { while (try? await Task.sleep(for: interval)) != nil { await self.holders.repair() } }
@@ -95,19 +100,48 @@ package final class SavedImageService: Sendable {
 
     /// Compares the index with that of a peer that has joined or returned.
     package func memberChanged(_ change: MemberChange) {
-        let peer = change.member.id
-        guard [.joined, .restarted, .returned, .refuted].contains(change.kind), peer != selfID,
-            change.member.supportsSavedImages, store.table.count > 0
+        guard change.member.id != selfID, change.member.isUp else { return }
+        readTablesOnce()
+        guard [.joined, .restarted, .returned, .refuted].contains(change.kind), change.member.supportsSavedImages,
+            store.table.count > 0
         else { return }
-        jobs.start { [self] in
+        synchronizeSoon(with: change.member.id)
+    }
+
+    /// Reads the tables of a few peers when the node has joined; reads wait for that.
+    private func readTablesOnce() {
+        let done = Promise<Void>()
+        let isFirst = joined.withLock { joined in
+            guard joined == nil else { return false }
+            joined = done
+            return true
+        }
+        guard isFirst else { return }
+        jobs.start { [exchange, started] in
+            let peers = Array(exchange.peers.shuffled().prefix(Self.startupPeers))
+            _ = try? await withTimeout(Self.startupTimeout) {
+                await peers.concurrentMap { (try? await exchange.synchronize(with: $0.id)) != nil }
+            }
+            done.fulfil(())
+            started.fulfil(())
+        }
+    }
+
+    private func synchronizeSoon(with peer: PeerID) {
+        jobs.start { [exchange] in
             for _ in 0..<Self.attempts {
-                if (try? await exchange.synchronize(with: peer)) != nil {
-                    current.fulfil(())
-                    return
-                }
-                guard (try? await Task.sleep(for: Self.retryDelay)) != nil else { return }
+                guard (try? await exchange.synchronize(with: peer)) == nil,
+                    (try? await Task.sleep(for: Self.retryDelay)) != nil
+                else { return }
             }
         }
+    }
+
+    /// Sends entries to all live peers, and returns the names of those that did not confirm, which it keeps trying.
+    private func publish(_ entries: [SavedImageEntry]) async throws -> [String] {
+        let missed = try await exchange.publish(entries)
+        for peer in missed { synchronizeSoon(with: peer.id) }
+        return missed.map(\.name)
     }
 
     /// Copies the images that no other node in service holds, for a drain; returns the last failure.
@@ -131,7 +165,8 @@ package final class SavedImageService: Sendable {
     }
 
     private func currentTable() async -> SavedImageTable {
-        if current.outcome == nil { _ = try? await withTimeout(Self.startupTimeout) { try await self.current.value } }
+        let current = joined.withLock { $0 } ?? started
+        if current.outcome == nil { _ = try? await withTimeout(Self.startupTimeout) { try await current.value } }
         return store.table
     }
 }
@@ -155,7 +190,7 @@ extension SavedImageService: SavedImageIndex {
     }
 
     package func remove(_ images: [SavedImage]) async throws {
-        let missed = try await exchange.publish(store.update { $0.tombstones(for: images, at: UnixTime.seconds) })
+        let missed = try await publish(store.update { $0.tombstones(for: images, at: UnixTime.seconds) })
         guard !missed.isEmpty else { return }
         logger.warning(
             "nodes did not confirm the removal of saved images, and serve them until they are reached",
@@ -195,7 +230,7 @@ extension SavedImageService: SavedImageWriter {
                 + images.map { table.entry(saving: dated($0), by: selfID, atMilliseconds: time) }
         }
         return try await warnings
-            + exchange.publish(entries).map { "node \($0) did not confirm the save, and may not serve the image yet" }
+            + publish(entries).map { "node \($0) did not confirm the save, and may not serve the image yet" }
     }
 
     private func evictions(toSave images: [SavedImage], in table: SavedImageTable) throws -> [SavedImageEntry] {

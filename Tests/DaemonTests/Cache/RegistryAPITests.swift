@@ -262,6 +262,24 @@ import Wire
         }
     }
 
+    @Test func `a download outlasts the expiry of its image and the deletion of its blob`() async throws {
+        let brief = { (settings: inout NodeConfiguration) in
+            (settings.savedImages.ttl, settings.savedImages.repairDelay) = (.seconds(4), .milliseconds(100))
+        }
+        try await TestCluster.with(1, change: brief) { cluster in
+            let node = cluster.nodes[0]
+            let sample = try await Sample(savedAt: node)
+            try await Self.pulling(from: node) { puller in
+                let download = try await puller.begin(sample.layerPath)
+                try await TestCluster.wait("it has expired") { try node.stores.blobs.evict(sample.layer.digest) }
+                #expect(try await puller.get("team/app/manifests/1").failure == "404 MANIFEST_UNKNOWN")
+                #expect(try await puller.get(sample.layerPath).failure == "404 BLOB_UNKNOWN")
+                let bytes = try await download.bytes(upTo: 1 << 30) ?? []
+                #expect(download.status == 200 && Digest.of(bytes) == sample.layer.digest)
+            }
+        }
+    }
+
     @Test(arguments: ["bytes=0-", "bytes=0-9"])
     func `wrong bytes from a holder complete no response`(range: String) async throws {
         try await Self.pullingThroughThirdNode { stream, sample in
