@@ -68,6 +68,7 @@ struct SavedImageTableTests {
         #expect(Self.table([main]).images(in: "app", for: pull.scope, ScopePolicies(), at: 0).isEmpty)
         #expect(try Self.tagged(Self.table([main]), for: "main") == [main])
         #expect(try Self.tagged(Self.table([main]), for: "main/pr", policies) == [main])
+        #expect(try Self.tagged(Self.table([Self.image(3), main]), for: "main/pr").isEmpty)
         pull.tag = nil
         #expect(try Self.tagged(Self.table([main, pull]), for: "main/pr", policies) == [main])
     }

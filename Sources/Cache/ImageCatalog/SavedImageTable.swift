@@ -81,7 +81,8 @@ package struct SavedImageTable: Sendable {
 
     /// Returns the images of a repository that a scope may read: those of the nearest scope first, then the newest.
     ///
-    /// An image whose tag a nearer scope has too is returned without it.
+    /// An image whose tag a nearer scope has too is returned without it, even if the nearer image is secret: the
+    /// reader must not get another image than the one that its parent means by the tag.
     package func images(
         in repository: String, for reader: CacheScope, _ policies: ScopePolicies, at now: Int64
     ) -> [SavedImage] {
@@ -89,9 +90,9 @@ package struct SavedImageTable: Sendable {
         var (visible, tags) = ([SavedImage](), Set<String>())
         for scope in reader.readable {
             let seesSecrets = scope == reader || policies.sharesSecretResults(of: scope)
-            for var image in all where image.scope == scope && (seesSecrets || !image.isSecret) {
+            for var image in all where image.scope == scope {
                 if let tag = image.tag, !tags.insert(tag).inserted { image.tag = nil }
-                visible.append(image)
+                if seesSecrets || !image.isSecret { visible.append(image) }
             }
         }
         return Self.distinct(visible)

@@ -53,7 +53,7 @@ struct ImageSelector {
             code: .notFound,
             message: "no saved image \(text) in the scope \(scope); "
                 + (others.isEmpty
-                    ? "it may have expired, see `peerbuild image ls`"
+                    ? "it may have expired or belong to an ancestor, see `peerbuild image ls`"
                     : "select a descendant's with \(others.joined(separator: " or "))"))
     }
 }

@@ -19,7 +19,7 @@ extension BuildPlan {
         guard !options.noCache || options.noCacheFilter.isEmpty else {
             throw CommandError(usage: "--no-cache and --no-cache-filter cannot be used together")
         }
-        try require("--tag", options.tags, "an image name, such as example.com/app:1") {
+        try require("--tag", options.tags, "an image name with a lowercase repository, such as example.com/app:1") {
             (try? Reference(parsing: $0)) != nil
         }
         try require("--priority", [options.priority], "low, normal or high") { ["low", "normal", "high"].contains($0) }
