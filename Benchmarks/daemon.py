@@ -34,6 +34,7 @@ def run(*command):
     done = subprocess.run([str(word) for word in command], capture_output=True, text=True, errors="replace")
     if done.returncode:
         sys.exit(f"bench: {shlex.join(map(str, command))} failed:\n{done.stderr[-2000:]}")
+    return done
 
 
 def free_port():
@@ -63,6 +64,13 @@ def tree_of(archive):
                 member.mode, member.uid, member.gid, member.linkname if member.issym() else member.isdir()
                 or hashlib.sha256(members.extractfile(member).read()).hexdigest())
             for member in members}
+
+
+def compare_trees(name, ours, theirs):
+    # Runtimes leave mount points behind in different ways.
+    paths = {path for path, _ in ours.items() ^ theirs.items()} - {".", "dev", "etc", "proc", "sys"}
+    if paths:
+        sys.exit(f"bench: the trees of {name} differ in {sorted(paths)[:10]}")
 
 
 class Bench:
@@ -135,10 +143,7 @@ class Bench:
         for daemons in sides:
             self.build(daemons[0], folder, "--output", f"type=tar,dest={self.work}/tree.tar")
             trees.append(tree_of(self.work / "tree.tar"))
-        # Runtimes leave mount points behind in different ways.
-        paths = {path for path, _ in trees[0].items() ^ trees[1].items()} - {".", "dev", "etc", "proc", "sys"}
-        if paths:
-            sys.exit(f"bench: the trees of {folder.name} differ in {sorted(paths)[:10]}")
+        compare_trees(folder.name, *trees)
 
     def rounds(self):
         return range(self.options.rounds)

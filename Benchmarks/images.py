@@ -60,8 +60,8 @@ def regular_files():
             yield from (path for name in sorted(names) if (path := Path(folder, name)).is_file() and not path.is_symlink())
 
 
-def make_base(layout, megabytes):
-    """Writes the base image as an OCI layout; layer N has its files below /N."""
+def write_layout(layout, archives, config):
+    """Writes an image as an OCI layout. `archives` yields the bytes of each layer's tar archive."""
     blobs = layout / "blobs/sha256"
     blobs.mkdir(parents=True, exist_ok=True)
 
@@ -70,7 +70,23 @@ def make_base(layout, megabytes):
         (blobs / name).write_bytes(data)
         return {"mediaType": OCI + kind, "digest": "sha256:" + name, "size": len(data)}
 
-    files, layers, diff_ids = regular_files(), [], []
+    layers, diff_ids = [], []
+    for archive in archives:
+        diff_ids.append("sha256:" + hashlib.sha256(archive).hexdigest())
+        layers.append(store("layer.v1.tar+gzip", gzip.compress(archive, 6, mtime=0)))
+    config = {"os": "linux", "architecture": output("dpkg", "--print-architecture").decode().strip(),
+              "config": config, "rootfs": {"type": "layers", "diff_ids": diff_ids},
+              "history": [{"created_by": "bench"} for _ in layers]}
+    manifest = {"schemaVersion": 2, "mediaType": OCI + "manifest.v1+json",
+                "config": store("config.v1+json", json.dumps(config).encode()), "layers": layers}
+    root = store("manifest.v1+json", json.dumps(manifest).encode())
+    (layout / "oci-layout").write_text('{"imageLayoutVersion":"1.0.0"}')
+    (layout / "index.json").write_text(json.dumps({"schemaVersion": 2, "manifests": [root]}))
+
+
+def base_layers(megabytes):
+    """Yields the layers of the base image; layer N has its files below /N."""
+    files = regular_files()
     for number, share in enumerate(BASE_SHARES):
         data, size = io.BytesIO(), share * megabytes * 1e6
         with tarfile.open(fileobj=data, mode="w") as archive:
@@ -79,16 +95,41 @@ def make_base(layout, megabytes):
                 if path.stat().st_size < size / 2:
                     archive.inodes.clear()  # A hard link would add no data.
                     archive.add(path, f"{number}{path}")
-        diff_ids.append("sha256:" + hashlib.sha256(data.getbuffer()).hexdigest())
-        layers.append(store("layer.v1.tar+gzip", gzip.compress(data.getbuffer(), 6, mtime=0)))
-    config = {"os": "linux", "architecture": output("dpkg", "--print-architecture").decode().strip(),
-              "config": {"Cmd": ["none"]}, "rootfs": {"type": "layers", "diff_ids": diff_ids},
-              "history": [{"created_by": "bench"} for _ in layers]}
-    manifest = {"schemaVersion": 2, "mediaType": OCI + "manifest.v1+json",
-                "config": store("config.v1+json", json.dumps(config).encode()), "layers": layers}
-    root = store("manifest.v1+json", json.dumps(manifest).encode())
-    (layout / "oci-layout").write_text('{"imageLayoutVersion":"1.0.0"}')
-    (layout / "index.json").write_text(json.dumps({"schemaVersion": 2, "manifests": [root]}))
+        yield data.getbuffer()
+
+
+def start(stack, log, command, *probe):
+    """Starts a server that runs until `stack` closes, and waits until the command `probe` succeeds."""
+    with open(log, "w") as file:
+        process = subprocess.Popen([str(word) for word in command], stdout=file, stderr=file)
+    stack.callback(process.wait)
+    stack.callback(process.terminate)
+    wait_for(lambda: process.poll() is not None or succeeds(*probe), f"the start of {log.stem}")
+    if process.poll() is not None:
+        sys.exit(f"bench: {log.stem} did not start:\n{log.read_text()[-2000:]}")
+    return process
+
+
+def start_registry(stack, work, has_access_log=False):
+    """Starts docker-registry, which logs to registry.log."""
+    (work / "registry.yml").write_text(json.dumps({
+        "version": "0.1", "log": {"level": "error", "accesslog": {"disabled": not has_access_log}},
+        "http": {"addr": REGISTRY},
+        "storage": {"filesystem": {"rootdirectory": f"{work}/registry"}, "cache": {"blobdescriptor": "inmemory"}}}))
+    return start(stack, work / "registry.log", ["docker-registry", "serve", work / "registry.yml"], "curl", REGISTRY)
+
+
+def push_layout(layout, name):
+    """Copies an image to the registry, and returns its reference by digest."""
+    run("skopeo", "copy", "--dest-tls-verify=false", f"oci:{layout}", f"docker://{REGISTRY}/{name}")
+    return f"{REGISTRY}/{name}@" + json.loads((layout / "index.json").read_text())["manifests"][0]["digest"]
+
+
+def manifest_of(repository, tag):
+    request = urllib.request.Request(f"{repository}/manifests/{tag}", headers={
+        "Accept": f"{OCI}manifest.v1+json, application/vnd.docker.distribution.manifest.v2+json"})
+    with urllib.request.urlopen(request, timeout=60) as response:
+        return json.load(response)
 
 
 def loopback_bytes():
@@ -112,14 +153,7 @@ class Bench:
         self.missed = False
 
     def start(self, name, command, *probe):
-        with open(self.work / f"{name}.log", "w") as log:
-            process = subprocess.Popen([str(word) for word in command], stdout=log, stderr=log)
-        self.stack.callback(process.wait)
-        self.stack.callback(process.terminate)
-        wait_for(lambda: process.poll() is not None or succeeds(*probe), f"the start of {name}")
-        if process.poll() is not None:
-            sys.exit(f"bench: {name} did not start:\n{(self.work / f'{name}.log').read_text()[-2000:]}")
-        return process
+        return start(self.stack, self.work / f"{name}.log", command, *probe)
 
     def set_up(self, base):
         options, work = self.options, self.work
@@ -131,10 +165,7 @@ class Bench:
             "--config-file", work / "docker.json", "--data-root", work / "docker", "--exec-root", work / "run",
             "--pidfile", work / "docker.pid", "-H", os.environ["DOCKER_HOST"], "--bridge", "none", "--iptables=false",
         ], "docker", "version")
-        (work / "registry.yml").write_text(json.dumps({
-            "version": "0.1", "log": {"level": "error", "accesslog": {"disabled": True}}, "http": {"addr": REGISTRY},
-            "storage": {"filesystem": {"rootdirectory": f"{work}/registry"}, "cache": {"blobdescriptor": "inmemory"}}}))
-        registry = self.start("registry", ["docker-registry", "serve", work / "registry.yml"], "curl", REGISTRY)
+        registry = start_registry(self.stack, work)
         run(options.buildx, "create", "--use", "--driver", "remote", BUILDKITD)
         self.start("buildkitd", shlex.split(options.buildkitd) + ["--root", work / "buildkitd", "--addr", BUILDKITD],
                    options.buildx, "du")
@@ -149,11 +180,9 @@ class Bench:
             ] + (["--join", "127.0.0.1:5030"] if number else []), *status)
         wait_for(lambda: output(*status).count(b'"alive"') >= NODES, "the meeting of the nodes")
         self.servers = [node, registry]
-        run("skopeo", "copy", "--dest-tls-verify=false", f"oci:{base}", f"docker://{REGISTRY}/base")
-        digest = json.loads((base / "index.json").read_text())["manifests"][0]["digest"]
         self.context.mkdir()
         (self.context / "Dockerfile").write_text(
-            f"FROM {REGISTRY}/base@{digest} AS base\nFROM base\nCOPY --from=base /0 /built\nCOPY changed /\n")
+            f"FROM {push_layout(base, 'base')} AS base\nFROM base\nCOPY --from=base /0 /built\nCOPY changed /\n")
 
     def build(self, side, *flags):
         (self.context / "changed").write_text(uuid.uuid4().hex)
@@ -218,10 +247,7 @@ class Bench:
 
         def measure(side):
             repository = f"http://{self.hosts[side]}/v2/app"
-            request = urllib.request.Request(f"{repository}/manifests/1", headers={
-                "Accept": f"{OCI}manifest.v1+json, application/vnd.docker.distribution.manifest.v2+json"})
-            with urllib.request.urlopen(request, timeout=60) as response:
-                layers = json.load(response)["layers"]
+            layers = manifest_of(repository, "1")["layers"]
             command = ["curl", "-fsS", "--max-time", "300", "-w", "%{size_download}\n"]
             for layer in layers:
                 command += ["-o", os.devnull, f"{repository}/blobs/{layer['digest']}"]
@@ -267,7 +293,7 @@ def main():
         stack.callback(shutil.rmtree, work, ignore_errors=True)
         base = (options.inputs or work) / f"base-{options.megabytes}"
         if not (base / "index.json").exists():
-            make_base(base, options.megabytes)
+            write_layout(base, base_layers(options.megabytes), {"Cmd": ["none"]})
         bench = Bench(options, work, stack)
         bench.set_up(base)
         print("| | PeerBuild | buildkitd and docker-registry | Ratio | Target |\n| --- | --- | --- | --- | --- |")

@@ -1,0 +1,458 @@
+"""Compares the work of CI jobs with buildkitd, on real data: scripts/bench ci --repository DIR [OPTION]... [ROW]...
+
+  1  a fresh checkout of the next commit: COPY, RUN and push, at the next node
+  2  a fresh checkout of the same commit, at another node
+  3  three small steps on a large cache mount
+  4  the time between two steps, after pip install and after 50,000 small files
+  5  a cold node until the first RUN, also at 400 Mbit/s
+  6  COPY --from of Go's tree
+  7  a push after one file changed in Go's tree
+  8  layer bytes downloaded when no step reads them
+  9  the size of source-code layers
+  soak  consecutive commits on three nodes with small disks; runs only if named
+
+Stock buildx drives a cluster of three nodes with default settings, and three separate buildkitd. The sides alternate,
+and each figure is a median. The command exits with 1 if a target is missed, or if the sides push different trees.
+"""
+import argparse
+import collections
+import contextlib
+import gzip
+import hashlib
+import itertools
+import json
+import os
+import re
+import shutil
+import signal
+import statistics
+import sys
+import tempfile
+import time
+import urllib.request
+from pathlib import Path
+
+from daemon import compare_trees, run, tree_of, wait_for
+from images import REGISTRY, manifest_of, memory_megabytes, output, push_layout, start, start_registry
+from inputs import make_inputs
+
+NODES = 3
+OURS, THEIRS, OLDER = "peerbuild", "buildkitd", "older"
+API_PORTS = range(10_000, 11_000)
+SOAK_DISK_BYTES = 2 << 30
+# The soak test calls a figure flat if it grows by at most this factor.
+SOAK_GROWTH_MAX = 1.1
+# A line for the log of a step, from which `clock_readings` takes the time.
+PRINT_CLOCK = "date +clock=%s.%N"
+
+Daemon = collections.namedtuple("Daemon", "builder process")
+# A line of the table. The target is a bound on PeerBuild's figure, or on its ratio to buildkitd's.
+Kind = collections.namedtuple("Kind", "name ratio_max figure_max", defaults=[None, None])
+
+
+def clock_readings(log):
+    return sorted({float(seconds) for seconds in re.findall(r"clock=(\d+\.\d+)", log)})
+
+
+def client_bytes():
+    """Returns the bytes sent to the daemons' API ports so far, with their TCP and IP headers."""
+    listing = json.loads(output("nft", "-j", "list", "counter", "ip", "bench", "clients"))
+    return listing["nftables"][-1]["counter"]["bytes"]
+
+
+def layers_of(name):
+    return manifest_of(f"http://{REGISTRY}/v2/{name}", "latest")["layers"]
+
+
+def push_flags(name):
+    return "--push", "--tag", f"{REGISTRY}/{name}"
+
+
+@contextlib.contextmanager
+def registry_rate(rate):
+    """Limits the rate at which the registry sends, over all connections together."""
+    run("tc", "qdisc", "add", "dev", "lo", "root", "handle", "1:", "htb")
+    run("tc", "class", "add", "dev", "lo", "parent", "1:", "classid", "1:1", "htb", "rate", rate,
+        "quantum", "65536", "burst", "1m", "cburst", "1m")
+    run("tc", "filter", "add", "dev", "lo", "parent", "1:", "u32", "match", "ip", "sport", REGISTRY.split(":")[1],
+        "0xffff", "flowid", "1:1")
+    yield
+    run("tc", "qdisc", "del", "dev", "lo", "root")
+
+
+class Bench:
+    def __init__(self, options, work, stack):
+        self.options, self.work, self.inputs = options, work, options.inputs
+        self.sides = [OURS, THEIRS] + [OLDER] * bool(options.older)
+        self.figures = collections.defaultdict(lambda: collections.defaultdict(list))
+        self.ports = itertools.cycle(API_PORTS)
+        self.turns = collections.Counter()
+        self.missed = False
+        os.environ.update(DOCKER_CONFIG=f"{work}/config", BUILDX_CONFIG=f"{work}/buildx")
+        run("nft", "add table ip bench; add counter ip bench clients;"
+            "add chain ip bench output { type filter hook output priority 0; };"
+            f"add rule ip bench output tcp dport {API_PORTS[0]}-{API_PORTS[-1]} counter name clients")
+        start_registry(stack, work, has_access_log=True)
+        self.debian, self.base = (push_layout(self.inputs / name, name) for name in ("debian", "base"))
+        self.base_layers = {layer["digest"] for layer in manifest_of(
+            f"http://{REGISTRY}/v2/base", self.base.split("@")[1])["layers"]}
+
+    def start_side(self, stack, side, folder, disk_bytes):
+        key, seed, daemons = folder / f"{side}.key", [], []
+        peerbuild = self.options.older if side == OLDER else self.options.peerbuild
+        runtime = shutil.which(self.options.runtime)
+        key.touch(0o600)
+        key.write_bytes(output(peerbuild, "keygen"))
+        for number in range(NODES):
+            port, name = next(self.ports), f"{side}-{number}"
+            address, bind, root = f"tcp://127.0.0.1:{port}", f"127.0.0.1:{port + len(API_PORTS)}", folder / name
+            if side == THEIRS:
+                command = [self.options.buildkitd, "--oci-worker-binary", runtime, "--containerd-worker=false"]
+            else:
+                command = [peerbuild, "node", "--name", name, "--runtime", runtime, "--bind", bind,
+                           "--cluster-key-file", key, "--drain-timeout", "0s", *seed]
+            seed = seed or ["--join", bind]
+            if disk_bytes and side != THEIRS:
+                run("truncate", "--size", disk_bytes, f"{root}.img")
+                run("mkfs.ext4", "-q", "-i", "4096", f"{root}.img")
+                run("mount", "--mkdir", "-o", "loop", f"{root}.img", root)
+                stack.callback(run, "umount", "--lazy", root)
+            builder = f"{name}-{port}"
+            run(self.options.buildx, "create", "--name", builder, "--driver", "remote", address)
+            process = start(stack, folder / f"{name}.log", command + ["--root", root, "--addr", address],
+                            self.options.buildx, "du", "--builder", builder)
+            daemons.append(Daemon(builder, process))
+            if side != THEIRS:
+                status = [peerbuild, "status", "-H", address, "--format", "json"]
+                wait_for(lambda: output(*status).count(b'"alive"') > number, "the meeting of the nodes")
+        return daemons
+
+    @contextlib.contextmanager
+    def daemons(self, disk_bytes=None):
+        """Starts daemons with empty caches, and yields the list of each side."""
+        with tempfile.TemporaryDirectory(dir=self.work) as folder, contextlib.ExitStack() as stack:
+            yield {side: self.start_side(stack, side, Path(folder), disk_bytes) for side in self.sides}
+
+    def dockerfile(self, *lines):
+        (self.work / "Dockerfile").write_text("\n".join(lines) + "\n")
+        (self.work / "Dockerfile.dockerignore").write_text(".git\n")
+
+    def build(self, daemon, *flags, context=None):
+        """Builds the latest Dockerfile, and returns the progress output."""
+        (self.work / "empty").mkdir(exist_ok=True)
+        return run("timeout", "600", self.options.buildx, "build", "--builder", daemon.builder, "--progress=plain",
+                   "--provenance=false", "--file", self.work / "Dockerfile", *flags,
+                   context or self.work / "empty").stderr
+
+    def timed(self, daemon, *flags, context=None):
+        """Returns the seconds of a build, and the megabytes that the client sent."""
+        sent, began = client_bytes(), time.monotonic()
+        self.build(daemon, *flags, context=context)
+        return time.monotonic() - began, (client_bytes() - sent) / 1e6
+
+    def measure(self, kinds, work, is_warm_up=False):
+        """Calls work(side) for each side, which returns one figure per kind. Each call starts with the next side."""
+        first = self.turns[kinds[0]] % len(self.sides)
+        self.turns[kinds[0]] += 1
+        for side in self.sides[first:] + self.sides[:first]:
+            os.sync()
+            figures = work(side)
+            for kind, figure in zip([] if is_warm_up else kinds, figures):
+                self.figures[kind][side].append(figure)
+
+    def rounds(self, warm_ups=1):
+        """Yields the number of each round, and whether it only warms the caches."""
+        return ((number, number < warm_ups) for number in range(warm_ups + self.options.rounds))
+
+    def tree(self, name):
+        """Returns the files of a pushed image. A layer of the base image counts as one file."""
+        repository, files = f"http://{REGISTRY}/v2/{name}", {}
+        manifest = manifest_of(repository, "latest")
+        with urllib.request.urlopen(f"{repository}/blobs/{manifest['config']['digest']}", timeout=60) as response:
+            diff_ids = json.load(response)["rootfs"]["diff_ids"]
+        for layer, diff_id in zip(manifest["layers"], diff_ids, strict=True):
+            if layer["digest"] in self.base_layers:
+                files[layer["digest"]] = diff_id
+                continue
+            with urllib.request.urlopen(f"{repository}/blobs/{layer['digest']}", timeout=60) as response:
+                archive = gzip.decompress(response.read())
+            if diff_id != "sha256:" + hashlib.sha256(archive).hexdigest():
+                sys.exit(f"bench: layer {layer['digest']} of {name} does not match its diff ID")
+            (self.work / "layer.tar").write_bytes(archive)
+            files |= tree_of(self.work / "layer.tar")
+        return files
+
+    def compare(self, name):
+        """Compares the images that the sides pushed as SIDE/NAME."""
+        theirs = self.tree(f"{THEIRS}/{name}")
+        for side in self.sides:
+            if side != THEIRS:
+                compare_trees(f"{side}/{name} and {THEIRS}/{name}", self.tree(f"{side}/{name}"), theirs)
+
+    def push_and_compare(self, daemons, name, context=None):
+        for side in self.sides:
+            self.build(daemons[side][0], *push_flags(f"{side}/{name}"), context=context)
+        self.compare(name)
+
+    def commits(self, count):
+        """Returns the last `count` commits of the first-parent history, oldest first."""
+        commits = output("git", "-C", self.options.repository, "rev-list", "--first-parent", "--reverse",
+                         f"--max-count={count}", "HEAD").decode().split()
+        if len(commits) < count:
+            sys.exit(f"bench: {self.options.repository} has fewer than {count} commits; fetch more of its history")
+        return commits
+
+    @contextlib.contextmanager
+    def checkout(self, commit):
+        """Checks out a commit in a new directory, as a CI job does."""
+        with tempfile.TemporaryDirectory(dir=self.work) as job:
+            folder = Path(job, "source")
+            run("git", "init", folder)
+            run("git", "-C", folder, "fetch", "--depth=1", self.options.repository.as_uri(), commit)
+            run("git", "-C", folder, "checkout", "FETCH_HEAD")
+            yield folder
+
+    def job_dockerfile(self, base):
+        self.dockerfile(f"FROM {base}", "WORKDIR /src", "COPY . .", "RUN find . -type f | wc -l >/count")
+
+    def job(self, daemons, commit, node, kinds, is_warm_up):
+        with self.checkout(commit) as folder:
+            self.measure(kinds, lambda side: self.timed(
+                daemons[side][node % NODES], *push_flags(f"{side}/job"), context=folder), is_warm_up)
+        if not is_warm_up:
+            self.compare("job")
+
+    def next_commit(self):
+        """Every daemon has built an earlier commit before the first measurement."""
+        self.job_dockerfile(self.base)
+        commits = self.commits(NODES + self.options.rounds)
+        kinds = [Kind("1: fresh checkout of the next commit, s", 0.25), Kind("... sent by the client, MB", None, 3)]
+        with self.daemons() as daemons:
+            for number, is_warm_up in self.rounds(NODES):
+                self.job(daemons, commits[number], number, kinds, is_warm_up)
+
+    def same_commit(self):
+        """The second buildkitd lacks the first one's result, so a third build shows a buildkitd that has it."""
+        self.job_dockerfile(self.base)
+        commits = self.commits(NODES + self.options.rounds)
+        elsewhere = [Kind("2: fresh checkout of the same commit at another node, s", 0.12),
+                     Kind("... sent by the client, MB")]
+        with self.daemons() as daemons:
+            for number, is_warm_up in self.rounds(NODES):
+                self.job(daemons, commits[number], number, [Kind("first build")], is_warm_up=True)
+                if not is_warm_up:
+                    self.job(daemons, commits[number], number + 1, elsewhere, is_warm_up)
+                    self.job(daemons, commits[number], number, [Kind("... at the same node, s")], is_warm_up)
+
+    def cache_mount(self):
+        def steps(*commands):
+            self.dockerfile(f"FROM {self.base}", *(f"RUN --mount=type=cache,target=/cache {c}" for c in commands))
+
+        with self.daemons() as daemons:
+            steps("cp -a /usr/local/go /cache")
+            for side in self.sides:
+                self.build(daemons[side][0])
+            for number, is_warm_up in self.rounds():
+                steps(*(f"echo {number} >/cache/{number}-{step}" for step in range(3)))
+                self.measure([Kind("3: three small steps on a cache mount, s", 1.0)],
+                             lambda side: self.timed(daemons[side][0]), is_warm_up)
+            steps("find /cache -type f -exec sha256sum {} + | sort >/listing")
+            self.push_and_compare(daemons, "mount")
+
+    def between_steps(self):
+        packages = self.inputs / "packages"
+
+        def gap(side):
+            ended, began = clock_readings(self.build(daemons[side][0], context=packages))
+            return [began - ended]
+
+        with self.daemons() as daemons:
+            for name, command in [
+                ("pip install", "pip install --no-index --no-deps --no-compile --target /app /mnt/wheels/*.whl"),
+                ("50,000 small files", "mkdir /app && tar -C /app -xf /mnt/small.tar"),
+            ]:
+                for number, is_warm_up in self.rounds():
+                    self.dockerfile(f"FROM {self.base}", f"RUN echo {number} >/round",
+                                    f"RUN --mount=target=/mnt {command} && {PRINT_CLOCK}", f"RUN {PRINT_CLOCK}")
+                    self.measure([Kind(f"4: until the next step after {name}, s", 1.0)], gap, is_warm_up)
+                self.push_and_compare(daemons, "steps", packages)
+
+    def cold_node(self):
+        def until_run(side):
+            began = time.time()
+            return [clock_readings(self.build(daemons[side][0]))[0] - began]
+
+        self.dockerfile(f"FROM {self.base}", f"RUN {PRINT_CLOCK} && ls -R /usr >/listing")
+        for name, rate in ("5: cold node until the first RUN, s", None), ("... at 400 Mbit/s, s", "400mbit"):
+            for number, _ in self.rounds(0):
+                with self.daemons() as daemons:
+                    with registry_rate(rate) if rate else contextlib.nullcontext():
+                        self.measure([Kind(name, 0.55)], until_run)
+                    if number == 0:
+                        self.push_and_compare(daemons, "cold")
+
+    def copy_from(self):
+        with self.daemons() as daemons:
+            for number, is_warm_up in self.rounds():
+                self.dockerfile(f"FROM {self.base} AS base", "FROM base", f"COPY --from=base /usr/local/go /{number}")
+                self.measure([Kind("6: `COPY --from` of Go's tree, s", 0.3)],
+                             lambda side: self.timed(daemons[side][0]), is_warm_up)
+            self.push_and_compare(daemons, "copy")
+
+    def one_change(self):
+        self.dockerfile("FROM scratch", "COPY . /go")
+        with self.daemons() as daemons, tempfile.TemporaryDirectory(dir=self.work) as folder:
+            tree = shutil.copytree(self.inputs / "go", Path(folder, "go"))
+            sources = sorted(path for path in tree.rglob("*.go") if path.is_file())
+            for number, is_warm_up in self.rounds():
+                with open(sources[len(sources) * number // (self.options.rounds + 1)], "a") as file:
+                    file.write(f"// {number}\n")
+                self.measure([Kind("7: push after one file changed in Go's tree, s", 0.15)], lambda side: self.timed(
+                    daemons[side][0], *push_flags(f"{side}/change"), context=tree), is_warm_up)
+            self.compare("change")
+
+    def unread_layers(self):
+        def downloaded(side, name, *flags):
+            log = self.work / "registry.log"
+            offset = log.stat().st_size
+            self.build(daemons[side][0], *push_flags(f"{side}/{name}"), *flags, context=folder)
+            layers = {layer["digest"] for layer in layers_of(f"{side}/{name}")}
+            responses = re.findall(r'"GET \S+/blobs/(\S+) \S+ 20[06] (\d+)', log.read_bytes()[offset:].decode())
+            return [sum(int(size) for digest, size in responses if digest in layers) / 1e6]
+
+        def cache(side):
+            return f"type=registry,ref={REGISTRY}/{side}/cached:cache"
+
+        folder = self.inputs / "go/src/fmt"
+        self.dockerfile(f"FROM {self.debian}", "COPY --link . /app")
+        for number, _ in self.rounds(0):
+            with self.daemons() as daemons:
+                self.measure([Kind("8: layers downloaded for `COPY --link`, MB", None, 0)],
+                             lambda side: downloaded(side, f"linked{number}"))
+            self.compare(f"linked{number}")
+        self.dockerfile(f"FROM {self.debian}", "COPY . /app", "RUN cp -a /usr/share /copy")
+        with self.daemons() as daemons:
+            for side in self.sides:
+                downloaded(side, "cached", "--cache-to", cache(side) + ",mode=max")
+        for _ in self.rounds(0):
+            with self.daemons() as daemons:
+                self.measure([Kind("... for a full hit in a registry cache, MB", None, 0)],
+                             lambda side: downloaded(side, "cached", "--cache-from", cache(side)))
+            self.compare("cached")
+
+    def layer_size(self):
+        def size(side):
+            self.build(daemons[side][0], *push_flags(f"{side}/source"), context=folder)
+            return [layers_of(f"{side}/source")[-1]["size"] / 1e6]
+
+        self.dockerfile("FROM scratch", "COPY . /src")
+        with self.daemons() as daemons:
+            for commit in self.commits(self.options.rounds):
+                with self.checkout(commit) as folder:
+                    self.measure([Kind("9: layer of the repository, MB", 1.03)], size)
+                self.compare("source")
+            folder = self.inputs / "go/src"
+            self.measure([Kind("... of Go's sources, MB", 1.03)], size)
+            self.compare("source")
+
+    def soak(self):
+        """Compares the second tenth of the builds with the last, and ten of the images with buildkitd's."""
+        self.job_dockerfile(self.debian)
+        tenth, seconds, memory = self.options.commits // 10, [], []
+        self.sides = [OURS, THEIRS]
+        with self.daemons(SOAK_DISK_BYTES) as daemons:
+            for number, commit in enumerate(self.commits(self.options.commits)):
+                with self.checkout(commit) as folder:
+                    os.sync()
+                    seconds.append(self.timed(daemons[OURS][number % NODES], *push_flags(f"{OURS}/soak"),
+                                              context=folder)[0])
+                    memory.append(sum(memory_megabytes(node.process) for node in daemons[OURS]))
+                    if (number + 1) % tenth == 0:
+                        self.build(daemons[THEIRS][0], *push_flags(f"{THEIRS}/soak"), context=folder)
+                        self.compare("soak")
+                        print(f"build {number + 1}: equal trees, {statistics.median(seconds[-tenth:]):.2f} s, "
+                              f"{statistics.median(memory[-tenth:]):.0f} MB", file=sys.stderr)
+        print_header("", f"Last {tenth} builds", f"Builds {tenth + 1} to {2 * tenth}", "Ratio", "Target")
+        for name, figures in ("Time of a build, s", seconds), ("Anonymous memory of all nodes, MB", memory):
+            self.print_line(Kind(name, SOAK_GROWTH_MAX), figures[-tenth:], figures[tenth:2 * tenth])
+
+    def print_line(self, kind, *sides):
+        ours, theirs, *older = map(statistics.median, sides)
+        target = ""
+        if kind.ratio_max is not None or kind.figure_max is not None:
+            is_met = ours <= (kind.ratio_max * theirs if kind.ratio_max else kind.figure_max)
+            self.missed |= not is_met
+            target = f"ratio at most {kind.ratio_max}" if kind.ratio_max else f"at most {kind.figure_max}"
+            target += ": met" if is_met else ": MISSED"
+        ratio = lambda figure: f"{figure / theirs:.3f}" if theirs else ""
+        print_cells(kind.name, f"{ours:.2f}", f"{theirs:.2f}", ratio(ours), target,
+                    *(cell for figure in older for cell in (f"{figure:.2f}", ratio(figure))))
+
+    def report(self):
+        for kind, figures in self.figures.items():
+            self.print_line(kind, *(figures[side] for side in self.sides))
+        self.figures.clear()
+
+
+ROWS = {"1": Bench.next_commit, "2": Bench.same_commit, "3": Bench.cache_mount, "4": Bench.between_steps,
+        "5": Bench.cold_node, "6": Bench.copy_from, "7": Bench.one_change, "8": Bench.unread_layers,
+        "9": Bench.layer_size}
+
+
+def print_cells(*cells):
+    print("| " + " | ".join(cells) + " |", flush=True)
+
+
+def print_header(*titles):
+    print_cells(*titles)
+    print_cells(*["---"] * len(titles))
+
+
+def parse_options():
+    parser = argparse.ArgumentParser(
+        prog="scripts/bench ci", description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
+    path = lambda text: Path(text).resolve()
+    parser.add_argument("rows", nargs="*", metavar="ROW", default=list(ROWS))
+    parser.add_argument("--repository", type=path, metavar="DIR", required=True, help="a Git repository with history")
+    parser.add_argument("--inputs", type=path, metavar="DIR", default="/var/tmp/peerbuild-bench-ci",
+                        help="made if it does not exist, and kept for later runs (default: %(default)s)")
+    parser.add_argument("--rounds", type=int, default=5, help="measurements of each side (default: 5)")
+    parser.add_argument("--commits", type=int, default=200, help="builds of the soak test (default: 200)")
+    parser.add_argument("--older", metavar="FILE", help="measure this PeerBuild executable as a third side")
+    parser.add_argument("--buildx", metavar="FILE", default="/usr/libexec/docker/cli-plugins/docker-buildx")
+    parser.add_argument("--buildkitd", metavar="FILE", default="buildkitd")
+    parser.add_argument("--runtime", metavar="FILE", default="crun", help="all sides' OCI runtime (default: crun)")
+    parser.add_argument("--prepare", action="store_true", help=argparse.SUPPRESS)
+    options = parser.parse_args()
+    options.peerbuild = os.environ["PEERBUILD_BINARY"]
+    if not set(options.rows) <= {*ROWS, "soak"} or options.rounds < 1 or options.commits < 10:
+        parser.error("the rows are 1 to 9 and soak; --rounds must be at least 1, and --commits at least 10")
+    for program in [options.buildx, options.buildkitd, options.runtime, options.older or options.peerbuild,
+                    "docker-registry", "skopeo", "curl", "git", "nft", "tc", "mmdebstrap", "pip"]:
+        if not shutil.which(program):
+            parser.error(f"{program} is not installed")
+    return options
+
+
+def main():
+    options = parse_options()
+    signal.signal(signal.SIGTERM, lambda *_: sys.exit(143))
+    if options.prepare:
+        return make_inputs(options.inputs)
+    with contextlib.ExitStack() as stack:
+        work = Path(tempfile.mkdtemp(prefix="peerbuild-", dir=os.environ.get("TMPDIR", "/var/tmp")))
+        stack.callback(shutil.rmtree, work, ignore_errors=True)
+        bench = Bench(options, work, stack)
+        if rows := [row for row in options.rows if row in ROWS]:
+            older = ["Older PeerBuild", "Its ratio"] if options.older else []
+            print_header("", "PeerBuild", "buildkitd", "Ratio", "Target", *older)
+        for row in rows:
+            ROWS[row](bench)
+            bench.report()
+        if "soak" in options.rows:
+            bench.soak()
+    sys.exit(bench.missed)
+
+
+if __name__ == "__main__":
+    main()
