@@ -198,8 +198,9 @@ class Bench:
             f"http: {{addr: '127.0.0.1:{port}'}}\n")
         with self.process(["docker-registry", "serve", self.work / "registry.yml"]):
             for round in self.rounds():
-                with self.daemons() as sides:
-                    for name in "OCI archive", "push":
+                for name in "OCI archive", "push":
+                    # New daemons for each, because a node reuses what it has compressed.
+                    with self.daemons() as sides:
                         for layer in range(4):
                             (folder / f"{layer}/new").write_text(str(uuid.uuid4()))
                         for daemons in sides:
@@ -208,8 +209,8 @@ class Bench:
                             sides[side][0], folder, "--output",
                             f"type=image,name=127.0.0.1:{port}/side{side},push=true,registry.insecure=true"
                             if name == "push" else f"type=oci,dest={self.work}/image{side}.tar"))
-                    if round == 0:
-                        self.compare(sides, folder)
+                        if round == 0 and name == "push":
+                            self.compare(sides, folder)
         print("archives: {:,} and {:,} bytes".format(*((self.work / f"image{side}.tar").stat().st_size for side in (0, 1))))
 
     def graph(self):
