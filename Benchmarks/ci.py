@@ -94,7 +94,7 @@ class Bench:
             f"add rule ip bench output tcp dport {API_PORTS[0]}-{API_PORTS[-1]} counter name clients")
         start_registry(stack, work, has_access_log=True)
         self.debian, self.base = (push_layout(self.inputs / name, name) for name in ("debian", "base"))
-        self.base_layers = {layer["digest"] for layer in manifest_of(
+        self.base_layers = {layer["digest"]: None for layer in manifest_of(
             f"http://{REGISTRY}/v2/base", self.base.split("@")[1])["layers"]}
 
     def start_side(self, stack, side, folder, disk_bytes):
@@ -164,22 +164,29 @@ class Bench:
         """Yields the number of each round, and whether it only warms the caches."""
         return ((number, number < warm_ups) for number in range(warm_ups + self.options.rounds))
 
+    def layer_tree(self, repository, digest):
+        """Returns the diff ID and the files of a layer. Those of the base image are read once."""
+        if known := self.base_layers.get(digest):
+            return known
+        with urllib.request.urlopen(f"{repository}/blobs/{digest}", timeout=60) as response:
+            archive = gzip.decompress(response.read())
+        (self.work / "layer.tar").write_bytes(archive)
+        result = "sha256:" + hashlib.sha256(archive).hexdigest(), tree_of(self.work / "layer.tar")
+        if digest in self.base_layers:
+            self.base_layers[digest] = result
+        return result
+
     def tree(self, name):
-        """Returns the files of a pushed image. A layer of the base image counts as one file."""
+        """Returns the files of a pushed image."""
         repository, files = f"http://{REGISTRY}/v2/{name}", {}
         manifest = manifest_of(repository, "latest")
         with urllib.request.urlopen(f"{repository}/blobs/{manifest['config']['digest']}", timeout=60) as response:
             diff_ids = json.load(response)["rootfs"]["diff_ids"]
-        for layer, diff_id in zip(manifest["layers"], diff_ids, strict=True):
-            if layer["digest"] in self.base_layers:
-                files[layer["digest"]] = diff_id
-                continue
-            with urllib.request.urlopen(f"{repository}/blobs/{layer['digest']}", timeout=60) as response:
-                archive = gzip.decompress(response.read())
-            if diff_id != "sha256:" + hashlib.sha256(archive).hexdigest():
+        for layer, expected in zip(manifest["layers"], diff_ids, strict=True):
+            diff_id, tree = self.layer_tree(repository, layer["digest"])
+            if diff_id != expected:
                 sys.exit(f"bench: layer {layer['digest']} of {name} does not match its diff ID")
-            (self.work / "layer.tar").write_bytes(archive)
-            files |= tree_of(self.work / "layer.tar")
+            files |= tree
         return files
 
     def compare(self, name):
