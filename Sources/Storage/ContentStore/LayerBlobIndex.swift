@@ -24,6 +24,8 @@ package final class LayerBlobIndex: Sendable {
     private let directory: String
     /// The verified sources and diff IDs of blobs.
     package let proofs: BlobProofs
+    /// The sections of recently packed gzip blobs.
+    package let sections = GzipSectionIndex()
 
     /// Opens the index in `directory`, which is created if necessary.
     package init(directory: String) throws {

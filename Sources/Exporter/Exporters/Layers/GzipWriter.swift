@@ -1,34 +1,67 @@
+internal import Archive
 internal import CDeflate
 internal import CZlib
+internal import ContentStore
 internal import Glibc
 internal import Tasks
 
 /// Writes one gzip member (RFC 1952) without name and time, compressing its sections on several threads.
 ///
-/// The output depends on the input, the level and libdeflate's version, but not on the CPUs or on how the input is
-/// split. Multiple members would be simpler, but some archive readers stop after the first.
+/// The output depends on the input, the levels and libdeflate's version, but not on the CPUs, on how the input is
+/// split, or on which sections are reused. Multiple members would be simpler, but some archive readers stop after the
+/// first.
 final class GzipWriter {
-    /// The input bytes per section.
+    /// Returns the compressed bytes of a section that was compressed before.
+    typealias Lookup = @Sendable (GzipSectionIndex.Key) -> [UInt8]?
+    private typealias Compressed = (key: GzipSectionIndex.Key?, bytes: [UInt8])
+
+    /// The maximum input bytes per section.
     ///
     /// Matches cannot cross sections, which costs less than 1 % at this size.
     static let sectionBytes = 1 << 20
+    /// The minimum input bytes of all sections but the last, so that no choice of names can make them tiny.
+    private static let sectionBytesMin = 64 << 10
+    /// The average input bytes between the tar entries that end a section, and so what one changed file costs.
+    private static let boundaryBytes: UInt32 = 4 << 20
     /// The maximum number of sections in flight; one thread that reads and hashes the input cannot feed more than
     /// eight.
     private static let sectionsMax = min(8, max(1, sysconf(CInt(_SC_NPROCESSORS_ONLN))))
 
+    /// The sections written so far, except the last; empty without a `lookup`.
+    private(set) var sections: [GzipSectionIndex.Section] = []
+
     private let level: Int
+    private let textLevel: Int
+    private let lookup: Lookup?
     /// The gzip header (deflate, no flags, no time, Unix); empty once it is written.
     private var head: [UInt8] = [0x1f, 0x8b, 8, 0, 0, 0, 0, 0, 0, 3]
     private var open: [UInt8] = []
-    private var sections: [BlockingThread.Pending<Result<[UInt8], ExportError>>] = []
+    private var isAtBoundary = false
+    private var pending: [BlockingThread.Pending<Result<Compressed, ExportError>>] = []
+    private var offset: Int64 = 0
     private var checksum: UInt32 = 0
     private var count: UInt32 = 0
 
-    /// `level` is 0 to 9.
-    init(level: Int) { self.level = level }
+    /// The levels are 0 to 9; `textLevel` replaces `level` for sections of text.
+    init(level: Int, textLevel: Int? = nil, lookup: Lookup? = nil) {
+        self.level = level
+        self.textLevel = textLevel ?? level
+        self.lookup = lookup
+    }
 
     deinit {
-        for section in sections { _ = section.wait() }
+        for section in pending { _ = section.wait() }
+    }
+
+    /// Ends the section after the header of `entry`, which was just written, if a hash of its name selects it.
+    ///
+    /// The choice does not depend on the entry's offset, so the sections after a file that grew stay the same.
+    func begin(_ entry: TarEntry) {
+        let hash = libdeflate_crc32(0, entry.name, entry.name.count)
+        // The chance is proportional to the entry's size, with about 1 KiB for headers and padding.
+        if Int64(hash % Self.boundaryBytes) - 1024 < entry.size, open.count >= Self.sectionBytesMin {
+            isAtBoundary = true
+        }
     }
 
     /// Adds bytes, and passes finished output to `output`.
@@ -37,15 +70,10 @@ final class GzipWriter {
         count &+= UInt32(truncatingIfNeeded: bytes.count)
         var rest = bytes
         while !rest.isEmpty {
-            // A full section is known not to be the last only when more input follows.
-            if open.count == Self.sectionBytes {
+            // A section is known not to be the last only when more input follows.
+            if open.count == Self.sectionBytes || isAtBoundary {
                 try pass(leaving: Self.sectionsMax - 1, output)
-                sections.append(
-                    BlockingThread.begin { [open, level] in
-                        Result { () throws(ExportError) in try DeflateSection.make(open, level: level, isLast: false) }
-                    })
-                open = []
-                open.reserveCapacity(Self.sectionBytes)
+                closeSection()
             }
             let taken = min(rest.count, Self.sectionBytes - open.count)
             open.append(contentsOf: UnsafeRawBufferPointer(rebasing: rest[..<taken]))
@@ -55,17 +83,49 @@ final class GzipWriter {
 
     /// Ends the member.
     func finish(_ output: (UnsafeRawBufferPointer) throws -> Void) throws {
-        var last = try DeflateSection.make(open, level: level, isLast: true)
+        var last = try DeflateSection.make(open, level: openLevel, isLast: true)
         for number in [checksum, count] { withUnsafeBytes(of: number.littleEndian) { last += $0 } }
         try pass(leaving: 0, output)
         try last.withUnsafeBytes(output)
     }
 
+    /// The level of the open section.
+    ///
+    /// It is text if fewer than 1 in 32 sampled bytes are outside ASCII or control codes other than tar's zeros.
+    private var openLevel: Int {
+        guard textLevel != level, open.count >= Self.sectionBytesMin else { return level }
+        // A prime stride does not align with the records of binary files.
+        let samples = stride(from: 0, to: open.count, by: 61)
+        let binary = samples.count { open[$0] >= 0x80 || (open[$0] > 0 && open[$0] < 9) }
+        return binary * 32 * 61 < open.count ? textLevel : level
+    }
+
+    /// Starts to look up or compress the open section on another thread.
+    private func closeSection() {
+        pending.append(
+            BlockingThread.begin { [open, level = openLevel, lookup] in
+                Result { () throws(ExportError) -> Compressed in
+                    let key = lookup == nil ? nil : GzipSectionIndex.Key(plain: open, level: level)
+                    if let key, let known = lookup?(key) { return (key, known) }
+                    return (key, try DeflateSection.make(open, level: level, isLast: false))
+                }
+            })
+        open = []
+        open.reserveCapacity(Self.sectionBytes)
+        isAtBoundary = false
+    }
+
     /// Waits for the oldest sections and passes them to `output`.
     private func pass(leaving: Int, _ output: (UnsafeRawBufferPointer) throws -> Void) throws {
         if !head.isEmpty { try head.withUnsafeBytes(output) }
+        offset += Int64(head.count)
         head = []
-        while sections.count > leaving { try sections.removeFirst().wait().get().withUnsafeBytes(output) }
+        while pending.count > leaving {
+            let (key, bytes) = try pending.removeFirst().wait().get()
+            try bytes.withUnsafeBytes(output)
+            if let key { sections.append(GzipSectionIndex.Section(key, compressed: bytes, at: offset)) }
+            offset += Int64(bytes.count)
+        }
     }
 }
 

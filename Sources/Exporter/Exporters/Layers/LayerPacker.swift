@@ -67,6 +67,7 @@ struct LayerPacker: Sendable {
         let archives = LayerArchives(of: loader.snapshots)
         let diffID: Digest
         var annotations: [String: String]?
+        var sections: [GzipSectionIndex.Section] = []
         if compression.algorithm == .estargz {
             let estargz = EStargzWriter(level: compression.level) { try writer.write($0) }
             _ = try archives.exportTar(layer, latest: epoch, to: estargz.write, headerWritten: estargz.begin)
@@ -74,16 +75,20 @@ struct LayerPacker: Sendable {
             diffID = result.diffID
             annotations = result.annotations
         } else {
-            var compressor = try StreamCompressor(compression)
-            diffID = try archives.exportTar(layer, latest: epoch) { bytes in
-                try compressor.write(bytes) { try writer.write($0) }
+            var compressor = try StreamCompressor(compression) { [loader] in
+                loader.index.sections.compressed($0, in: loader.content)
             }
+            diffID = try archives.exportTar(
+                layer, latest: epoch, to: { bytes in try compressor.write(bytes) { try writer.write($0) } },
+                headerWritten: { compressor.begin($0) })
             try compressor.finish { try writer.write($0) }
+            sections = compressor.sections
         }
         let size = writer.written
         let blob = Descriptor(
             mediaType: compression.mediaType(oci: true), digest: try writer.commit(), size: size,
             annotations: annotations)
+        loader.index.sections.record(sections, of: blob.digest)
         return LayerBlobIndex.Packed(diffID: diffID, blob: blob)
     }
 
