@@ -53,6 +53,33 @@ import Testing
         #expect(try run.run(script("join:1@60")).violations.first?.hasPrefix("idle:") == true)
     }
 
+    @Test(arguments: [0.2, 4, 15], [[50], [400], [10_000], [10_000, 50]])
+    func `two nodes never lose to one, and gain where a move pays`(seconds: Double, megabits: [Int]) throws {
+        for bytes: Int64 in [160_000_000, 1_000_000_000] {
+            var times: [Double] = []
+            for nodes in 1...2 {
+                var run = settings(.real, seed: 1, nodes: nodes)
+                (run.slots, run.hasHistory, run.linkMegabits, run.branches) = (1, false, megabits, (seconds, bytes))
+                let outcome = try run.run(script("", builds: 1))
+                #expect(outcome.violations == [])
+                #expect(outcome.images == 1 && outcome.repeats == 0)
+                times.append(outcome.buildSeconds)
+            }
+            let possibleGain = seconds - Double(bytes) / Double(125_000 * (megabits.min() ?? 1))
+            #expect(times[1] <= times[0] + 0.3)
+            // The rebalancer needs one round to find the free node, and the move takes a few round trips.
+            if possibleGain > 0.5 { #expect(times[0] - times[1] >= possibleGain - 0.4) }
+        }
+    }
+
+    @Test func `builds finish on slow and unequal links`() throws {
+        var run = settings(.real, seed: 1, nodes: 3)
+        run.linkMegabits = [10_000, 400, 50]
+        let outcome = try run.run(script("", builds: 2))
+        #expect(outcome.violations == [])
+        #expect(outcome.images == 2 && outcome.repeats == 0)
+    }
+
     @Test func `a failing script is shrunk to the entries that it needs`() throws {
         var run = settings(.model, seed: 1, nodes: 2)
         run.rebalances = false

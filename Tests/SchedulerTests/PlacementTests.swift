@@ -1,8 +1,9 @@
 import ClusterModel
 import OCI
-import Scheduler
 import Solver
 import Testing
+
+@testable import Scheduler
 
 @Suite struct PlacementTests {
     private let key = Digest.of([1])
@@ -14,6 +15,20 @@ import Testing
         Candidate(
             peer: PeerID(rawValue: id), slots: slots, running: running, queued: queued, bytesToPull: pull,
             holdsPrimaryInput: holds)
+    }
+
+    @Test func `a step waits at the holder unless its inputs are small or the move pays on a slow link`() {
+        func choice(holderSlots: Int, pull: Int64, seconds: Double) -> UInt64? {
+            let candidates = [node(1, slots: holderSlots, running: 1, holds: true), node(2, pull: pull)]
+            let ranked = Placement.rank(candidates, runSeconds: seconds, coordinator: coordinator, key: key)
+            #expect(ranked.first?.candidate.peer.rawValue == 2)
+            return Placement.preferringHolder(ranked).first?.candidate.peer.rawValue
+        }
+        #expect(choice(holderSlots: 1, pull: 2_000_000, seconds: 2) == 2)
+        #expect(choice(holderSlots: 1, pull: 160_000_000, seconds: 2) == 1)
+        #expect(choice(holderSlots: 1, pull: 160_000_000, seconds: 600) == 1)
+        #expect(choice(holderSlots: 2, pull: 160_000_000, seconds: 10) == 1)
+        #expect(choice(holderSlots: 2, pull: 160_000_000, seconds: 600) == 2)
     }
 
     private func best(_ candidates: [Candidate], seconds: Double = 2) -> UInt64? {

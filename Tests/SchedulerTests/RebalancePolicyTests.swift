@@ -22,7 +22,7 @@ import Testing
         var (effects, moves) = (rebalancer.handle(.due(steps, peers: peers), at: now)[...], [Int: PeerID]())
         while let effect = effects.popFirst() {
             switch effect {
-            case .requeue(let number, let node): moves[number] = node
+            case .requeue(let number, let node), .prefetch(let number, let node): moves[number] = node
             case .ask(let query):
                 let offers = peers.filter { query.peers.contains($0.peer) }.map {
                     Candidate(

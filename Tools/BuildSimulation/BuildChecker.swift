@@ -16,6 +16,7 @@ internal import Solver
 /// - `collected`: GC evicts no layer that a local step reads, a peer pulls, or a local build still needs.
 /// - `idle`: no slot is free for a second while a step has been queued for as long as its inputs would take to reach that
 ///   node. A slot whose step is fetching inputs is not free. In a large cluster all inputs count, even those the node has.
+///   A step is exempt while a node prefetches its inputs.
 /// - `starved`: while a small build's step is queued on a node, at most one step of another build starts there, plus one
 ///   for every `SlotQueue.smallStreakMax` steps of builds estimated to be small.
 final class BuildChecker {
@@ -31,6 +32,8 @@ final class BuildChecker {
     private var freeSince: [MonotonicInstant?]
     /// The time until which a node may reserve free slots for steps whose coordinator's death it has not detected yet.
     private var staleUntil: [PeerID: MonotonicInstant] = [:]
+    /// The running prefetches of each list of inputs, and the time of the last change.
+    private var prefetches: [[Digest]: (count: Int, changedAt: MonotonicInstant)] = [:]
 
     init(_ cluster: BuildCluster) {
         self.cluster = cluster
@@ -113,6 +116,12 @@ final class BuildChecker {
         }
     }
 
+    /// Records the start (1) or the end (-1) of a prefetch for a queued step.
+    func prefetchChanged(of inputs: [Assignment.Input], by change: Int) {
+        let key = inputs.map(\.chain.id)
+        prefetches[key] = ((prefetches[key]?.count ?? 0) + change, cluster.now)
+    }
+
     func checkIdleSlots() {
         guard cluster.settings.placement == .scored else { return }
         var idle: [SimulatedNode] = []
@@ -139,6 +148,10 @@ final class BuildChecker {
 
     private func check(_ run: SimulatedRun, beside idle: [SimulatedNode]) {
         guard let since = run.queuedSince, isLongAgo(since), let excluded = run.excludedNodes else { return }
+        if let prefetch = prefetches[run.inputs.map(\.chain.id)] {
+            // The queue's node may need time to detect that the prefetching node has died.
+            guard prefetch.count == 0, isLongAgo(prefetch.changedAt + BuildNetwork.detectionDelayMax) else { return }
+        }
         let layers = RebalancePolicy.Step(number: 0, since: since, inputs: run.inputs).layers
         let total = layers.totalBytes
         for node in idle where !excluded.contains(node.id) {

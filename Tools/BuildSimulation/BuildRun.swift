@@ -34,6 +34,10 @@ package struct BuildRun: Sendable {
     package var rebalances = true
     /// Whether the builds have run before, so that some nodes know the run times of most steps.
     package var hasHistory = true
+    /// The rates of the nodes' links in Mbit/s, repeated for further nodes; if empty, all are `BuildWorkload.rate`.
+    package var linkMegabits: [Int] = []
+    /// If set, each build is two branches of this duration on a base of this size, and a short step that reads both.
+    package var branches: (seconds: Double, baseBytes: Int64)?
 
     package init(seed: UInt64, nodes: Int, slots: Int = 2) {
         self.seed = seed
@@ -44,11 +48,16 @@ package struct BuildRun: Sendable {
 
     var usesRealShells: Bool { shells == .real && placement == .scored }
 
+    /// Returns the rate of a node's link in bytes per second.
+    func linkRate(of node: Int) -> Double {
+        linkMegabits.isEmpty ? BuildWorkload.rate : Double(linkMegabits[node % linkMegabits.count]) * 125_000
+    }
+
     /// Runs the script and checks the invariants of `BuildChecker`.
     ///
     /// - Throws: an error if the workload generates an invalid graph.
     package func run(_ script: BuildScript) throws -> BuildOutcome {
-        let workload = try BuildWorkload(seed: seed, numbers: script.builds)
+        let workload = try BuildWorkload(seed: seed, numbers: script.builds, branches: branches)
         let bound = max(workload.chainSeconds, seconds(for: workload.workSeconds, script))
         let tasks = DeterministicExecutor(seed: seed)
         var outcome = tasks.intercept {

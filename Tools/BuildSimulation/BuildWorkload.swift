@@ -53,10 +53,12 @@ struct BuildWorkload {
     /// The time at which the last build would end with unlimited slots and links: its arrival plus its critical path.
     private(set) var chainSeconds = 0.0
     private let seed: UInt64
+    private let branches: (seconds: Double, baseBytes: Int64)?
     private var definition = Pb_Definition()
 
     /// Generates the builds with these numbers; each is independent of which others are included.
-    init(seed: UInt64, numbers: [Int]) throws {
+    init(seed: UInt64, numbers: [Int], branches: (seconds: Double, baseBytes: Int64)?) throws {
+        self.branches = branches
         self.seed = seed
         for number in numbers { try addBuild(number) }
     }
@@ -102,7 +104,7 @@ struct BuildWorkload {
     private mutating func addBuild(_ number: Int) throws {
         definition = Pb_Definition()
         var (ofBase, random) = (source(1, number / 25), source(3, number))
-        let bytes = Int64(100 + ofBase.below(301)) * 1_000_000
+        let bytes = branches?.baseBytes ?? Int64(100 + ofBase.below(301)) * 1_000_000
         let base = try add(
             .with { $0.source.identifier = "docker-image://base-\(number / 25)" },
             Cost(seconds: Double(bytes) / Self.rate, bytes: bytes, takesSlot: false))
@@ -128,6 +130,11 @@ struct BuildWorkload {
     }
 
     private mutating func addStages(of number: Int, on base: Digest, _ random: inout SplitMix64) throws -> Digest {
+        if let branches {
+            let cost = Cost(seconds: branches.seconds, bytes: 1_000)
+            let ends = try (0..<2).map { try run("compile \(number) \($0)", on: [base], cost) }
+            return try run("package \(number)", on: [base] + ends, Cost(seconds: 0.01, bytes: 1_000))
+        }
         var ofGroup = source(2, number / 5)
         let install = Cost(seconds: 10 + Self.cost(&ofGroup).seconds, bytes: Int64(50 + ofGroup.below(251)) * 1_000_000)
         let shared = try run("install \(number / 5)", on: [base], install)

@@ -239,6 +239,9 @@ package final class Node: Sendable {
         jobs.start { [server] in await server.revocations.run() }
         jobs.start { [savedImages] in await savedImages.run() }
         jobs.start { [dashboard] in await dashboard.run() }
+        jobs.start { [scheduler = coordinator.scheduler, path = stores.root + "/step-times.json", logger] in
+            await scheduler.persistRunTimes(at: path, logger: logger)
+        }
         let scrubber = Scrubber(
             executing.integrity, bytesPerSecond: settings.scrub.bytesPerSecond, interval: settings.scrub.interval)
         jobs.start { await scrubber.run() }

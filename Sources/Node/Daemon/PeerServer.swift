@@ -66,6 +66,7 @@ struct PeerServer: Sendable {
         services.register(.claim) { try await executing.claimServer.serve($0, from: $1) }
         services.register(.scopeSlots) { stream, _ in try await executing.executor.scopeSlots.serve(stream) }
         services.register(.execute) { stream, _ in try await execution.serve(stream) }
+        services.register(.inputs) { stream, _ in try await execution.serveInputs(stream) }
         services.register(.export) { stream, _ in try await exports.serve(stream) }
         services.register(.cachePush) { stream, _ in try await CachePush(exports).serve(stream) }
         services.register(.session) { stream, _ in try await coordinator.sessions.serve(stream) }

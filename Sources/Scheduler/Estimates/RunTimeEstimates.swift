@@ -9,7 +9,8 @@ package struct RunTimeEstimates: Sendable {
     /// Names are truncated to this length.
     private static let charactersMax = 200
 
-    private var seconds: [String: Double] = [:]
+    /// The estimates by normalized name.
+    private(set) var seconds: [String: Double] = [:]
     private var order: [String] = []
 
     package init() {}

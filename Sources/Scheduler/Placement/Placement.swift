@@ -102,6 +102,10 @@ package enum Placement {
     package static let queriedMax = 3
     /// The assumed rate of every link between nodes, in bytes per second (about 1 Gbit/s).
     package static let assumedLinkRate = DownloadRate.assumed
+    /// Inputs up to this size follow their step to any node; larger ones are prefetched before the step moves.
+    package static let smallInputBytesMax: Int64 = 4 << 20
+    /// The rate of a slow link, in bytes per second (50 Mbit/s).
+    private static let slowLinkRate = 6_250_000.0
 
     /// Groups nodes by condition, best first.
     ///
@@ -125,6 +129,21 @@ package enum Placement {
             pullSeconds: candidate.pullSeconds,
             runSeconds: runSeconds * (1 + contention * share),
             penaltySeconds: (isSmall ? smallLinkPenalty : linkPenalty) * Double(penalizedBytes) / assumedLinkRate)
+    }
+
+    /// Moves a node that has the inputs to the front, if the best candidate has a free slot but would need a transfer.
+    ///
+    /// The step then waits in the holder's queue while a free node prefetches its inputs (`RebalancePolicy`), so no
+    /// estimate has to be right. A step that the holder would start at once never moves later, so it still goes to the
+    /// best candidate if that pays even on a slow link.
+    static func preferringHolder(_ ranked: [RankedCandidate]) -> [RankedCandidate] {
+        guard let best = ranked.first, best.candidate.freeSlots > 0,
+            let index = ranked.firstIndex(where: { $0.candidate.bytesToPull <= smallInputBytesMax })
+        else { return ranked }
+        let holder = ranked[index]
+        let slowScore = best.runSeconds + Double(best.candidate.bytesToPull) / slowLinkRate
+        if holder.candidate.freeSlots > 0, slowScore < holder.scoreSeconds { return ranked }
+        return [holder] + ranked[..<index] + ranked[(index + 1)...]
     }
 
     /// Returns the best `count` candidates, best first.

@@ -23,6 +23,8 @@ package struct PlacementRequest: Hashable, Sendable {
     package var step: SlotRequest?
     /// The ids of the step's `shared` cache mounts (`MountAffinity`).
     package var sharedMounts: Set<String> = []
+    /// Whether the segment may wait at a holder of its inputs, because rebalancing can still move it.
+    package var prefersHolder = false
 
     package init(
         assignment: Assignment, constraints: PlacementConstraints = PlacementConstraints(), segment: [String]
@@ -161,6 +163,9 @@ package struct PlacementQueue: Sendable {
         }
         return (seconds, unknown)
     }
+
+    /// All known run times, by normalized name.
+    package var runTimes: [String: Double] { estimates.seconds }
 
     /// Returns the known run times of these normalized names.
     package func known(_ names: [String]) -> [String: Double] {

@@ -16,6 +16,7 @@ struct PlacementSearch: Sendable {
     private let assignment: Assignment
     private let constraints: PlacementConstraints
     private let step: SlotRequest?
+    private let prefersHolder: Bool
     private let coordinator: PeerID
     /// The peers that are eligible for the segment.
     private let peers: [NodeInfo]
@@ -38,6 +39,7 @@ struct PlacementSearch: Sendable {
     {
         assignment = request.assignment
         step = request.step
+        prefersHolder = request.prefersHolder
         self.coordinator = coordinator.peer
         self.receivers = receivers
         self.runSeconds = runSeconds
@@ -97,7 +99,7 @@ struct PlacementSearch: Sendable {
         for candidate in candidates {
             precondition(queried.contains(candidate.peer), "\(candidate.peer) made an offer without being queried")
         }
-        let ranked = rank(
+        var ranked = rank(
             candidates.map { offer in
                 var offer = offer.counting(assigned[offer.peer] ?? 0)
                 if receivers.contains(offer.peer) {
@@ -105,6 +107,7 @@ struct PlacementSearch: Sendable {
                 }
                 return offer
             })
+        if prefersHolder { ranked = Placement.preferringHolder(ranked) }
         guard let first = ranked.first else { return ask(outstanding) }
         return .finish(decision(for: first.candidate.peer, among: ranked))
     }

@@ -5,9 +5,10 @@ package import Solver
 /// Finds free slots on other nodes for the steps in one node's queue.
 ///
 /// The node with the queue searches, because only it knows that a step has not started. It requeues the step at its
-/// coordinator and names a free node, and the coordinator places the step again (`RequeueState`). A step moves once it
-/// has waited as long as its inputs take to transfer, so the cluster never spends more time on moves than steps have
-/// lost in queues. While no slot is free, steps move to nodes where they would start much sooner (`QueueBalancer`).
+/// coordinator and names a free node, and the coordinator places the step again (`RequeueState`). A step with large
+/// inputs keeps its place in the queue while the free node prefetches them, and runs on the node that is ready first.
+/// Other steps move once they have waited as long as their inputs take to transfer. While no slot is free, steps move
+/// to nodes where they would start much sooner (`QueueBalancer`).
 package struct RebalancePolicy: Sendable {
     /// The interval between two rounds of queries, and the shortest wait that justifies a move.
     package static let interval = Duration.milliseconds(200)
@@ -32,6 +33,8 @@ package struct RebalancePolicy: Sendable {
         package var layers: [LayerDescriptor]
         /// The coordinator's estimate, if it sent one.
         package var estimate: DurationEstimate?
+        /// Whether the step can keep its place while another node prefetches its inputs.
+        package var canPrefetch = false
         /// The time from which the step has waited long enough to move to any free node.
         package let canMoveAnywhereFrom: MonotonicInstant
 
@@ -68,6 +71,8 @@ package struct RebalancePolicy: Sendable {
         case ask(OfferQuery)
         /// Requeue this step at its coordinator, unless it has started.
         case requeue(Int, to: PeerID)
+        /// Have this node fetch the step's inputs, and then requeue the step, unless it has started.
+        case prefetch(Int, at: PeerID)
     }
 
     /// The position in the list of peers at which the next round continues; each node starts at a different one.
@@ -120,7 +125,11 @@ package struct RebalancePolicy: Sendable {
 
     private mutating func begin(_ waiting: [Step], _ peers: [NodeInfo], at now: MonotonicInstant) -> [Effect] {
         let latest = now.nanoseconds - Self.interval.nanoseconds
-        steps = waiting.prefix(waiting.lastIndex { $0.since.nanoseconds <= latest }.map { $0 + 1 } ?? 0)
+        // A prefetch does not delay its step, so it need not wait for a second round.
+        let last = waiting.lastIndex {
+            $0.since.nanoseconds <= latest || $0.canPrefetch && $0.layers.totalBytes > Placement.smallInputBytesMax
+        }
+        steps = waiting.prefix(last.map { $0 + 1 } ?? 0)
         (offered, compared, offersLeft) = (nil, nil, Self.queriedMax)
         nodes.removeAll(keepingCapacity: true)
         guard !steps.isEmpty else { return [] }
@@ -161,18 +170,19 @@ package struct RebalancePolicy: Sendable {
         return []
     }
 
-    /// Moves the step to the free node that lacks the fewest bytes, if the step has waited as long as that transfer
-    /// takes.
+    /// Moves the step to the free node that lacks the fewest bytes: after a prefetch, or once the step has waited as
+    /// long as that transfer takes.
     private mutating func move(
         _ step: Step, _ offers: [Candidate], of queried: Set<PeerID>, at now: MonotonicInstant
     ) -> [Effect] {
         let best = offers.filter { $0.freeSlots > 0 }.min { $0.pullSeconds < $1.pullSeconds }
-        let target = best.flatMap { $0.pullSeconds <= (now - step.since).inSeconds ? $0.peer : nil }
+        let prefetches = step.canPrefetch && (best?.bytesToPull ?? 0) > Placement.smallInputBytesMax
+        let target = best.flatMap { prefetches || $0.pullSeconds <= (now - step.since).inSeconds ? $0.peer : nil }
         if let target { remainingSlots[target, default: 0] -= 1 }
         // A node that did not answer is not queried again in this round.
         let free = Set(offers.filter { $0.freeSlots > 0 }.map(\.peer))
         nodes.removeAll { queried.contains($0.peer) && !free.contains($0.peer) || remainingSlots[$0.peer] == 0 }
-        return target.map { [.requeue(step.number, to: $0)] } ?? []
+        return target.map { [prefetches ? .prefetch(step.number, at: $0) : .requeue(step.number, to: $0)] } ?? []
     }
 
     /// Queries the expected wait of one step here and on some other nodes, when no slot is free.

@@ -208,9 +208,11 @@ final class SimulatedStore {
     }
 
     private func pull(_ layer: LayerDescriptor, from source: SimulatedNode) {
-        let time = Duration.seconds(Double(layer.bytes) / BuildWorkload.rate)
-        receivesUntil = max(cluster.now, receivesUntil) + time * node.slowness
-        source.store.sendsUntil = max(cluster.now, source.store.sendsUntil) + time * source.slowness
+        let time = { [settings = cluster.settings] (end: SimulatedNode) in
+            Duration.seconds(Double(layer.bytes) / settings.linkRate(of: end.number)) * end.slowness
+        }
+        receivesUntil = max(cluster.now, receivesUntil) + time(node)
+        source.store.sendsUntil = max(cluster.now, source.store.sendsUntil) + time(source)
         let end = max(receivesUntil, source.store.sendsUntil)
         source.store.lease(layer.number, until: end)
         node.after(end - cluster.now) { [self] in

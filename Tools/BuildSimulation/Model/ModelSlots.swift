@@ -90,6 +90,7 @@ final class ModelSlots {
                 guard let run = take(number) else { continue }
                 cluster.outcome.moves += 1
                 node.model.executor.end(run, .requeued(for: free))
+            case .prefetch: preconditionFailure("the model has no step that can prefetch")
             case .ask(let query):
                 return node.model.offers(query, isWaiting: true, timeout: RebalancePolicy.queryTimeout) {
                     self.rebalance(.offered($0))

@@ -58,6 +58,7 @@ final class RealShells: NodeShells, @unchecked Sendable {
 
         let execution = ExecutionService(executor: executor, dialer: dialer) { _ in nil }
         services.register(.execute) { stream, _ in try await execution.serve(stream) }
+        services.register(.inputs) { stream, _ in try await execution.serveInputs(stream) }
         services.register(.claim) { [claimServer] in try await claimServer.serve($0, from: $1) }
         services.register(unary: .offer) { [scheduler] request, _ in try await scheduler.serve(request) }
         services.register(unary: .times) { [scheduler] request, _ in try await scheduler.serveTimes(request) }

@@ -43,6 +43,20 @@ final class SimulatedRunner: StepRunner, @unchecked Sendable {
 
     func prefetch(_ snapshots: [SnapshotSelection]) {}
 
+    func prefetchNow(_ snapshots: [SnapshotSelection]) async throws {
+        let inputs = snapshots.map(\.tree)
+        var isWanted = true
+        cluster.checker.prefetchChanged(of: inputs, by: 1)
+        defer {
+            isWanted = false
+            machine.lastStepAt = cluster.now
+            cluster.checker.prefetchChanged(of: inputs, by: -1)
+        }
+        await beforeGC()
+        let failure = try await callback { machine.store.fetch(inputs, while: { isWanted }, then: $0) }
+        if failure != nil { throw VertexFailure("cannot prefetch the inputs") }
+    }
+
     func waitForDiskSpace(_ progress: @escaping OperationContext.Progress) async throws {}
 
     func supervise(

@@ -37,6 +37,8 @@ struct BuildsCommand: ParsableCommand {
     @Option(
         help: "Run the real shells or their faster model (default: real up to \(BuildRun.realShellsNodesMax) nodes)")
     var shells: BuildRun.Shells?
+    @Option(parsing: .upToNextOption, help: "Rates of the nodes' links in Mbit/s, repeated for further nodes")
+    var links: [Int] = []
     @Option(help: "Fail if the total time exceeds this multiple of the lower bound")
     var ratioAtMost: Double?
 
@@ -44,6 +46,9 @@ struct BuildsCommand: ParsableCommand {
         for (name, value, most) in [("nodes", nodes, 4_096), ("slots", slots, 256), ("builds", builds, 65_535)]
         where !(1...most).contains(value) {
             throw ValidationError("--\(name) is \(value); it must be 1 to \(most)")
+        }
+        if let rate = links.first(where: { $0 < 1 }) {
+            throw ValidationError("--links has the rate \(rate); it must be at least 1")
         }
     }
 
@@ -73,6 +78,7 @@ struct BuildsCommand: ParsableCommand {
     private func settings(for seed: UInt64) -> BuildRun {
         var run = BuildRun(seed: seed, nodes: nodes, slots: slots)
         run.hasHistory = history
+        run.linkMegabits = links
         run.shells = shells ?? run.shells
         return run
     }

@@ -732,6 +732,31 @@ package nonisolated struct Peerbuild_Peer_V1_OfferResponse: Sendable {
   fileprivate var _waitSeconds: Double? = nil
 }
 
+/// Service "inputs": fetches the inputs of a step that is queued on the caller, and replies with an empty message once
+/// they have arrived. The caller keeps the stream open; its end cancels the transfer.
+package nonisolated struct Peerbuild_Peer_V1_InputsRequest: Sendable {
+  // SwiftProtobuf.Message conformance is added in an extension below. See the
+  // `Message` and `Message+*Additions` files in the SwiftProtobuf library for
+  // methods supported on all messages.
+
+  package var inputs: [Peerbuild_Peer_V1_Prefetch] = []
+
+  package var estimate: Peerbuild_Peer_V1_DurationEstimate {
+    get {_estimate ?? Peerbuild_Peer_V1_DurationEstimate()}
+    set {_estimate = newValue}
+  }
+  /// Returns true if `estimate` has been explicitly set.
+  package var hasEstimate: Bool {self._estimate != nil}
+  /// Clears the value of `estimate`. Subsequent reads from it will return its default value.
+  package mutating func clearEstimate() {self._estimate = nil}
+
+  package var unknownFields = SwiftProtobuf.UnknownStorage()
+
+  package init() {}
+
+  fileprivate var _estimate: Peerbuild_Peer_V1_DurationEstimate? = nil
+}
+
 /// Service "times": stores and returns the run times of steps, in seconds, by their coarse names.
 package nonisolated struct Peerbuild_Peer_V1_TimesRequest: Sendable {
   // SwiftProtobuf.Message conformance is added in an extension below. See the
@@ -4191,6 +4216,45 @@ nonisolated extension Peerbuild_Peer_V1_OfferResponse: SwiftProtobuf.Message, Sw
     if lhs.isRebalancing != rhs.isRebalancing {return false}
     if lhs.offersSpareSlot != rhs.offersSpareSlot {return false}
     if lhs._waitSeconds != rhs._waitSeconds {return false}
+    if lhs.unknownFields != rhs.unknownFields {return false}
+    return true
+  }
+}
+
+nonisolated extension Peerbuild_Peer_V1_InputsRequest: SwiftProtobuf.Message, SwiftProtobuf._MessageImplementationBase, SwiftProtobuf._ProtoNameProviding {
+  package static let protoMessageName: String = _protobuf_package + ".InputsRequest"
+  package static let _protobuf_nameMap = SwiftProtobuf._NameMap(bytecode: "\0\u{1}inputs\0\u{1}estimate\0")
+
+  package mutating func decodeMessage<D: SwiftProtobuf.Decoder>(decoder: inout D) throws {
+    while let fieldNumber = try decoder.nextFieldNumber() {
+      // The use of inline closures is to circumvent an issue where the compiler
+      // allocates stack space for every case branch when no optimizations are
+      // enabled. https://github.com/apple/swift-protobuf/issues/1034
+      switch fieldNumber {
+      case 1: try { try decoder.decodeRepeatedMessageField(value: &self.inputs) }()
+      case 2: try { try decoder.decodeSingularMessageField(value: &self._estimate) }()
+      default: break
+      }
+    }
+  }
+
+  package func traverse<V: SwiftProtobuf.Visitor>(visitor: inout V) throws {
+    // The use of inline closures is to circumvent an issue where the compiler
+    // allocates stack space for every if/case branch local when no optimizations
+    // are enabled. https://github.com/apple/swift-protobuf/issues/1034 and
+    // https://github.com/apple/swift-protobuf/issues/1182
+    if !self.inputs.isEmpty {
+      try visitor.visitRepeatedMessageField(value: self.inputs, fieldNumber: 1)
+    }
+    try { if let v = self._estimate {
+      try visitor.visitSingularMessageField(value: v, fieldNumber: 2)
+    } }()
+    try unknownFields.traverse(visitor: &visitor)
+  }
+
+  package static func ==(lhs: Peerbuild_Peer_V1_InputsRequest, rhs: Peerbuild_Peer_V1_InputsRequest) -> Bool {
+    if lhs.inputs != rhs.inputs {return false}
+    if lhs._estimate != rhs._estimate {return false}
     if lhs.unknownFields != rhs.unknownFields {return false}
     return true
   }

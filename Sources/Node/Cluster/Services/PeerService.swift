@@ -47,6 +47,8 @@ extension PeerService {
 
     /// Reports a node's load and the bytes that it would have to fetch for a step.
     package static let offer = Self("offer")
+    /// Fetches the inputs of a step that is queued on the caller.
+    package static let inputs = Self("inputs")
     /// Stores and returns the run times of steps.
     package static let times = Self("times")
     /// Grants the right to execute a cache key.

@@ -67,6 +67,24 @@ package final class Prefetcher: Sendable {
         if isFirst { jobs.start { await self.work() } }
     }
 
+    /// Fetches snapshots at once and at the priority of a step's pull, for a step that may move here.
+    package func fetchNow(_ selections: [SnapshotSelection]) async throws {
+        var foreground = fetcher
+        foreground.priority = .pull
+        let held = LayerPins(fetcher.snapshots)
+        var preempted: [SnapshotSelection] = []
+        defer {
+            held.release()
+            add(preempted)
+        }
+        for selection in selections {
+            preempted += await preempt(to: selection.tree.chain.layers.map(\.id))
+            let tally = TransferStats()
+            _ = try await TransferStats.$current.withValue(tally) { try await foreground.hold(selection, in: held) }
+            record(tally.value, of: selection.tree.chain)
+        }
+    }
+
     /// Stops prefetching the snapshots that contain any of these layers, and returns them once their streams are
     /// closed.
     ///

@@ -135,6 +135,7 @@ package final class Dispatcher: Sendable {
         let build = work.step.build
         request.step = SlotRequest(build: build.id, priority: build.priority, estimate: work.step.estimate)
         request.sharedMounts = work.vertex.operation.sharedCacheMounts
+        request.prefersHolder = work.assignment.excluded.count < RequeueState.failuresMax
         let nodes = work.antiAffinity.isEmpty ? [] : [dialer.selfID] + dialer.livePeers.map(\.id)
         var antiAffinity = nodes.filter { work.antiAffinity.contains(dialer.name(of: $0)) }
         var moves = RequeueState(request, avoiding: antiAffinity)

@@ -113,6 +113,9 @@ package actor SchedulerShell {
     /// The estimated duration of a step with this name; nil if it is unknown.
     func expectedSeconds(of name: String) -> Double? { queue.knownSeconds(of: name) }
 
+    /// All known durations, by coarse name.
+    var runTimes: [String: Double] { queue.runTimes }
+
     /// Records the download rate from outside the cluster.
     func downloaded(bytes: Int64, seconds: Double) { _ = queue.handle(.downloaded(bytes: bytes, seconds: seconds)) }
 
@@ -271,6 +274,7 @@ extension SchedulerShell {
         for effect in effects {
             switch effect {
             case .requeue(let number, let node): steps.requeue(number, to: node)
+            case .prefetch(let number, let node): steps.prefetch(number, at: node)
             case .ask(let query):
                 let others = await peerOffers(query, within: RebalancePolicy.queryTimeout)
                 return .offered(await waitOffer(query) + others)

@@ -247,12 +247,15 @@ package struct Executor: Sendable {
             execution.generation = max(execution.generation, newest?.generation ?? 0)
         }
         execution.secretUse = SecretUse(isMarked: execution.lineage.isSecret || execution.operation.usesSecrets)
+        // The fetch replaces inputs with the parts that the step reads, which only this node has.
+        let requested = execution
         let lost = try await waiting.arriving(execution) {
             try await Span.around("fetch inputs") { try await runner.fetchInputs(of: &execution, in: held, observer) }
         }
         if let lost { return .inputLost(lost) }
         let ready = execution
-        let (outputs, seconds) = try await waiting.queueing(ready) { begin in
+        let prefetch: @Sendable (PeerID) async throws -> Void = { try await prefetchInputs(of: requested, at: $0) }
+        let (outputs, seconds) = try await waiting.queueing(ready, prefetch: prefetch) { begin in
             try await inSlot(ready, observer) { share in
                 try begin()
                 try await runner.waitForDiskSpace(observer.progress)

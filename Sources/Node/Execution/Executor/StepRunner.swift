@@ -25,6 +25,8 @@ package protocol StepRunner: Sendable {
     func warmUp()
     /// Starts fetching snapshots that later steps will read.
     func prefetch(_ snapshots: [SnapshotSelection])
+    /// Fetches the inputs of a step that is queued on another node; cancellation stops the transfer.
+    func prefetchNow(_ snapshots: [SnapshotSelection]) async throws
 
     /// Checks the step's constraints, then calls `attempt`, and again after a full disk or damaged data.
     ///

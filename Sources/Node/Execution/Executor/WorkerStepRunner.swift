@@ -56,6 +56,8 @@ package struct WorkerStepRunner: StepRunner {
 
     package func prefetch(_ snapshots: [SnapshotSelection]) { prefetcher.add(snapshots) }
 
+    package func prefetchNow(_ snapshots: [SnapshotSelection]) async throws { try await prefetcher.fetchNow(snapshots) }
+
     package func supervise(
         _ execution: StepRequest, _ observer: StepRequest.Observer, attempt: () async throws -> StepRequest.Outcome
     ) async throws -> StepRequest.Outcome {

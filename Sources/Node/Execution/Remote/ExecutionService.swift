@@ -11,7 +11,7 @@ internal import Telemetry
 
 /// Runs vertices for other nodes: the server of the `execute` service.
 package struct ExecutionService: Sendable {
-    private static let inputsMax = 4_096
+    static let inputsMax = 4_096
     /// More than a coordinator needs to list; it rejects any further node itself.
     private static let excludedNodesMax = 256
     /// The maximum number of snapshots to prefetch for one step.

@@ -14,6 +14,16 @@ package final class WaitingSteps: Sendable {
         var node: PeerID
     }
 
+    /// A queued step that may run on another node.
+    private struct Entry {
+        var step: RebalancePolicy.Step
+        /// The node in whose favour the step is requeued.
+        let target = Promise<PeerID>()
+        /// The node that is asked to prefetch the step's inputs.
+        let prefetcher = Promise<PeerID>()
+        var isPrefetching = false
+    }
+
     private struct State {
         /// The duration estimate of each step that is fetching its inputs.
         var arriving: [DurationEstimate?] = []
@@ -21,10 +31,12 @@ package final class WaitingSteps: Sendable {
         /// Oldest first.
         ///
         /// Whoever removes an entry decides whether its step starts here or is requeued.
-        var movable: [(step: RebalancePolicy.Step, target: Promise<PeerID>)] = []
+        var movable: [Entry] = []
+
+        func index(of number: Int) -> Int? { movable.firstIndex { $0.step.number == number } }
 
         mutating func take(_ number: Int) -> Promise<PeerID>? {
-            guard let index = movable.firstIndex(where: { $0.step.number == number }) else { return nil }
+            guard let index = index(of: number) else { return nil }
             return movable.remove(at: index).target
         }
     }
@@ -43,15 +55,17 @@ package final class WaitingSteps: Sendable {
     /// The current time on the clock of `movable`.
     package var now: MonotonicInstant { .zero + clock.elapsed }
 
-    /// The queued steps that may run on another node, oldest first.
-    package var movable: [RebalancePolicy.Step] { state.withLock { $0.movable.map(\.step) } }
+    /// The queued steps that may run on another node and have not found one, oldest first.
+    package var movable: [RebalancePolicy.Step] {
+        state.withLock { $0.movable.compactMap { $0.isPrefetching ? nil : $0.step } }
+    }
 
     /// Whether a movable step is queued.
-    package var hasMovable: Bool { state.withLock { !$0.movable.isEmpty } }
+    package var hasMovable: Bool { state.withLock { $0.movable.contains { !$0.isPrefetching } } }
 
     /// Whether a movable step would accept any free slot.
     package var isRebalancing: Bool {
-        state.withLock { [now] in $0.movable.contains { $0.step.canMoveAnywhere(at: now) } }
+        state.withLock { [now] in $0.movable.contains { !$0.isPrefetching && $0.step.canMoveAnywhere(at: now) } }
     }
 
     /// Returns the load for an offer.
@@ -73,10 +87,31 @@ package final class WaitingSteps: Sendable {
         state.withLock { _ = $0.take(number)?.fulfil(node) }
     }
 
+    /// Has `node` fetch a step's inputs and then requeues the step; it keeps its place in the queue until then.
+    package func prefetch(_ number: Int, at node: PeerID) {
+        state.withLock { state in
+            guard let index = state.index(of: number), state.movable[index].step.canPrefetch else { return }
+            (state.movable[index].isPrefetching, state.movable[index].step.canPrefetch) = (true, false)
+            _ = state.movable[index].prefetcher.fulfil(node)
+        }
+    }
+
+    /// Returns a step to the rebalancer, which will move it without a prefetch.
+    private func prefetchFailed(_ number: Int) {
+        state.withLock { state in
+            if let index = state.index(of: number) { state.movable[index].isPrefetching = false }
+        }
+        signal.yield()
+    }
+
     /// Counts a step as load while `body` fetches its inputs.
     func arriving<Value>(_ execution: StepRequest, _ body: () async throws -> Value) async rethrows -> Value {
         guard case .exec = execution.operation.op else { return try await body() }
-        let estimate = execution.estimate
+        return try await arriving(estimate: execution.estimate, body)
+    }
+
+    /// Counts a step with this estimate as load while `body` fetches its inputs.
+    func arriving<Value>(estimate: DurationEstimate?, _ body: () async throws -> Value) async rethrows -> Value {
         state.withLock { $0.arriving.append(estimate) }
         defer {
             state.withLock { state in _ = state.arriving.firstIndex(of: estimate).map { state.arriving.remove(at: $0) }
@@ -87,24 +122,29 @@ package final class WaitingSteps: Sendable {
 
     /// Runs `body`, which waits for a slot and calls its argument before the step starts.
     ///
+    /// `prefetch` returns once that node has the step's inputs. It is cancelled when the step starts here.
+    ///
     /// - Throws: `Requeued` if the step was requeued before that call.
     func queueing<Value: Sendable>(
-        _ execution: StepRequest,
+        _ execution: StepRequest, prefetch: @escaping @Sendable (PeerID) async throws -> Void,
         _ body: @escaping @Sendable (_ begin: @Sendable () throws -> Void) async throws -> Value
     ) async throws -> Value {
         guard let excludedNodes = execution.excludedNodes, case .exec = execution.operation.op else {
             return try await body {}
         }
-        let target = Promise<PeerID>()
         var step = RebalancePolicy.Step(
             number: 0, since: .zero, constraints: execution.constraints, inputs: execution.inputs,
             excludedNodes: excludedNodes, estimate: execution.estimate)
-        let number = state.withLock { state in
+        step.canPrefetch = true
+        let entry = state.withLock { state in
             state.count += 1
             (step.number, step.since) = (state.count, now)
-            state.movable.append((step, target))
-            return step.number
+            let entry = Entry(step: step)
+            state.movable.append(entry)
+            return entry
         }
+        let (number, target, prefetcher) = (entry.step.number, entry.target, entry.prefetcher)
+        let started = Promise<Void>()
         signal.yield()
         defer { remove(number) }
         return try await withThrowingTaskGroup(of: Value?.self) { group in
@@ -112,12 +152,23 @@ package final class WaitingSteps: Sendable {
             group.addTask {
                 try await body { [self] in
                     remove(number)
+                    started.fulfil(())
                     if case .success(let node) = target.outcome { throw Requeued(node: node) }
                 }
             }
             group.addTask {
                 guard let node = try? await target.value else { return nil }
                 throw Requeued(node: node)
+            }
+            group.addTask { [self] in
+                guard let node = try? await prefetcher.value else { return nil }
+                do {
+                    try await firstToEnd({ try await prefetch(node) }, or: { try await started.value })
+                    requeue(number, to: node)
+                } catch {
+                    prefetchFailed(number)
+                }
+                return nil
             }
             for try await case let value? in group { return value }
             throw CancellationError()

@@ -1,0 +1,55 @@
+internal import Cluster
+package import ClusterModel
+internal import Interfaces
+internal import LLB
+internal import Solver
+internal import SwiftProtobuf
+internal import Tasks
+
+/// The client of the `inputs` service.
+extension Executor {
+    /// A step that has waited this long for a prefetch may move without one.
+    private static let prefetchTimeout = Duration.seconds(600)
+
+    /// Returns once `node` has the inputs of a step that is queued here; throws if it cannot fetch them or is too old.
+    func prefetchInputs(of step: StepRequest, at node: PeerID) async throws {
+        let reads = InputDependency.reads(of: step.operation, inputs: step.inputs.count)
+        let request = Peerbuild_Peer_V1_InputsRequest.with { request in
+            for (input, selections) in zip(step.inputs, reads) where selections?.isEmpty != true {
+                request.inputs.append(PeerMessage.prefetch(SnapshotSelection(tree: input, selections: selections)))
+            }
+            if let estimate = step.estimate { request.estimate = PeerMessage.estimate(estimate) }
+        }
+        try await dialer.withStream(.inputs, to: node, timeout: Self.prefetchTimeout) { stream in
+            try await stream.send(request)
+            _ = try await stream.receive(Google_Protobuf_Empty.self)
+            await stream.finish()
+        }
+    }
+}
+
+extension ExecutionService {
+    /// Serves the peer service `inputs`.
+    ///
+    /// The step counts as load during the transfer, so that other queues do not choose the same free slot.
+    package func serveInputs(_ stream: any PeerStream) async throws {
+        let request = try await stream.receive(Peerbuild_Peer_V1_InputsRequest.self)
+        guard request.inputs.count <= Self.inputsMax else {
+            throw PeerCallError.malformed("\(request.inputs.count) inputs")
+        }
+        let inputs: [SnapshotSelection] = try request.inputs.map(PeerMessage.prefetch)
+        let estimate = request.hasEstimate ? PeerMessage.estimate(request.estimate) : nil
+        try await firstToEnd(
+            {
+                try await executor.waiting.arriving(estimate: estimate) {
+                    try await executor.runner.prefetchNow(inputs)
+                }
+                try await stream.send(Google_Protobuf_Empty())
+                await stream.finish()
+            },
+            or: {
+                // An end or reset of the stream cancels the transfer.
+                _ = try await stream.receive()
+            })
+    }
+}
