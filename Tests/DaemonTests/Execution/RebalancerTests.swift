@@ -1,9 +1,12 @@
+import Cluster
+import ClusterCache
 import ClusterModel
 import Coordinator
 import Interfaces
 import LLB
 import Scheduler
 import Solver
+import SwiftProtobuf
 import Testing
 
 @testable import Daemon
@@ -43,6 +46,42 @@ struct RebalancerTests {
             let counts = await [busy.counters().verticesExecuted, free.counters().verticesExecuted]
             #expect(counts == [0, 2] && busy.executing.slots.current.queued == 0)
             await handle.abandon(reason: "the test is over")
+        }
+    }
+
+    @Test func `a queued step with large inputs moves after a prefetch, which transfers them once`() async throws {
+        try await TestCluster.with(2, slots: 1) { cluster in
+            let (busy, free) = (cluster.nodes[0], cluster.nodes[1])
+            let handle = try await busy.builds.beginBuild(BuildRequest(reference: "b", session: cluster.session("s")))
+            let large = "busybox head -c 8000000 /dev/urandom > /large; echo > /o"
+            _ = try await handle.readFile(try await handle.load(TestGraph.chain([large])), path: "/o", range: nil)
+            let never = Promise<Void>()
+            try await withThrowingTaskGroup(of: Void.self) { group in
+                defer { group.cancelAll() }
+                group.addTask { try await occupy(busy, until: never) }
+                try await TestCluster.wait("the slot is taken") { busy.executing.slots.current.running == 1 }
+                let result = try await handle.load(TestGraph.chain([large, "busybox wc -c < /large > /p"]))
+                #expect(try await handle.readFile(result, path: "/p", range: nil) == Array("8000000\n".utf8))
+            }
+            let counters = await free.counters()
+            #expect(counters.verticesExecuted == 1)
+            #expect((8_000_000..<16_000_000).contains(counters.layerBytesPulled))
+            await handle.abandon(reason: "the test is over")
+        }
+    }
+
+    @Test func `the durations of steps are saved at shutdown and loaded by the next scheduler`() async throws {
+        try await TestCluster.with(2, slots: 1) { cluster in
+            let (before, after) = (cluster.nodes[0].coordinator.scheduler, cluster.nodes[1].coordinator.scheduler)
+            let (path, logger) = (cluster.nodes[0].stores.root + "/times.json", cluster.nodes[0].logger)
+            _ = try await before.serveTimes(.with { $0.observed = ["RUN make": 7] })
+            for scheduler in [before, after] {
+                await withTaskGroup(of: Void.self) { group in
+                    group.addTask { await scheduler.persistRunTimes(at: path, logger: logger) }
+                    group.cancelAll()
+                }
+            }
+            #expect(try await after.serveTimes(.with { $0.wanted = ["RUN make"] }).known == ["RUN make": 7])
         }
     }
 }
