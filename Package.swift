@@ -299,8 +299,8 @@ let package = Package(
             [
                 "Archive", "ArchiveFixtures", "Authorization", "CacheMap", "Cluster", "ClusterCache", "ClusterKeys",
                 "ClusterModel", "DashboardModel", "Gossip", "History", "HTTP", "HTTPServing", "ImageCatalog",
-                "Interfaces", "OCI", "SavedImages", "Signatures", "Snapshots", "Sodium", "Transfer", "Wire", "Worker",
-                protobuf,
+                "Interfaces", "OCI", "SavedImages", "Signatures", "Snapshots", "Sodium", "Solver", "Transfer", "Wire",
+                "Worker", protobuf,
             ]),
         tool(
             "Simulate", in: "Tools",

@@ -8,6 +8,7 @@ internal import ImageCatalog
 internal import Interfaces
 internal import OCI
 internal import SavedImages
+internal import Solver
 internal import SwiftProtobuf
 
 /// The decoders of cache scopes, identities and revocations, and of the peer messages that carry them.
@@ -44,10 +45,18 @@ extension FuzzTargets {
             .proofs(.with { $0.digests = [Data(digest.bytes), Data(digest.bytes)] }),
             .resolve(.with { ($0.reference, $0.scope) = ("a/b:1", "shop") }),
         ]
+        let key = CacheKey(Digest.of([1]))
+        let lookahead = KeyLookahead([
+            .init(identity: [1], inputs: [.step(0, output: 0), .key(key, output: 1)], isLookedUp: true)
+        ])
         return [
             .crashOnly("build identity", corpus: [try PeerMessage.identity(build).serializedBytes()]) {
                 let decoded = try PeerMessage.identity(Peerbuild_Peer_V1_BuildIdentity(serializedBytes: $0))
                 _ = decoded.expiry?.hasExpired(runEndedAt: 1)
+            },
+            .crashOnly("lookahead", corpus: try PeerMessage.lookahead(lookahead).map { try $0.serializedBytes() }) {
+                let step = try Peerbuild_Peer_V1_LookaheadStep(serializedBytes: $0)
+                try PeerMessage.lookahead([step, step]).follow(from: key) { $0 }
             },
             .crashOnly("proxy capture", corpus: [try PeerMessage.capture(capture).serializedBytes()]) {
                 _ = try PeerMessage.capture(Peerbuild_Peer_V1_ProxyCapture(serializedBytes: $0))

@@ -24,6 +24,8 @@ internal import Wire
 struct PeerServer: Sendable {
     /// The maximum number of keys in one `have` request.
     static let keysMax = 1_024
+    /// The size of a response to `have` at which its lookahead ends, well below the limit of a message.
+    private static let lookaheadBytesMax = 512 << 10
     /// The timeout for the request that opens a pull.
     ///
     /// Until it arrives, the stream occupies one of the transfer slots.
@@ -136,6 +138,21 @@ struct PeerServer: Sendable {
         for bytes in request.keys {
             let leased = executing.records.lease(CacheKey(try PeerMessage.digest(bytes)), to: request.leaseOwner)
             response.records.append(leased.map { PeerMessage.record($0) } ?? Peerbuild_Peer_V1_Record())
+        }
+        guard !request.lookahead.isEmpty, let first = response.records.first?.canonicalKey, !first.isEmpty else {
+            return response
+        }
+        let scope = try PeerMessage.scope(request.lookaheadScope)
+        var bytes = try response.serializedData().count
+        try PeerMessage.lookahead(request.lookahead).follow(from: CacheKey(try PeerMessage.digest(first))) { key in
+            guard bytes <= Self.lookaheadBytesMax,
+                let record = executing.records.lease(key.scoped(scope), to: request.leaseOwner)
+            else { return nil }
+            var next = Peerbuild_Peer_V1_HaveResponse.Following()
+            (next.key, next.record) = (Data(key.scoped(scope).digest.bytes), PeerMessage.record(record))
+            bytes += (try? next.serializedData().count) ?? 0
+            if bytes <= Self.lookaheadBytesMax { response.following.append(next) }
+            return record.canonicalKey
         }
         return response
     }

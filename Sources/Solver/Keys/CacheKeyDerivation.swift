@@ -23,12 +23,14 @@ package enum CacheKeyDerivation {
 
     /// Returns the key of a vertex from the keys of all its inputs; it is known without running anything.
     package static func definitionKey(of vertex: Vertex, inputs: [InputTerm]) -> CacheKey {
-        key(.definition, vertex, inputs)
+        definitionKey(identity: identity(of: vertex.operation), inputs: inputs)
     }
+
+    static func definitionKey(identity: [UInt8], inputs: [InputTerm]) -> CacheKey { key(.definition, identity, inputs) }
 
     /// Returns the key of a vertex from the content of some inputs, regardless of how they were produced.
     package static func contentKey(of vertex: Vertex, inputs: [InputTerm]) -> CacheKey {
-        key(.content, vertex, inputs)
+        key(.content, identity(of: vertex.operation), inputs)
     }
 
     /// Returns the key of a source from what identifies its content, such as a manifest digest or a checksum.
@@ -50,10 +52,10 @@ package enum CacheKeyDerivation {
         return sourceKey(kind: "without the cache", identity: [build.rawValue, "\(key)"])
     }
 
-    private static func key(_ label: Label, _ vertex: Vertex, _ inputs: [InputTerm]) -> CacheKey {
+    private static func key(_ label: Label, _ identity: [UInt8], _ inputs: [InputTerm]) -> CacheKey {
         var hasher = DigestHasher()
         hasher.update([version, label.rawValue])
-        update(&hasher, with: identity(of: vertex.operation))
+        update(&hasher, with: identity)
         for input in inputs {
             switch input {
             case .key(let key, let output):
@@ -70,7 +72,7 @@ package enum CacheKeyDerivation {
 
     /// Serializes the op without the fields that do not affect its result: input digests (the terms replace them),
     /// constraints, proxies, addresses of extra hosts and cache mount options.
-    private static func identity(of operation: Pb_Op) -> [UInt8] {
+    static func identity(of operation: Pb_Op) -> [UInt8] {
         var bare = operation
         bare.inputs = []
         bare.clearConstraints()

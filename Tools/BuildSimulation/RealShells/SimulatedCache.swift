@@ -30,7 +30,8 @@ extension SimulatedCache: RecordProvider {
 
     /// The workload uses only the root scope.
     func find(
-        _ key: CacheKey, in scopes: [CacheScope], queriesAll: Bool, accepts: RecordIndex.Filter?
+        _ key: CacheKey, in scopes: [CacheScope], queriesAll: Bool, lookahead: PrefetchedRecords.Lookahead?,
+        accepts: RecordIndex.Filter?
     ) async -> FoundRecord? {
         guard let record = try? await callback({ store.find(key, then: $0) }) else { return nil }
         return await accepts?(record) == false ? nil : record

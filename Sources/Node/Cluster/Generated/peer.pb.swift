@@ -353,7 +353,47 @@ package nonisolated struct Peerbuild_Peer_V1_HaveRequest: Sendable {
   /// As in `LeaseRequest`, for the layers of the records in the response.
   package var leaseOwner: String = String()
 
+  /// The steps whose definition keys depend on the record of the first key. Release 0.1.0 ignores them.
+  package var lookahead: [Peerbuild_Peer_V1_LookaheadStep] = []
+
+  /// The scope in which their records are looked up.
+  package var lookaheadScope: String = String()
+
   package var unknownFields = SwiftProtobuf.UnknownStorage()
+
+  package init() {}
+}
+
+package nonisolated struct Peerbuild_Peer_V1_LookaheadStep: Sendable {
+  // SwiftProtobuf.Message conformance is added in an extension below. See the
+  // `Message` and `Message+*Additions` files in the SwiftProtobuf library for
+  // methods supported on all messages.
+
+  /// The serialized operation, as it enters the key.
+  package var identity: Data = Data()
+
+  package var inputs: [Peerbuild_Peer_V1_LookaheadStep.Input] = []
+
+  package var isLookedUp: Bool = false
+
+  package var unknownFields = SwiftProtobuf.UnknownStorage()
+
+  package nonisolated struct Input: Sendable {
+    // SwiftProtobuf.Message conformance is added in an extension below. See the
+    // `Message` and `Message+*Additions` files in the SwiftProtobuf library for
+    // methods supported on all messages.
+
+    /// If empty, the key is that of `step`: 0 is the first key's step, and 1 the first step of the lookahead.
+    package var key: Data = Data()
+
+    package var step: UInt32 = 0
+
+    package var output: Int64 = 0
+
+    package var unknownFields = SwiftProtobuf.UnknownStorage()
+
+    package init() {}
+  }
 
   package init() {}
 }
@@ -366,7 +406,34 @@ package nonisolated struct Peerbuild_Peer_V1_HaveResponse: Sendable {
   /// A record without a canonical key is a cache miss.
   package var records: [Peerbuild_Peer_V1_Record] = []
 
+  /// The records that were found for the lookahead.
+  package var following: [Peerbuild_Peer_V1_HaveResponse.Following] = []
+
   package var unknownFields = SwiftProtobuf.UnknownStorage()
+
+  package nonisolated struct Following: Sendable {
+    // SwiftProtobuf.Message conformance is added in an extension below. See the
+    // `Message` and `Message+*Additions` files in the SwiftProtobuf library for
+    // methods supported on all messages.
+
+    /// The scoped key.
+    package var key: Data = Data()
+
+    package var record: Peerbuild_Peer_V1_Record {
+      get {_record ?? Peerbuild_Peer_V1_Record()}
+      set {_record = newValue}
+    }
+    /// Returns true if `record` has been explicitly set.
+    package var hasRecord: Bool {self._record != nil}
+    /// Clears the value of `record`. Subsequent reads from it will return its default value.
+    package mutating func clearRecord() {self._record = nil}
+
+    package var unknownFields = SwiftProtobuf.UnknownStorage()
+
+    package init() {}
+
+    fileprivate var _record: Peerbuild_Peer_V1_Record? = nil
+  }
 
   package init() {}
 }
@@ -3526,7 +3593,7 @@ nonisolated extension Peerbuild_Peer_V1_Revocations.Entry: SwiftProtobuf.Message
 
 nonisolated extension Peerbuild_Peer_V1_HaveRequest: SwiftProtobuf.Message, SwiftProtobuf._MessageImplementationBase, SwiftProtobuf._ProtoNameProviding {
   package static let protoMessageName: String = _protobuf_package + ".HaveRequest"
-  package static let _protobuf_nameMap = SwiftProtobuf._NameMap(bytecode: "\0\u{1}keys\0\u{4}1lease_owner\0")
+  package static let _protobuf_nameMap = SwiftProtobuf._NameMap(bytecode: "\0\u{1}keys\0\u{4}1lease_owner\0\u{2}b\u{4}lookahead\0\u{3}lookahead_scope\0")
 
   package mutating func decodeMessage<D: SwiftProtobuf.Decoder>(decoder: inout D) throws {
     while let fieldNumber = try decoder.nextFieldNumber() {
@@ -3536,6 +3603,8 @@ nonisolated extension Peerbuild_Peer_V1_HaveRequest: SwiftProtobuf.Message, Swif
       switch fieldNumber {
       case 1: try { try decoder.decodeRepeatedBytesField(value: &self.keys) }()
       case 50: try { try decoder.decodeSingularStringField(value: &self.leaseOwner) }()
+      case 340: try { try decoder.decodeRepeatedMessageField(value: &self.lookahead) }()
+      case 341: try { try decoder.decodeSingularStringField(value: &self.lookaheadScope) }()
       default: break
       }
     }
@@ -3548,12 +3617,100 @@ nonisolated extension Peerbuild_Peer_V1_HaveRequest: SwiftProtobuf.Message, Swif
     if !self.leaseOwner.isEmpty {
       try visitor.visitSingularStringField(value: self.leaseOwner, fieldNumber: 50)
     }
+    if !self.lookahead.isEmpty {
+      try visitor.visitRepeatedMessageField(value: self.lookahead, fieldNumber: 340)
+    }
+    if !self.lookaheadScope.isEmpty {
+      try visitor.visitSingularStringField(value: self.lookaheadScope, fieldNumber: 341)
+    }
     try unknownFields.traverse(visitor: &visitor)
   }
 
   package static func ==(lhs: Peerbuild_Peer_V1_HaveRequest, rhs: Peerbuild_Peer_V1_HaveRequest) -> Bool {
     if lhs.keys != rhs.keys {return false}
     if lhs.leaseOwner != rhs.leaseOwner {return false}
+    if lhs.lookahead != rhs.lookahead {return false}
+    if lhs.lookaheadScope != rhs.lookaheadScope {return false}
+    if lhs.unknownFields != rhs.unknownFields {return false}
+    return true
+  }
+}
+
+nonisolated extension Peerbuild_Peer_V1_LookaheadStep: SwiftProtobuf.Message, SwiftProtobuf._MessageImplementationBase, SwiftProtobuf._ProtoNameProviding {
+  package static let protoMessageName: String = _protobuf_package + ".LookaheadStep"
+  package static let _protobuf_nameMap = SwiftProtobuf._NameMap(bytecode: "\0\u{1}identity\0\u{1}inputs\0\u{3}is_looked_up\0")
+
+  package mutating func decodeMessage<D: SwiftProtobuf.Decoder>(decoder: inout D) throws {
+    while let fieldNumber = try decoder.nextFieldNumber() {
+      // The use of inline closures is to circumvent an issue where the compiler
+      // allocates stack space for every case branch when no optimizations are
+      // enabled. https://github.com/apple/swift-protobuf/issues/1034
+      switch fieldNumber {
+      case 1: try { try decoder.decodeSingularBytesField(value: &self.identity) }()
+      case 2: try { try decoder.decodeRepeatedMessageField(value: &self.inputs) }()
+      case 3: try { try decoder.decodeSingularBoolField(value: &self.isLookedUp) }()
+      default: break
+      }
+    }
+  }
+
+  package func traverse<V: SwiftProtobuf.Visitor>(visitor: inout V) throws {
+    if !self.identity.isEmpty {
+      try visitor.visitSingularBytesField(value: self.identity, fieldNumber: 1)
+    }
+    if !self.inputs.isEmpty {
+      try visitor.visitRepeatedMessageField(value: self.inputs, fieldNumber: 2)
+    }
+    if self.isLookedUp != false {
+      try visitor.visitSingularBoolField(value: self.isLookedUp, fieldNumber: 3)
+    }
+    try unknownFields.traverse(visitor: &visitor)
+  }
+
+  package static func ==(lhs: Peerbuild_Peer_V1_LookaheadStep, rhs: Peerbuild_Peer_V1_LookaheadStep) -> Bool {
+    if lhs.identity != rhs.identity {return false}
+    if lhs.inputs != rhs.inputs {return false}
+    if lhs.isLookedUp != rhs.isLookedUp {return false}
+    if lhs.unknownFields != rhs.unknownFields {return false}
+    return true
+  }
+}
+
+nonisolated extension Peerbuild_Peer_V1_LookaheadStep.Input: SwiftProtobuf.Message, SwiftProtobuf._MessageImplementationBase, SwiftProtobuf._ProtoNameProviding {
+  package static let protoMessageName: String = Peerbuild_Peer_V1_LookaheadStep.protoMessageName + ".Input"
+  package static let _protobuf_nameMap = SwiftProtobuf._NameMap(bytecode: "\0\u{1}key\0\u{1}step\0\u{1}output\0")
+
+  package mutating func decodeMessage<D: SwiftProtobuf.Decoder>(decoder: inout D) throws {
+    while let fieldNumber = try decoder.nextFieldNumber() {
+      // The use of inline closures is to circumvent an issue where the compiler
+      // allocates stack space for every case branch when no optimizations are
+      // enabled. https://github.com/apple/swift-protobuf/issues/1034
+      switch fieldNumber {
+      case 1: try { try decoder.decodeSingularBytesField(value: &self.key) }()
+      case 2: try { try decoder.decodeSingularUInt32Field(value: &self.step) }()
+      case 3: try { try decoder.decodeSingularInt64Field(value: &self.output) }()
+      default: break
+      }
+    }
+  }
+
+  package func traverse<V: SwiftProtobuf.Visitor>(visitor: inout V) throws {
+    if !self.key.isEmpty {
+      try visitor.visitSingularBytesField(value: self.key, fieldNumber: 1)
+    }
+    if self.step != 0 {
+      try visitor.visitSingularUInt32Field(value: self.step, fieldNumber: 2)
+    }
+    if self.output != 0 {
+      try visitor.visitSingularInt64Field(value: self.output, fieldNumber: 3)
+    }
+    try unknownFields.traverse(visitor: &visitor)
+  }
+
+  package static func ==(lhs: Peerbuild_Peer_V1_LookaheadStep.Input, rhs: Peerbuild_Peer_V1_LookaheadStep.Input) -> Bool {
+    if lhs.key != rhs.key {return false}
+    if lhs.step != rhs.step {return false}
+    if lhs.output != rhs.output {return false}
     if lhs.unknownFields != rhs.unknownFields {return false}
     return true
   }
@@ -3561,7 +3718,7 @@ nonisolated extension Peerbuild_Peer_V1_HaveRequest: SwiftProtobuf.Message, Swif
 
 nonisolated extension Peerbuild_Peer_V1_HaveResponse: SwiftProtobuf.Message, SwiftProtobuf._MessageImplementationBase, SwiftProtobuf._ProtoNameProviding {
   package static let protoMessageName: String = _protobuf_package + ".HaveResponse"
-  package static let _protobuf_nameMap = SwiftProtobuf._NameMap(bytecode: "\0\u{1}records\0")
+  package static let _protobuf_nameMap = SwiftProtobuf._NameMap(bytecode: "\0\u{1}records\0\u{2}S\u{5}following\0")
 
   package mutating func decodeMessage<D: SwiftProtobuf.Decoder>(decoder: inout D) throws {
     while let fieldNumber = try decoder.nextFieldNumber() {
@@ -3570,6 +3727,7 @@ nonisolated extension Peerbuild_Peer_V1_HaveResponse: SwiftProtobuf.Message, Swi
       // enabled. https://github.com/apple/swift-protobuf/issues/1034
       switch fieldNumber {
       case 1: try { try decoder.decodeRepeatedMessageField(value: &self.records) }()
+      case 340: try { try decoder.decodeRepeatedMessageField(value: &self.following) }()
       default: break
       }
     }
@@ -3579,11 +3737,54 @@ nonisolated extension Peerbuild_Peer_V1_HaveResponse: SwiftProtobuf.Message, Swi
     if !self.records.isEmpty {
       try visitor.visitRepeatedMessageField(value: self.records, fieldNumber: 1)
     }
+    if !self.following.isEmpty {
+      try visitor.visitRepeatedMessageField(value: self.following, fieldNumber: 340)
+    }
     try unknownFields.traverse(visitor: &visitor)
   }
 
   package static func ==(lhs: Peerbuild_Peer_V1_HaveResponse, rhs: Peerbuild_Peer_V1_HaveResponse) -> Bool {
     if lhs.records != rhs.records {return false}
+    if lhs.following != rhs.following {return false}
+    if lhs.unknownFields != rhs.unknownFields {return false}
+    return true
+  }
+}
+
+nonisolated extension Peerbuild_Peer_V1_HaveResponse.Following: SwiftProtobuf.Message, SwiftProtobuf._MessageImplementationBase, SwiftProtobuf._ProtoNameProviding {
+  package static let protoMessageName: String = Peerbuild_Peer_V1_HaveResponse.protoMessageName + ".Following"
+  package static let _protobuf_nameMap = SwiftProtobuf._NameMap(bytecode: "\0\u{1}key\0\u{1}record\0")
+
+  package mutating func decodeMessage<D: SwiftProtobuf.Decoder>(decoder: inout D) throws {
+    while let fieldNumber = try decoder.nextFieldNumber() {
+      // The use of inline closures is to circumvent an issue where the compiler
+      // allocates stack space for every case branch when no optimizations are
+      // enabled. https://github.com/apple/swift-protobuf/issues/1034
+      switch fieldNumber {
+      case 1: try { try decoder.decodeSingularBytesField(value: &self.key) }()
+      case 2: try { try decoder.decodeSingularMessageField(value: &self._record) }()
+      default: break
+      }
+    }
+  }
+
+  package func traverse<V: SwiftProtobuf.Visitor>(visitor: inout V) throws {
+    // The use of inline closures is to circumvent an issue where the compiler
+    // allocates stack space for every if/case branch local when no optimizations
+    // are enabled. https://github.com/apple/swift-protobuf/issues/1034 and
+    // https://github.com/apple/swift-protobuf/issues/1182
+    if !self.key.isEmpty {
+      try visitor.visitSingularBytesField(value: self.key, fieldNumber: 1)
+    }
+    try { if let v = self._record {
+      try visitor.visitSingularMessageField(value: v, fieldNumber: 2)
+    } }()
+    try unknownFields.traverse(visitor: &visitor)
+  }
+
+  package static func ==(lhs: Peerbuild_Peer_V1_HaveResponse.Following, rhs: Peerbuild_Peer_V1_HaveResponse.Following) -> Bool {
+    if lhs.key != rhs.key {return false}
+    if lhs._record != rhs._record {return false}
     if lhs.unknownFields != rhs.unknownFields {return false}
     return true
   }

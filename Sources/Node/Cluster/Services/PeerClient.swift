@@ -36,6 +36,29 @@ package struct PeerClient: Sendable {
         return try answer.records.map { try $0.canonicalKey.isEmpty ? nil : PeerMessage.record($0) }
     }
 
+    /// Like `have` for one key, but also returns the records that the peer finds for a lookahead, by scoped key.
+    package func have(
+        _ key: CacheKey, followedBy lookahead: KeyLookahead, in scope: CacheScope, at peer: PeerID
+    ) async throws -> [CacheKey: FoundRecord] {
+        let request = Peerbuild_Peer_V1_HaveRequest.with {
+            $0.keys = [Data(key.digest.bytes)]
+            $0.leaseOwner = BuildScope.current?.build ?? ""
+            if !lookahead.steps.isEmpty {
+                ($0.lookahead, $0.lookaheadScope) = (PeerMessage.lookahead(lookahead), scope.path)
+            }
+        }
+        let answer: Peerbuild_Peer_V1_HaveResponse = try await dialer.call(.have, at: peer, request)
+        guard answer.records.count == 1, answer.following.count <= lookahead.steps.count else {
+            throw PeerCallError.malformed("a wrong number of records")
+        }
+        var records: [CacheKey: FoundRecord] = [:]
+        for next in answer.following {
+            records[CacheKey(try PeerMessage.digest(next.key))] = try PeerMessage.record(next.record)
+        }
+        records[key] = try answer.records[0].canonicalKey.isEmpty ? nil : PeerMessage.record(answer.records[0])
+        return records
+    }
+
     /// Requests the peer's offer: its load, and the bytes that it would have to pull.
     package func offer(
         _ query: OfferQuery, at peer: PeerID, within limit: Duration = Self.offerTimeout

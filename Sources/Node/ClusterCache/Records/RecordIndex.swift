@@ -171,15 +171,16 @@ package final class RecordIndex: RecordProvider {
     ///
     /// The key's arbiter usually covers that window, but it may have died with the build's coordinator. Peers whose
     /// digest has not arrived yet are always queried. Records that fail `accepts` are skipped; by default, invalid and
-    /// key-only ones.
+    /// key-only ones. With a `lookahead`, the holder also sends the records of the following lookups.
     package func find(
-        _ key: CacheKey, in scopes: [CacheScope] = [.root], queriesAll: Bool = false, accepts: Filter? = nil
+        _ key: CacheKey, in scopes: [CacheScope] = [.root], queriesAll: Bool = false,
+        lookahead: PrefetchedRecords.Lookahead? = nil, accepts: Filter? = nil
     ) async -> FoundRecord? {
         let accepts = accepts ?? { self.isValid($0, in: scopes.first ?? .root) && !$0.isKeyOnly }
         // Do this first, so that a digest which arrives meanwhile is covered by one of the two lookups.
         let live = dialer.livePeers.map(\.id)
         let peers = queriesAll || live.isEmpty ? live : await digests.withoutDigest(among: live)
-        let searches = scopes.map { Search(key: key.scoped($0), scope: $0, filter: accepts) }
+        let searches = scopes.map { Search(key: key.scoped($0), scope: $0, filter: accepts, lookahead: lookahead) }
         // A miss in the digests costs no round trip, so a hit in a distant scope is about as fast as one nearby.
         for search in searches {
             if let record = await findByDigests(search) { return record }
@@ -196,7 +197,7 @@ package final class RecordIndex: RecordProvider {
         for ((search, _, refresher), answers) in zip(queries, answers) {
             // The query is a datagram, which may be lost.
             for (peer, answer) in answers where answer != .denied && (answer != .timedOut || peer == refresher) {
-                guard let record = await search.accepted(await confirm(search.key, at: peer)) else { continue }
+                guard let record = await search.accepted(await confirm(search, at: peer)) else { continue }
                 meters.update { $0.peerCacheHits += 1 }
                 return record
             }
@@ -211,6 +212,7 @@ package final class RecordIndex: RecordProvider {
         var key: CacheKey
         var scope: CacheScope
         var filter: Filter
+        var lookahead: PrefetchedRecords.Lookahead?
 
         func accepted(_ record: FoundRecord?) async -> FoundRecord? {
             guard var record else { return nil }
@@ -230,13 +232,23 @@ package final class RecordIndex: RecordProvider {
             meters.update { $0.localCacheHits += 1 }
             return record
         }
+        let hinted = await digests.holders(of: key).filter(dialer.isLive)
+        if var record = await wanted.accepted(wanted.lookahead?.records.take(key)),
+            record.result.holders.allSatisfy(dialer.isLive)
+        {
+            // Like the holders that answer a query, these can each serve a share of a pull, or refuse it.
+            let others = hinted.filter { !record.result.holders.contains($0) }
+            record.result.holders += others.prefix(RecordSearch.queriedMax - 1)
+            meters.update { $0.peerCacheHits += 1 }
+            return record
+        }
         var search = RecordSearch()
-        var effect = search.handle(.hinted(await digests.holders(of: key).filter(dialer.isLive)))
+        var effect = search.handle(.hinted(hinted))
         while true {
             switch effect {
             case .ask(let peers): effect = search.handle(.answered(await query(peers, for: key)))
             case .confirm(let peer):
-                effect = search.handle(.confirmed(await wanted.accepted(await confirm(key, at: peer))))
+                effect = search.handle(.confirmed(await wanted.accepted(await confirm(wanted, at: peer))))
             case .found(let record):
                 meters.update { $0.peerCacheHits += 1 }
                 return record
@@ -258,12 +270,19 @@ package final class RecordIndex: RecordProvider {
 
     /// Fetches a peer's record of a key; returns nil if it has none or does not respond.
     package func confirm(_ key: CacheKey, at peer: PeerID) async -> FoundRecord? {
+        await confirm(Search(key: key, scope: .root, filter: { _ in true }), at: peer)
+    }
+
+    private func confirm(_ search: Search, at peer: PeerID) async -> FoundRecord? {
         counters.add(\.bloomHits, 1)
         do {
-            if let record = try await PeerClient(dialer: dialer).have([key], at: peer).first ?? nil {
-                var confirmed = record
-                confirmed.result.holders = [peer]
-                return confirmed
+            let steps = await search.lookahead?.steps() ?? KeyLookahead()
+            var found = try await PeerClient(dialer: dialer)
+                .have(search.key, followedBy: steps, in: search.scope, at: peer)
+            for key in Array(found.keys) { found[key]?.result.holders = [peer] }
+            if let record = found.removeValue(forKey: search.key) {
+                for (key, next) in found { search.lookahead?.records.add(next, for: key) }
+                return record
             }
         } catch {
             logger.debug(

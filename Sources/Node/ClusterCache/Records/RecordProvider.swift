@@ -15,7 +15,8 @@ package protocol RecordProvider: Sendable {
 
     func local(_ key: CacheKey) -> FoundRecord?
     func find(
-        _ key: CacheKey, in scopes: [CacheScope], queriesAll: Bool, accepts: RecordIndex.Filter?
+        _ key: CacheKey, in scopes: [CacheScope], queriesAll: Bool, lookahead: PrefetchedRecords.Lookahead?,
+        accepts: RecordIndex.Filter?
     ) async -> FoundRecord?
     func confirm(_ key: CacheKey, at peer: PeerID) async -> FoundRecord?
     func isValid(_ record: FoundRecord, in scope: CacheScope) -> Bool

@@ -44,15 +44,18 @@ struct ScopedRecords: Sendable {
     /// Several scopes may hold different runs of the step. One that agrees with `runs` is preferred to a nearer one.
     func find(
         _ key: CacheKey, queriesAll: Bool, preferring runs: Lineage = Lineage(),
+        lookahead: PrefetchedRecords.Lookahead? = nil,
         accepts: @escaping RecordIndex.Filter = { !$0.isKeyOnly }
     ) async -> FoundRecord? {
         if scopes.count > 1, runs[key] != nil {
-            let preferred = await find(key, queriesAll: queriesAll) { record in
+            let preferred = await find(key, queriesAll: queriesAll, lookahead: lookahead) { record in
                 guard !record.isKeyOnly, record.result.lineage.agrees(with: runs) else { return false }
                 return await accepts(record)
             }
             if let preferred { return preferred }
         }
-        return await records.find(key, in: scopes, queriesAll: queriesAll) { admits($0) ? await accepts($0) : false }
+        return await records.find(key, in: scopes, queriesAll: queriesAll, lookahead: lookahead) {
+            admits($0) ? await accepts($0) : false
+        }
     }
 }

@@ -41,13 +41,15 @@ extension SolverShell {
         // And no claim leads to a result that an ancestor scope has just made, or that a dry run needs.
         let queriesAll =
             dryRun != nil || !scope.isRoot || hasFailedOver(id) || Solver.View.mightSkipSteps(id, in: solver)
+        let lookahead = self.owners(of: id).first?.1.prefetched.lookahead { await self.solver.lookahead(after: id) }
         if let record = await records.find(
-            key, queriesAll: queriesAll, preferring: solver.assumedRun(of: id), accepts: filter(for: id))
+            key, queriesAll: queriesAll, preferring: solver.assumedRun(of: id), lookahead: lookahead,
+            accepts: filter(for: id))
         {
             return handle(.lookedUp(id, key: key, record: record))
         }
         // A build without remote caches does not wait until those of another build are read.
-        let owners = owners(of: id)
+        let owners = self.owners(of: id)
         let mayWait = owners.allSatisfy { !$0.1.imports.isEmpty }
         let readable = owners.flatMap { build, client in client.imports.map { (build, $0) } }
             .filter { mayWait || $0.1.isRead }

@@ -110,7 +110,7 @@ extension SolverShell {
         else { return nil }
         work.step.keyInBuild = key
         guard client.traits.hasFailedOver else { return nil }
-        return await records.find(key, in: [work.step.build.scope], queriesAll: true) {
+        return await records.find(key, in: [work.step.build.scope], queriesAll: true, lookahead: nil) {
             [inputs = work.assignment.lineage] in
             $0.result.lineage.agrees(with: inputs)
         }

@@ -417,6 +417,7 @@ extension SolverShell {
         /// The snapshots of failed steps that its client may inspect.
         var debugSnapshots = DebugSnapshots()
         var proxy = BuildProxy()
+        let prefetched = PrefetchedRecords()
         /// The nodes that ran its steps before and are avoided now.
         var antiAffinity = StepAntiAffinity()
         /// Ids of the cache mounts of its steps that ignore the cache: as in BuildKit, they are reset for all its steps.
