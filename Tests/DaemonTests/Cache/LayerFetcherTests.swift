@@ -24,9 +24,11 @@ import Testing
 @Suite(.serialized, .timeLimit(.minutes(3)))
 struct LayerFetcherTests {
     /// Creates a layer with one file on a node.
-    private func layer(_ name: String, at node: Node, over chain: LayerChain = .scratch) throws -> LayerChain {
+    private func layer(
+        _ name: String, bytes: Int = 300_000, at node: Node, over chain: LayerChain = .scratch
+    ) throws -> LayerChain {
         let work = try node.parts.snapshots.prepare(over: chain)
-        try Data(repeating: 7, count: 300_000).write(to: URL(fileURLWithPath: work.path + "/" + name))
+        try Data(repeating: 7, count: bytes).write(to: URL(fileURLWithPath: work.path + "/" + name))
         return chain.appending(try #require(try node.parts.snapshots.commit(work)))
     }
 
@@ -65,6 +67,22 @@ struct LayerFetcherTests {
             let tree = try await fetcher(of: puller, dialer, period: .milliseconds(20))
                 .hold(SnapshotSelection(tree: input, selections: nil), in: held)
             #expect(tree == chain && chain.layers.allSatisfy { puller.parts.snapshots.contains($0.id) })
+        }
+    }
+
+    @Test func `small layers are pulled together`() async throws {
+        try await TestCluster.with(2) { cluster in
+            let (puller, holder) = (cluster.nodes[0], cluster.nodes[1])
+            var chain = LayerChain.scratch
+            for number in 1...20 { chain = try layer("f\(number)", bytes: number, at: holder, over: chain) }
+            let dialer = RecordingDialer(puller.cluster)
+            dialer.opens = { _, _ in
+                try await TestCluster.wait("all pulls have begun") { dialer.count(of: .layer) >= 20 }
+            }
+            let held = LayerPins(puller.parts.snapshots)
+            defer { held.release() }
+            try await fetcher(of: puller, dialer, period: .seconds(8)).hold(chain, from: [holder.selfID], in: held)
+            #expect(chain.layers.allSatisfy { puller.parts.snapshots.contains($0.id) })
         }
     }
 

@@ -11,6 +11,7 @@ package import Snapshots
 package import Solver
 internal import SwiftProtobuf
 internal import Synchronization
+internal import Tasks
 internal import Telemetry
 package import Transfer
 
@@ -230,6 +231,11 @@ extension LayerFetcher {
     ///
     /// The next step may read the rest, and only a whole layer can be served to other nodes.
     private static let partPercentMax: Int64 = 75
+    /// Consecutive layers up to this size are pulled together, because their time is spent on round trips.
+    ///
+    /// Larger ones are pulled in order, so that each can reuse the chunks of those below it.
+    private static let smallLayerBytesMax: Int64 = 256 << 10
+    private static let smallLayersMax = 32
 
     /// Fetches and pins the selected content of a snapshot.
     ///
@@ -246,17 +252,30 @@ extension LayerFetcher {
         {
             return part
         }
-        for layer in chain.layers {
-            var attempts = 0
-            while !held.hold([layer.id]) {
-                guard attempts < Self.holdAttemptsMax else {
-                    throw LayersUnavailable(layer: layer.id, holdersTried: attempts)
-                }
-                attempts += 1
-                try await fetch(layer, from: reading.tree.holders)
+        var rest = chain.layers[...]
+        while !rest.isEmpty {
+            let small = rest.prefix(Self.smallLayersMax).prefix { $0.bytes <= Self.smallLayerBytesMax }
+            let batch = rest.prefix(max(1, small.count))
+            rest = rest.dropFirst(batch.count)
+            // A failed pull does not cancel the others, which may be reporting corrupt data to its holder.
+            let failures = await batch.concurrentMap { layer -> (any Error)? in
+                do { try await self.hold(layer, from: reading.tree.holders, in: held) } catch { return error }
+                return nil
             }
+            for case let failure? in failures { throw failure }
         }
         return chain
+    }
+
+    private func hold(_ layer: LayerDescriptor, from holders: [PeerID], in held: LayerPins) async throws {
+        var attempts = 0
+        while !held.hold([layer.id]) {
+            guard attempts < Self.holdAttemptsMax else {
+                throw LayersUnavailable(layer: layer.id, holdersTried: attempts)
+            }
+            attempts += 1
+            try await fetch(layer, from: holders)
+        }
     }
 
     /// Fetches all layers of a chain and pins them.
