@@ -31,6 +31,16 @@ struct ReplicationPlanTests {
         }
     }
 
+    @Test func `preferred nodes are asked before existing holders, and the others if they all refuse`() {
+        let nodes = (UInt64(1)...9).map(PeerID.init(rawValue:))
+        let item = ReplicationPlan.Item(anchor: Digest.of([1]), hinted: [nodes[0]])
+        var plan = ReplicationPlan([item], copies: 1, among: nodes, preferred: Set(nodes.suffix(7)))
+        var asked: [PeerID] = []
+        while let next = plan.nextRound().first { asked.append(next.target) }
+        #expect(Set(asked.prefix(5)).isSubset(of: nodes.suffix(7)))
+        #expect(Array(asked.dropFirst(5)) == [nodes[0], nodes[1]])
+    }
+
     @Test func `of a layer's holders, only as many as the required replicas rely on no other node`() {
         let nodes = Set((UInt64(1)...5).map(PeerID.init(rawValue:)))
         for copies in 1...5 {

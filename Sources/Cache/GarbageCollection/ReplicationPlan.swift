@@ -30,14 +30,19 @@ package struct ReplicationPlan: Sendable {
     private let copies: Int
 
     /// Creates a plan for `copies` replicas of each result among `targets`.
-    package init(_ results: [Item], copies: Int, among targets: [PeerID]) {
+    ///
+    /// The `preferred` targets come before all others, even those that list a result.
+    package init(_ results: [Item], copies: Int, among targets: [PeerID], preferred: Set<PeerID> = []) {
         self.copies = copies
         confirmedBy = results.map { _ in [] }
         candidates = results.map { result in
             let ranked = RendezvousHash.ranked(targets, for: result.anchor)
             let hinted = Set(result.hinted)
-            return (ranked.filter(hinted.contains) + ranked.filter { !hinted.contains($0) })
-                .prefix(copies + Self.refusalsMax)
+            let ordered = ranked.filter(hinted.contains) + ranked.filter { !hinted.contains($0) }
+            let count = copies + Self.refusalsMax
+            let first: ArraySlice<PeerID> = ordered.filter(preferred.contains).prefix(count)
+            let rest: ArraySlice<PeerID> = ordered.filter { !preferred.contains($0) }.prefix(count)
+            return first + rest
         }
     }
 

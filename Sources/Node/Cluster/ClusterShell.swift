@@ -291,6 +291,8 @@ package actor ClusterShell: ClusterMembership {
     package nonisolated func name(of peer: PeerID) -> String {
         view.withLock { $0.members[peer]?.name } ?? "\(peer)"
     }
+
+    package nonisolated func zone(of peer: PeerID) -> String? { view.withLock { $0.members[peer]?.labels["zone"] } }
 }
 
 /// All members that are up, and those that went down most recently.

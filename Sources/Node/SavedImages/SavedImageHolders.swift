@@ -50,8 +50,12 @@ actor SavedImageHolders {
         _ image: SavedImage, at nodes: [PeerID], count: Int = SavedImageTable.copies
     ) async throws(CancellationError) -> (holders: [PeerID], failure: String?) {
         var (holders, failure) = ([PeerID](), String?.none)
-        let ranked = exchange.store.table.ranked(nodes, toHold: image, at: UnixTime.seconds)
-        for node in ranked.prefix(Self.attemptsMax) where holders.count < count {
+        var ranked = exchange.store.table.ranked(nodes, toHold: image, at: UnixTime.seconds)
+        for _ in 0..<min(ranked.count, Self.attemptsMax) where holders.count < count {
+            let zones = holders.map { cluster.zone(of: $0) }
+            // After a failure, any zone will do: the attempts must not all go to one that is unreachable.
+            let elsewhere = failure == nil ? ranked.firstIndex { !zones.contains(cluster.zone(of: $0)) } : nil
+            let node = ranked.remove(at: elsewhere ?? 0)
             do {
                 try await hold(image, at: node)
                 holders.append(node)

@@ -86,6 +86,24 @@ struct LayerFetcherTests {
         }
     }
 
+    @Test func `a holder in another zone is asked only if those in the same zone fail`() async throws {
+        let change = { @Sendable (parameters: inout NodeConfiguration) in
+            parameters.worker.labels["zone"] = parameters.name == "n1" ? "b" : "a"
+        }
+        try await TestCluster.with(3, change: change) { cluster in
+            let (puller, far, near) = (cluster.nodes[0], cluster.nodes[1], cluster.nodes[2])
+            let (atBoth, atFar) = (try layer("both", at: near), try layer("far", bytes: 9, at: far))
+            let held = [far, puller].map { LayerPins($0.parts.snapshots) }
+            defer { for pins in held { pins.release() } }
+            try await far.executing.fetcher.hold(atBoth, from: [near.selfID], in: held[0])
+            let (holders, pulls) = ([far.selfID, near.selfID], "services.layer.streamsAccepted")
+            try await puller.executing.fetcher.hold(atBoth, from: holders, in: held[1])
+            #expect(await far.links().counters[pulls] ?? 0 == 0)
+            try await puller.executing.fetcher.hold(atFar, from: holders, in: held[1])
+            #expect(await far.links().counters[pulls] ?? 0 > 0)
+        }
+    }
+
     @Test func `a coordinator leases a remote result while it waits for another branch`() async throws {
         let change = { @Sendable (parameters: inout NodeConfiguration) in
             parameters.process.leaseRenewalInterval = .milliseconds(50)

@@ -15,6 +15,8 @@ package protocol PeerDialer: AnyObject, Sendable {
     func open(_ service: PeerService, to peer: PeerID, priority: StreamPriority) async throws -> any PeerStream
     /// Returns a node's display name.
     func name(of peer: PeerID) -> String
+    /// Returns a node's label `zone`; the nodes without one form a zone of their own.
+    func zone(of peer: PeerID) -> String?
 }
 
 /// A `PeerDialer` with the membership state that the scheduler needs.
@@ -28,6 +30,22 @@ package protocol ClusterMembership: PeerDialer {
 extension PeerDialer {
     /// The system's clock; only the simulation has another one.
     package var clock: any NodeClock { SystemClock() }
+
+    package func zone(of peer: PeerID) -> String? { nil }
+
+    /// Splits peers, in their given order, into those in this node's zone and the others.
+    package func byZone(_ peers: [PeerID]) -> (near: [PeerID], far: [PeerID]) {
+        let own = zone(of: selfID)
+        var (near, far) = ([PeerID](), [PeerID]())
+        for peer in peers { if zone(of: peer) == own { near.append(peer) } else { far.append(peer) } }
+        return (near, far)
+    }
+
+    /// Returns the peers in their given order, with those in this node's zone first.
+    package func nearestFirst(_ peers: [PeerID]) -> [PeerID] {
+        let (near, far) = byZone(peers)
+        return near + far
+    }
 
     /// Makes a unary call: sends one request and returns the one response.
     ///

@@ -130,8 +130,12 @@ package struct LayerFetcher: Sendable {
     private func sources(of layer: Digest, _ holders: [PeerID]) -> [LayerHolder] {
         let known = holders.filter { $0 != dialer.selfID && dialer.isLive($0) }
         // Other nodes may hold the layer too, and asking costs only one round trip.
-        let others = dialer.livePeers.map(\.id).filter { !known.contains($0) }
-        return reputation.sorted(known).map { holder(of: layer, $0, isKnown: true) }
+        var others = dialer.nearestFirst(dialer.livePeers.map(\.id).filter { !known.contains($0) })
+        // A pull draws on all known holders at once, so those in other zones are held back as a fallback.
+        let (near, far) = dialer.byZone(known)
+        let isNear = !reputation.distrustedPeers.isSuperset(of: near)
+        if isNear { others = far + others }
+        return reputation.sorted(isNear ? near : known).map { holder(of: layer, $0, isKnown: true) }
             + reputation.sorted(others).map { holder(of: layer, $0, isKnown: false) }
     }
 
@@ -186,7 +190,7 @@ package struct LayerFetcher: Sendable {
     package func fetchBlob(_ blob: Descriptor, first: PeerID? = nil) async throws -> Bool {
         if blobs.contains(blob.digest) { return true }
         // A busy peer may not even have the blob, so it is only waited for after all others were tried.
-        let peers = dialer.livePeers.map(\.id)
+        let peers = dialer.nearestFirst(dialer.livePeers.map(\.id))
         var candidates = (peers.filter { $0 == first } + peers.filter { $0 != first }).map {
             (peer: $0, waitsIfBusy: false)
         }[...]

@@ -232,7 +232,7 @@ package final class RecordIndex: RecordProvider {
             meters.update { $0.localCacheHits += 1 }
             return record
         }
-        let hinted = await digests.holders(of: key).filter(dialer.isLive)
+        let hinted = dialer.nearestFirst(await digests.holders(of: key).filter(dialer.isLive))
         if var record = await wanted.accepted(wanted.lookahead?.records.take(key)),
             record.result.holders.allSatisfy(dialer.isLive)
         {

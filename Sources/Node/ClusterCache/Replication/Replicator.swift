@@ -72,7 +72,7 @@ package actor Replicator {
             last = now
             // Two passes follow a change, because a result is counted shortly before its record is stored.
             guard checks == 1 || checks.isMultiple(of: Self.checksPerIdlePass) else { continue }
-            await runPass()
+            await runPass(prefersOtherZones: true)
             if status.remaining > 0, !hasWarned, let lastError = status.lastError {
                 logger.warning(
                     "--min-copies is \(copies + 1), and \(status.remaining) results have fewer: \(lastError)")
@@ -83,16 +83,17 @@ package actor Replicator {
 
     /// Offers each result that lacks replicas; ends early if the task is cancelled.
     ///
-    /// The caller must run only one pass at a time.
-    package func runPass() async {
-        do { try await replicateAll() } catch {
+    /// The caller must run only one pass at a time. A drain prefers no zone, so that it transfers as little as possible.
+    package func runPass(prefersOtherZones: Bool = false) async {
+        let preferred = Set(prefersOtherZones ? dialer.byZone(dialer.peersInService).far : [])
+        do { try await replicateAll(preferred: preferred) } catch {
             guard !(error is CancellationError) else { return }
             status.remaining = max(1, status.remaining)
             status.lastError = "\(error)"
         }
     }
 
-    private func replicateAll() async throws {
+    private func replicateAll(preferred: Set<PeerID>) async throws {
         let entries = try await BlockingThread.run { [stores, costMin] in
             try stores.records.entries(worth: costMin)
         }
@@ -109,7 +110,7 @@ package actor Replicator {
             replicated[entry.key].map { $0.confirmedBy.count < possible || $0.lastUsed < entry.lastUsed } ?? true
         }[...]
         while !rest.isEmpty, !targets.isEmpty {
-            try await replicate(rest.prefix(Self.batchSize), to: targets)
+            try await replicate(rest.prefix(Self.batchSize), to: targets, preferred: preferred)
             rest = rest.dropFirst(Self.batchSize)
             targets.removeAll(where: plan.failed.contains)
         }
@@ -119,7 +120,7 @@ package actor Replicator {
         targets == 0 ? "no other node accepts replicas" : "only \(targets + 1) nodes accept replicas"
     }
 
-    private func replicate(_ entries: ArraySlice<MapEntry>, to targets: [PeerID]) async throws {
+    private func replicate(_ entries: ArraySlice<MapEntry>, to targets: [PeerID], preferred: Set<PeerID>) async throws {
         let held = LayerPins(stores.snapshots)
         defer { held.release() }
         var page: [CacheRecord] = []
@@ -141,7 +142,7 @@ package actor Replicator {
             zip(page, hints).map {
                 .init(anchor: Self.anchor(of: $0), hinted: $1 + (replicated[$0.key]?.confirmedBy ?? []))
             },
-            copies: copies, among: targets)
+            copies: copies, among: targets, preferred: preferred)
         for record in page { update([], of: record) }
         while case let round = plan.nextRound(), !round.isEmpty {
             await withDiscardingTaskGroup { [page] group in
