@@ -1,11 +1,12 @@
+import Cluster
 import ClusterModel
-import Coordinator
 import Interfaces
 import LLB
 import Scheduler
 import Solver
 import Testing
 
+@testable import Coordinator
 @testable import Daemon
 @testable import Execution
 
@@ -16,6 +17,28 @@ struct RebalancerTests {
     private func occupy(_ node: Node, until freed: Promise<Void>) async throws {
         try await node.executing.slots.withSlot(SlotRequest(build: "other", priority: .high)) { _ in
             try await freed.value
+        }
+    }
+
+    @Test func `a busy peer is queried once, and again when it has a free slot`() async throws {
+        try await TestCluster.with(2, slots: 1) { cluster in
+            let (node, peer, freed) = (cluster.nodes[0], cluster.nodes[1], Promise<Void>())
+            let loads = PeerLoads(dialer: node.cluster, jobs: node.jobs)
+            async let _: Void = occupy(peer, until: freed)
+            try await TestCluster.wait("the slot is taken") { peer.slots.current.running == 1 }
+            try await TestCluster.wait("the peer answers") {
+                await loads.load(of: peer.selfID, within: .seconds(1)) != nil
+            }
+            let calls = "services.offer.streamsAccepted"
+            let before = await peer.links().counters[calls]
+            for _ in 0..<20 { #expect(await loads.load(of: peer.selfID, within: .seconds(1))?.running == 1) }
+            #expect(await peer.links().counters[calls] == before)
+            let start = ContinuousClock.now
+            freed.fulfil(())
+            try await TestCluster.wait("the free slot is seen") {
+                await loads.load(of: peer.selfID, within: .seconds(1))?.running == 0
+            }
+            #expect(ContinuousClock.now - start < LoadWatch.durationMax / 2)
         }
     }
 

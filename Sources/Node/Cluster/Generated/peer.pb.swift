@@ -751,6 +751,9 @@ package nonisolated struct Peerbuild_Peer_V1_OfferRequest: Sendable {
   /// Clears the value of `estimate`. Subsequent reads from it will return its default value.
   package mutating func clearEstimate() {self._estimate = nil}
 
+  /// Asks a peer without a free slot to keep the stream open for as long as that is so. Release 0.1.0 ignores it.
+  package var watch: Bool = false
+
   package var unknownFields = SwiftProtobuf.UnknownStorage()
 
   package init() {}
@@ -791,6 +794,9 @@ package nonisolated struct Peerbuild_Peer_V1_OfferResponse: Sendable {
   package var hasWaitSeconds: Bool {self._waitSeconds != nil}
   /// Clears the value of `waitSeconds`. Subsequent reads from it will return its default value.
   package mutating func clearWaitSeconds() {self._waitSeconds = nil}
+
+  /// Until the stream ends, the peer has no free slot and, if `is_rebalancing`, keeps rebalancing.
+  package var isWatched: Bool = false
 
   package var unknownFields = SwiftProtobuf.UnknownStorage()
 
@@ -4271,7 +4277,7 @@ nonisolated extension Peerbuild_Peer_V1_ScopeSlotRequest: SwiftProtobuf.Message,
 
 nonisolated extension Peerbuild_Peer_V1_OfferRequest: SwiftProtobuf.Message, SwiftProtobuf._MessageImplementationBase, SwiftProtobuf._ProtoNameProviding {
   package static let protoMessageName: String = _protobuf_package + ".OfferRequest"
-  package static let _protobuf_nameMap = SwiftProtobuf._NameMap(bytecode: "\0\u{1}layers\0\u{1}primary\0\u{2}D\u{1}build\0\u{1}priority\0\u{2}\u{1d}estimate\0")
+  package static let _protobuf_nameMap = SwiftProtobuf._NameMap(bytecode: "\0\u{1}layers\0\u{1}primary\0\u{2}D\u{1}build\0\u{1}priority\0\u{2}\u{1d}estimate\0\u{2}p\u{3}watch\0")
 
   package mutating func decodeMessage<D: SwiftProtobuf.Decoder>(decoder: inout D) throws {
     while let fieldNumber = try decoder.nextFieldNumber() {
@@ -4284,6 +4290,7 @@ nonisolated extension Peerbuild_Peer_V1_OfferRequest: SwiftProtobuf.Message, Swi
       case 70: try { try decoder.decodeSingularStringField(value: &self._build) }()
       case 71: try { try decoder.decodeSingularSInt32Field(value: &self.priority) }()
       case 100: try { try decoder.decodeSingularMessageField(value: &self._estimate) }()
+      case 340: try { try decoder.decodeSingularBoolField(value: &self.watch) }()
       default: break
       }
     }
@@ -4309,6 +4316,9 @@ nonisolated extension Peerbuild_Peer_V1_OfferRequest: SwiftProtobuf.Message, Swi
     try { if let v = self._estimate {
       try visitor.visitSingularMessageField(value: v, fieldNumber: 100)
     } }()
+    if self.watch != false {
+      try visitor.visitSingularBoolField(value: self.watch, fieldNumber: 340)
+    }
     try unknownFields.traverse(visitor: &visitor)
   }
 
@@ -4318,6 +4328,7 @@ nonisolated extension Peerbuild_Peer_V1_OfferRequest: SwiftProtobuf.Message, Swi
     if lhs._build != rhs._build {return false}
     if lhs.priority != rhs.priority {return false}
     if lhs._estimate != rhs._estimate {return false}
+    if lhs.watch != rhs.watch {return false}
     if lhs.unknownFields != rhs.unknownFields {return false}
     return true
   }
@@ -4325,7 +4336,7 @@ nonisolated extension Peerbuild_Peer_V1_OfferRequest: SwiftProtobuf.Message, Swi
 
 nonisolated extension Peerbuild_Peer_V1_OfferResponse: SwiftProtobuf.Message, SwiftProtobuf._MessageImplementationBase, SwiftProtobuf._ProtoNameProviding {
   package static let protoMessageName: String = _protobuf_package + ".OfferResponse"
-  package static let _protobuf_nameMap = SwiftProtobuf._NameMap(bytecode: "\0\u{1}slots\0\u{1}running\0\u{1}queued\0\u{1}draining\0\u{3}missing_bytes\0\u{3}holds_primary\0\u{4}6is_rebalancing\0\u{4}\u{a}offers_spare_slot\0\u{4}\u{1e}wait_seconds\0")
+  package static let _protobuf_nameMap = SwiftProtobuf._NameMap(bytecode: "\0\u{1}slots\0\u{1}running\0\u{1}queued\0\u{1}draining\0\u{3}missing_bytes\0\u{3}holds_primary\0\u{4}6is_rebalancing\0\u{4}\u{a}offers_spare_slot\0\u{4}\u{1e}wait_seconds\0\u{4}p\u{3}is_watched\0")
 
   package mutating func decodeMessage<D: SwiftProtobuf.Decoder>(decoder: inout D) throws {
     while let fieldNumber = try decoder.nextFieldNumber() {
@@ -4342,6 +4353,7 @@ nonisolated extension Peerbuild_Peer_V1_OfferResponse: SwiftProtobuf.Message, Sw
       case 60: try { try decoder.decodeSingularBoolField(value: &self.isRebalancing) }()
       case 70: try { try decoder.decodeSingularBoolField(value: &self.offersSpareSlot) }()
       case 100: try { try decoder.decodeSingularDoubleField(value: &self._waitSeconds) }()
+      case 340: try { try decoder.decodeSingularBoolField(value: &self.isWatched) }()
       default: break
       }
     }
@@ -4379,6 +4391,9 @@ nonisolated extension Peerbuild_Peer_V1_OfferResponse: SwiftProtobuf.Message, Sw
     try { if let v = self._waitSeconds {
       try visitor.visitSingularDoubleField(value: v, fieldNumber: 100)
     } }()
+    if self.isWatched != false {
+      try visitor.visitSingularBoolField(value: self.isWatched, fieldNumber: 340)
+    }
     try unknownFields.traverse(visitor: &visitor)
   }
 
@@ -4392,6 +4407,7 @@ nonisolated extension Peerbuild_Peer_V1_OfferResponse: SwiftProtobuf.Message, Sw
     if lhs.isRebalancing != rhs.isRebalancing {return false}
     if lhs.offersSpareSlot != rhs.offersSpareSlot {return false}
     if lhs._waitSeconds != rhs._waitSeconds {return false}
+    if lhs.isWatched != rhs.isWatched {return false}
     if lhs.unknownFields != rhs.unknownFields {return false}
     return true
   }

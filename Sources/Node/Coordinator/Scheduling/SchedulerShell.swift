@@ -1,6 +1,6 @@
 package import Cluster
 internal import ClusterCache
-internal import ClusterModel
+package import ClusterModel
 package import Execution
 internal import Gossip
 internal import LLB
@@ -18,6 +18,8 @@ package actor SchedulerShell {
     private let layers: any LayerStore
     private let slots: Slots
     private let steps: WaitingSteps
+    private let peerLoads: PeerLoads
+    private let loadWatch: LoadWatch
     private var queue: PlacementQueue
     private var owners = EstimateOwners()
     private var count = 0
@@ -32,6 +34,8 @@ package actor SchedulerShell {
         self.dialer = dialer
         self.clock = clock
         (runner, layers, slots, steps) = (executor.runner, executor.layers, executor.slots, executor.waiting)
+        peerLoads = PeerLoads(dialer: dialer, jobs: executor.jobs)
+        loadWatch = LoadWatch(executor: executor, clock: clock)
         queue = PlacementQueue(coordinator: dialer.selfID)
     }
 
@@ -163,12 +167,20 @@ package actor SchedulerShell {
     }
 
     /// Collects the offers that arrive within `limit` from peers that are not draining, in the order of the query.
-    private nonisolated func peerOffers(_ query: OfferQuery, within limit: Duration) async -> [Candidate] {
+    ///
+    /// With `onlyFreeSlots`, the offer of a peer that has been busy since may be an earlier one.
+    private nonisolated func peerOffers(
+        _ query: OfferQuery, within limit: Duration, onlyFreeSlots: Bool = false
+    ) async -> [Candidate] {
         let calls = PeerClient(dialer: dialer)
         return await query.peers.concurrentMap { peer -> Candidate? in
-            guard let offer = try? await calls.offer(query, at: peer, within: limit), !offer.draining else {
-                return nil
-            }
+            let offer =
+                if onlyFreeSlots {
+                    await self.peerLoads.load(of: peer, within: limit)
+                } else {
+                    try? await calls.offer(query, at: peer, within: limit)
+                }
+            guard let offer, !offer.draining else { return nil }
             var candidate = Candidate(
                 peer: peer, slots: max(1, Int(offer.slots)), running: Int(offer.running), queued: Int(offer.queued),
                 bytesToPull: max(0, offer.missingBytes), holdsPrimaryInput: offer.holdsPrimary,
@@ -195,6 +207,17 @@ package actor SchedulerShell {
     }
 
     /// Serves the peer service `offer`.
+    package nonisolated func serveOffer(_ stream: any PeerStream) async throws {
+        let request = try await stream.receive(Peerbuild_Peer_V1_OfferRequest.self)
+        var response = try await serve(request)
+        let isBusy = response.queued > 0 || response.running >= response.slots
+        response.isWatched = request.watch && isBusy && !response.draining
+        try await stream.send(response)
+        if response.isWatched { try await loadWatch.waitForChange(wasRebalancing: response.isRebalancing) }
+        await stream.finish()
+    }
+
+    /// Returns the answer to an offer query.
     package nonisolated func serve(
         _ request: Peerbuild_Peer_V1_OfferRequest
     ) async throws -> Peerbuild_Peer_V1_OfferResponse {
@@ -272,7 +295,9 @@ extension SchedulerShell {
             switch effect {
             case .requeue(let number, let node): steps.requeue(number, to: node)
             case .ask(let query):
-                let others = await peerOffers(query, within: RebalancePolicy.queryTimeout)
+                let others = await peerOffers(
+                    query, within: RebalancePolicy.queryTimeout,
+                    onlyFreeSlots: query.layers.isEmpty && query.estimate == nil)
                 return .offered(await waitOffer(query) + others)
             }
         }

@@ -35,7 +35,7 @@ package struct Executor: Sendable {
     let claims: ClaimClient
     let dialer: any PeerDialer
     let counters: RuntimeCounters
-    let jobs: TaskRegistry
+    package let jobs: TaskRegistry
     /// The steps that run under a claim, which other requesters can join.
     let runs = SharedRuns()
     /// Steps that have no slot yet.

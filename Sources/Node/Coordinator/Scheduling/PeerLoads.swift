@@ -1,0 +1,57 @@
+internal import Cluster
+internal import ClusterModel
+internal import Interfaces
+internal import SwiftProtobuf
+internal import Synchronization
+internal import Tasks
+
+/// Queries the load of peers for rebalancing, without asking a busy peer again before it reports a change.
+///
+/// The peer reports that by ending the stream of its last answer (`LoadWatch`). So every failure leads to a new query.
+final class PeerLoads: Sendable {
+    private typealias Response = Peerbuild_Peer_V1_OfferResponse
+
+    /// The maximum number of open streams; further peers are queried each time.
+    private static let watchesMax = 64
+
+    private let dialer: any PeerDialer
+    private let jobs: TaskRegistry
+    /// The answers that are awaited or still valid.
+    private let answers = Mutex<[PeerID: Promise<Response>]>([:])
+
+    init(dialer: any PeerDialer, jobs: TaskRegistry) { (self.dialer, self.jobs) = (dialer, jobs) }
+
+    /// Returns a peer's offer for a step without inputs; nil if it does not arrive within `limit`.
+    func load(of peer: PeerID, within limit: Duration) async -> Peerbuild_Peer_V1_OfferResponse? {
+        let fresh = Promise<Response>()
+        let (answer, watches) = answers.withLock { answers in
+            let answer = answers[peer] ?? fresh
+            answers[peer] = answer
+            return (answer, answers.count <= Self.watchesMax)
+        }
+        if answer === fresh { jobs.start { await self.query(peer, watches: watches, fresh) } }
+        if case .success(let known)? = answer.outcome { return known }
+        return try? await withTimeout(limit, orThrow: PeerCallError.timedOut(.offer, peer), clock: dialer.clock) {
+            try await answer.value
+        }
+    }
+
+    private func query(_ peer: PeerID, watches: Bool, _ answer: Promise<Response>) async {
+        let (clock, late) = (dialer.clock, PeerCallError.timedOut(.offer, peer))
+        let timeout = LoadWatch.durationMax + PeerClient.defaultTimeout
+        let response = try? await dialer.withStream(.offer, to: peer, timeout: timeout) { stream in
+            let response = try await withTimeout(PeerClient.offerTimeout, orThrow: late, clock: clock) {
+                try await stream.send(Peerbuild_Peer_V1_OfferRequest.with { $0.watch = watches })
+                await stream.finish()
+                return try await stream.receive(Response.self)
+            }
+            if response.isWatched {
+                answer.fulfil(response)
+                _ = try await stream.receive()
+            }
+            return response
+        }
+        answers.withLock { $0[peer] = nil }
+        if let response { answer.fulfil(response) } else { answer.fail(late) }
+    }
+}
