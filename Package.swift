@@ -264,7 +264,9 @@ let package = Package(
                 "GarbageCollection", "GoFormats", "GRPCTransport", "Interfaces", "LLB", "OCI", "Protos",
                 "SourcePolicies", "Tasks", "Telemetry", grpcCore, grpcProtobuf, logging, protobuf,
             ]),
-        target("FileSync", in: "Sources/API", ["Files", "PathPatterns", "Protos", deque, protobuf]),
+        target(
+            "FileSync", in: "Sources/API",
+            ["COpenSSL", "Files", "Interfaces", "PathPatterns", "Protos", "Tasks", deque, protobuf]),
         target(
             "GRPCTransport", in: "Sources/API",
             [
@@ -298,9 +300,9 @@ let package = Package(
             "Fuzz", in: "Tools",
             [
                 "Archive", "ArchiveFixtures", "Authorization", "CacheMap", "Cluster", "ClusterCache", "ClusterKeys",
-                "ClusterModel", "DashboardModel", "Gossip", "History", "HTTP", "HTTPServing", "ImageCatalog",
-                "Interfaces", "OCI", "SavedImages", "Signatures", "Snapshots", "Sodium", "Transfer", "Wire", "Worker",
-                protobuf,
+                "ClusterModel", "DashboardModel", "GitSource", "Gossip", "History", "HTTP", "HTTPServing",
+                "ImageCatalog", "Interfaces", "OCI", "SavedImages", "Signatures", "Snapshots", "Sodium", "Transfer",
+                "Wire", "Worker", protobuf,
             ]),
         tool(
             "Simulate", in: "Tools",
@@ -355,7 +357,7 @@ let package = Package(
             "EndToEndTests",
             ["Client", "ClusterModel", "Interfaces", "OCI", "Protos", "Provenance", "RegistryFixtures", grpcCore]),
         tests("FilesTests", ["Files", "Rootless"]),
-        tests("FileSyncTests", ["Files", "FileSync", "Protos", protobuf]),
+        tests("FileSyncTests", ["Files", "FileSync", "Interfaces", "Protos", protobuf]),
         tests(
             "GarbageCollectionTests",
             ["Authorization", "CacheMap", "ClusterModel", "GarbageCollection", "GoFormats", "Interfaces", "OCI"]),

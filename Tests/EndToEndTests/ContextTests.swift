@@ -37,6 +37,34 @@ extension EndToEnd {
             }
         }
 
+        @Test func `a fresh checkout sends only its changes, to any node, and nothing that is ignored`() async throws {
+            try await withWorkspace { workspace in
+                let cluster = try await TestCluster.start(["a", "b"], in: workspace)
+                let files = [".dockerignore": ".git\nignored\n", "ignored": "marker", "edited": "old"]
+                let origin = try workspace.context("FROM scratch\nCOPY . /\n", files)
+                let commit = """
+                    cd \(origin) && head -c \(Self.largeBytes) /dev/urandom > large && git init -q && git add -A &&
+                    git -c user.name=test -c user.email=test@localhost commit -qm first
+                    """
+                try await workspace.check(["sh", "-c", commit])
+                for (number, name) in ["a", "a", "b"].enumerated() {
+                    let (job, output) = ("\(workspace.path)/job\(number)", "out\(number)")
+                    // A fixed time keeps the large file older than the index.
+                    let checkout = """
+                        git clone -q \(origin) \(job) && cd \(job) && touch -d @170000000\(number).5 large &&
+                        git update-index --refresh && printf no\(number) > edited
+                        """
+                    try await workspace.check(["sh", "-c", checkout])
+                    let result = try await Self.build(job, at: try cluster[name], cluster.base, workspace, to: output)
+                    let bytes = try Self.uploaded(result)
+                    #expect(number == 0 ? bytes > Self.largeBytes : bytes < 2_000, "job \(number): \(bytes)")
+                    let compare = "rm -rf \(job)/.git \(job)/ignored && diff -r \(job) \(workspace.path)/\(output)"
+                    try await workspace.check(["sh", "-c", compare])
+                }
+                #expect(try await cluster.stopAndFindLeftovers(in: workspace) == [])
+            }
+        }
+
         /// Runs a build that must succeed, with JSON progress, and exports it to a directory of the workspace.
         private static func build(
             _ context: String, at node: TestNode, _ base: BaseImage, _ workspace: Workspace, to directory: String

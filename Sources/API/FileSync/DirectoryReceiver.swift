@@ -1,4 +1,5 @@
 internal import Foundation
+package import Interfaces
 package import Protos
 
 /// Receives a directory tree over the fsutil protocol and updates a local directory to match it.
@@ -50,19 +51,22 @@ package struct DirectoryReceiver: Sendable {
     let isMerging: Bool
     let isPrivate: Bool
     let ownership: Ownership
+    let findCheckout: EarlierCheckout.Search?
     private let wanted: [String]?
 
     /// Creates a receiver for `root`, an existing directory.
     ///
     /// `merging` keeps unlisted entries and requests every file, as the `local` exporter does. If `wanted` has
     /// patterns, only matching entries are created, and the full list is written to `.fsutil-metadata`. `isPrivate`
-    /// promises that nothing reads the root until a run has succeeded, so new files need no temporary name.
+    /// promises that nothing reads the root until a run has succeeded, so new files need no temporary name. With
+    /// `findCheckout`, no content is requested until the list has ended and that search has returned.
     package init(
         root: String, comparison: Comparison = .metadata, merging: Bool = false, ownership: Ownership = .asSent,
-        wanted: [String]? = nil, isPrivate: Bool = false
+        wanted: [String]? = nil, isPrivate: Bool = false, findCheckout: EarlierCheckout.Search? = nil
     ) {
         self.root = root
         self.wanted = wanted
+        self.findCheckout = findCheckout
         self.comparison = comparison
         isMerging = merging
         self.isPrivate = isPrivate
@@ -92,7 +96,7 @@ package struct DirectoryReceiver: Sendable {
             case .packetStat where packet.hasStat:
                 let id = try tree.nextID()
                 for entry in try list?.take(packet.stat) ?? [packet.stat] { try tree.add(entry, id) }
-            case .packetStat: try tree.endList()
+            case .packetStat: try await tree.endList()
             case .packetData:
                 try packet.data.withUnsafeBytes { try tree.receive($0, for: packet.id) }
                 if tree.outcome.bytes >= reported + Self.progressBytes || reported == 0 {

@@ -1,6 +1,8 @@
 internal import Files
 internal import Glibc
+internal import Interfaces
 internal import Protos
+internal import Tasks
 
 /// The directory that a receiver updates, entry by entry in the order of the sender's list.
 ///
@@ -44,6 +46,8 @@ final class ReceivedTree {
     private var isListed = false
     private var awaited: [UInt32: Awaited] = [:]
     private var window = RequestWindow()
+    /// The awaited files that are not requested yet, because an earlier checkout may have them.
+    private var postponed: [(id: UInt32, file: Awaited)] = []
     private var arriving: [UInt32: Arriving] = [:]
     private var links: [Fsutil_Types_Stat] = []
     private var directories: [Fsutil_Types_Stat] = []
@@ -162,8 +166,9 @@ final class ReceivedTree {
         }
         check?.recordChanged()
         if let found, found.isDirectory { try directory.removeTree(Array(name.utf8)) }
-        awaited[id] = Awaited(entry: entry, isWrittenInPlace: found == nil && options.isPrivate)
-        window.enqueue(id)
+        let file = Awaited(entry: entry, isWrittenInPlace: found == nil && options.isPrivate)
+        awaited[id] = file
+        if options.findCheckout == nil { window.enqueue(id) } else { postponed.append((id, file)) }
         outcome.entries += 1
     }
 
@@ -245,12 +250,38 @@ final class ReceivedTree {
 
     // MARK: Completion
 
-    func endList() throws {
+    func endList() async throws {
         guard !isListed else { throw FileSyncError.protocolViolation("the list ends twice") }
         if frames.isEmpty { frames.append(Frame(path: "", unlisted: try unlisted(in: root))) }
         while let frame = frames.last { try leave(frame) }
         isListed = true
-        verifier = check.take().map { SampleVerifier($0.chosen, in: root) }
+        let copied = try await copyFromCheckout()
+        // A sample of their own, so that the copies do not thin out that of the unchanged files.
+        var copies = ContentSampler(isKeyless: false)
+        for (id, file) in postponed {
+            if copied.contains(id) {
+                awaited[id] = nil
+                let entry = file.entry
+                copies.recordUnchanged(.init(id: id, path: entry.path, size: entry.size, modified: entry.modTime))
+            } else {
+                window.enqueue(id)
+            }
+        }
+        postponed = []
+        verifier = SampleVerifier((check.take()?.chosen ?? []) + copies.chosen, in: root)
+    }
+
+    /// Copies the postponed files that an earlier checkout has, and returns their ids.
+    private func copyFromCheckout() async throws -> Set<UInt32> {
+        let files = postponed.map(\.file.entry).map { ListedFile(path: $0.path, size: $0.size, modified: $0.modTime) }
+        guard !files.isEmpty, let checkout = await options.findCheckout?(files) else { return [] }
+        let copies = zip(postponed, checkout.blobs).compactMap { wanted, blob -> GitBlobCopy? in
+            guard let blob else { return nil }
+            return GitBlobCopy(
+                id: wanted.id, entry: wanted.file.entry, blob: blob, owner: owner(of: wanted.file.entry),
+                temporaryName: wanted.file.isWrittenInPlace ? nil : Self.temporaryName())
+        }
+        return try await BlockingThread.run { [root] in GitBlobCopy.make(copies, from: checkout.path, in: root) }
     }
 
     /// Creates hard links and sets the metadata of directories, deepest first.

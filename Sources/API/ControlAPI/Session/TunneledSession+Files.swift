@@ -20,7 +20,8 @@ extension TunneledSession {
         let comparison: DirectoryReceiver.Comparison = sharedKey.isEmpty ? .untrustedMetadata : .checkedMetadata
         let receiver = DirectoryReceiver(
             root: directory, comparison: request.comparison == .none ? .none : comparison,
-            wanted: request.contentPatterns, isPrivate: true)
+            wanted: request.contentPatterns, isPrivate: true,
+            findCheckout: request.comparison == .none ? nil : request.findCheckout)
         let timedOut = SessionError.timedOut("the directory \(request.name)", after: Self.filesTimeout)
         let outcome = try await translatingErrors {
             try await withIdleTimeout(Self.filesTimeout, orThrow: timedOut) { [transport] recordActivity in

@@ -1,5 +1,5 @@
 /// A request for a client's directory, or part of it.
-package struct DirectoryRequest: Sendable, Hashable {
+package struct DirectoryRequest: Sendable {
     /// Name of the local source, such as `context`.
     package var name: String
     /// Moby patterns; empty is everything.
@@ -11,6 +11,8 @@ package struct DirectoryRequest: Sendable, Hashable {
     /// If set, only matching entries are transferred; the others are only listed, in the file `.fsutil-metadata`.
     package var contentPatterns: [String]?
     package var comparison: Comparison
+    /// If set, it is asked once for another source of the changed files, before the client sends any.
+    package var findCheckout: EarlierCheckout.Search?
 
     /// The method by which an entry is recognised as unchanged.
     package enum Comparison: Sendable, Hashable {
@@ -29,6 +31,34 @@ package struct DirectoryRequest: Sendable, Hashable {
         self.excludePatterns = excludePatterns
         self.followPaths = followPaths
         self.comparison = comparison
+    }
+}
+
+/// A regular file as a client lists it.
+package struct ListedFile: Sendable, Hashable {
+    package let path: String
+    package let size: Int64
+    /// Unix nanoseconds.
+    package let modified: Int64
+
+    package init(path: String, size: Int64, modified: Int64) {
+        self.path = path
+        self.size = size
+        self.modified = modified
+    }
+}
+
+/// A directory of the node that may have the content of some of a client's files, at the same paths.
+package struct EarlierCheckout: Sendable {
+    package typealias Search = @Sendable ([ListedFile]) async -> EarlierCheckout?
+
+    package let path: String
+    /// For each file of the search, the Git blob id that its content must have; nil if the client must send it.
+    package let blobs: [[UInt8]?]
+
+    package init(path: String, blobs: [[UInt8]?]) {
+        self.path = path
+        self.blobs = blobs
     }
 }
 

@@ -34,6 +34,12 @@ package final class ContextReplicator: Sendable {
     static let restoreTimeout = Duration.seconds(60)
     /// A shorter build needs no replica, and an earlier failover can quickly resend its files.
     static let replicationDelay = Duration.seconds(5)
+    /// The most peers that are asked for an earlier checkout.
+    static let checkoutPeersMax = 32
+    /// The pull of a checkout gets this time plus that of its bytes at `checkoutRateMin`; a client may well be faster.
+    static let checkoutTimeout = Duration.seconds(3)
+    /// In bytes per second.
+    static let checkoutRateMin: Int64 = 50 << 20
 
     private struct Entry {
         var layer: LayerDescriptor
@@ -103,14 +109,10 @@ package final class ContextReplicator: Sendable {
         guard let (layer, holder) = await find(directory) else { return nil }
         let held = LayerPins(snapshots)
         defer { held.release() }
-        let reading = SnapshotSelection(tree: Assignment.Input(chain: LayerChain([layer]), holders: [holder]))
-        let timeoutError = PeerCallError.timedOut(.layer, holder)
         let reason = "fetching the build context from its replica on \(dialer.name(of: holder))"
         do {
             try await WaitNotice.during(reason, progress) { _ in
-                try await withTimeout(Self.restoreTimeout, orThrow: timeoutError) { [fetcher] in
-                    _ = try await fetcher.hold(reading, in: held)
-                }
+                try await fetch(layer, from: holder, in: held, timeout: Self.restoreTimeout)
             }
             HardLinkTree.make(of: snapshots.contentPath(of: layer.id), in: path)
             snapshots.invalidateDiskUsage(of: layer.id)
@@ -122,14 +124,50 @@ package final class ContextReplicator: Sendable {
         }
     }
 
+    /// Pins the layer that this node last kept under a name, or else pulls a peer's; nil if there is none.
+    ///
+    /// Without `pullBytesMax`, no peer is asked.
+    func checkout(_ name: Digest, in scope: CacheScope, pullBytesMax: Int64?, held: LayerPins) async -> Digest? {
+        if let own = replica(of: name), held.hold([own.id]) { return own.id }
+        guard let pullBytesMax else { return nil }
+        let peers = RendezvousHash.ranked(dialer.livePeers(for: scope).map(\.id), for: name)
+        let asked = Array(peers.prefix(Self.checkoutPeersMax))
+        guard let (layer, holder) = await find(name, at: asked, bytesMax: min(pullBytesMax, Self.replicaBytesMax))
+        else { return nil }
+        do {
+            let timeout = Self.checkoutTimeout + .seconds(max(0, layer.bytes) / Self.checkoutRateMin)
+            try await fetch(layer, from: holder, in: held, timeout: timeout)
+            return layer.id
+        } catch {
+            // The client will send everything.
+            logger.debug("cannot fetch an earlier checkout", metadata: ["error": "\(error)"])
+            return nil
+        }
+    }
+
+    private func fetch(
+        _ layer: LayerDescriptor, from holder: PeerID, in held: LayerPins, timeout: Duration
+    ) async throws {
+        let reading = SnapshotSelection(tree: Assignment.Input(chain: LayerChain([layer]), holders: [holder]))
+        try await withTimeout(timeout, orThrow: PeerCallError.timedOut(.layer, holder)) { [fetcher] in
+            _ = try await fetcher.hold(reading, in: held)
+        }
+    }
+
     private func find(_ directory: Digest) async -> (LayerDescriptor, holder: PeerID)? {
         if let own = replica(of: directory) { return (own, dialer.selfID) }
         let members = [dialer.selfID] + dialer.livePeers.map(\.id)
         let candidates = ContextReplicaPlacement.candidates(for: directory, among: members)
-        return await withTaskGroup(of: (LayerDescriptor, holder: PeerID)?.self) { group in
+        return await find(directory, at: candidates, bytesMax: Self.replicaBytesMax)
+    }
+
+    private func find(
+        _ directory: Digest, at candidates: [PeerID], bytesMax: Int64
+    ) async -> (LayerDescriptor, holder: PeerID)? {
+        await withTaskGroup(of: (LayerDescriptor, holder: PeerID)?.self) { group in
             for peer in candidates where peer != dialer.selfID {
                 group.addTask { [self] in
-                    guard let layer = try? await call(peer, about: directory), layer.bytes <= Self.replicaBytesMax
+                    guard let layer = try? await call(peer, about: directory), layer.bytes <= bytesMax
                     else { return nil }
                     return (layer, peer)
                 }
@@ -196,7 +234,8 @@ package final class ContextReplicator: Sendable {
         _ = try await fetcher.forReplication.hold(SnapshotSelection(tree: tree), in: held)
     }
 
-    private func keep(_ layer: LayerDescriptor, of directory: Digest) {
+    /// Makes a layer of this node the answer to queries for a directory.
+    func keep(_ layer: LayerDescriptor, of directory: Digest) {
         state.withLock { state in
             state.lastSequence += 1
             state.entries[directory] = Entry(layer: layer, sequence: state.lastSequence)

@@ -24,6 +24,12 @@ package actor LocalSources {
     /// The name prefix of directories that a later process does not reuse.
     private static let temporaryPrefix = "passing-"
 
+    /// The source of earlier checkouts of Git repositories.
+    struct Checkouts {
+        let replicator: ContextReplicator
+        let asksPeers: Bool
+    }
+
     private struct Entry {
         var imported: DirectoryImport?
         var lastUsed: UInt64 = 0
@@ -35,6 +41,8 @@ package actor LocalSources {
     private let snapshots: SnapshotStore
     /// Nil if contexts are not replicated.
     private let contextReplicator: ContextReplicator?
+    /// Nil if the node does not read `.git/index`.
+    private let checkouts: Checkouts?
     /// Receives reports of corrupt files; nil outside a node.
     private let integrity: StoreIntegrity?
     private var directories: [String: Entry] = [:]
@@ -42,8 +50,9 @@ package actor LocalSources {
 
     init(
         root: String, snapshots: SnapshotStore, contextReplicator: ContextReplicator? = nil,
-        integrity: StoreIntegrity? = nil
+        checkouts: Checkouts? = nil, integrity: StoreIntegrity? = nil
     ) throws {
+        self.checkouts = checkouts
         self.integrity = integrity
         self.root = root
         self.contextReplicator = contextReplicator
@@ -122,7 +131,22 @@ package actor LocalSources {
         }
         PersistentDirectory(path: context.path).setScope(path: scope.path)
         if old == nil { directories[name]?.imported = nil }
-        var layer = try await sync(request, into: name, session: session, progress: progress)
+        let search = checkouts.map {
+            CheckoutSearch(
+                for: request, session: session, scope: scope, checkouts: $0, snapshots: snapshots,
+                scratch: root + "/" + Self.temporaryPrefix + UUID().uuidString)
+        }
+        defer { search?.release() }
+        var searching = request
+        if let search {
+            searching.findCheckout = { files in
+                let found = await search.find(files)
+                if search.indexBytes > 0 { progress(search.indexBytes) }
+                return found
+            }
+        }
+        var layer = try await sync(searching, into: name, session: session) { progress($0 + (search?.indexBytes ?? 0)) }
+        search?.record(layer)
         guard layer.id != old?.id else { return layer }
         if let old, request.comparison == .metadata {
             let suspects = try await BlockingThread.run { [snapshots, id = layer.id] in
@@ -203,7 +227,7 @@ package actor LocalSources {
         return LayerChain([layer])
     }
 
-    private static func digest(_ parts: [String]) -> Digest {
+    static func digest(_ parts: [String]) -> Digest {
         Digest.of(Array(parts.joined(separator: "\u{0}").utf8))
     }
 
