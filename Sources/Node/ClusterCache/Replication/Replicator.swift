@@ -83,7 +83,7 @@ package actor Replicator {
 
     /// Offers each result that lacks replicas; ends early if the task is cancelled.
     ///
-    /// The caller must run only one pass at a time. A drain prefers no zone, so that it transfers as little as possible.
+    /// The caller must run only one pass at a time. A drain prefers no zone, so that it transfers less.
     package func runPass(prefersOtherZones: Bool = false) async {
         let preferred = Set(prefersOtherZones ? dialer.byZone(dialer.peersInService).far : [])
         do { try await replicateAll(preferred: preferred) } catch {
