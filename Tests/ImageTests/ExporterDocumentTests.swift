@@ -59,6 +59,13 @@ import Testing
         #expect(history.map { $0.emptyLayer == true } == [false, true, false])
     }
 
+    @Test(arguments: [(1, "2024-01-01T00:00:00Z"), (2, "2024-01-02T00:00:00Z")])
+    func `a base layer gives its entry a time only if no layer follows`(layers: Int, time: String) throws {
+        let config = #"{"os":"linux","architecture":"amd64","history":[{"created_by":"base"}]}"#
+        let history = try Self.history(Self.patch(layers, base: 1).apply(to: Array(config.utf8)).bytes)
+        #expect(history.first?.created == time)
+    }
+
     @Test func `layers without a history entry get one`() throws {
         let history = try Self.history(
             Self.patch(3).apply(

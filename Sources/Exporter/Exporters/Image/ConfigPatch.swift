@@ -107,10 +107,13 @@ struct ConfigPatch: Sendable {
     }
 
     /// Sets each missing timestamp to that of the entry's layer, else of the next entry that has one, else of the last.
+    ///
+    /// Base layers below other layers give no time, because they may not have been pulled.
     private func fillTimes(_ history: inout [ImageConfig.History]) {
+        let timed = (layers.count > baseLayerCount ? baseLayerCount : 0)..<layers.count
         var layer = 0
         for index in history.indices where history[index].emptyLayer != true {
-            if history[index].created == nil, layer < layers.count { history[index].created = layers[layer].created }
+            if history[index].created == nil, timed.contains(layer) { history[index].created = layers[layer].created }
             layer += 1
         }
         var next = history.compactMap(\.created).last

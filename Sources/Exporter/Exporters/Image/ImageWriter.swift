@@ -99,7 +99,7 @@ package struct ImageWriter: Sendable {
         let base = item.baseConfig.flatMap { try? JSONDecoder().decode(ImageConfig.self, from: Data($0)) }
         let diffIDs = base?.rootfs.diffIDs ?? []
         let layers = try await Span.around("export layers") {
-            try await packer.pack(item.chain, epoch: rewritesTimes ? epoch : nil, base: diffIDs)
+            try await packer.pack(item.imageChain, epoch: rewritesTimes ? epoch : nil, base: diffIDs)
         }
         progress(.done("exporting layers"))
         let patch = ConfigPatch(
@@ -196,7 +196,7 @@ package struct ImageWriter: Sendable {
                 predicate = layers.added(to: predicate)
             }
             if draft.predicateType.hasPrefix(StatementDraft.provenance) {
-                predicate = ProvenanceLayers(chain: item.chain, blobs: part.layers).added(to: predicate)
+                predicate = ProvenanceLayers(chain: item.imageChain, blobs: part.layers).added(to: predicate)
             }
             let bytes = draft.statement(predicate, about: named).compact
             statements.append(

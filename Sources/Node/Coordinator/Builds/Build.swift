@@ -134,10 +134,10 @@ final class Build: BuildHandle {
         _ = try await untilStopped { try await self.tree(of: reference) }
     }
 
-    /// Solves a reference and returns its snapshot, whose layers may be on other nodes.
-    func tree(of reference: BuildReference) async throws -> Assignment.Input {
+    /// Solves a reference, or another edge of its graph, and returns the snapshot, whose layers may be on other nodes.
+    func tree(of reference: BuildReference, edge: Edge? = nil) async throws -> Assignment.Input {
         guard !reference.isScratch else { return Assignment.Input(chain: .scratch, holders: [node.dialer.selfID]) }
-        guard let graph = graph(of: reference), let target = graph.target else {
+        guard let graph = graph(of: reference), let target = edge ?? graph.target else {
             throw BuildError("no such ref: \(reference.id)")
         }
         do {
@@ -406,6 +406,10 @@ final class Build: BuildHandle {
         var tree: Assignment.Input
         /// Its attestations.
         var statements: [StatementDraft] = []
+        /// The layers below those of `tree` that stay in a registry.
+        ///
+        /// If there are any, the layers of `tree` are pinned on this node.
+        var unpulled: [LayerDescriptor] = []
     }
 
     /// Solves a result and returns one tree per platform, in the requested order.
@@ -430,7 +434,7 @@ final class Build: BuildHandle {
     func fetch(_ trees: [Tree], in held: LayerPins) async throws -> [Tree] {
         var local: [Tree] = []
         for var tree in trees {
-            let chain = try await localTree(of: tree.reference, in: held)
+            let chain = tree.unpulled.isEmpty ? try await localTree(of: tree.reference, in: held) : tree.tree.chain
             tree.tree = Assignment.Input(chain: chain, holders: [node.dialer.selfID])
             local.append(tree)
         }

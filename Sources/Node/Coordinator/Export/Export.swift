@@ -34,7 +34,9 @@ struct Export: Sendable {
         if usesSession { exporters += try await exportersOfSession(for: result) }
         if case .none = result.references { exporters = [] }
         try checkCompatibility(of: exporters)
-        var trees = exporters.isEmpty ? [] : try await build.trees(of: result)
+        let held = LayerPins(node.snapshots)
+        defer { held.release() }
+        var trees = exporters.isEmpty ? [] : try await self.trees(of: result, for: exporters, in: held)
         let result = exporters.isEmpty ? result : try await ProvenanceWriter(build: build, node: node).attested(result)
         for (index, exporter) in exporters.map({ compatible($0, for: result) }).enumerated() {
             // The previous exporter may have found corrupt data and rebuilt the result.
@@ -51,6 +53,25 @@ struct Export: Sendable {
         }
         if usesSession { try await session().finishExport(response) }
         return response
+    }
+
+    /// Solves the result; a single push leaves the layers in its registry that nothing else reads.
+    private func trees(
+        of result: BuildResult, for exporters: [ExporterRequest], in held: LayerPins
+    ) async throws -> [Build.Tree] {
+        guard exporters.count == 1, build.request.cacheExports.isEmpty, result.attestations.isEmpty,
+            let exporter = ExporterRegistry.exporter(for: exporters[0].type), exporter.type == .image
+        else { return try await build.trees(of: result) }
+        var pushed = result
+        let output = compatible(exporters[0], for: result)
+        pushed.metadata = exporter.metadata(result.metadata, overriddenBy: output.attributes)
+        let input = ExportInput(items: [], metadata: pushed.metadata, attributes: output.attributes)
+        guard let host = try? input.hostOfUnchangedPush(), !node.metadata.images.saved.isOwn(host: host) else {
+            return try await build.trees(of: result)
+        }
+        return try await LazyPush(build: build, host: host, held: held).trees(of: result) { trees in
+            (try? Self.items(trees, pushed))?.allSatisfy(\.isCompleteWithoutPull) == true
+        }
     }
 
     /// Asks the client's session for additional exporters, now that it can inspect the result.
@@ -117,7 +138,7 @@ struct Export: Sendable {
         let isPush = request.exporter.destination(request.input.attributes) == .registry
         // Without a cluster key, other nodes may neither use the client's credentials nor reach its session.
         let canDelegate =
-            try node.hasClusterKey && (isPush || request.session != nil)
+            try node.hasClusterKey && (isPush || request.session != nil) && trees.allSatisfy(\.unpulled.isEmpty)
             && request.exporter.canRunAtHolder(request.input, sharesLoopback: node.dialer.sharesLoopback)
         let selfID = node.dialer.selfID
         var holders: [PeerID] =
@@ -212,7 +233,7 @@ struct Export: Sendable {
             return ExportInput.Item(
                 id: entry.id, platform: entry.platform, chain: tree.tree.chain, holders: tree.tree.holders,
                 config: metadata("containerimage.config"), baseConfig: metadata("containerimage.base.config"),
-                statements: tree.statements)
+                statements: tree.statements, unpulled: tree.unpulled)
         }
     }
 

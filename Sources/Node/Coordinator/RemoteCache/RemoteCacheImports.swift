@@ -166,6 +166,8 @@ actor RemoteCacheImports {
                 place: cache.backend, bytes: ownBytes(of: found.values.map(\.layers)),
                 cachedInputs: Set(wanted.inputs.filter { !failed.contains($0.vertex) && hasInput($0) }))
             offer.reads = match.reads
+            offer.registryHost = cache.reader.layerAnnotations.keys.first { $0.hasPrefix(BlobOrigin.annotationPrefix) }
+                .map { String($0.dropFirst(BlobOrigin.annotationPrefix.count)) }
             return offer
         }
         return nil
@@ -347,6 +349,21 @@ actor RemoteCacheImports {
             throw CancellationError()
         }
         return firstBytes.outcome != nil
+    }
+
+    /// Describes one output of an offered result without loading it; nil if the cache `place` has not offered it.
+    ///
+    /// A scoped build still downloads the blobs that it has no proof of.
+    func unpulled(
+        _ id: VertexID, output: Int, in place: String, progress show: @escaping OperationContext.Progress
+    ) async throws -> (chain: LayerChain, lineage: Lineage)? {
+        guard let offer = offers[id]?[output], offer.cache.backend == place, !failed.contains(id) else { return nil }
+        try await offer.cache.access?.require(layers: offer.layers, progress: show)
+        // A result that needs no download is loaded, so that later builds find its record.
+        guard !loader.missing(offer.layers).isEmpty else { return nil }
+        var chain = try loader.unpulled(offer.layers, from: offer.cache.reader)
+        for index in chain.layers.indices { chain.layers[index].created = offer.times[index] }
+        return (chain, lineages[id] ?? Lineage())
     }
 
     /// Loads an offered result to this node.

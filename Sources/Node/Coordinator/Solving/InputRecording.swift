@@ -33,7 +33,7 @@ struct InputRecording: Sendable {
         graphs = build.graphs.sorted { ($0.key.count, $0.key) < ($1.key.count, $1.key) }.map(\.value)
         outcomes = await build.node.solver.outcomes(for: build.id)
         contents = await build.node.solver.contentDigests(for: build.id)
-        lineage = await build.node.solver.solver.lineage(of: build.id)
+        lineage = await build.node.solver.runs(of: build.id)
         expired = await build.node.solver.expiredKeys[build.id] ?? [:]
     }
 

@@ -60,7 +60,8 @@ extension SolverShell {
             } hasExpired: {
                 await self.hasExpired($0, created: $1, for: id, key: key)
             }
-            guard let offer else { continue }
+            guard var offer else { continue }
+            if let host = offer.registryHost, lazyRequest(for: id, at: host) != nil { offer.bytes = 0 }
             let withEstimates = await dispatcher.scheduler.withEstimates(offer, step: solver.vertex(id)?.name ?? "")
             return handle(.remoteCacheHit(id, key: key, withEstimates))
         }

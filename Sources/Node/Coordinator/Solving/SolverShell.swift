@@ -25,7 +25,13 @@ package actor SolverShell {
     private(set) var offers: [VertexID: RemoteCacheHit] = [:]
     /// For each build, the keys whose results had expired, with the generation of their replacements.
     var expiredKeys: [BuildID: [CacheKey: Int64]] = [:]
-    private(set) var waiting: [BuildID: [Edge: [CheckedContinuation<Assignment.Input, any Error>]]] = [:]
+    /// The downloads that the solver has asked for, but that only a push needs so far.
+    var postponed: [VertexID: SolverEffect] = [:]
+    /// For each build, the requested edges whose layers may stay in a registry.
+    var lazyRequests: [BuildID: [Edge: LazyRequest]] = [:]
+    /// For each build, the results that it has pushed without producing them, by vertex.
+    var unpulledResults: [BuildID: [Digest: VertexResult]] = [:]
+    var waiting: [BuildID: [Edge: [CheckedContinuation<Assignment.Input, any Error>]]] = [:]
     /// Nil for the shell of the node's real builds.
     var dryRun: DryRun?
 
@@ -110,6 +116,7 @@ package actor SolverShell {
         }
         broadcasters = broadcasters.filter { solver.vertex($0.key) != nil }
         offers = offers.filter { solver.vertex($0.key) != nil }
+        (lazyRequests[build], unpulledResults[build]) = (nil, nil)
         failRequests(of: build, with: CancellationError())
         if hasRefreshed { await records.invalidations.flush() }
         if let holders { await releaseLeases(of: build, at: holders) }
@@ -131,6 +138,7 @@ package actor SolverShell {
                 .requested(
                     build: build, session: client.session?.id ?? build.rawValue, graph: graph, edges: [edge],
                     scope: client.identity.scope))
+            resumeDownloads(below: edge, for: build)
             handle(.expected(build: build, seconds))
             refuseRequestsIfIdle()
             guard !unknown.isEmpty else { return }
@@ -161,7 +169,18 @@ package actor SolverShell {
 
     /// The key and result of each vertex of a running build.
     func outcomes(for build: BuildID) -> [Digest: (key: CacheKey?, result: VertexResult?)] {
-        solver.outcomes(for: build)
+        var outcomes = solver.outcomes(for: build)
+        for (vertex, result) in unpulledResults[build] ?? [:] where outcomes[vertex]?.result == nil {
+            outcomes[vertex] = (outcomes[vertex]?.key, result)
+        }
+        return outcomes
+    }
+
+    /// All runs that a running build has made or relied on.
+    func runs(of build: BuildID) -> Lineage {
+        let pushed = (unpulledResults[build] ?? [:]).values.flatMap(\.lineage.runs)
+        let solved = solver.lineage(of: build)
+        return pushed.isEmpty ? solved : Lineage(Array(Set(pushed).union(solved.runs)))
     }
 
     /// The content digests of the inputs of a running build's vertices.
@@ -221,7 +240,7 @@ package actor SolverShell {
     func resultLost(_ edge: Edge, for build: BuildID) { handle(.resultLost(build: build, edge)) }
 
     func handle(_ event: SolverEvent) {
-        for effect in solver.handle(event) where !withholds(effect) { apply(effect) }
+        for effect in solver.handle(event) where !withholds(effect) && !postpones(effect) { apply(effect) }
     }
 
     /// The builds that share the vertex, in the order in which they joined.
@@ -238,7 +257,7 @@ package actor SolverShell {
         return broadcaster
     }
 
-    private func apply(_ effect: SolverEffect) {
+    func apply(_ effect: SolverEffect) {
         switch effect {
         case .identifySource(let id): start(id) { await $0.identifySource(id) }
         case .lookUp(let id, let key): start(id) { await $0.lookUp(id, key) }

@@ -147,6 +147,17 @@ package struct ImageLoader: Sendable {
         return chain
     }
 
+    /// Describes layers without fetching them, for a push that mounts their blobs; no snapshot has their ids.
+    package func unpulled(_ wanted: [(Descriptor, Digest)], from provider: any BlobProvider) throws -> LayerChain {
+        try Self.checkTypes(of: wanted, in: provider.name)
+        return LayerChain(
+            wanted.map { blob, diffID in
+                LayerDescriptor(
+                    id: Digest.of("not pulled \(blob.digest)".utf8), bytes: 0, diffID: diffID,
+                    blob: named(blob, by: provider))
+            })
+    }
+
     static func checkTypes(of layers: [(Descriptor, Digest)], in image: String) throws {
         for (blob, _) in layers where LayerCompression.algorithm(ofMediaType: blob.mediaType) == nil {
             throw ImageError.malformed(

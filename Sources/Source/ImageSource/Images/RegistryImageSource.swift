@@ -175,6 +175,28 @@ package final class RegistryImageSource: Sendable {
             of: loaded, limit: attributes.layerLimit, from: access.provider, blobFetcher: fetcher, progress: progress)
     }
 
+    /// Describes the layers of an image without pulling them, unless a scoped build lacks the proofs for them.
+    package func unpulled(
+        _ reference: Reference, platform: Platform, attributes: ImageAttributes, credentials: any CredentialSource
+    ) async throws -> LayerChain {
+        let access = access(reference, credentials) { _ in }
+        let root = try await self.root(.standard, access).0
+        try attributes.check(root.digest, of: reference.description)
+        try await access.blobs?.require(
+            image: root, platform: platform, limit: attributes.layerLimit, from: access.provider, progress: { _ in })
+        let loaded = try await loader.load(root, for: platform, from: access.provider)
+        return try loader.unpulled(
+            loaded.layers(limit: attributes.layerLimit, of: access.provider.name), from: access.provider)
+    }
+
+    /// Whether the repository that a blob came from still has it, with this size.
+    package func isAtOrigin(_ blob: Descriptor, credentials: any CredentialSource) async -> Bool {
+        guard let origin = BlobOrigin.all(of: blob).first else { return false }
+        let reference = Reference(host: origin.host, repository: origin.repository, digest: blob.digest)
+        let found = try? await registry.repository(of: reference, credentials: credentials).blob(blob.digest)
+        return found?.size == blob.size
+    }
+
     /// A repository and its blobs, accessed with one client's credentials.
     struct Access: Sendable {
         var repository: Repository
