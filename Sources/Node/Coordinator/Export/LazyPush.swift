@@ -49,7 +49,7 @@ struct LazyPush: Sendable {
             case .platforms(let all): all.sorted { $0.key < $1.key }.map { ($0.key, $0.value) }
             }
         let plans: [Plan] = try await references.concurrentMap { try await plan($0.1, platform: $0.0) }
-        guard plans.contains(where: { $0.download != nil }), accepts(plans.map(\.tree)) else {
+        guard plans.allSatisfy({ $0.download == nil }) || accepts(plans.map(\.tree)) else {
             return try await build.trees(of: result)
         }
         for plan in plans {

@@ -36,7 +36,7 @@ extension SolverShell {
         let builds = solver.builds(of: id)
         guard builds.count == 1, let requests = lazyRequests[builds[0]],
             let found = requests.first(where: { $0.value.vertex == id.digest }),
-            host ?? found.value.host == found.value.host,
+            host == nil || host == found.value.host,
             let waiters = waiting[builds[0]], waiters[found.key]?.count == 1
         else { return nil }
         let isShared = waiters.keys.contains { edge in
