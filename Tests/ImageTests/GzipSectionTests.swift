@@ -70,16 +70,4 @@ import Testing
             #expect(node.loader.index.sections.hits == 0)
         }
     }
-
-    @Test(arguments: [(4, true, 7), (6, true, 7), (9, true, 9), (3, true, 3), (4, false, 4)])
-    func `text gets a higher level, unless a fast one was chosen`(level: Int, isText: Bool, expected: Int) throws {
-        let lines = (0..<10_000).map { (number: Int) in "let value\(number * number % 977) = \(number % 131)\n" }
-        let input = lines.joined().utf8.map { isText ? $0 : $0 | 0x80 }
-        var packed: [UInt8] = []
-        var compressor = try StreamCompressor(LayerCompression(.gzip, level: level))
-        try input.withUnsafeBytes { bytes in try compressor.write(bytes) { packed += $0 } }
-        try compressor.finish { packed += $0 }
-        let section = try DeflateSection.make(input, level: expected, isLast: true)
-        #expect(Digest.of(packed.dropFirst(10).dropLast(8)) == Digest.of(section))
-    }
 }

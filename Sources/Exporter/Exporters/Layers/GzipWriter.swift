@@ -7,7 +7,7 @@ internal import Tasks
 
 /// Writes one gzip member (RFC 1952) without name and time, compressing its sections on several threads.
 ///
-/// The output depends on the input, the levels and libdeflate's version, but not on the CPUs, on how the input is
+/// The output depends on the input, the level and libdeflate's version, but not on the CPUs, on how the input is
 /// split, or on which sections are reused. Multiple members would be simpler, but some archive readers stop after the
 /// first.
 final class GzipWriter {
@@ -31,7 +31,6 @@ final class GzipWriter {
     private(set) var sections: [GzipSectionIndex.Section] = []
 
     private let level: Int
-    private let textLevel: Int
     private let lookup: Lookup?
     /// The gzip header (deflate, no flags, no time, Unix); empty once it is written.
     private var head: [UInt8] = [0x1f, 0x8b, 8, 0, 0, 0, 0, 0, 0, 3]
@@ -42,10 +41,9 @@ final class GzipWriter {
     private var checksum: UInt32 = 0
     private var count: UInt32 = 0
 
-    /// The levels are 0 to 9; `textLevel` replaces `level` for sections of text.
-    init(level: Int, textLevel: Int? = nil, lookup: Lookup? = nil) {
+    /// `level` is 0 to 9.
+    init(level: Int, lookup: Lookup? = nil) {
         self.level = level
-        self.textLevel = textLevel ?? level
         self.lookup = lookup
     }
 
@@ -83,27 +81,16 @@ final class GzipWriter {
 
     /// Ends the member.
     func finish(_ output: (UnsafeRawBufferPointer) throws -> Void) throws {
-        var last = try DeflateSection.make(open, level: openLevel, isLast: true)
+        var last = try DeflateSection.make(open, level: level, isLast: true)
         for number in [checksum, count] { withUnsafeBytes(of: number.littleEndian) { last += $0 } }
         try pass(leaving: 0, output)
         try last.withUnsafeBytes(output)
     }
 
-    /// The level of the open section.
-    ///
-    /// It is text if fewer than 1 in 32 sampled bytes are outside ASCII or control codes other than tar's zeros.
-    private var openLevel: Int {
-        guard textLevel != level, open.count >= Self.sectionBytesMin else { return level }
-        // A prime stride does not align with the records of binary files.
-        let samples = stride(from: 0, to: open.count, by: 61)
-        let binary = samples.count { open[$0] >= 0x80 || (open[$0] > 0 && open[$0] < 9) }
-        return binary * 32 * 61 < open.count ? textLevel : level
-    }
-
     /// Starts to look up or compress the open section on another thread.
     private func closeSection() {
         pending.append(
-            BlockingThread.begin { [open, level = openLevel, lookup] in
+            BlockingThread.begin { [open, level, lookup] in
                 Result { () throws(ExportError) -> Compressed in
                     let key = lookup == nil ? nil : GzipSectionIndex.Key(plain: open, level: level)
                     if let key, let known = lookup?(key) { return (key, known) }

@@ -62,7 +62,7 @@ struct StreamCompressor: ~Copyable {
     {
         switch compression.algorithm {
         case .uncompressed: return .none
-        case .gzip: return .gzip(GzipWriter(level: compression.level, textLevel: compression.textLevel, lookup: lookup))
+        case .gzip: return .gzip(GzipWriter(level: compression.level, lookup: lookup))
         case .estargz: throw .compression("estargz cannot compress a plain byte stream; it needs the tar entries")
         case .zstd:
             guard let context = ZSTD_createCCtx() else { throw .compression("zstd is out of memory") }
@@ -93,11 +93,6 @@ struct StreamCompressor: ~Copyable {
 }
 
 extension LayerCompression {
-    /// The gzip level for text; levels below the default are chosen for speed and stay as they are.
-    ///
-    /// Level 7 makes source code 4.6 % smaller than level 4, which offsets the PAX headers that keep nanoseconds.
-    fileprivate var textLevel: Int { level < LayerCompression(.gzip).level ? level : max(level, 7) }
-
     /// Parses the exporter attributes `compression` (default: gzip) and `compression-level`.
     package init(attributes: [String: String]) throws(ExportError) {
         let name = attributes["compression"] ?? "gzip"
