@@ -177,7 +177,8 @@ def main():
         work = Path(stack.enter_context(
             tempfile.TemporaryDirectory(prefix="peerbuild-", dir=os.environ.get("TMPDIR", "/var/tmp"))))
         bench = Bench(options, work, stack)
-        print("| Branch | Base | Link | Delay | One node | Two nodes | Possible gain | Targets |\n" + "| --- " * 8 + "|")
+        print("| Branch | Base | Link | Delay | One node | Two nodes | Possible gain | Targets |")
+        print("| --- " * 8 + "|")
         for megabytes in options.megabytes:
             base = (options.inputs or work).resolve() / f"scheduler-{megabytes}"
             if not (base / "index.json").exists():

@@ -353,7 +353,47 @@ package nonisolated struct Peerbuild_Peer_V1_HaveRequest: Sendable {
   /// As in `LeaseRequest`, for the layers of the records in the response.
   package var leaseOwner: String = String()
 
+  /// The steps whose definition keys depend on the record of the first key. Release 0.1.0 ignores them.
+  package var lookahead: [Peerbuild_Peer_V1_LookaheadStep] = []
+
+  /// The scope in which their records are looked up.
+  package var lookaheadScope: String = String()
+
   package var unknownFields = SwiftProtobuf.UnknownStorage()
+
+  package init() {}
+}
+
+package nonisolated struct Peerbuild_Peer_V1_LookaheadStep: Sendable {
+  // SwiftProtobuf.Message conformance is added in an extension below. See the
+  // `Message` and `Message+*Additions` files in the SwiftProtobuf library for
+  // methods supported on all messages.
+
+  /// The serialized operation, as it enters the key.
+  package var identity: Data = Data()
+
+  package var inputs: [Peerbuild_Peer_V1_LookaheadStep.Input] = []
+
+  package var isLookedUp: Bool = false
+
+  package var unknownFields = SwiftProtobuf.UnknownStorage()
+
+  package nonisolated struct Input: Sendable {
+    // SwiftProtobuf.Message conformance is added in an extension below. See the
+    // `Message` and `Message+*Additions` files in the SwiftProtobuf library for
+    // methods supported on all messages.
+
+    /// If empty, the key is that of `step`: 0 is the first key's step, and 1 the first step of the lookahead.
+    package var key: Data = Data()
+
+    package var step: UInt32 = 0
+
+    package var output: Int64 = 0
+
+    package var unknownFields = SwiftProtobuf.UnknownStorage()
+
+    package init() {}
+  }
 
   package init() {}
 }
@@ -366,7 +406,34 @@ package nonisolated struct Peerbuild_Peer_V1_HaveResponse: Sendable {
   /// A record without a canonical key is a cache miss.
   package var records: [Peerbuild_Peer_V1_Record] = []
 
+  /// The records that were found for the lookahead.
+  package var following: [Peerbuild_Peer_V1_HaveResponse.Following] = []
+
   package var unknownFields = SwiftProtobuf.UnknownStorage()
+
+  package nonisolated struct Following: Sendable {
+    // SwiftProtobuf.Message conformance is added in an extension below. See the
+    // `Message` and `Message+*Additions` files in the SwiftProtobuf library for
+    // methods supported on all messages.
+
+    /// The scoped key.
+    package var key: Data = Data()
+
+    package var record: Peerbuild_Peer_V1_Record {
+      get {_record ?? Peerbuild_Peer_V1_Record()}
+      set {_record = newValue}
+    }
+    /// Returns true if `record` has been explicitly set.
+    package var hasRecord: Bool {self._record != nil}
+    /// Clears the value of `record`. Subsequent reads from it will return its default value.
+    package mutating func clearRecord() {self._record = nil}
+
+    package var unknownFields = SwiftProtobuf.UnknownStorage()
+
+    package init() {}
+
+    fileprivate var _record: Peerbuild_Peer_V1_Record? = nil
+  }
 
   package init() {}
 }
@@ -684,6 +751,9 @@ package nonisolated struct Peerbuild_Peer_V1_OfferRequest: Sendable {
   /// Clears the value of `estimate`. Subsequent reads from it will return its default value.
   package mutating func clearEstimate() {self._estimate = nil}
 
+  /// Asks a peer without a free slot to keep the stream open for as long as that is so. Release 0.1.0 ignores it.
+  package var watch: Bool = false
+
   package var unknownFields = SwiftProtobuf.UnknownStorage()
 
   package init() {}
@@ -724,6 +794,9 @@ package nonisolated struct Peerbuild_Peer_V1_OfferResponse: Sendable {
   package var hasWaitSeconds: Bool {self._waitSeconds != nil}
   /// Clears the value of `waitSeconds`. Subsequent reads from it will return its default value.
   package mutating func clearWaitSeconds() {self._waitSeconds = nil}
+
+  /// Until the stream ends, the peer has no free slot and, if `is_rebalancing`, keeps rebalancing.
+  package var isWatched: Bool = false
 
   package var unknownFields = SwiftProtobuf.UnknownStorage()
 
@@ -3551,7 +3624,7 @@ nonisolated extension Peerbuild_Peer_V1_Revocations.Entry: SwiftProtobuf.Message
 
 nonisolated extension Peerbuild_Peer_V1_HaveRequest: SwiftProtobuf.Message, SwiftProtobuf._MessageImplementationBase, SwiftProtobuf._ProtoNameProviding {
   package static let protoMessageName: String = _protobuf_package + ".HaveRequest"
-  package static let _protobuf_nameMap = SwiftProtobuf._NameMap(bytecode: "\0\u{1}keys\0\u{4}1lease_owner\0")
+  package static let _protobuf_nameMap = SwiftProtobuf._NameMap(bytecode: "\0\u{1}keys\0\u{4}1lease_owner\0\u{2}b\u{4}lookahead\0\u{3}lookahead_scope\0")
 
   package mutating func decodeMessage<D: SwiftProtobuf.Decoder>(decoder: inout D) throws {
     while let fieldNumber = try decoder.nextFieldNumber() {
@@ -3561,6 +3634,8 @@ nonisolated extension Peerbuild_Peer_V1_HaveRequest: SwiftProtobuf.Message, Swif
       switch fieldNumber {
       case 1: try { try decoder.decodeRepeatedBytesField(value: &self.keys) }()
       case 50: try { try decoder.decodeSingularStringField(value: &self.leaseOwner) }()
+      case 340: try { try decoder.decodeRepeatedMessageField(value: &self.lookahead) }()
+      case 341: try { try decoder.decodeSingularStringField(value: &self.lookaheadScope) }()
       default: break
       }
     }
@@ -3573,12 +3648,100 @@ nonisolated extension Peerbuild_Peer_V1_HaveRequest: SwiftProtobuf.Message, Swif
     if !self.leaseOwner.isEmpty {
       try visitor.visitSingularStringField(value: self.leaseOwner, fieldNumber: 50)
     }
+    if !self.lookahead.isEmpty {
+      try visitor.visitRepeatedMessageField(value: self.lookahead, fieldNumber: 340)
+    }
+    if !self.lookaheadScope.isEmpty {
+      try visitor.visitSingularStringField(value: self.lookaheadScope, fieldNumber: 341)
+    }
     try unknownFields.traverse(visitor: &visitor)
   }
 
   package static func ==(lhs: Peerbuild_Peer_V1_HaveRequest, rhs: Peerbuild_Peer_V1_HaveRequest) -> Bool {
     if lhs.keys != rhs.keys {return false}
     if lhs.leaseOwner != rhs.leaseOwner {return false}
+    if lhs.lookahead != rhs.lookahead {return false}
+    if lhs.lookaheadScope != rhs.lookaheadScope {return false}
+    if lhs.unknownFields != rhs.unknownFields {return false}
+    return true
+  }
+}
+
+nonisolated extension Peerbuild_Peer_V1_LookaheadStep: SwiftProtobuf.Message, SwiftProtobuf._MessageImplementationBase, SwiftProtobuf._ProtoNameProviding {
+  package static let protoMessageName: String = _protobuf_package + ".LookaheadStep"
+  package static let _protobuf_nameMap = SwiftProtobuf._NameMap(bytecode: "\0\u{1}identity\0\u{1}inputs\0\u{3}is_looked_up\0")
+
+  package mutating func decodeMessage<D: SwiftProtobuf.Decoder>(decoder: inout D) throws {
+    while let fieldNumber = try decoder.nextFieldNumber() {
+      // The use of inline closures is to circumvent an issue where the compiler
+      // allocates stack space for every case branch when no optimizations are
+      // enabled. https://github.com/apple/swift-protobuf/issues/1034
+      switch fieldNumber {
+      case 1: try { try decoder.decodeSingularBytesField(value: &self.identity) }()
+      case 2: try { try decoder.decodeRepeatedMessageField(value: &self.inputs) }()
+      case 3: try { try decoder.decodeSingularBoolField(value: &self.isLookedUp) }()
+      default: break
+      }
+    }
+  }
+
+  package func traverse<V: SwiftProtobuf.Visitor>(visitor: inout V) throws {
+    if !self.identity.isEmpty {
+      try visitor.visitSingularBytesField(value: self.identity, fieldNumber: 1)
+    }
+    if !self.inputs.isEmpty {
+      try visitor.visitRepeatedMessageField(value: self.inputs, fieldNumber: 2)
+    }
+    if self.isLookedUp != false {
+      try visitor.visitSingularBoolField(value: self.isLookedUp, fieldNumber: 3)
+    }
+    try unknownFields.traverse(visitor: &visitor)
+  }
+
+  package static func ==(lhs: Peerbuild_Peer_V1_LookaheadStep, rhs: Peerbuild_Peer_V1_LookaheadStep) -> Bool {
+    if lhs.identity != rhs.identity {return false}
+    if lhs.inputs != rhs.inputs {return false}
+    if lhs.isLookedUp != rhs.isLookedUp {return false}
+    if lhs.unknownFields != rhs.unknownFields {return false}
+    return true
+  }
+}
+
+nonisolated extension Peerbuild_Peer_V1_LookaheadStep.Input: SwiftProtobuf.Message, SwiftProtobuf._MessageImplementationBase, SwiftProtobuf._ProtoNameProviding {
+  package static let protoMessageName: String = Peerbuild_Peer_V1_LookaheadStep.protoMessageName + ".Input"
+  package static let _protobuf_nameMap = SwiftProtobuf._NameMap(bytecode: "\0\u{1}key\0\u{1}step\0\u{1}output\0")
+
+  package mutating func decodeMessage<D: SwiftProtobuf.Decoder>(decoder: inout D) throws {
+    while let fieldNumber = try decoder.nextFieldNumber() {
+      // The use of inline closures is to circumvent an issue where the compiler
+      // allocates stack space for every case branch when no optimizations are
+      // enabled. https://github.com/apple/swift-protobuf/issues/1034
+      switch fieldNumber {
+      case 1: try { try decoder.decodeSingularBytesField(value: &self.key) }()
+      case 2: try { try decoder.decodeSingularUInt32Field(value: &self.step) }()
+      case 3: try { try decoder.decodeSingularInt64Field(value: &self.output) }()
+      default: break
+      }
+    }
+  }
+
+  package func traverse<V: SwiftProtobuf.Visitor>(visitor: inout V) throws {
+    if !self.key.isEmpty {
+      try visitor.visitSingularBytesField(value: self.key, fieldNumber: 1)
+    }
+    if self.step != 0 {
+      try visitor.visitSingularUInt32Field(value: self.step, fieldNumber: 2)
+    }
+    if self.output != 0 {
+      try visitor.visitSingularInt64Field(value: self.output, fieldNumber: 3)
+    }
+    try unknownFields.traverse(visitor: &visitor)
+  }
+
+  package static func ==(lhs: Peerbuild_Peer_V1_LookaheadStep.Input, rhs: Peerbuild_Peer_V1_LookaheadStep.Input) -> Bool {
+    if lhs.key != rhs.key {return false}
+    if lhs.step != rhs.step {return false}
+    if lhs.output != rhs.output {return false}
     if lhs.unknownFields != rhs.unknownFields {return false}
     return true
   }
@@ -3586,7 +3749,7 @@ nonisolated extension Peerbuild_Peer_V1_HaveRequest: SwiftProtobuf.Message, Swif
 
 nonisolated extension Peerbuild_Peer_V1_HaveResponse: SwiftProtobuf.Message, SwiftProtobuf._MessageImplementationBase, SwiftProtobuf._ProtoNameProviding {
   package static let protoMessageName: String = _protobuf_package + ".HaveResponse"
-  package static let _protobuf_nameMap = SwiftProtobuf._NameMap(bytecode: "\0\u{1}records\0")
+  package static let _protobuf_nameMap = SwiftProtobuf._NameMap(bytecode: "\0\u{1}records\0\u{2}S\u{5}following\0")
 
   package mutating func decodeMessage<D: SwiftProtobuf.Decoder>(decoder: inout D) throws {
     while let fieldNumber = try decoder.nextFieldNumber() {
@@ -3595,6 +3758,7 @@ nonisolated extension Peerbuild_Peer_V1_HaveResponse: SwiftProtobuf.Message, Swi
       // enabled. https://github.com/apple/swift-protobuf/issues/1034
       switch fieldNumber {
       case 1: try { try decoder.decodeRepeatedMessageField(value: &self.records) }()
+      case 340: try { try decoder.decodeRepeatedMessageField(value: &self.following) }()
       default: break
       }
     }
@@ -3604,11 +3768,54 @@ nonisolated extension Peerbuild_Peer_V1_HaveResponse: SwiftProtobuf.Message, Swi
     if !self.records.isEmpty {
       try visitor.visitRepeatedMessageField(value: self.records, fieldNumber: 1)
     }
+    if !self.following.isEmpty {
+      try visitor.visitRepeatedMessageField(value: self.following, fieldNumber: 340)
+    }
     try unknownFields.traverse(visitor: &visitor)
   }
 
   package static func ==(lhs: Peerbuild_Peer_V1_HaveResponse, rhs: Peerbuild_Peer_V1_HaveResponse) -> Bool {
     if lhs.records != rhs.records {return false}
+    if lhs.following != rhs.following {return false}
+    if lhs.unknownFields != rhs.unknownFields {return false}
+    return true
+  }
+}
+
+nonisolated extension Peerbuild_Peer_V1_HaveResponse.Following: SwiftProtobuf.Message, SwiftProtobuf._MessageImplementationBase, SwiftProtobuf._ProtoNameProviding {
+  package static let protoMessageName: String = Peerbuild_Peer_V1_HaveResponse.protoMessageName + ".Following"
+  package static let _protobuf_nameMap = SwiftProtobuf._NameMap(bytecode: "\0\u{1}key\0\u{1}record\0")
+
+  package mutating func decodeMessage<D: SwiftProtobuf.Decoder>(decoder: inout D) throws {
+    while let fieldNumber = try decoder.nextFieldNumber() {
+      // The use of inline closures is to circumvent an issue where the compiler
+      // allocates stack space for every case branch when no optimizations are
+      // enabled. https://github.com/apple/swift-protobuf/issues/1034
+      switch fieldNumber {
+      case 1: try { try decoder.decodeSingularBytesField(value: &self.key) }()
+      case 2: try { try decoder.decodeSingularMessageField(value: &self._record) }()
+      default: break
+      }
+    }
+  }
+
+  package func traverse<V: SwiftProtobuf.Visitor>(visitor: inout V) throws {
+    // The use of inline closures is to circumvent an issue where the compiler
+    // allocates stack space for every if/case branch local when no optimizations
+    // are enabled. https://github.com/apple/swift-protobuf/issues/1034 and
+    // https://github.com/apple/swift-protobuf/issues/1182
+    if !self.key.isEmpty {
+      try visitor.visitSingularBytesField(value: self.key, fieldNumber: 1)
+    }
+    try { if let v = self._record {
+      try visitor.visitSingularMessageField(value: v, fieldNumber: 2)
+    } }()
+    try unknownFields.traverse(visitor: &visitor)
+  }
+
+  package static func ==(lhs: Peerbuild_Peer_V1_HaveResponse.Following, rhs: Peerbuild_Peer_V1_HaveResponse.Following) -> Bool {
+    if lhs.key != rhs.key {return false}
+    if lhs._record != rhs._record {return false}
     if lhs.unknownFields != rhs.unknownFields {return false}
     return true
   }
@@ -4095,7 +4302,7 @@ nonisolated extension Peerbuild_Peer_V1_ScopeSlotRequest: SwiftProtobuf.Message,
 
 nonisolated extension Peerbuild_Peer_V1_OfferRequest: SwiftProtobuf.Message, SwiftProtobuf._MessageImplementationBase, SwiftProtobuf._ProtoNameProviding {
   package static let protoMessageName: String = _protobuf_package + ".OfferRequest"
-  package static let _protobuf_nameMap = SwiftProtobuf._NameMap(bytecode: "\0\u{1}layers\0\u{1}primary\0\u{2}D\u{1}build\0\u{1}priority\0\u{2}\u{1d}estimate\0")
+  package static let _protobuf_nameMap = SwiftProtobuf._NameMap(bytecode: "\0\u{1}layers\0\u{1}primary\0\u{2}D\u{1}build\0\u{1}priority\0\u{2}\u{1d}estimate\0\u{2}p\u{3}watch\0")
 
   package mutating func decodeMessage<D: SwiftProtobuf.Decoder>(decoder: inout D) throws {
     while let fieldNumber = try decoder.nextFieldNumber() {
@@ -4108,6 +4315,7 @@ nonisolated extension Peerbuild_Peer_V1_OfferRequest: SwiftProtobuf.Message, Swi
       case 70: try { try decoder.decodeSingularStringField(value: &self._build) }()
       case 71: try { try decoder.decodeSingularSInt32Field(value: &self.priority) }()
       case 100: try { try decoder.decodeSingularMessageField(value: &self._estimate) }()
+      case 340: try { try decoder.decodeSingularBoolField(value: &self.watch) }()
       default: break
       }
     }
@@ -4133,6 +4341,9 @@ nonisolated extension Peerbuild_Peer_V1_OfferRequest: SwiftProtobuf.Message, Swi
     try { if let v = self._estimate {
       try visitor.visitSingularMessageField(value: v, fieldNumber: 100)
     } }()
+    if self.watch != false {
+      try visitor.visitSingularBoolField(value: self.watch, fieldNumber: 340)
+    }
     try unknownFields.traverse(visitor: &visitor)
   }
 
@@ -4142,6 +4353,7 @@ nonisolated extension Peerbuild_Peer_V1_OfferRequest: SwiftProtobuf.Message, Swi
     if lhs._build != rhs._build {return false}
     if lhs.priority != rhs.priority {return false}
     if lhs._estimate != rhs._estimate {return false}
+    if lhs.watch != rhs.watch {return false}
     if lhs.unknownFields != rhs.unknownFields {return false}
     return true
   }
@@ -4149,7 +4361,7 @@ nonisolated extension Peerbuild_Peer_V1_OfferRequest: SwiftProtobuf.Message, Swi
 
 nonisolated extension Peerbuild_Peer_V1_OfferResponse: SwiftProtobuf.Message, SwiftProtobuf._MessageImplementationBase, SwiftProtobuf._ProtoNameProviding {
   package static let protoMessageName: String = _protobuf_package + ".OfferResponse"
-  package static let _protobuf_nameMap = SwiftProtobuf._NameMap(bytecode: "\0\u{1}slots\0\u{1}running\0\u{1}queued\0\u{1}draining\0\u{3}missing_bytes\0\u{3}holds_primary\0\u{4}6is_rebalancing\0\u{4}\u{a}offers_spare_slot\0\u{4}\u{1e}wait_seconds\0")
+  package static let _protobuf_nameMap = SwiftProtobuf._NameMap(bytecode: "\0\u{1}slots\0\u{1}running\0\u{1}queued\0\u{1}draining\0\u{3}missing_bytes\0\u{3}holds_primary\0\u{4}6is_rebalancing\0\u{4}\u{a}offers_spare_slot\0\u{4}\u{1e}wait_seconds\0\u{4}p\u{3}is_watched\0")
 
   package mutating func decodeMessage<D: SwiftProtobuf.Decoder>(decoder: inout D) throws {
     while let fieldNumber = try decoder.nextFieldNumber() {
@@ -4166,6 +4378,7 @@ nonisolated extension Peerbuild_Peer_V1_OfferResponse: SwiftProtobuf.Message, Sw
       case 60: try { try decoder.decodeSingularBoolField(value: &self.isRebalancing) }()
       case 70: try { try decoder.decodeSingularBoolField(value: &self.offersSpareSlot) }()
       case 100: try { try decoder.decodeSingularDoubleField(value: &self._waitSeconds) }()
+      case 340: try { try decoder.decodeSingularBoolField(value: &self.isWatched) }()
       default: break
       }
     }
@@ -4203,6 +4416,9 @@ nonisolated extension Peerbuild_Peer_V1_OfferResponse: SwiftProtobuf.Message, Sw
     try { if let v = self._waitSeconds {
       try visitor.visitSingularDoubleField(value: v, fieldNumber: 100)
     } }()
+    if self.isWatched != false {
+      try visitor.visitSingularBoolField(value: self.isWatched, fieldNumber: 340)
+    }
     try unknownFields.traverse(visitor: &visitor)
   }
 
@@ -4216,6 +4432,7 @@ nonisolated extension Peerbuild_Peer_V1_OfferResponse: SwiftProtobuf.Message, Sw
     if lhs.isRebalancing != rhs.isRebalancing {return false}
     if lhs.offersSpareSlot != rhs.offersSpareSlot {return false}
     if lhs._waitSeconds != rhs._waitSeconds {return false}
+    if lhs.isWatched != rhs.isWatched {return false}
     if lhs.unknownFields != rhs.unknownFields {return false}
     return true
   }
