@@ -98,6 +98,7 @@ package final class Node: Sendable {
             stores: root.stores, executing: executing, cluster: peers.cluster, jobs: jobs,
             platforms: settings.worker.platforms, hasClusterKey: hasClusterKey,
             replicatesContexts: settings.cluster.replicatesContexts,
+            readsGitIndex: settings.cluster.readsGitIndex,
             placementTimeout: settings.cluster.placementTimeout,
             provenanceFields: try ProvenanceFieldFiles.read(settings.provenanceDirectory),
             frontends: settings.frontends, scopes: settings.scopes,
@@ -239,6 +240,9 @@ package final class Node: Sendable {
         jobs.start { [server] in await server.revocations.run() }
         jobs.start { [savedImages] in await savedImages.run() }
         jobs.start { [dashboard] in await dashboard.run() }
+        jobs.start { [scheduler = coordinator.scheduler, path = stores.root + "/step-times.json", logger] in
+            await scheduler.persistRunTimes(at: path, logger: logger)
+        }
         let scrubber = Scrubber(
             executing.integrity, bytesPerSecond: settings.scrub.bytesPerSecond, interval: settings.scrub.interval)
         jobs.start { await scrubber.run() }

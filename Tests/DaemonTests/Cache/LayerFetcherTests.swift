@@ -24,9 +24,11 @@ import Testing
 @Suite(.serialized, .timeLimit(.minutes(3)))
 struct LayerFetcherTests {
     /// Creates a layer with one file on a node.
-    private func layer(_ name: String, at node: Node, over chain: LayerChain = .scratch) throws -> LayerChain {
+    private func layer(
+        _ name: String, bytes: Int = 300_000, at node: Node, over chain: LayerChain = .scratch
+    ) throws -> LayerChain {
         let work = try node.parts.snapshots.prepare(over: chain)
-        try Data(repeating: 7, count: 300_000).write(to: URL(fileURLWithPath: work.path + "/" + name))
+        try Data(repeating: 7, count: bytes).write(to: URL(fileURLWithPath: work.path + "/" + name))
         return chain.appending(try #require(try node.parts.snapshots.commit(work)))
     }
 
@@ -65,6 +67,40 @@ struct LayerFetcherTests {
             let tree = try await fetcher(of: puller, dialer, period: .milliseconds(20))
                 .hold(SnapshotSelection(tree: input, selections: nil), in: held)
             #expect(tree == chain && chain.layers.allSatisfy { puller.parts.snapshots.contains($0.id) })
+        }
+    }
+
+    @Test func `small layers are pulled together`() async throws {
+        try await TestCluster.with(2) { cluster in
+            let (puller, holder) = (cluster.nodes[0], cluster.nodes[1])
+            var chain = LayerChain.scratch
+            for number in 1...20 { chain = try layer("f\(number)", bytes: number, at: holder, over: chain) }
+            let dialer = RecordingDialer(puller.cluster)
+            dialer.opens = { _, _ in
+                try await TestCluster.wait("all pulls have begun") { dialer.count(of: .layer) >= 20 }
+            }
+            let held = LayerPins(puller.parts.snapshots)
+            defer { held.release() }
+            try await fetcher(of: puller, dialer, period: .seconds(8)).hold(chain, from: [holder.selfID], in: held)
+            #expect(chain.layers.allSatisfy { puller.parts.snapshots.contains($0.id) })
+        }
+    }
+
+    @Test func `a holder in another zone is asked only if those in the same zone fail`() async throws {
+        let change = { @Sendable (parameters: inout NodeConfiguration) in
+            parameters.worker.labels["zone"] = parameters.name == "n1" ? "b" : "a"
+        }
+        try await TestCluster.with(3, change: change) { cluster in
+            let (puller, far, near) = (cluster.nodes[0], cluster.nodes[1], cluster.nodes[2])
+            let (atBoth, atFar) = (try layer("both", at: near), try layer("far", bytes: 9, at: far))
+            let held = [far, puller].map { LayerPins($0.parts.snapshots) }
+            defer { for pins in held { pins.release() } }
+            try await far.executing.fetcher.hold(atBoth, from: [near.selfID], in: held[0])
+            let (holders, pulls) = ([far.selfID, near.selfID], "services.layer.streamsAccepted")
+            try await puller.executing.fetcher.hold(atBoth, from: holders, in: held[1])
+            #expect(await far.links().counters[pulls] ?? 0 == 0)
+            try await puller.executing.fetcher.hold(atFar, from: holders, in: held[1])
+            #expect(await far.links().counters[pulls] ?? 0 > 0)
         }
     }
 
