@@ -98,6 +98,10 @@ def base_layers(megabytes):
         yield data.getbuffer()
 
 
+def make_base(layout, megabytes):
+    write_layout(layout, base_layers(megabytes), {"Cmd": ["none"]})
+
+
 def start(stack, log, command, *probe):
     """Starts a server that runs until `stack` closes, and waits until the command `probe` succeeds."""
     with open(log, "w") as file:
@@ -293,7 +297,7 @@ def main():
         stack.callback(shutil.rmtree, work, ignore_errors=True)
         base = (options.inputs or work) / f"base-{options.megabytes}"
         if not (base / "index.json").exists():
-            write_layout(base, base_layers(options.megabytes), {"Cmd": ["none"]})
+            make_base(base, options.megabytes)
         bench = Bench(options, work, stack)
         bench.set_up(base)
         print("| | PeerBuild | buildkitd and docker-registry | Ratio | Target |\n| --- | --- | --- | --- | --- |")
