@@ -59,7 +59,8 @@ import Testing
             var times: [Double] = []
             for nodes in 1...2 {
                 var run = settings(.real, seed: 1, nodes: nodes)
-                (run.slots, run.hasHistory, run.linkMegabits, run.branches) = (1, false, megabits, (seconds, bytes))
+                (run.slots, run.hasHistory, run.linkMegabits) = (1, false, megabits)
+                run.branches = BuildRun.Branches(seconds: seconds, baseBytes: bytes)
                 let outcome = try run.run(script("", builds: 1))
                 #expect(outcome.violations == [])
                 #expect(outcome.images == 1 && outcome.repeats == 0)
@@ -70,6 +71,36 @@ import Testing
             // The rebalancer needs one round to find the free node, and the move takes a few round trips.
             if possibleGain > 0.5 { #expect(times[0] - times[1] >= possibleGain - 0.4) }
         }
+    }
+
+    /// Returns the time of one new build on two nodes with one slot each.
+    private func time(of branches: BuildRun.Branches, megabits: Int, speeds: [Int] = []) throws -> Double {
+        var run = settings(.real, seed: 1, nodes: 2)
+        (run.slots, run.hasHistory, run.linkMegabits, run.speedPercents) = (1, false, [megabits], speeds)
+        run.branches = branches
+        let outcome = try run.run(script("", builds: 1))
+        #expect(outcome.violations == [])
+        #expect(outcome.images == 1 && outcome.repeats == 0)
+        return outcome.buildSeconds
+    }
+
+    @Test(arguments: [4.0, 15, 60], [1_000_000, 160_000_000] as [Int64])
+    func `a much slower peer gets no branch`(seconds: Double, baseBytes: Int64) throws {
+        let branches = BuildRun.Branches(seconds: seconds, baseBytes: baseBytes)
+        // The faster node is the coordinator in one of the two runs.
+        let times = try [[100, 25], [25, 100]].map { try time(of: branches, megabits: 10_000, speeds: $0) }
+        let pullSeconds = Double(baseBytes) / 100_000_000
+        #expect(min(times[0], times[1]) <= pullSeconds + 2 * seconds + 1)
+    }
+
+    @Test(arguments: [(50, 8.0), (10_000, 4.0)])
+    func `a branch with a large result moves again only if its return pays`(megabits: Int, expected: Double) throws {
+        var branches = BuildRun.Branches(seconds: 4, baseBytes: 1_000_000)
+        branches.resultBytes = 160_000_000
+        let first = try time(of: branches, megabits: megabits)
+        branches.rounds = 2
+        let second = try time(of: branches, megabits: megabits) - first
+        #expect(second <= expected + 1.5)
     }
 
     @Test func `builds finish on slow and unequal links`() throws {

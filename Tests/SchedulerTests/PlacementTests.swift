@@ -31,6 +31,14 @@ import Testing
         #expect(choice(holderSlots: 2, pull: 160_000_000, seconds: 600) == 2)
     }
 
+    @Test func `a slow link raises the pull time and the penalty`() {
+        var busy = node(2, slots: 1, running: 1, pull: 100_000_000)
+        let assumed = Placement.rank(busy, runSeconds: 1)
+        busy.linkRate = 10_000_000
+        let measured = Placement.rank(busy, runSeconds: 1)
+        #expect(measured.pullSeconds == 10 && measured.penaltySeconds == 10 * assumed.penaltySeconds)
+    }
+
     private func best(_ candidates: [Candidate], seconds: Double = 2) -> UInt64? {
         Placement.rank(candidates, runSeconds: seconds, coordinator: coordinator, key: key).first?.candidate.peer
             .rawValue

@@ -43,6 +43,33 @@ import Testing
         #expect(round([step(1), step(2), step(3)], joined, after: 2) == [1: peer(4), 2: peer(4)])
     }
 
+    /// Returns whether a step of 10 s moves to the only peer, which has its inputs.
+    private func moves(wait: Double, isBusy: Bool, slowdown: Double = 1, resultBytes: Int64 = 0) -> Bool {
+        var estimate = DurationEstimate(seconds: 10, chainSeconds: 10)
+        (estimate.segmentSeconds, estimate.resultBytes) = (10, resultBytes)
+        let step = RebalancePolicy.Step(number: 1, since: .zero, inputs: [], estimate: estimate)
+        var own = Candidate(peer: peer(1), slots: 1, running: 1, queued: 1, bytesToPull: 0)
+        var other = Candidate(peer: peer(2), slots: 1, running: isBusy ? 1 : 0, queued: 0, bytesToPull: 0)
+        own.waitSeconds = wait
+        (other.waitSeconds, other.slowdown, other.linkRate) = (0, slowdown, 5_000_000)
+        var rebalancer = RebalancePolicy(node: peer(1))
+        let now = MonotonicInstant.zero + .seconds(1)
+        var effects = rebalancer.handle(.due([step], peers: [NodeInfo(peer: peer(2), slots: 1)]), at: now)
+        while case .ask(let query)? = effects.last {
+            effects = rebalancer.handle(.offered(query.includesCoordinator ? [own, other] : [other]), at: now)
+        }
+        return effects == [.requeue(1, to: peer(2))]
+    }
+
+    @Test(arguments: [false, true])
+    func `a step moves only if it would wait longer than a slow CPU or its result's return costs`(isBusy: Bool) {
+        #expect(moves(wait: 7, isBusy: isBusy, slowdown: 1.9, resultBytes: 1_000_000))
+        #expect(!moves(wait: 25, isBusy: isBusy, slowdown: 4))
+        #expect(moves(wait: 50, isBusy: isBusy, slowdown: 4))
+        #expect(!moves(wait: 25, isBusy: isBusy, resultBytes: 150_000_000))
+        #expect(moves(wait: 50, isBusy: isBusy, resultBytes: 150_000_000))
+    }
+
     @Test func `no step moves to a node on which its coordinator would not place it`() {
         let (own, other) = (Platform(os: "linux", architecture: "amd64"), Platform(os: "linux", architecture: "arm64"))
         let peers = [

@@ -16,7 +16,7 @@ internal import Solver
 /// - `collected`: GC evicts no layer that a local step reads, a peer pulls, or a local build still needs.
 /// - `idle`: no slot is free for a second while a step has been queued for as long as its inputs would take to reach that
 ///   node. A slot whose step is fetching inputs is not free. In a large cluster all inputs count, even those the node has.
-///   A step is exempt while a node prefetches its inputs.
+///   A step is exempt while a node prefetches its inputs, and so is a node where it would lose time.
 /// - `starved`: while a small build's step is queued on a node, at most one step of another build starts there, plus one
 ///   for every `SlotQueue.smallStreakMax` steps of builds estimated to be small.
 final class BuildChecker {
@@ -154,12 +154,20 @@ final class BuildChecker {
         }
         let layers = RebalancePolicy.Step(number: 0, since: since, inputs: run.inputs).layers
         let total = layers.totalBytes
-        for node in idle where !excluded.contains(node.id) {
+        for node in idle where !excluded.contains(node.id) && !loses(run, on: node) {
             let bytes = cluster.nodes.count > Self.searchedNodesMax ? total : node.store.missingBytes(of: layers)
             guard isLongAgo(since + .seconds(Double(bytes) / BuildWorkload.rate)) else { continue }
             return violate(
                 "idle: node \(node.number) is free while build \(run.build) waits on node \(run.node.number)")
         }
+    }
+
+    private func loses(_ run: SimulatedRun, on node: SimulatedNode) -> Bool {
+        let settings = cluster.settings
+        var target = Candidate(peer: node.id, slots: settings.slots, running: 0, queued: 0, bytesToPull: 0)
+        target.slowdown = settings.speed(of: run.node.number) / settings.speed(of: node.number)
+        target.linkRate = settings.linkRate(between: run.node.number, and: node.number)
+        return target.lossSeconds(runSeconds: run.cost.seconds, resultBytes: run.estimate?.resultBytes ?? 0) > 0
     }
 
     /// Checks the final state, when no event is left or the time limit is reached.

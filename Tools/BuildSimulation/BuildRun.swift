@@ -18,6 +18,20 @@ package struct BuildRun: Sendable {
         case model
     }
 
+    /// Two equal branches on a base, and a short step that reads both.
+    package struct Branches: Sendable {
+        var seconds: Double
+        var baseBytes: Int64
+        package var resultBytes: Int64 = 1_000
+        /// The number of times that the same three commands run, each time on top of the last result.
+        package var rounds = 1
+
+        package init(seconds: Double, baseBytes: Int64) {
+            self.seconds = seconds
+            self.baseBytes = baseBytes
+        }
+    }
+
     /// Larger clusters use the model by default.
     package static let realShellsNodesMax = 16
 
@@ -36,8 +50,10 @@ package struct BuildRun: Sendable {
     package var hasHistory = true
     /// The rates of the nodes' links in Mbit/s, repeated for further nodes; if empty, all are `BuildWorkload.rate`.
     package var linkMegabits: [Int] = []
-    /// If set, each build is two branches of this duration on a base of this size, and a short step that reads both.
-    package var branches: (seconds: Double, baseBytes: Int64)?
+    /// The speeds of the nodes' CPUs in percent, repeated for further nodes; if empty, all are 100.
+    package var speedPercents: [Int] = []
+    /// If set, it replaces the random stages of each build.
+    package var branches: Branches?
 
     package init(seed: UInt64, nodes: Int, slots: Int = 2) {
         self.seed = seed
@@ -51,6 +67,13 @@ package struct BuildRun: Sendable {
     /// Returns the rate of a node's link in bytes per second.
     func linkRate(of node: Int) -> Double {
         linkMegabits.isEmpty ? BuildWorkload.rate : Double(linkMegabits[node % linkMegabits.count]) * 125_000
+    }
+
+    func linkRate(between node: Int, and other: Int) -> Double { min(linkRate(of: node), linkRate(of: other)) }
+
+    /// Returns the seconds of work that a node's CPU does per second.
+    func speed(of node: Int) -> Double {
+        speedPercents.isEmpty ? 1 : Double(speedPercents[node % speedPercents.count]) / 100
     }
 
     /// Runs the script and checks the invariants of `BuildChecker`.

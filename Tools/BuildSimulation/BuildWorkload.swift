@@ -53,11 +53,11 @@ struct BuildWorkload {
     /// The time at which the last build would end with unlimited slots and links: its arrival plus its critical path.
     private(set) var chainSeconds = 0.0
     private let seed: UInt64
-    private let branches: (seconds: Double, baseBytes: Int64)?
+    private let branches: BuildRun.Branches?
     private var definition = Pb_Definition()
 
     /// Generates the builds with these numbers; each is independent of which others are included.
-    init(seed: UInt64, numbers: [Int], branches: (seconds: Double, baseBytes: Int64)?) throws {
+    init(seed: UInt64, numbers: [Int], branches: BuildRun.Branches?) throws {
         self.branches = branches
         self.seed = seed
         for number in numbers { try addBuild(number) }
@@ -131,9 +131,13 @@ struct BuildWorkload {
 
     private mutating func addStages(of number: Int, on base: Digest, _ random: inout SplitMix64) throws -> Digest {
         if let branches {
-            let cost = Cost(seconds: branches.seconds, bytes: 1_000)
-            let ends = try (0..<2).map { try run("compile \(number) \($0)", on: [base], cost) }
-            return try run("package \(number)", on: [base] + ends, Cost(seconds: 0.01, bytes: 1_000))
+            let cost = Cost(seconds: branches.seconds, bytes: branches.resultBytes)
+            var last = base
+            for _ in 0..<branches.rounds {
+                let ends = try (0..<2).map { try run("compile \(number) \($0)", on: [last], cost) }
+                last = try run("package \(number)", on: [last] + ends, Cost(seconds: 0.01, bytes: 1_000))
+            }
+            return last
         }
         var ofGroup = source(2, number / 5)
         let install = Cost(seconds: 10 + Self.cost(&ofGroup).seconds, bytes: Int64(50 + ofGroup.below(251)) * 1_000_000)

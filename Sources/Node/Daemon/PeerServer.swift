@@ -63,7 +63,7 @@ struct PeerServer: Sendable {
         services.register(.keys) { stream, _ in try await peers.keys.serve(stream) }
         services.register(.echo) { await peers.stalls.serve($0, from: $1) }
 
-        services.register(.offer) { stream, _ in try await coordinator.scheduler.serveOffer(stream) }
+        services.register(.offer) { try await coordinator.scheduler.serveOffer($0, from: $1) }
         services.register(unary: .times) { request, _ in try await coordinator.scheduler.serveTimes(request) }
         services.register(.claim) { try await executing.claimServer.serve($0, from: $1) }
         services.register(.scopeSlots) { stream, _ in try await executing.executor.scopeSlots.serve(stream) }

@@ -21,6 +21,10 @@ package struct Candidate: Hashable, Sendable {
     package var waitSeconds: Double?
     /// The bytes of input that the node has to fetch for an earlier step anyway.
     var sharedBytes: Int64 = 0
+    /// The measured rate between this node and the one that asked, in bytes per second; nil before the first transfer.
+    package var linkRate: Double?
+    /// The factor by which the node's CPU is slower than that of the one that asked.
+    package var slowdown = 1.0
 
     package init(
         peer: PeerID, slots: Int, running: Int, queued: Int, bytesToPull: Int64,
@@ -38,7 +42,19 @@ package struct Candidate: Hashable, Sendable {
     /// The slots that are available at once.
     var freeSlots: Int { queued > 0 ? 0 : max(0, slots - running) }
 
-    var pullSeconds: Double { Double(bytesToPull) / Placement.assumedLinkRate }
+    /// At most the assumed rate, which also applies to the asking node: a fast link must not make a peer seem closer.
+    var pullRate: Double { min(linkRate ?? .infinity, Placement.assumedLinkRate) }
+
+    var pullSeconds: Double { Double(bytesToPull) / pullRate }
+
+    /// Returns the time that work loses on this node, to a slower CPU and to the return of its result.
+    ///
+    /// A loss within the precision of the estimates is 0.
+    package func lossSeconds(runSeconds: Double, resultBytes: Int64) -> Double {
+        let computing = slowdown >= Placement.slowdownMin ? runSeconds * (slowdown - 1) : 0
+        let loss = computing + (linkRate.map { Double(resultBytes) / $0 } ?? 0)
+        return loss > max(Placement.lossSecondsMin, Placement.lossShareMin * runSeconds) ? loss : 0
+    }
 
     /// Returns the load to report in an offer.
     ///
@@ -59,9 +75,11 @@ package struct RankedCandidate: Hashable, Sendable {
     package var runSeconds: Double
     /// The penalty for pulling to a node without a free slot, which delays the inputs of other steps.
     var penaltySeconds: Double
+    /// See `Candidate.lossSeconds`.
+    var lossSeconds: Double
 
-    /// `max(queue delay, pull time) + run time + penalty`: inputs are pulled while the segment waits for a slot.
-    package var scoreSeconds: Double { max(queueDelaySeconds, pullSeconds) + runSeconds + penaltySeconds }
+    /// `max(queue delay, pull time) + run time + loss + penalty`: inputs are pulled while the segment waits for a slot.
+    package var scoreSeconds: Double { max(queueDelaySeconds, pullSeconds) + runSeconds + lossSeconds + penaltySeconds }
 }
 
 /// A node's fitness for new work.
@@ -100,7 +118,12 @@ package enum Placement {
     ///
     /// Holders of inputs are queried in addition.
     package static let queriedMax = 3
-    /// The assumed rate of every link between nodes, in bytes per second (about 1 Gbit/s).
+    /// Nodes whose speeds differ by less count as equal: the measurement is coarse, and two branches still gain.
+    static let slowdownMin = 2.0
+    /// A loss counts only if it exceeds this many seconds and this share of the run time.
+    static let lossSecondsMin = 0.2
+    static let lossShareMin = 0.1
+    /// The assumed rate of a link that has not been measured, in bytes per second (about 1 Gbit/s).
     package static let assumedLinkRate = DownloadRate.assumed
     /// Inputs up to this size follow their step to any node; larger ones are prefetched before the step moves.
     package static let smallInputBytesMax: Int64 = 4 << 20
@@ -116,7 +139,9 @@ package enum Placement {
     }
 
     /// Scores one candidate for work that takes `runSeconds` on an idle node.
-    package static func rank(_ candidate: Candidate, runSeconds: Double, isSmall: Bool = false) -> RankedCandidate {
+    package static func rank(
+        _ candidate: Candidate, runSeconds: Double, resultBytes: Int64 = 0, isSmall: Bool = false
+    ) -> RankedCandidate {
         let slots = Double(max(1, candidate.slots))
         let ahead = Double(candidate.running + candidate.queued) - slots + 1
         // With a free slot there is no wait. Otherwise the k-th queued step waits for k running steps to finish.
@@ -128,20 +153,22 @@ package enum Placement {
             candidate: candidate, queueDelaySeconds: delay,
             pullSeconds: candidate.pullSeconds,
             runSeconds: runSeconds * (1 + contention * share),
-            penaltySeconds: (isSmall ? smallLinkPenalty : linkPenalty) * Double(penalizedBytes) / assumedLinkRate)
+            penaltySeconds: (isSmall ? smallLinkPenalty : linkPenalty) * Double(penalizedBytes) / candidate.pullRate,
+            lossSeconds: candidate.lossSeconds(runSeconds: runSeconds, resultBytes: resultBytes))
     }
 
-    /// Moves a node that has the inputs to the front, if the best candidate has a free slot but would need a transfer.
+    /// Moves a node that has the inputs to the front, if the best one is free but needs a transfer or has a loss.
     ///
     /// The step then waits in the holder's queue while a free node prefetches its inputs (`RebalancePolicy`), so no
     /// estimate has to be right. A step that the holder would start at once never moves later, so it still goes to the
     /// best candidate if that pays even on a slow link.
     static func preferringHolder(_ ranked: [RankedCandidate]) -> [RankedCandidate] {
+        let holders = ranked.indices.filter { ranked[$0].candidate.bytesToPull <= smallInputBytesMax }
         guard let best = ranked.first, best.candidate.freeSlots > 0,
-            let index = ranked.firstIndex(where: { $0.candidate.bytesToPull <= smallInputBytesMax })
+            let index = holders.first(where: { ranked[$0].lossSeconds == 0 }) ?? holders.first
         else { return ranked }
         let holder = ranked[index]
-        let slowScore = best.runSeconds + Double(best.candidate.bytesToPull) / slowLinkRate
+        let slowScore = best.runSeconds + best.lossSeconds + Double(best.candidate.bytesToPull) / slowLinkRate
         if holder.candidate.freeSlots > 0, slowScore < holder.scoreSeconds { return ranked }
         return [holder] + ranked[..<index] + ranked[(index + 1)...]
     }
@@ -152,10 +179,10 @@ package enum Placement {
     /// ties are broken by rendezvous hash of the segment's key, so that different coordinators send equal work to the
     /// same node.
     package static func rank(
-        _ candidates: [Candidate], runSeconds: Double, isSmall: Bool = false, coordinator: PeerID, key: Digest,
-        best count: Int = .max
+        _ candidates: [Candidate], runSeconds: Double, resultBytes: Int64 = 0, isSmall: Bool = false,
+        coordinator: PeerID, key: Digest, best count: Int = .max
     ) -> [RankedCandidate] {
-        let ranked = candidates.map { rank($0, runSeconds: runSeconds, isSmall: isSmall) }
+        let ranked = candidates.map { rank($0, runSeconds: runSeconds, resultBytes: resultBytes, isSmall: isSmall) }
         let best = ranked.map(\.scoreSeconds).min() ?? 0
         // A partial insertion sort: only the first few of possibly hundreds are needed.
         var first: [(place: (Double, Int, UInt64, PeerID), index: Int)] = []

@@ -45,6 +45,10 @@ package struct PlacementDecision: Hashable, Sendable {
     package var constraints = PlacementConstraints()
     /// Whether the step shares a cache mount with another step on the node, and so must not be rebalanced.
     package var isPinned = false
+    /// See `DurationEstimate.segmentSeconds`.
+    package var segmentSeconds: Double?
+    /// See `DurationEstimate.resultBytes`.
+    package var resultBytes: Int64 = 0
 }
 
 /// A query for offers: each node reports its load and how many bytes of these layers it lacks.
@@ -81,6 +85,8 @@ package struct PlacementQueue: Sendable {
         case ended(on: PeerID)
         /// A step with this name ran for `seconds`.
         case ran(String, seconds: Double)
+        /// A step with this name wrote layers of this size.
+        case wrote(String, bytes: Int64)
         /// A download from a registry or a remote cache has finished.
         case downloaded(bytes: Int64, seconds: Double)
     }
@@ -103,6 +109,10 @@ package struct PlacementQueue: Sendable {
 
     private let coordinator: PeerID
     private var estimates = RunTimeEstimates()
+    /// The sizes of the steps' results, which are averaged like their run times.
+    private var resultMegabytes = RunTimeEstimates()
+    /// The estimates for the segment of the first placement, once the nodes are listed.
+    private var segment: (seconds: Double?, resultBytes: Int64) = (nil, 0)
     /// The download rate from registries and remote caches.
     private var downloads = DownloadRate()
     /// The number of unfinished vertices that this coordinator has placed on each node.
@@ -143,6 +153,9 @@ package struct PlacementQueue: Sendable {
             return []
         case .ran(let name, let seconds):
             estimates.record(RunTimeEstimates.normalize(name), seconds: seconds)
+            return []
+        case .wrote(let name, let bytes):
+            resultMegabytes.record(RunTimeEstimates.normalize(name), seconds: Double(bytes) / 1e6)
             return []
         case .downloaded(let bytes, let seconds):
             downloads.record(bytes: bytes, seconds: seconds)
@@ -198,10 +211,14 @@ package struct PlacementQueue: Sendable {
         var request = turn(of: id)
         request.assignment.node = affinity.node(for: request) ?? request.assignment.node
         precondition(search == nil, "placement \(id.number) received its list of nodes twice")
-        let seconds = request.segment.reduce(0) { $0 + estimates.expected(RunTimeEstimates.normalize($1)) }
+        let names = request.segment.map(RunTimeEstimates.normalize)
+        let seconds = names.reduce(0) { $0 + estimates.expected($1) }
+        let isKnown = !names.isEmpty && names.allSatisfy { estimates.known($0) != nil }
+        segment = (isKnown ? seconds : nil, Int64(names.compactMap(resultMegabytes.known).reduce(0, +) * 1e6))
         let near = receivers.nodes(for: request.assignment).filter { outstanding[$0] != nil }
         var choice = PlacementSearch(
-            request, coordinator: coordinator, peers: peers, receivers: near, runSeconds: seconds)
+            request, coordinator: coordinator, peers: peers, receivers: near, runSeconds: seconds,
+            resultBytes: segment.resultBytes)
         let action = choice.begin(outstanding)
         search = choice
         return follow(action, for: id)
@@ -213,6 +230,8 @@ package struct PlacementQueue: Sendable {
         let request = pending.removeFirst().request
         if let node = decision?.node {
             decision?.isPinned = affinity.add(request, on: node)
+            decision?.segmentSeconds = segment.seconds
+            decision?.resultBytes = segment.resultBytes
             if decision?.candidates.isEmpty == false { receivers.record(request.assignment, at: node) }
             outstanding[node, default: 0] += 1
         }

@@ -22,6 +22,7 @@ struct PlacementSearch: Sendable {
     private let peers: [NodeInfo]
     private let receivers: [PeerID]
     private let runSeconds: Double
+    private let resultBytes: Int64
     private let layers: [LayerDescriptor]
     private let bytes: Int64
     /// The groups that have not been queried yet, best condition first.
@@ -35,14 +36,17 @@ struct PlacementSearch: Sendable {
     private var fallbackNode: PeerID?
 
     /// `receivers` are running a step of this coordinator with the same primary input.
-    init(_ request: PlacementRequest, coordinator: NodeInfo, peers: [NodeInfo], receivers: [PeerID], runSeconds: Double)
-    {
+    init(
+        _ request: PlacementRequest, coordinator: NodeInfo, peers: [NodeInfo], receivers: [PeerID], runSeconds: Double,
+        resultBytes: Int64
+    ) {
         assignment = request.assignment
         step = request.step
         prefersHolder = request.prefersHolder
         self.coordinator = coordinator.peer
         self.receivers = receivers
         self.runSeconds = runSeconds
+        self.resultBytes = resultBytes
         let constraints = request.constraints.resolved(among: [coordinator] + peers)
         self.constraints = constraints
         let own = constraints.isSatisfied(by: coordinator) ? [coordinator] : []
@@ -157,8 +161,8 @@ struct PlacementSearch: Sendable {
 
     private func rank(_ candidates: [Candidate], best count: Int = .max) -> [RankedCandidate] {
         Placement.rank(
-            candidates, runSeconds: runSeconds, isSmall: step?.estimate?.isSmall == true, coordinator: coordinator,
-            key: assignment.key.digest, best: count)
+            candidates, runSeconds: runSeconds, resultBytes: resultBytes, isSmall: step?.estimate?.isSmall == true,
+            coordinator: coordinator, key: assignment.key.digest, best: count)
     }
 }
 

@@ -54,11 +54,15 @@ struct QueueBalancer: Sendable {
         return (step, queried)
     }
 
-    /// Returns the node where the step would start much sooner, including the transfer of its inputs; nil if the step
-    /// stays.
-    mutating func target(of step: RebalancePolicy.Step, among queried: [NodeInfo], _ offers: [Candidate]) -> PeerID? {
+    /// Returns the node where the step would start much sooner, including the transfer of its inputs and its loss
+    /// there; nil if the step stays.
+    mutating func target(
+        of step: RebalancePolicy.Step, among queried: [NodeInfo], _ offers: [Candidate], at now: MonotonicInstant
+    ) -> PeerID? {
         let penalty = step.estimate?.isSmall == true ? Placement.smallLinkPenalty : Placement.linkPenalty
-        let start = { (offer: Candidate) in (offer.waitSeconds ?? .infinity) + (1 + penalty) * offer.pullSeconds }
+        let start = { (offer: Candidate) in
+            (offer.waitSeconds ?? .infinity) + (1 + penalty) * offer.pullSeconds + step.lossSeconds(on: offer, at: now)
+        }
         guard let here = offers.first(where: { $0.peer == node })?.waitSeconds,
             let best = offers.filter({ $0.peer != node }).min(by: { start($0) < start($1) }),
             start(best) + max(Self.gainSecondsMin, Self.gainShareMin * here) <= here

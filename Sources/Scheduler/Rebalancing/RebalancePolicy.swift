@@ -8,7 +8,8 @@ package import Solver
 /// coordinator and names a free node, and the coordinator places the step again (`RequeueState`). A step with large
 /// inputs keeps its place in the queue while the free node prefetches them, and runs on the node that is ready first.
 /// Other steps move once they have waited as long as their inputs take to transfer. While no slot is free, steps move
-/// to nodes where they would start much sooner (`QueueBalancer`).
+/// to nodes where they would start much sooner (`QueueBalancer`). No step moves to a node where it would lose more time
+/// than it expects to wait.
 package struct RebalancePolicy: Sendable {
     /// The interval between two rounds of queries, and the shortest wait that justifies a move.
     package static let interval = Duration.milliseconds(200)
@@ -55,6 +56,15 @@ package struct RebalancePolicy: Sendable {
 
         /// Whether the step has waited long enough to move to any free node.
         package func canMoveAnywhere(at now: MonotonicInstant) -> Bool { now >= canMoveAnywhereFrom }
+
+        /// Returns the time that the step's segment would lose on another node.
+        ///
+        /// An unknown segment counts as at least as long as it has waited, because the steps before it may be similar.
+        func lossSeconds(on node: Candidate, at now: MonotonicInstant) -> Double {
+            guard let estimate else { return 0 }
+            let seconds = estimate.segmentSeconds ?? max(estimate.seconds, (now - since).inSeconds)
+            return node.lossSeconds(runSeconds: seconds, resultBytes: estimate.resultBytes)
+        }
     }
 
     package enum Event: Sendable {
@@ -75,6 +85,7 @@ package struct RebalancePolicy: Sendable {
         case prefetch(Int, at: PeerID)
     }
 
+    private let node: PeerID
     /// The position in the list of peers at which the next round continues; each node starts at a different one.
     private var cursor: Int
     /// The number of nodes that the next round queries.
@@ -87,6 +98,8 @@ package struct RebalancePolicy: Sendable {
     /// The free slots of those nodes, minus the steps moved to them: a node's next offer may be sent before such a step
     /// arrives.
     private var remainingSlots: [PeerID: Int] = [:]
+    /// The answers of the nodes that had a free slot.
+    private var loads: [Candidate] = []
     private var offersLeft = 0
 
     private var balancer: QueueBalancer
@@ -94,6 +107,7 @@ package struct RebalancePolicy: Sendable {
     private var compared: (step: Step, queried: [NodeInfo])?
 
     package init(node: PeerID) {
+        self.node = node
         balancer = QueueBalancer(node: node)
         cursor = Int(SplitMix64.mix(node.rawValue) >> 40)
     }
@@ -111,7 +125,8 @@ package struct RebalancePolicy: Sendable {
         case .due(let waiting, let peers): return begin(waiting, peers, at: now)
         case .offered(let offers):
             if let (step, queried) = compared {
-                return balancer.target(of: step, among: queried, offers).map { [.requeue(step.number, to: $0)] } ?? []
+                let target = balancer.target(of: step, among: queried, offers, at: now)
+                return target.map { [.requeue(step.number, to: $0)] } ?? []
             }
             guard let (step, queried) = offered else {
                 recordLoads(offers)
@@ -148,7 +163,8 @@ package struct RebalancePolicy: Sendable {
     private mutating func recordLoads(_ offers: [Candidate]) {
         let queried = nodes.count
         remainingSlots = [:]
-        for offer in offers where offer.freeSlots > 0 { remainingSlots[offer.peer] = offer.freeSlots }
+        loads = offers.filter { $0.freeSlots > 0 }
+        for offer in loads { remainingSlots[offer.peer] = offer.freeSlots }
         if !remainingSlots.isEmpty { nodes.removeAll { remainingSlots[$0.peer] == nil } }
         let oldest = steps.first?.constraints ?? PlacementConstraints()
         let fit = remainingSlots.isEmpty ? 0 : nodes.count { $0.condition == .healthy && oldest.isSatisfied(by: $0) }
@@ -165,17 +181,21 @@ package struct RebalancePolicy: Sendable {
             guard !fit.isEmpty else { continue }
             offered = (step, Set(fit.map(\.peer)))
             offersLeft -= fit.count
-            return [query(fit, step.layers)]
+            let mayLose = loads.contains { step.lossSeconds(on: $0, at: now) > 0 }
+            return [query(fit, step.layers, waitOf: mayLose ? step.estimate : nil)]
         }
         return []
     }
 
-    /// Moves the step to the free node that lacks the fewest bytes: after a prefetch, or once the step has waited as
-    /// long as that transfer takes.
+    /// Moves the step to the free node that costs the least time: after a prefetch, or once the step has waited as long
+    /// as that transfer takes.
     private mutating func move(
         _ step: Step, _ offers: [Candidate], of queried: Set<PeerID>, at now: MonotonicInstant
     ) -> [Effect] {
-        let best = offers.filter { $0.freeSlots > 0 }.min { $0.pullSeconds < $1.pullSeconds }
+        let wait = offers.first { $0.peer == node }?.waitSeconds ?? .infinity
+        let cost = { (offer: Candidate) in offer.pullSeconds + step.lossSeconds(on: offer, at: now) }
+        let pays = { (offer: Candidate) in step.lossSeconds(on: offer, at: now) == 0 || cost(offer) < wait }
+        let best = offers.filter { $0.peer != node && $0.freeSlots > 0 && pays($0) }.min { cost($0) < cost($1) }
         let prefetches = step.canPrefetch && (best?.bytesToPull ?? 0) > Placement.smallInputBytesMax
         let target = best.flatMap { prefetches || $0.pullSeconds <= (now - step.since).inSeconds ? $0.peer : nil }
         if let target { remainingSlots[target, default: 0] -= 1 }
@@ -189,13 +209,14 @@ package struct RebalancePolicy: Sendable {
     private mutating func compareWaits(at now: MonotonicInstant) -> [Effect] {
         compared = balancer.next(of: steps, beside: nodes, at: now)
         guard let (step, queried) = compared else { return [] }
-        let query = OfferQuery(
-            includesCoordinator: true, peers: queried.map(\.peer), layers: step.layers, primary: 0,
-            estimate: step.estimate)
-        return [.ask(query)]
+        return [query(queried, step.layers, waitOf: step.estimate)]
     }
 
-    private func query(_ nodes: [NodeInfo], _ layers: [LayerDescriptor]) -> Effect {
-        .ask(OfferQuery(includesCoordinator: false, peers: nodes.map(\.peer), layers: layers, primary: 0))
+    /// With an estimate, the offers include this node's, and the expected waits of that step.
+    private func query(_ nodes: [NodeInfo], _ layers: [LayerDescriptor], waitOf step: DurationEstimate? = nil) -> Effect
+    {
+        .ask(
+            OfferQuery(
+                includesCoordinator: step != nil, peers: nodes.map(\.peer), layers: layers, primary: 0, estimate: step))
     }
 }

@@ -1,6 +1,6 @@
 /// A coordinator's estimates for a step and its build, by which nodes order their queues.
 ///
-/// All values are seconds from 0 to `secondsMax`. They come from earlier steps with the same normalized name
+/// All times are seconds from 0 to `secondsMax`. They come from earlier steps with the same normalized name
 /// (`RunTimeEstimates`).
 package struct DurationEstimate: Hashable, Sendable {
     /// One week.
@@ -23,6 +23,10 @@ package struct DurationEstimate: Hashable, Sendable {
     /// The total known run time of the build's steps that ran or still have to run.
     package let buildSeconds: Double
     package let isSmall: Bool
+    /// The run time of the step and the rest of its segment; nil unless all of them have run before.
+    package var segmentSeconds: Double?
+    /// The size of the segment's result, which may have to return to the coordinator; 0 if unknown, and on other nodes.
+    package var resultBytes: Int64 = 0
 
     /// Creates an estimate.
     ///

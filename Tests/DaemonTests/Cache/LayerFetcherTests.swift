@@ -70,6 +70,16 @@ struct LayerFetcherTests {
         }
     }
 
+    @Test func `only a pull that one peer has supplied measures its link`() {
+        let rates = LinkRates()
+        let (one, other) = (PeerID(rawValue: 1), PeerID(rawValue: 2))
+        rates.record([one: 1_000_000], ofBytes: 1_000_000, seconds: 1)
+        rates.record([one: 5_000_000, other: 5_000_000], ofBytes: 10_000_000, seconds: 1)
+        #expect(rates[one] == nil && rates[other] == nil)
+        rates.record([one: 10_000_000], ofBytes: 10_000_000, seconds: 2)
+        #expect(rates[one] == 5_000_000)
+    }
+
     @Test func `small layers are pulled together`() async throws {
         try await TestCluster.with(2) { cluster in
             let (puller, holder) = (cluster.nodes[0], cluster.nodes[1])

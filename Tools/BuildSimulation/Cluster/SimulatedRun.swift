@@ -71,7 +71,10 @@ final class SimulatedCPU {
 
     func remove(_ run: SimulatedRun) { change { $0.removeAll { $0.run === run } } }
 
-    private var speed: Double { min(1, Double(node.cluster.settings.slots) / Double(max(1, working.count))) }
+    private var speed: Double {
+        let settings = node.cluster.settings
+        return settings.speed(of: node.number) * min(1, Double(settings.slots) / Double(max(1, working.count)))
+    }
 
     private func change(_ body: (inout [(run: SimulatedRun, seconds: Double, done: () -> Void)]) -> Void) {
         let progress = (node.cluster.now - countedAt).inSeconds * speed

@@ -25,6 +25,8 @@ final class SimulatedStore {
     static let leaseRenewalInterval = Duration.seconds(8)
     /// The value of `LayerPuller`.
     private static let holdersMax = 4
+    /// The value of `LinkRates`.
+    private static let sampleBytesMin: Int64 = 4 << 20
     static let diskFull = VertexFailure("the disk is full", cause: .node(.disk))
 
     /// The time until a new record appears in the peers' cache maps.
@@ -39,6 +41,8 @@ final class SimulatedStore {
     private(set) var lastLayerAt = MonotonicInstant.zero
     /// The number of results that its own steps have produced.
     private(set) var resultCount: UInt64 = 0
+    /// The peers from which it has pulled a large layer.
+    private(set) var sources: Set<PeerID> = []
     private var layers: [Int: Held] = [:]
     private var total: Int64 = 0
     private var records: [CacheKey: FoundRecord] = [:]
@@ -219,6 +223,7 @@ final class SimulatedStore {
             if node.reaches(source) {
                 cluster.checker.pulled(layer, from: source)
                 cluster.outcome.bytesMoved += layer.bytes
+                if layer.bytes >= Self.sampleBytesMin { sources.insert(source.id) }
                 insert(layer)
             }
             for next in pulls.removeValue(forKey: layer.number) ?? [] { next() }

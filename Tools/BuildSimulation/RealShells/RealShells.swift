@@ -60,7 +60,9 @@ final class RealShells: NodeShells, @unchecked Sendable {
         services.register(.execute) { stream, _ in try await execution.serve(stream) }
         services.register(.inputs) { stream, _ in try await execution.serveInputs(stream) }
         services.register(.claim) { [claimServer] in try await claimServer.serve($0, from: $1) }
-        services.register(unary: .offer) { [scheduler] request, _ in try await scheduler.serve(request) }
+        services.register(unary: .offer) { [scheduler] request, peer in
+            try await scheduler.serve(request, from: peer)
+        }
         services.register(unary: .times) { [scheduler] request, _ in try await scheduler.serveTimes(request) }
         services.register(unary: .lease) { (request: Peerbuild_Peer_V1_LeaseRequest, _) in
             _ = cache.lease(layers: try request.layers.map(PeerMessage.digest), to: request.owner, releasing: [])

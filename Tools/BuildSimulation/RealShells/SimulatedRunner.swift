@@ -34,6 +34,14 @@ final class SimulatedRunner: StepRunner, @unchecked Sendable {
 
     var condition: NodeCondition { machine.refusesSteps ? .notReady : .healthy }
 
+    var cpuSpeed: Double { 1e6 * cluster.settings.speed(of: machine.number) }
+
+    /// Without `linkMegabits`, all links have the rate that the scheduler assumes, and none counts as measured.
+    func linkRate(from peer: PeerID) -> Double? {
+        guard !cluster.settings.linkMegabits.isEmpty, machine.store.sources.contains(peer) else { return nil }
+        return cluster.settings.linkRate(between: machine.number, and: cluster[peer].number)
+    }
+
     func restrict(_ build: inout BuildIdentity) {}
     func refreshCapabilities(for constraints: PlacementConstraints) {}
 

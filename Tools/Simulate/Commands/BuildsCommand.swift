@@ -39,6 +39,8 @@ struct BuildsCommand: ParsableCommand {
     var shells: BuildRun.Shells?
     @Option(parsing: .upToNextOption, help: "Rates of the nodes' links in Mbit/s, repeated for further nodes")
     var links: [Int] = []
+    @Option(parsing: .upToNextOption, help: "Speeds of the nodes' CPUs in percent, repeated for further nodes")
+    var speeds: [Int] = []
     @Option(help: "Fail if the total time exceeds this multiple of the lower bound")
     var ratioAtMost: Double?
 
@@ -46,6 +48,9 @@ struct BuildsCommand: ParsableCommand {
         for (name, value, most) in [("nodes", nodes, 4_096), ("slots", slots, 256), ("builds", builds, 65_535)]
         where !(1...most).contains(value) {
             throw ValidationError("--\(name) is \(value); it must be 1 to \(most)")
+        }
+        if let speed = speeds.first(where: { !(10...100).contains($0) }) {
+            throw ValidationError("--speeds has the speed \(speed); it must be 10 to 100")
         }
         if let rate = links.first(where: { $0 < 1 }) {
             throw ValidationError("--links has the rate \(rate); it must be at least 1")
@@ -79,6 +84,7 @@ struct BuildsCommand: ParsableCommand {
         var run = BuildRun(seed: seed, nodes: nodes, slots: slots)
         run.hasHistory = history
         run.linkMegabits = links
+        run.speedPercents = speeds
         run.shells = shells ?? run.shells
         return run
     }

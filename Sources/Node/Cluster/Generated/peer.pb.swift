@@ -798,6 +798,12 @@ package nonisolated struct Peerbuild_Peer_V1_OfferResponse: Sendable {
   /// Until the stream ends, the peer has no free slot and, if `is_rebalancing`, keeps rebalancing.
   package var isWatched: Bool = false
 
+  /// The measured speed of one CPU, in numbers sorted per second; 0 if unknown.
+  package var cpuSpeed: Double = 0
+
+  /// The measured rate of the peer's pulls from the caller, in bytes per second; 0 if unknown.
+  package var linkRate: Double = 0
+
   package var unknownFields = SwiftProtobuf.UnknownStorage()
 
   package init() {}
@@ -873,9 +879,21 @@ package nonisolated struct Peerbuild_Peer_V1_DurationEstimate: Sendable {
 
   package var small: Bool = false
 
+  /// Of the step and the rest of its segment; absent unless all of them have run before.
+  package var segmentSeconds: Double {
+    get {_segmentSeconds ?? 0}
+    set {_segmentSeconds = newValue}
+  }
+  /// Returns true if `segmentSeconds` has been explicitly set.
+  package var hasSegmentSeconds: Bool {self._segmentSeconds != nil}
+  /// Clears the value of `segmentSeconds`. Subsequent reads from it will return its default value.
+  package mutating func clearSegmentSeconds() {self._segmentSeconds = nil}
+
   package var unknownFields = SwiftProtobuf.UnknownStorage()
 
   package init() {}
+
+  fileprivate var _segmentSeconds: Double? = nil
 }
 
 package nonisolated struct Peerbuild_Peer_V1_Input: Sendable {
@@ -4361,7 +4379,7 @@ nonisolated extension Peerbuild_Peer_V1_OfferRequest: SwiftProtobuf.Message, Swi
 
 nonisolated extension Peerbuild_Peer_V1_OfferResponse: SwiftProtobuf.Message, SwiftProtobuf._MessageImplementationBase, SwiftProtobuf._ProtoNameProviding {
   package static let protoMessageName: String = _protobuf_package + ".OfferResponse"
-  package static let _protobuf_nameMap = SwiftProtobuf._NameMap(bytecode: "\0\u{1}slots\0\u{1}running\0\u{1}queued\0\u{1}draining\0\u{3}missing_bytes\0\u{3}holds_primary\0\u{4}6is_rebalancing\0\u{4}\u{a}offers_spare_slot\0\u{4}\u{1e}wait_seconds\0\u{4}p\u{3}is_watched\0")
+  package static let _protobuf_nameMap = SwiftProtobuf._NameMap(bytecode: "\0\u{1}slots\0\u{1}running\0\u{1}queued\0\u{1}draining\0\u{3}missing_bytes\0\u{3}holds_primary\0\u{4}6is_rebalancing\0\u{4}\u{a}offers_spare_slot\0\u{4}\u{1e}wait_seconds\0\u{4}p\u{3}is_watched\0\u{4}\u{a}cpu_speed\0\u{3}link_rate\0")
 
   package mutating func decodeMessage<D: SwiftProtobuf.Decoder>(decoder: inout D) throws {
     while let fieldNumber = try decoder.nextFieldNumber() {
@@ -4379,6 +4397,8 @@ nonisolated extension Peerbuild_Peer_V1_OfferResponse: SwiftProtobuf.Message, Sw
       case 70: try { try decoder.decodeSingularBoolField(value: &self.offersSpareSlot) }()
       case 100: try { try decoder.decodeSingularDoubleField(value: &self._waitSeconds) }()
       case 340: try { try decoder.decodeSingularBoolField(value: &self.isWatched) }()
+      case 350: try { try decoder.decodeSingularDoubleField(value: &self.cpuSpeed) }()
+      case 351: try { try decoder.decodeSingularDoubleField(value: &self.linkRate) }()
       default: break
       }
     }
@@ -4419,6 +4439,12 @@ nonisolated extension Peerbuild_Peer_V1_OfferResponse: SwiftProtobuf.Message, Sw
     if self.isWatched != false {
       try visitor.visitSingularBoolField(value: self.isWatched, fieldNumber: 340)
     }
+    if self.cpuSpeed.bitPattern != 0 {
+      try visitor.visitSingularDoubleField(value: self.cpuSpeed, fieldNumber: 350)
+    }
+    if self.linkRate.bitPattern != 0 {
+      try visitor.visitSingularDoubleField(value: self.linkRate, fieldNumber: 351)
+    }
     try unknownFields.traverse(visitor: &visitor)
   }
 
@@ -4433,6 +4459,8 @@ nonisolated extension Peerbuild_Peer_V1_OfferResponse: SwiftProtobuf.Message, Sw
     if lhs.offersSpareSlot != rhs.offersSpareSlot {return false}
     if lhs._waitSeconds != rhs._waitSeconds {return false}
     if lhs.isWatched != rhs.isWatched {return false}
+    if lhs.cpuSpeed != rhs.cpuSpeed {return false}
+    if lhs.linkRate != rhs.linkRate {return false}
     if lhs.unknownFields != rhs.unknownFields {return false}
     return true
   }
@@ -4544,7 +4572,7 @@ nonisolated extension Peerbuild_Peer_V1_TimesResponse: SwiftProtobuf.Message, Sw
 
 nonisolated extension Peerbuild_Peer_V1_DurationEstimate: SwiftProtobuf.Message, SwiftProtobuf._MessageImplementationBase, SwiftProtobuf._ProtoNameProviding {
   package static let protoMessageName: String = _protobuf_package + ".DurationEstimate"
-  package static let _protobuf_nameMap = SwiftProtobuf._NameMap(bytecode: "\0\u{1}seconds\0\u{3}chain_seconds\0\u{3}build_seconds\0\u{1}small\0")
+  package static let _protobuf_nameMap = SwiftProtobuf._NameMap(bytecode: "\0\u{1}seconds\0\u{3}chain_seconds\0\u{3}build_seconds\0\u{1}small\0\u{4}Z\u{5}segment_seconds\0")
 
   package mutating func decodeMessage<D: SwiftProtobuf.Decoder>(decoder: inout D) throws {
     while let fieldNumber = try decoder.nextFieldNumber() {
@@ -4556,12 +4584,17 @@ nonisolated extension Peerbuild_Peer_V1_DurationEstimate: SwiftProtobuf.Message,
       case 2: try { try decoder.decodeSingularDoubleField(value: &self.chainSeconds) }()
       case 3: try { try decoder.decodeSingularDoubleField(value: &self.buildSeconds) }()
       case 4: try { try decoder.decodeSingularBoolField(value: &self.small) }()
+      case 350: try { try decoder.decodeSingularDoubleField(value: &self._segmentSeconds) }()
       default: break
       }
     }
   }
 
   package func traverse<V: SwiftProtobuf.Visitor>(visitor: inout V) throws {
+    // The use of inline closures is to circumvent an issue where the compiler
+    // allocates stack space for every if/case branch local when no optimizations
+    // are enabled. https://github.com/apple/swift-protobuf/issues/1034 and
+    // https://github.com/apple/swift-protobuf/issues/1182
     if self.seconds.bitPattern != 0 {
       try visitor.visitSingularDoubleField(value: self.seconds, fieldNumber: 1)
     }
@@ -4574,6 +4607,9 @@ nonisolated extension Peerbuild_Peer_V1_DurationEstimate: SwiftProtobuf.Message,
     if self.small != false {
       try visitor.visitSingularBoolField(value: self.small, fieldNumber: 4)
     }
+    try { if let v = self._segmentSeconds {
+      try visitor.visitSingularDoubleField(value: v, fieldNumber: 350)
+    } }()
     try unknownFields.traverse(visitor: &visitor)
   }
 
@@ -4582,6 +4618,7 @@ nonisolated extension Peerbuild_Peer_V1_DurationEstimate: SwiftProtobuf.Message,
     if lhs.chainSeconds != rhs.chainSeconds {return false}
     if lhs.buildSeconds != rhs.buildSeconds {return false}
     if lhs.small != rhs.small {return false}
+    if lhs._segmentSeconds != rhs._segmentSeconds {return false}
     if lhs.unknownFields != rhs.unknownFields {return false}
     return true
   }

@@ -349,14 +349,17 @@ package enum PeerMessage {
         message.chainSeconds = estimate.chainSeconds
         message.buildSeconds = estimate.buildSeconds
         message.small = estimate.isSmall
+        if let seconds = estimate.segmentSeconds { message.segmentSeconds = seconds }
         return message
     }
 
     /// Decodes an estimate and clamps its values to the valid range.
     package static func estimate(_ message: Peerbuild_Peer_V1_DurationEstimate) -> DurationEstimate {
-        DurationEstimate(
+        var estimate = DurationEstimate(
             seconds: message.seconds, chainSeconds: message.chainSeconds,
             buildSeconds: message.buildSeconds, isSmall: message.small)
+        if message.hasSegmentSeconds { estimate.segmentSeconds = DurationEstimate.clamped(message.segmentSeconds) }
+        return estimate
     }
 }
 

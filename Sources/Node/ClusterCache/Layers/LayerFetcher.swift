@@ -43,6 +43,7 @@ package struct LayerFetcher: Sendable {
     /// Whether the cache is evicted to make space for a pull.
     private var evicts = true
     package let reputation = PeerReputation()
+    package let linkRates = LinkRates()
     /// The priority of its streams on peer links.
     var priority = StreamPriority.pull
     private let puller: LayerPuller
@@ -76,7 +77,19 @@ package struct LayerFetcher: Sendable {
     /// Fetches a layer without pinning it; use `hold` for layers that are read afterwards.
     func fetch(_ layer: LayerDescriptor, from holders: [PeerID]) async throws {
         if evicts { await disk.reclaimSpace(for: layer.bytes) }
-        try await pulling(layer.id, from: holders) { try await puller.pull(layer.id, from: $0, observer: $1) }
+        let received = Mutex<[PeerID: Int64]>([:])
+        let start = ContinuousClock.now
+        try await pulling(layer.id, from: holders) { sources, observer in
+            var counting = observer
+            counting.received = { peer, content, wire in
+                observer.received(peer, content, wire)
+                received.withLock { $0[PeerID(rawValue: peer), default: 0] += content }
+            }
+            try await puller.pull(layer.id, from: sources, observer: counting)
+        }
+        // A transfer of lower priority gets only what other streams leave.
+        guard priority == .pull else { return }
+        linkRates.record(received.withLock { $0 }, ofBytes: layer.bytes, seconds: start.duration(to: .now).inSeconds)
     }
 
     /// Fetches the manifest of a layer that is not stored here.

@@ -51,6 +51,13 @@ package final class Dispatcher: Sendable {
         var placed: @Sendable (PeerID) async -> Void = { _ in }
 
         var id: VertexID { assignment.vertex }
+
+        /// Returns the size of the layers that an exec step has added to its inputs; nil for other operations.
+        func writtenBytes(_ result: VertexResult) -> Int64? {
+            guard case .exec = vertex.operation.op else { return nil }
+            let inputs = Set(assignment.inputs.flatMap(\.chain.layers).map(\.id))
+            return result.outputs.layers.filter { !inputs.contains($0.id) }.totalBytes
+        }
     }
 
     /// The outcome of one placement.
@@ -147,6 +154,8 @@ package final class Dispatcher: Sendable {
             work.step.excludedNodes = moves.placed(on: decision.node)
             if decision.isPinned { work.step.excludedNodes = nil }
             work.step.constraints = decision.constraints
+            work.step.estimate?.segmentSeconds = decision.segmentSeconds
+            work.step.estimate?.resultBytes = decision.resultBytes
             let attempt = await execute(work, on: decision.node)
             if !request.sharedMounts.isEmpty { await scheduler.releaseMounts(of: work.id) }
             await scheduler.ended(on: decision.node)
@@ -275,7 +284,7 @@ package final class Dispatcher: Sendable {
         case .rejected(let capabilities): return .rejected(capabilities)
         case .finished(let record, let merged, let moved, let seconds):
             if !merged {
-                await scheduler.ran(work.vertex.name, seconds: seconds)
+                await scheduler.ran(work.vertex.name, seconds: seconds, resultBytes: work.writtenBytes(record.result))
                 await work.timed(seconds)
                 if case .exec = work.vertex.operation.op {
                     jobs.start { [name = work.vertex.name] in await self.scheduler.publish(name, seconds: seconds) }

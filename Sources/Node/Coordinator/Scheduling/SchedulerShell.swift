@@ -106,8 +106,11 @@ package actor SchedulerShell {
     /// Records that a step no longer uses its cache mounts on its node.
     func releaseMounts(of vertex: VertexID) { queue.releaseMounts(of: vertex) }
 
-    /// Records a step's duration.
-    func ran(_ name: String, seconds: Double) { _ = queue.handle(.ran(name, seconds: seconds)) }
+    /// Records a step's duration, and the size of its result.
+    func ran(_ name: String, seconds: Double, resultBytes: Int64? = nil) {
+        _ = queue.handle(.ran(name, seconds: seconds))
+        if let resultBytes { _ = queue.handle(.wrote(name, bytes: resultBytes)) }
+    }
 
     /// The known durations of a graph's steps, and the coarse names of the other steps.
     func expected(of graph: DefinitionGraph) -> (seconds: [Digest: Double], unknown: [String]) {
@@ -190,6 +193,9 @@ package actor SchedulerShell {
                 isRebalancing: offer.isRebalancing)
             candidate.offersSpareSlot = offer.offersSpareSlot
             if offer.hasWaitSeconds { candidate.waitSeconds = DurationEstimate.clamped(offer.waitSeconds) }
+            // The comparisons also reject NaN.
+            if offer.cpuSpeed >= 1 { candidate.slowdown = self.runner.cpuSpeed / offer.cpuSpeed }
+            candidate.linkRate = [offer.linkRate, self.runner.linkRate(from: peer) ?? 0].filter { $0 >= 1 }.min()
             return candidate
         }.compactMap(\.self)
     }
@@ -210,9 +216,9 @@ package actor SchedulerShell {
     }
 
     /// Serves the peer service `offer`.
-    package nonisolated func serveOffer(_ stream: any PeerStream) async throws {
+    package nonisolated func serveOffer(_ stream: any PeerStream, from peer: PeerID) async throws {
         let request = try await stream.receive(Peerbuild_Peer_V1_OfferRequest.self)
-        var response = try await serve(request)
+        var response = try await serve(request, from: peer)
         let isBusy = response.queued > 0 || response.running >= response.slots
         response.isWatched = request.watch && isBusy && !response.draining
         try await stream.send(response)
@@ -222,7 +228,7 @@ package actor SchedulerShell {
 
     /// Returns the answer to an offer query.
     package nonisolated func serve(
-        _ request: Peerbuild_Peer_V1_OfferRequest
+        _ request: Peerbuild_Peer_V1_OfferRequest, from peer: PeerID
     ) async throws -> Peerbuild_Peer_V1_OfferResponse {
         guard request.layers.count <= PeerMessage.layersMax * PeerMessage.outputsMax else {
             throw PeerCallError.malformed("\(request.layers.count) layers")
@@ -242,6 +248,7 @@ package actor SchedulerShell {
         response.holdsPrimary = offer.holdsPrimaryInput
         response.isRebalancing = offer.isRebalancing
         response.offersSpareSlot = offer.offersSpareSlot
+        (response.cpuSpeed, response.linkRate) = (runner.cpuSpeed, runner.linkRate(from: peer) ?? 0)
         if let wait = offer.waitSeconds { response.waitSeconds = wait }
         return response
     }

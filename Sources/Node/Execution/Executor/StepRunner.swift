@@ -14,7 +14,11 @@ package protocol StepRunner: Sendable {
     var node: NodeInfo { get }
     /// The condition of the container runtime and the disk; never `draining`.
     var condition: NodeCondition { get }
+    /// The measured speed of one CPU, in a unit that all nodes share.
+    var cpuSpeed: Double { get }
 
+    /// Returns the measured rate of pulls from a peer, in bytes per second; nil before the first large one.
+    func linkRate(from peer: PeerID) -> Double?
     /// Detects capabilities again if the constraints depend on them.
     func refreshCapabilities(for constraints: PlacementConstraints)
     /// Lowers a build's priority and step timeout to what this node allows its cache scope.

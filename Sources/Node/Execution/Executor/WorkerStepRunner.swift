@@ -31,6 +31,7 @@ package struct WorkerStepRunner: StepRunner {
     let dialer: any PeerDialer
     let logger: Logger
     let usage: ScopeUsageCounters
+    package let cpuSpeed = CPUSpeed.measure()
 
     package var node: NodeInfo { capabilities.node }
 
@@ -40,6 +41,8 @@ package struct WorkerStepRunner: StepRunner {
         let isDiskLow = FileSystem.freeBytes(at: fetcher.snapshots.root).map { $0 < DiskWatermark.lowBytes } ?? false
         return isDiskLow ? .degraded : .healthy
     }
+
+    package func linkRate(from peer: PeerID) -> Double? { fetcher.linkRates[peer] }
 
     package func refreshCapabilities(for constraints: PlacementConstraints) { capabilities.refresh(for: constraints) }
 
