@@ -40,40 +40,77 @@ extension EndToEnd {
         @Test func `a fresh checkout sends only its changes, to any node, and nothing that is ignored`() async throws {
             try await withWorkspace { workspace in
                 let cluster = try await TestCluster.start(["a", "b"], in: workspace)
-                let files = [".dockerignore": ".git\nignored\n", "ignored": "marker", "edited": "old"]
-                let origin = try workspace.context("FROM scratch\nCOPY . /\n", files)
-                let commit = """
-                    cd \(origin) && head -c \(Self.largeBytes) /dev/urandom > large && git init -q && git add -A &&
-                    git -c user.name=test -c user.email=test@localhost commit -qm first
-                    """
-                try await workspace.check(["sh", "-c", commit])
-                for (number, name) in ["a", "a", "b"].enumerated() {
-                    let (job, output) = ("\(workspace.path)/job\(number)", "out\(number)")
-                    // A fixed time keeps the large file older than the index.
-                    let checkout = """
-                        git clone -q \(origin) \(job) && cd \(job) && touch -d @170000000\(number).5 large &&
-                        git update-index --refresh && printf no\(number) > edited
-                        """
-                    try await workspace.check(["sh", "-c", checkout])
-                    let result = try await Self.build(job, at: try cluster[name], cluster.base, workspace, to: output)
-                    let bytes = try Self.uploaded(result)
-                    #expect(number == 0 ? bytes > Self.largeBytes : bytes < 2_000, "job \(number): \(bytes)")
-                    let compare = "rm -rf \(job)/.git \(job)/ignored && diff -r \(job) \(workspace.path)/\(output)"
-                    try await workspace.check(["sh", "-c", compare])
+                let origin = try await Self.makeRepository(in: workspace)
+                // A checkout serves only its own scope: not a child, a sibling or the parent, on this node or a peer.
+                let jobs: [(node: String, scope: String?, isReused: Bool)] = [
+                    ("a", nil, false), ("a", nil, true), ("b", nil, true), ("a", "shop/pr", false),
+                    ("b", "blog", false), ("b", "shop", false), ("b", "shop/pr", true),
+                ]
+                for (number, job) in jobs.enumerated() {
+                    let bytes = try await Self.buildCheckout(
+                        number, of: origin, at: try cluster[job.node], scope: job.scope, cluster.base, workspace)
+                    #expect(job.isReused ? bytes < 2_000 : bytes > Self.largeBytes, "job \(number): \(bytes)")
                 }
                 #expect(try await cluster.stopAndFindLeftovers(in: workspace) == [])
             }
         }
 
+        @Test func `with context-git-index off, a checkout is sent in full and its index is not`() async throws {
+            try await withWorkspace { workspace in
+                let cluster = try await TestCluster.start(
+                    ["a"], in: workspace, environment: ["PEERBUILD_CONTEXT_GIT_INDEX": "false"])
+                let origin = try await Self.makeRepository(in: workspace)
+                for number in 0..<2 {
+                    let bytes = try await Self.buildCheckout(
+                        number, of: origin, at: try cluster["a"], scope: nil, cluster.base, workspace)
+                    // The index alone has more than 300 bytes.
+                    #expect((Self.largeBytes..<Self.largeBytes + 200).contains(bytes), "job \(number): \(bytes)")
+                }
+                #expect(try await cluster.stopAndFindLeftovers(in: workspace) == [])
+            }
+        }
+
+        /// Creates a repository with a large file and an ignored one, and returns its path.
+        private static func makeRepository(in workspace: Workspace) async throws -> String {
+            let files = [".dockerignore": ".git\nignored\n", "ignored": "marker", "edited": "old"]
+            let origin = try workspace.context("FROM scratch\nCOPY . /\n", files)
+            let commit = """
+                cd \(origin) && head -c \(largeBytes) /dev/urandom > large && git init -q && git add -A &&
+                git -c user.name=test -c user.email=test@localhost commit -qm first
+                """
+            try await workspace.check(["sh", "-c", commit])
+            return origin
+        }
+
+        /// Builds a fresh checkout with one edit, checks the result, and returns the number of bytes uploaded.
+        private static func buildCheckout(
+            _ number: Int, of origin: String, at node: TestNode, scope: String?, _ base: BaseImage,
+            _ workspace: Workspace
+        ) async throws -> Int {
+            let (job, output) = ("\(workspace.path)/job\(number)", "out\(number)")
+            // A fixed time keeps the large file older than the index.
+            let checkout = """
+                git clone -q \(origin) \(job) && cd \(job) && touch -d @170000000\(number).5 large &&
+                git update-index --refresh && printf no\(number) > edited
+                """
+            try await workspace.check(["sh", "-c", checkout])
+            let flags = scope.map { ["--scope", $0] } ?? []
+            let result = try await build(job, at: node, base, workspace, to: output, flags: flags)
+            let compare = "rm -rf \(job)/.git \(job)/ignored && diff -r \(job) \(workspace.path)/\(output)"
+            try await workspace.check(["sh", "-c", compare])
+            return try uploaded(result)
+        }
+
         /// Runs a build that must succeed, with JSON progress, and exports it to a directory of the workspace.
         private static func build(
-            _ context: String, at node: TestNode, _ base: BaseImage, _ workspace: Workspace, to directory: String
+            _ context: String, at node: TestNode, _ base: BaseImage, _ workspace: Workspace, to directory: String,
+            flags: [String] = []
         ) async throws -> Command.Result {
             let result = try await workspace.run(
                 [
                     try TestNode.binary(), "build", "--addr", node.address, "--progress", "rawjson", "--build-context",
                     base.argument, "-o", "type=local,dest=\(workspace.path)/\(directory)", context,
-                ], environment: ["SOURCE_DATE_EPOCH": ""])
+                ] + flags, environment: ["SOURCE_DATE_EPOCH": ""])
             guard result.status == 0 else {
                 throw HarnessFailure("the build exits \(result.status): \(result.errors)\nlog: \(node.log)")
             }
