@@ -25,6 +25,18 @@ internal import Transfer
         #expect(output("ls \(root)/work; ls \(root)/layers | wc -l") == "5\n")
     }
 
+    @Test func `the merged tree of a removed layer does not stay in memory`() throws {
+        let root = TestStore.freshDirectory()
+        defer { FileTree.remove(root) }
+        let store = try SnapshotStore(root: root)
+        let work = try store.prepare(over: .scratch)
+        mkdir(work.path + "/directory", 0o755)
+        let layer = try #require(try store.commit(work))
+        _ = try store.tree(of: LayerChain([layer]))
+        try store.remove(layer.id)
+        #expect(throws: (any Error).self) { try store.tree(of: LayerChain([layer])) }
+    }
+
     @Test func `the remains of a crash are removed at the next start`() async throws {
         let root = TestStore.freshDirectory()
         defer { FileTree.remove(root) }

@@ -28,6 +28,11 @@ struct FIFOCache<Value: Sendable>: Sendable {
         totalCost -= known.cost
         order.removeAll { $0 == id }
     }
+
+    mutating func removeAll(where isStale: (Value) -> Bool) {
+        let stale = values.compactMap { isStale($0.value.value) ? $0.key : nil }
+        for id in stale { remove(id) }
+    }
 }
 
 extension FIFOCache<LayerManifest> {

@@ -22,8 +22,8 @@ package final class SnapshotStore: Sendable {
     private struct State {
         var pins = LayerPinCounts()
         var manifests = FIFOCache<LayerManifest>(costMax: cachedEntriesMax)
-        /// Merged trees, by chain id.
-        var trees = FIFOCache<MergedTree>(costMax: cachedTreesMax)
+        /// Merged trees with their top layers, by chain id.
+        var trees = FIFOCache<(tree: MergedTree, top: Digest)>(costMax: cachedTreesMax)
         var inventory = LayerInventory()
         var quarantineCount = 0
         /// The value of `quarantineCount` after each layer's last quarantine.
@@ -112,22 +112,22 @@ package final class SnapshotStore: Sendable {
 
     /// Returns the merged tree of a chain, sharing structure with the trees of its prefixes.
     package func tree(of chain: LayerChain) throws -> MergedTree {
-        guard !chain.layers.isEmpty else { return MergedTree() }
+        guard let top = chain.layers.last?.id else { return MergedTree() }
         let key = chain.id
-        if let known = state.withLock({ $0.trees[key] }) { return known }
+        if let known = state.withLock({ $0.trees[key]?.tree }) { return known }
         // Start from the longest cached prefix; recursion would be as deep as the chain is long.
         var start = chain.layers.count - 1
         var tree = MergedTree()
         while start > 0 {
             let part = LayerChain(Array(chain.layers[..<start])).id
-            if let known = state.withLock({ $0.trees[part] }) {
+            if let known = state.withLock({ $0.trees[part]?.tree }) {
                 tree = known
                 break
             }
             start -= 1
         }
         for layer in chain.layers[start...] { tree = tree.applying(try manifest(of: layer.id)) }
-        state.withLock { [tree] in $0.trees.insert(tree, as: key, cost: 1) }
+        state.withLock { [tree] in $0.trees.insert((tree, top), as: key, cost: 1) }
         return tree
     }
 
@@ -151,6 +151,7 @@ package final class SnapshotStore: Sendable {
             guard rename(path, trash) == 0 || errno == ENOENT else { throw SnapshotError.last("rename", path) }
             state.inventory.remove(layer)
             state.manifests.remove(layer)
+            state.trees.removeAll { $0.top == layer }
         }
         if let failure = FileTree.remove(trash) { throw SnapshotError(failure) }
     }
