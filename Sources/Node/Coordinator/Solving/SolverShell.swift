@@ -7,8 +7,7 @@ internal import Execution
 package import Interfaces
 package import LLB
 internal import Logging
-package import OCI
-internal import Provenance
+internal import OCI
 internal import Scheduler
 internal import Snapshots
 package import Solver
@@ -41,7 +40,7 @@ package actor SolverShell {
     let dispatcher: Dispatcher
     let leases: LeaseRenewal
     let policies: ScopePolicies
-    private var isRenewingLeases = false
+    var isRenewingLeases = false
 
     var clock: any NodeClock { dispatcher.clock }
     var jobs: TaskRegistry { dispatcher.jobs }
@@ -69,9 +68,7 @@ package actor SolverShell {
         clients[build]?.generation = records.invalidations.nextGeneration()
         if let expiry = client.identity.expiry { handle(.expires(build: build, expiry)) }
         for imports in client.imports { jobs.start(for: client.scope) { await imports.read() } }
-        guard !isRenewingLeases else { return }
-        isRenewingLeases = true
-        jobs.start { await self.renewLeasesWhileBuilding() }
+        startRenewingLeases()
     }
 
     /// Adds remote caches to a running build.
@@ -79,26 +76,6 @@ package actor SolverShell {
         guard clients[build] != nil else { return imports.close() }
         clients[build]?.imports.append(imports)
         jobs.start(for: clients[build]?.scope) { await imports.read() }
-    }
-
-    /// The local layers that running builds still need.
-    ///
-    /// Garbage collection reads this each time, so nothing stays pinned for a finished build.
-    package var neededLocalLayers: Set<Digest> {
-        let results = solver.neededResults.filter { $0.holders.contains(dialer.selfID) }
-        return Set(results.flatMap(\.outputs.layers).map(\.id))
-    }
-
-    /// Renews the leases on peers while builds run, because a result may wait for another branch longer than a lease
-    /// lasts.
-    private func renewLeasesWhileBuilding() async {
-        while !clients.isEmpty, (try? await clock.sleep(for: leases.interval)) != nil {
-            // Computed for each holder, so that a build that ends meanwhile gets no new leases.
-            for holder in neededLayers.keys.sorted() {
-                await leases.renew(neededLayers[holder]?.sorted() ?? [], at: [holder], owner: leaseOwner)
-            }
-        }
-        isRenewingLeases = false
     }
 
     /// Ends a build: cancels the work that only it needed and releases its leases.
@@ -149,52 +126,6 @@ package actor SolverShell {
         }
     }
 
-    /// Records and advertises a result whose layers were all fetched for an export.
-    ///
-    /// The result then survives the loss of the node that built it.
-    func adopt(_ edge: Edge, for build: BuildID, name: String) async {
-        guard dryRun == nil, let known = solver.completedRecord(edge.vertex, for: build) else { return }
-        let record = known.record
-        guard records.local(record.scopedKey) == nil,
-            record.result.outputs.layers.allSatisfy({ layers.contains($0.id) })
-        else { return }
-        do {
-            try await records.add(
-                record, key: record.scopedKey, aliases: known.aliases.map { $0.scoped(record.scope) }, cost: 0,
-                name: name)
-        } catch {
-            logger.warning("cannot record a result", metadata: ["error": "\(error)"])
-        }
-    }
-
-    /// The key and result of each vertex of a running build.
-    func outcomes(for build: BuildID) -> [Digest: (key: CacheKey?, result: VertexResult?)] {
-        var outcomes = solver.outcomes(for: build)
-        for (vertex, result) in unpulledResults[build] ?? [:] where outcomes[vertex]?.result == nil {
-            outcomes[vertex] = (outcomes[vertex]?.key, result)
-        }
-        return outcomes
-    }
-
-    /// All runs that a running build has made or relied on.
-    func runs(of build: BuildID) -> Lineage {
-        let pushed = (unpulledResults[build] ?? [:]).values.flatMap(\.lineage.runs)
-        let solved = solver.lineage(of: build)
-        return pushed.isEmpty ? solved : Lineage(Array(Set(pushed).union(solved.runs)))
-    }
-
-    /// The content digests of the inputs of a running build's vertices.
-    func contentDigests(for build: BuildID) -> [Digest: [Int: Digest]] { solver.contentDigests(for: build) }
-
-    /// The vertices of a running build that declare a secret or an SSH agent, and their descendants.
-    func secretVertices(of build: BuildID) -> Set<Digest> { solver.secretVertices(of: build) }
-
-    /// Whether any result of a running build may derive from a secret or an SSH agent.
-    func hasUsedSecrets(_ build: BuildID) -> Bool {
-        !solver.secretVertices(of: build).isEmpty
-            || solver.outcomes(for: build).values.contains { $0.result?.lineage.isSecret == true }
-    }
-
     /// Returns the records that a build in `scope` may read for a vertex.
     nonisolated func readable(in scope: CacheScope, isSecret: Bool) -> ScopedRecords {
         ScopedRecords(records, in: scope, policies: policies, isSecret: isSecret)
@@ -223,7 +154,7 @@ package actor SolverShell {
     }
 
     /// In the order in which the builds joined, because a graph from another build's result belongs to that build.
-    private func sessions(of id: VertexID) -> [any ClientSession] { owners(of: id).compactMap(\.1.session) }
+    func sessions(of id: VertexID) -> [any ClientSession] { owners(of: id).compactMap(\.1.session) }
 
     /// Looks up or rebuilds what builds still need from a peer that has crashed or, with `hasLeft`, was stopped.
     package func nodeLost(_ peer: PeerID, hasLeft: Bool) {
@@ -361,157 +292,9 @@ package actor SolverShell {
         Span.begin(prefix + (solver.vertex(id)?.name ?? ""), ["vertex": "\(id.digest)"])
     }
 
-    private func identifySource(_ id: VertexID) async {
-        guard let vertex = solver.vertex(id), let client = owners(of: id).first?.1 else { return }
-        let broadcaster = broadcaster(of: id)
-        broadcaster.begin()
-        let span = beginSpan("cache request: ", of: id)
-        defer { span?.end() }
-        let held = LayerPins(layers)
-        defer { held.release() }
-        do {
-            let reader = SourceClients(
-                owner: try await owner(of: vertex, id: id, client), clients: session(of: id),
-                sessions: sessions(of: id), held: held, scope: client.identity.scope, isDryRun: dryRun != nil)
-            let identity = try await sources.serving(client.identity).identify(vertex, for: reader) {
-                broadcaster.status($0)
-            }
-            if identity.isSecret { handle(.secretSourceFound(id)) }
-            handle(.sourceIdentified(id, identity.key, result: identity.result))
-        } catch {
-            // A cancelled job reports nothing: the solver has dropped the vertex, or placed it anew.
-            guard !Task.isCancelled else { return }
-            handle(.failed(id, VertexFailure("\(error)")))
-        }
-    }
-
-    /// The session that provides a client-side source: the one that the source names, whichever build requests it.
-    private func owner(of vertex: Vertex, id: VertexID, _ client: Client) async throws -> (any ClientSession)? {
-        guard case .source(let source) = vertex.operation.op, let named = SourceSession(of: source) else {
-            return client.session
-        }
-        if let session = sessions(of: id).first(where: { $0.id == named.id }) { return session }
-        guard let session = try await client.findSession(named.id) else {
-            throw SourceSessionMissingError(source: source.identifier, session: named.id)
-        }
-        return session
-    }
-
-    private func digest(
-        _ id: VertexID, _ input: Int, _ tree: Assignment.Input, _ selections: [ContentSelection]
-    ) async {
-        do {
-            let digest = try await sources.digest(tree, selections)
-            handle(.contentDigested(id, input: input, digest))
-        } catch is LayersUnavailable {
-            // The holders are gone, so the input must be rebuilt first.
-            handle(.inputLost(id, input: input))
-        } catch {
-            guard !Task.isCancelled else { return }
-            let text =
-                "failed to compute cache key: failed to calculate checksum of ref \(tree.chain.id.hex.prefix(12)): \(error)"
-            var failure = VertexFailure(text)
-            failure.unreadInput = input
-            failure.inputs = [tree]
-            handle(.failed(id, failure))
-        }
-    }
-
     func placed(_ id: VertexID, on node: PeerID) {
         for build in solver.builds(of: id) { clients[build]?.executors.insert(node) }
         handle(.placed(id, on: node))
-    }
-}
-
-extension SolverShell {
-    /// The solver shell's state for one build.
-    package struct Client: Sendable {
-        var identity: BuildIdentity
-        var session: (any ClientSession)?
-        var progress: BuildProgress
-        /// Other sessions of this node's clients, whose directories the build's graphs may read.
-        var findSession: BuildRequest.SessionFinder = { _ in nil }
-        /// The remote caches that the build imports.
-        var imports: [RemoteCacheImports] = []
-        /// The snapshots of failed steps that its client may inspect.
-        var debugSnapshots = DebugSnapshots()
-        var proxy = BuildProxy()
-        let prefetched = PrefetchedRecords()
-        /// The nodes that ran its steps before and are avoided now.
-        var antiAffinity = StepAntiAffinity()
-        /// Ids of the cache mounts of its steps that ignore the cache: as in BuildKit, they are reset for all its steps.
-        var resetMounts: Set<String> = []
-        var limits = BuildLimits()
-        /// Identifies the build in logs and traces.
-        var scope = BuildScope.current
-        var traits = ClientTraits()
-        /// Tells steps that the build has migrated to another coordinator.
-        var link: RequesterConnection?
-        /// Replicates the results that are built on this node, so that they outlive it.
-        var checkpoints: CheckpointReplicator?
-        /// The generation of all results that the build refreshes, so that one of two concurrent builds wins throughout.
-        var generation: Int64 = 0
-        /// Whether it has steps that ignore the cache.
-        var refreshes = false
-        /// The nodes that crashed while they ran its steps.
-        var crashes = StepCrashes()
-        /// The nodes on which its steps were placed.
-        var executors: Set<PeerID> = []
-    }
-}
-
-extension SolverShell.Client {
-    /// A build without a client session, remote caches or limits.
-    package init(identity: BuildIdentity) { self.init(identity: identity, session: nil, progress: BuildProgress()) }
-}
-
-/// Leases on the layers that other nodes keep for this node's builds.
-///
-/// A lookup or a step leases its result to the build that asked. The coordinator renews the results that are still
-/// needed under its own name, because builds share them.
-extension SolverShell {
-    /// The longest time that the end of a build waits for holders; the leases at a slower holder end a little later.
-    private static let releaseTimeout = Duration.seconds(1)
-
-    private var leaseOwner: String { dryRun.map { "dry run \($0.build)" } ?? "coordinator \(dialer.selfID)" }
-
-    /// The layers that running builds still need, by the peer that holds them.
-    private var neededLayers: [PeerID: Set<Digest>] {
-        var layers: [PeerID: Set<Digest>] = [:]
-        for result in solver.neededResults {
-            let chains = result.outputs.layers.map(\.id)
-            for holder in result.holders where holder != dialer.selfID { layers[holder, default: []].formUnion(chains) }
-        }
-        for client in clients.values {
-            for (holder, trees) in client.debugSnapshots.awaited(from: dialer.selfID) {
-                layers[holder, default: []].formUnion(trees)
-            }
-        }
-        return layers
-    }
-
-    /// The peers at which a running build may have leases; nil if it continues at another coordinator and keeps them.
-    private func leaseHolders(of build: BuildID) -> Set<PeerID>? {
-        guard let client = clients[build], client.link?.isLost != true else { return nil }
-        let holders = solver.outcomes(for: build).values.flatMap { $0.result?.holders ?? [] }
-        return client.executors.union(holders).subtracting([dialer.selfID])
-    }
-
-    /// Releases the leases of a build that has ended, and the coordinator's leases on what no other build needs.
-    private func releaseLeases(of build: BuildID, at holders: Set<PeerID>) async {
-        let buildOwner = BuildScope(build: build.rawValue, spans: nil).build
-        _ = records.lease(layers: [], to: "", releasing: [buildOwner])
-        guard !holders.isEmpty else { return }
-        let (needed, done) = (neededLayers, Promise<Void>())
-        // A job, because the task of a cancelled build can make no calls.
-        jobs.start { [leases, owner = leaseOwner] in
-            _ = await holders.sorted().concurrentMap { holder in
-                await leases.renew(
-                    needed[holder]?.sorted() ?? [], at: [holder], owner: owner, releasing: [buildOwner, owner])
-            }
-            done.fulfil(())
-        }
-        _ = try? await withTimeout(Self.releaseTimeout, clock: clock) { try await done.value }
     }
 }
 

@@ -1,0 +1,48 @@
+internal import ClusterCache
+package import ClusterModel
+internal import Execution
+internal import Interfaces
+internal import Provenance
+internal import Telemetry
+
+extension SolverShell {
+    /// The solver shell's state for one build.
+    package struct Client: Sendable {
+        var identity: BuildIdentity
+        var session: (any ClientSession)?
+        var progress: BuildProgress
+        /// Other sessions of this node's clients, whose directories the build's graphs may read.
+        var findSession: BuildRequest.SessionFinder = { _ in nil }
+        /// The remote caches that the build imports.
+        var imports: [RemoteCacheImports] = []
+        /// The snapshots of failed steps that its client may inspect.
+        var debugSnapshots = DebugSnapshots()
+        var proxy = BuildProxy()
+        let prefetched = PrefetchedRecords()
+        /// The nodes that ran its steps before and are avoided now.
+        var antiAffinity = StepAntiAffinity()
+        /// Ids of the cache mounts of its steps that ignore the cache: as in BuildKit, they are reset for all its steps.
+        var resetMounts: Set<String> = []
+        var limits = BuildLimits()
+        /// Identifies the build in logs and traces.
+        var scope = BuildScope.current
+        var traits = ClientTraits()
+        /// Tells steps that the build has migrated to another coordinator.
+        var link: RequesterConnection?
+        /// Replicates the results that are built on this node, so that they outlive it.
+        var checkpoints: CheckpointReplicator?
+        /// The generation of all results that the build refreshes, so that one of two concurrent builds wins throughout.
+        var generation: Int64 = 0
+        /// Whether it has steps that ignore the cache.
+        var refreshes = false
+        /// The nodes that crashed while they ran its steps.
+        var crashes = StepCrashes()
+        /// The nodes on which its steps were placed.
+        var executors: Set<PeerID> = []
+    }
+}
+
+extension SolverShell.Client {
+    /// A build without a client session, remote caches or limits.
+    package init(identity: BuildIdentity) { self.init(identity: identity, session: nil, progress: BuildProgress()) }
+}

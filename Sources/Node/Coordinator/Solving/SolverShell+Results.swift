@@ -1,0 +1,58 @@
+internal import CacheMap
+internal import Cluster
+internal import ClusterCache
+internal import ClusterModel
+internal import Interfaces
+internal import LLB
+internal import Logging
+internal import OCI
+internal import Solver
+
+/// The results of running builds, for their exports, provenance and records.
+extension SolverShell {
+    /// Records and advertises a result whose layers were all fetched for an export.
+    ///
+    /// The result then survives the loss of the node that built it.
+    func adopt(_ edge: Edge, for build: BuildID, name: String) async {
+        guard dryRun == nil, let known = solver.completedRecord(edge.vertex, for: build) else { return }
+        let record = known.record
+        guard records.local(record.scopedKey) == nil,
+            record.result.outputs.layers.allSatisfy({ layers.contains($0.id) })
+        else { return }
+        do {
+            try await records.add(
+                record, key: record.scopedKey, aliases: known.aliases.map { $0.scoped(record.scope) }, cost: 0,
+                name: name)
+        } catch {
+            logger.warning("cannot record a result", metadata: ["error": "\(error)"])
+        }
+    }
+
+    /// The key and result of each vertex of a running build.
+    func outcomes(for build: BuildID) -> [Digest: (key: CacheKey?, result: VertexResult?)] {
+        var outcomes = solver.outcomes(for: build)
+        for (vertex, result) in unpulledResults[build] ?? [:] where outcomes[vertex]?.result == nil {
+            outcomes[vertex] = (outcomes[vertex]?.key, result)
+        }
+        return outcomes
+    }
+
+    /// All runs that a running build has made or relied on.
+    func runs(of build: BuildID) -> Lineage {
+        let pushed = (unpulledResults[build] ?? [:]).values.flatMap(\.lineage.runs)
+        let solved = solver.lineage(of: build)
+        return pushed.isEmpty ? solved : Lineage(Array(Set(pushed).union(solved.runs)))
+    }
+
+    /// The content digests of the inputs of a running build's vertices.
+    func contentDigests(for build: BuildID) -> [Digest: [Int: Digest]] { solver.contentDigests(for: build) }
+
+    /// The vertices of a running build that declare a secret or an SSH agent, and their descendants.
+    func secretVertices(of build: BuildID) -> Set<Digest> { solver.secretVertices(of: build) }
+
+    /// Whether any result of a running build may derive from a secret or an SSH agent.
+    func hasUsedSecrets(_ build: BuildID) -> Bool {
+        !solver.secretVertices(of: build).isEmpty
+            || solver.outcomes(for: build).values.contains { $0.result?.lineage.isSecret == true }
+    }
+}
