@@ -3,6 +3,7 @@ internal import Glibc
 internal import LLB
 internal import PathPatterns
 internal import Snapshots
+internal import Transfer
 
 /// Applies the actions of a file op to a mounted snapshot; blocks its thread.
 struct FileActions {
@@ -70,13 +71,16 @@ struct FileActions {
     }
 
     /// Copies files; returns the regular files created, or nil if an archive was unpacked, whose files are not tracked.
+    ///
+    /// With `listing`, the tree of `source`, new directories may be left empty for the commit to fill.
     func copy(
-        _ action: Pb_FileActionCopy, from source: RootedTree, owner: Owner?, _ writes: PendingWrites
-    ) throws -> [CopiedContents.Copy]? {
+        _ action: Pb_FileActionCopy, from source: RootedTree, listing: MergedTree?, owner: Owner?,
+        _ writes: PendingWrites
+    ) throws -> (copies: [CopiedContents.Copy], deferred: DirectoryCopyPlan?)? {
         let paths = action.allowWildcard ? try source.expand(action.src) : [action.src]
         if paths.isEmpty {
             guard action.allowEmptyWildcard else { throw OperationError.notFound(path: action.src) }
-            return []
+            return ([], nil)
         }
         var copier = TreeCopier(try options(action, owner), writes: writes, quota: quota)
         var hasUnpacked = false
@@ -98,11 +102,14 @@ struct FileActions {
             }
             let isDirectory = status.isDirectory
             let target = try prepareTarget(action, name: path, isDirectory: isDirectory, owner: owner, made: &made)
-            try copier.copy(source, location, to: tree, target, overwritesMetadata: false)
+            // Several sources may share target directories and hard links.
+            try copier.copy(
+                source, location, to: tree, target, overwritesMetadata: false,
+                listing: paths.count == 1 ? listing : nil)
         }
         // Set the times again, because copying into the directories changed them.
         if let time = Self.time(action.timestamp) { try tree.setTimes(of: made, to: time) }
-        return hasUnpacked ? nil : copier.copies
+        return hasUnpacked ? nil : (copier.copies, copier.deferred)
     }
 
     /// Returns the destination of one source, and creates its parent directories.

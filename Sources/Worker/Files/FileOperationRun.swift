@@ -2,7 +2,9 @@ internal import ClusterModel
 internal import Files
 internal import Glibc
 internal import LLB
+internal import OCI
 internal import Snapshots
+internal import Transfer
 
 /// One execution of a file op.
 ///
@@ -25,6 +27,8 @@ final class FileOperationRun {
     private var open: [ActiveSnapshot] = []
     /// The known file contents of each open snapshot; an action drops the entry unless it keeps it accurate.
     private var copied: [ObjectIdentifier: CopiedContents] = [:]
+    /// The source layers of deferred copies.
+    private var pinned: [Digest] = []
     /// The index of the running action; `current` is the snapshot that it modifies.
     private(set) var position = 0
     private var current: ActiveSnapshot?
@@ -99,10 +103,11 @@ final class FileOperationRun {
         }
     }
 
-    /// Discards all snapshots that are still mounted.
+    /// Discards all snapshots that are still mounted, and unpins the source layers.
     func release() {
         for work in open { snapshots.discard(work) }
         open = []
+        snapshots.unpin(exchange(&pinned, with: []))
     }
 
     private func perform(_ action: Pb_FileAction, in work: ActiveSnapshot) throws {
@@ -117,12 +122,29 @@ final class FileOperationRun {
             let owner = try owner(copy.owner)
             let view = try snapshots.view(of: try chain(action.secondaryInput))
             defer { view.release() }
-            guard let copies = try tree.copy(copy, from: RootedTree(view.path), owner: owner, work.writes) else {
+            // Only an output is committed before another action can see it.
+            let listing = action.output >= 0 ? try snapshots.tree(of: view.chain) : nil
+            let source = try RootedTree(view.path)
+            guard let made = try tree.copy(copy, from: source, listing: listing, owner: owner, work.writes) else {
                 return
             }
-            try contents.add(copies, from: view.chain, in: snapshots)
+            try contents.add(made.copies, from: view.chain, in: snapshots)
+            contents.deferred = try made.deferred.map { try deferredCopy($0, from: view.chain, work.writes) }
             copied[ObjectIdentifier(work)] = contents
         case nil: throw OperationError.unsupported("this version does not support the type of a file action")
+        }
+    }
+
+    /// Prepares the part of a copy that the commit performs, and pins its source until `release`.
+    private func deferredCopy(
+        _ plan: DirectoryCopyPlan, from source: LayerChain, _ writes: PendingWrites
+    ) throws -> DirectoryCopy {
+        let layers = source.layers.map(\.id)
+        try snapshots.pin(layers)
+        pinned += layers
+        return DirectoryCopy(plan, in: snapshots) { [quota] bytes in
+            writes.add(bytes)
+            return (try? quota.charge(bytes, for: "")) != nil
         }
     }
 

@@ -4,6 +4,7 @@ internal import Glibc
 internal import PathPatterns
 internal import Snapshots
 internal import Synchronization
+internal import Transfer
 
 /// Copies files and trees, preserving owners, modes, times, extended attributes, hard links, devices and holes.
 ///
@@ -19,6 +20,14 @@ struct TreeCopier {
         var filter: CopyFilter?
         /// Replaces an entry of another type instead of failing.
         var replacesExisting = false
+
+        /// Gives a layer entry the owner, mode and time of its copy.
+        func apply(to entry: inout LayerEntry) {
+            if let owner { (entry.uid, entry.gid) = (owner.uid, owner.gid) }
+            if let time { entry.modified = FileTime(seconds: Int64(time.tv_sec), nanoseconds: UInt32(time.tv_nsec)) }
+            if case .symlink = entry.kind { return }
+            entry.mode = UInt16(mode.apply(to: UInt32(entry.mode), isDirectory: entry.isDirectory) & 0o7777)
+        }
     }
 
     /// An entry of an open directory.
@@ -80,6 +89,8 @@ struct TreeCopier {
 
     /// The regular files that were created, in order.
     private(set) var copies: [CopiedContents.Copy] = []
+    /// The new directories that were left empty, for the commit to fill.
+    private(set) var deferred: DirectoryCopyPlan?
 
     private let options: Options
     private let writes: PendingWrites?
@@ -111,14 +122,18 @@ struct TreeCopier {
 
     /// Copies one entry, whose parent must exist in the target.
     ///
-    /// `overwritesMetadata` makes an existing directory take the source's owner, mode and time.
+    /// `overwritesMetadata` makes an existing directory take the source's owner, mode and time. With `listing`, the
+    /// tree of `from`, the contents of new directories may be `deferred`; this must then be the copier's only copy.
     mutating func copy(
         _ from: RootedTree, _ source: RootedTree.Location, to: RootedTree, _ target: RootedTree.Location,
-        overwritesMetadata: Bool
+        overwritesMetadata: Bool, listing: MergedTree? = nil
     ) throws {
+        let source = try DirectoryEntry(source, in: from)
+        if let listing, options.filter == nil {
+            deferred = DirectoryCopyPlan(copying: source.path, in: listing) { [options] in options.apply(to: &$0) }
+        }
         try copyEntry(
-            DirectoryEntry(source, in: from), DirectoryEntry(target, in: to), relative: "",
-            overwritesMetadata: overwritesMetadata,
+            source, DirectoryEntry(target, in: to), relative: "", overwritesMetadata: overwritesMetadata,
             isFree: false, depth: 0)
         try finishWaiting()
         lastDirectory = nil
@@ -181,7 +196,8 @@ struct TreeCopier {
         let isNew = try isFree || clear(target, isDirectory: true)
         if isNew { try SystemError.check(mkdirat(target.directory.number, target.name, 0o700), "mkdir", target.shown) }
         let result = try target.directory.open(entry: target.name, flags, shown: target.shown)
-        for name in try DirectoryListing.names(in: inside, shown: source.shown) {
+        let names = isNew && defers(entry) ? [] : try DirectoryListing.names(in: inside, shown: source.shown)
+        for name in names {
             let text = String(decoding: name, as: UTF8.self)
             try copyEntry(
                 DirectoryEntry(name, in: inside, of: source), DirectoryEntry(name, in: result, of: target),
@@ -193,6 +209,15 @@ struct TreeCopier {
                 entry: entry, isRemovedIfEmpty: isNew && !relative.isEmpty && !isWanted(relative),
                 takesMetadata: isNew || overwritesMetadata))
         if listed.count >= Self.waitingDirectoriesMax { try finishWaiting() }
+    }
+
+    /// Leaves the contents of a new directory to the commit if possible; returns whether it did.
+    private mutating func defers(_ entry: Entry) -> Bool {
+        let target = entry.target
+        // An inherited default ACL would pass on to the contents.
+        guard deferred != nil, CopiedAttributes.of(target.directory.procPath(of: target.name), shown: "").isEmpty
+        else { return false }
+        return deferred?.add(entry.source.path, as: target.path) ?? false
     }
 
     private func finish(_ directory: Listed) throws {

@@ -20,6 +20,8 @@ package struct CopiedContents: Sendable {
         }
     }
 
+    /// Directories that the commit has to fill; nothing may modify the snapshot after this is set.
+    package var deferred: DirectoryCopy?
     private var files: [[UInt8]: (size: Int64, content: ChunkedContent)] = [:]
 
     package init() {}

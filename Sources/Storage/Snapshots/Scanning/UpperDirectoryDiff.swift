@@ -15,14 +15,15 @@ struct UpperDirectoryDiff: ~Copyable {
     private let upper: FileDescriptor
     private let lowers: LayerStack
 
-    /// Scans the upper directory at `path`, which must be unmounted.
+    /// Scans the upper directory at `path`, which must be unmounted, and completes its deferred copies.
     init(at path: String, over lowers: LayerStack, knowing copied: CopiedContents, checksums: ChecksumCache) throws {
         let upper = try FileDescriptor.directory(path)
         var scanner = TreeScanner(form: .overlayUpper)
         scanner.copied = copied
         scanner.checksums = checksums
         try scanner.scan(upper)
-        entries = scanner.entries
+        let written = try copied.deferred?.write(in: upper) ?? []
+        entries = written + scanner.entries
         root = entries.removeLast()
         sockets = scanner.sockets
         self.upper = upper

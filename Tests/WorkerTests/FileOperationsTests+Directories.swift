@@ -1,0 +1,108 @@
+internal import ClusterModel
+internal import Files
+internal import Foundation
+internal import Interfaces
+internal import LLB
+internal import Snapshots
+internal import Testing
+
+@testable import Worker
+
+/// Copies whose new directories are written from the source's manifests.
+extension FileOperationsTests {
+    /// Directories that qualify, and others with hard links, attributes, a FIFO or an extreme time.
+    private static let mixed = """
+        mkdir -p t/plain/in/empty t/links/in t/twin t/marked/in t/special t/late; cd t
+        for n in $(seq 300); do seq $n > plain/in/f$n; done
+        seq 200000 > plain/large; : > plain/none; truncate -s 1M plain/sparse; echo x > plain/$(printf 'q\\377')
+        ln -s in/f1 plain/link; chown -h 3:4 plain/link plain/in/f2 plain/in; chmod 6750 plain/in/f2
+        chown 0:9 plain; chmod 2555 plain; chmod 1777 plain/in/empty
+        echo a > links/a; ln links/a twin/a; echo b > links/in/b; echo top > top
+        echo c > marked/c; setfattr -n user.a -v b marked/c; echo d > marked/in/d
+        mkfifo special/pipe; echo e > late/e; touch -d @4000000000 late/e
+        """
+    /// Grants user 5 read access to new entries.
+    private static let defaultACL =
+        "0x0200000001000700ffffffff020005000500000004000500ffffffff10000500ffffffff20000500ffffffff"
+
+    @Test(arguments: ["scratch", "overrides", "setgid", "ACL", "existing", "recreated", "two layers", "itself"])
+    func `a copy from manifests gives the same layer as a copy through the mount`(kind: String) async throws {
+        let files = try Files()
+        defer { files.close() }
+        var source = try files.tree(Self.mixed)
+        if kind == "two layers" {
+            let upper = try files.tree("mkdir -p t/plain/in; echo new > t/plain/in/f7; echo more > t/plain/in/g")
+            source = LayerChain(source.layers + upper.layers)
+        }
+        let script =
+            switch kind {
+            case "setgid": "mkdir x; chown 1:2 x; chmod 2775 x"
+            case "ACL": "mkdir x; setfattr -n system.posix_acl_default -v \(Self.defaultACL) x"
+            case "existing", "recreated": "mkdir -p x/plain/in x/links; echo old | tee x/plain/old > x/plain/in/f1"
+            default: "true"
+            }
+        let inputs = [try files.tree(script), source]
+        var copy = Self.copy("/t", "/x")
+        var before: [Pb_FileAction] = []
+        switch kind {
+        case "overrides":
+            copy.copy.modeStr = "u=rwX,go=rX"
+            copy.copy.timestamp = 5_000_000_007
+            copy.copy.owner.user.byID = 42
+        case "recreated":
+            before = [made(Pb_FileAction()) { ($0.output, $0.rm.path) = (-1, "/x/plain") }]
+            copy.input = 2
+        case "itself": (copy.copy.src, copy.copy.dirCopyContents) = ("/t/plain", false)
+        default: break
+        }
+        let direct = try #require(try await files.run(before + [copy], inputs)?.layers.last)
+        #expect(try LayerInspector(of: files.snapshots).verify(direct.id).isEmpty)
+        // A filter makes every file pass through the mount.
+        copy.copy.excludePatterns = ["absent"]
+        let mounted = try #require(try await files.run(before + [copy], inputs)?.layers.last)
+        #expect(direct.id == mounted.id)
+        #expect(!files.snapshots.isPinned(source.layers[0].id))
+    }
+
+    @Test func `only files outside of plain new directories pass through the mount`() throws {
+        let files = try Files()
+        defer { files.close() }
+        let source = try files.tree(Self.mixed)
+        let view = try files.snapshots.view(of: source)
+        defer { view.release() }
+        let work = try files.snapshots.prepare(over: .scratch)
+        defer { files.snapshots.discard(work) }
+        let result = try FileActions(tree: RootedTree(work.path), quota: WriteQuota(nil)).copy(
+            Self.copy("/t", "/").copy, from: RootedTree(view.path), listing: files.snapshots.tree(of: source),
+            owner: nil, work.writes)
+        let paths = result?.copies.map { String(decoding: $0.target, as: UTF8.self) }
+        #expect(paths?.sorted() == ["late/e", "links/a", "marked/c", "top", "twin/a"])
+    }
+
+    @Test(arguments: ["rm d/f", "truncate -s 1 d/f", "rm d/f; mkdir d/f"])
+    func `a missing or truncated file in a copied directory is reported as damage`(damage: String) async throws {
+        let files = try Files()
+        defer { files.close() }
+        let source = try files.tree("mkdir d; echo text > d/f")
+        _ = try files.look(source, damage)
+        do {
+            _ = try await files.run([Self.copy("/", "/x")], [.scratch, source])
+            Issue.record("the copy succeeded")
+        } catch SnapshotError.corruptLayer(let layer, _) {
+            #expect(layer == source.layers[0].id)
+        }
+    }
+
+    @Test func `a copied directory counts against the disk limit`() async throws {
+        let files = try Files()
+        defer { files.close() }
+        let source = try files.tree("mkdir d; head -c 2000000 /dev/urandom > d/f")
+        let limit = StepDiskLimit(bytes: 1 << 20)
+        let context = made(OperationContext()) { $0.diskLimit = limit }
+        let op = made(Pb_FileOp()) { $0.actions = [Self.copy("/", "/x")] }
+        await #expect(throws: OperationError.limitExceeded(.disk(limit), arguments: [], code: nil)) {
+            try await FileOperations(snapshots: files.snapshots).execute(
+                op, inputs: [.scratch, source], context: context)
+        }
+    }
+}
