@@ -24,8 +24,10 @@ struct TreeScanner {
     var filter: (([UInt8], _ isDirectory: Bool) -> Bool)?
     /// Returns a reason to fail the scan at an entry, or nil.
     ///
-    /// It is called before any file is read.
+    /// It is called before any file is read, so the entry may lack its content and attributes.
     var rejectionReason: ((LayerEntry) -> String?)?
+    /// Called during the directory walk for each file that will be read.
+    var willRead: ((_ path: [UInt8], _ size: Int64) -> Void)?
     /// Digests known from an earlier scan.
     var known = FileDigests()
     /// The known content of files that were copied from layers.
@@ -41,7 +43,7 @@ struct TreeScanner {
     private let began = time(nil)
 
     private(set) var entries: [LayerEntry] = []
-    /// The digests of all files in this scan, for the next scan.
+    /// The digests of all files in this scan, for the next scan; empty for an upper directory.
     private(set) var digests = FileDigests()
     /// The paths of sockets, which layers cannot store.
     private(set) var sockets: [[UInt8]] = []
@@ -51,18 +53,24 @@ struct TreeScanner {
     private var groups: [SIMD2<UInt64>: [Int]] = [:]
     /// The files whose content is unknown; they are read on all CPUs after the directory walk.
     private var unread: [Unread] = []
-    /// All entries that share each unread file.
-    private var unreadNames: [FileDigests.Stamp: [Int]] = [:]
+    /// The index in `unread` of each file that the walk may find again.
+    private var unreadLinks: [FileDigests.Stamp: Int] = [:]
+    /// The directories and the files not in `unread` whose attributes are checked after the directory walk.
+    private var unchecked: [Int] = []
 
     private struct Unread: Sendable {
         var entry: Int
         var path: [UInt8]
         var size: Int64
         var stamp: FileDigests.Stamp
+        /// The entries of its other hard links.
+        var links: [Int] = []
     }
 
     /// Larger files are hashed one at a time on all CPUs; smaller files are hashed in parallel.
     private static let largeBytes: Int64 = 16 << 20
+    /// The number of entries that a thread takes at once, which amortises the cost of dispatching.
+    private static let batchEntries = 16
 
     init(form: Form) { self.form = form }
 
@@ -96,11 +104,11 @@ struct TreeScanner {
         guard let status = root.status else { throw .last("fstat", "/") }
         entries.append(try entry(of: DirectoryEntry(directory: root, name: [], path: []), status, isBare: false))
         guard let spool else {
-            try readFiles(root)
+            try addAttributes(to: readFiles(root) + uncheckedWithAttributes(root), root)
             return linkGroups()
         }
         let vanished = try copyUnread(of: root, to: spool)
-        try readFiles(FileDescriptor.directory(spool))
+        _ = try readFiles(FileDescriptor.directory(spool))
         for file in unread {
             if let content = digests[file.stamp] { spooled.add(content, at: file.path, in: spool) }
         }
@@ -123,7 +131,7 @@ struct TreeScanner {
                 try ignoreVanished(error)
             }
             guard let source else {
-                vanished.formUnion(unreadNames[file.stamp] ?? [])
+                vanished.formUnion([file.entry] + file.links)
                 continue
             }
             let target = try FileDescriptor.file("\(spool)/\(file.entry)", O_WRONLY | O_CREAT | O_EXCL, mode: 0o600)
@@ -136,7 +144,8 @@ struct TreeScanner {
             }
             guard let size = target.status?.st_size else { throw .last("fstat", spool) }
             let name = Array("\(file.entry)".utf8)
-            copies.append(Unread(entry: file.entry, path: name, size: Int64(size), stamp: file.stamp))
+            copies.append(
+                Unread(entry: file.entry, path: name, size: Int64(size), stamp: file.stamp, links: file.links))
         }
         unread = copies
         return vanished
@@ -151,8 +160,10 @@ struct TreeScanner {
             sockets.append(path)
             return false
         }
-        let isBare = spool == nil && type == S_IFREG && Self.hasNoAttributes(child)
-        let entry = try entry(of: child, status, isBare: isBare)
+        // Few entries have attributes, and an open descriptor shows that faster than a `/proc` path.
+        let defersAttributes = spool == nil && (type == S_IFREG || type == S_IFDIR)
+        let entry = try entry(of: child, status, isBare: defersAttributes)
+        if defersAttributes, unread.last?.entry != entries.count { unchecked.append(entries.count) }
         if let why = rejectionReason?(entry) { throw .unsupported(path: entry.displayPath, why) }
         if case .file = entry.kind, status.st_nlink > 1 {
             groups[[UInt64(status.st_dev), UInt64(status.st_ino)], default: []].append(entries.count)
@@ -161,13 +172,36 @@ struct TreeScanner {
         return type == S_IFDIR
     }
 
-    /// Whether a regular file certainly has no extended attributes; opening it is faster than using a `/proc` path.
-    private static func hasNoAttributes(_ child: DirectoryEntry) -> Bool {
-        let file = try? child.directory.open(entry: child.name.cString, O_RDONLY | O_NONBLOCK | O_NOFOLLOW, shown: "")
-        return file.flatMap(ExtendedAttributes.exist) == false
+    /// Returns the `unchecked` entries that may have extended attributes.
+    private func uncheckedWithAttributes(_ root: FileDescriptor) throws(SnapshotError) -> [Int] {
+        let (indices, entries, batch) = (unchecked, entries, Self.batchEntries)
+        let found = Mutex<[Int]>([])
+        try ParallelWork.forEach((indices.count + batch - 1) / batch) { turn throws(SnapshotError) in
+            for index in indices[(turn * batch)..<min(indices.count, (turn + 1) * batch)] {
+                let file = try? root.file(beneath: entries[index].path, O_RDONLY | O_NONBLOCK)
+                if file.flatMap(ExtendedAttributes.exist) != false { found.withLock { $0.append(index) } }
+            }
+        }
+        return found.withLock { $0 }
     }
 
-    /// Converts a file's status to an entry; `isBare` means that it is known to have no attributes.
+    /// Completes the entries at `indices` with their attributes and opaque markers.
+    private mutating func addAttributes(to indices: [Int], _ root: FileDescriptor) throws(SnapshotError) {
+        var finder = EntryFinder(root)
+        for index in indices.sorted() {
+            let found = try attributes(of: finder.entry(at: entries[index].path))
+            entries[index].attributes = found.attributes
+            if entries[index].isDirectory { entries[index].kind = .directory(isOpaque: found.isOpaque) }
+        }
+    }
+
+    /// Opens a file without updating its access time if that is permitted, so that its inode is not written again.
+    private static func open(_ path: [UInt8], in root: FileDescriptor) throws(SnapshotError) -> FileDescriptor {
+        if let file = try? root.file(beneath: path, O_RDONLY | O_NONBLOCK | __O_NOATIME) { return file }
+        return try root.file(beneath: path, O_RDONLY | O_NONBLOCK)
+    }
+
+    /// Converts a file's status to an entry; `isBare` leaves out its attributes.
     private mutating func entry(
         of child: DirectoryEntry, _ status: stat, isBare: Bool
     ) throws(SnapshotError) -> LayerEntry {
@@ -201,30 +235,35 @@ struct TreeScanner {
             digests[stamp] = content
             return .file(size: size, content: content)
         }
-        // A hard-linked file is read only once.
-        if unreadNames[stamp] == nil {
+        // A file is read only once, even if it has hard links or a concurrent writer moves its directory.
+        let mayRecur = status.st_nlink > 1 || spool != nil
+        if mayRecur, let first = unreadLinks[stamp] {
+            unread[first].links.append(entries.count)
+        } else {
+            if mayRecur { unreadLinks[stamp] = unread.count }
             unread.append(Unread(entry: entries.count, path: path, size: size, stamp: stamp))
+            willRead?(path, size)
         }
-        unreadNames[stamp, default: []].append(entries.count)
         return .file(size: size, content: .empty)
     }
 
-    /// Reads, chunks and hashes the queued files.
-    private mutating func readFiles(_ root: FileDescriptor) throws(SnapshotError) {
+    /// Reads, chunks and hashes the queued files; returns the entries of those that may have extended attributes.
+    private mutating func readFiles(_ root: FileDescriptor) throws(SnapshotError) -> [Int] {
         filesRead = unread.count
-        guard !unread.isEmpty else { return }
+        guard !unread.isEmpty else { return [] }
         let (files, checksums) = (unread, checksums)
         let contents = Mutex([ChunkedContent?](repeating: nil, count: files.count))
+        let withAttributes = Mutex<[Int]>([])
         @Sendable func read(_ index: Int, _ hash: @escaping ContentChunker.HashRanges) throws(SnapshotError) {
             let file = files[index]
-            let opened = try root.file(beneath: file.path, O_RDONLY | O_NONBLOCK)
+            let opened = try Self.open(file.path, in: root)
+            if ExtendedAttributes.exist(on: opened) != false { withAttributes.withLock { $0.append(file.entry) } }
             let content = try FileContent.chunked(
                 opened, size: file.size, file.path, hashing: checksums?.recording(hash) ?? hash)
             contents.withLock { $0[index] = content }
         }
         let small = files.indices.filter { files[$0].size < Self.largeBytes }
-        // Batch small files to amortise the cost of dispatching.
-        let batch = 16
+        let batch = Self.batchEntries
         try ParallelWork.forEach((small.count + batch - 1) / batch) { turn throws(SnapshotError) in
             for index in small[(turn * batch)..<min(small.count, (turn + 1) * batch)] {
                 try read(index, ContentChunker.hash)
@@ -233,11 +272,11 @@ struct TreeScanner {
         for index in files.indices where files[index].size >= Self.largeBytes { try read(index, ParallelWork.hash) }
         for (file, content) in zip(files, contents.withLock { $0 }) {
             guard let content else { preconditionFailure("\(display(file.path)) was not read") }
-            digests[file.stamp] = content
-            for entry in unreadNames[file.stamp] ?? [] {
-                entries[entry].kind = .file(size: file.size, content: content)
-            }
+            if form != .overlayUpper { digests[file.stamp] = content }
+            entries[file.entry].kind = .file(size: file.size, content: content)
+            for link in file.links { entries[link].kind = .file(size: file.size, content: content) }
         }
+        return withAttributes.withLock { $0 }
     }
 
     private func linkTarget(of child: DirectoryEntry) throws(SnapshotError) -> [UInt8] {

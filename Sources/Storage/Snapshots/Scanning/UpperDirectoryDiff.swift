@@ -7,6 +7,11 @@ internal import Transfer
 ///
 /// Each operation updates the entries and the files together, so that they stay consistent.
 struct UpperDirectoryDiff: ~Copyable {
+    /// Less data is hashed in about the time that a second `syncfs` would add.
+    private static let writeBackBytesMin: Int64 = 8 << 20
+    /// The least that a file adds to the write-back.
+    private static let blockBytes: Int64 = 4 << 10
+
     /// The entries, without the root directory.
     private(set) var entries: [LayerEntry]
     /// The upper directory itself.
@@ -16,11 +21,15 @@ struct UpperDirectoryDiff: ~Copyable {
     private let lowers: LayerStack
 
     /// Scans the upper directory at `path`, which must be unmounted, and completes its deferred copies.
-    init(at path: String, over lowers: LayerStack, knowing copied: CopiedContents, checksums: ChecksumCache) throws {
+    init(
+        at path: String, over lowers: LayerStack, knowing copied: CopiedContents, checksums: ChecksumCache,
+        writeBack: WriteBack
+    ) throws {
         let upper = try FileDescriptor.directory(path)
         var scanner = TreeScanner(form: .overlayUpper)
         scanner.copied = copied
         scanner.checksums = checksums
+        scanner.willRead = Self.startingWriteBack(writeBack, over: lowers)
         try scanner.scan(upper)
         let written = try copied.deferred?.write(in: upper) ?? []
         entries = written + scanner.entries
@@ -28,6 +37,20 @@ struct UpperDirectoryDiff: ~Copyable {
         sockets = scanner.sockets
         self.upper = upper
         self.lowers = lowers
+    }
+
+    /// Returns a handler for scanned files that starts write-back once the layer is known to need a long `syncfs`.
+    ///
+    /// The disk then works while the files are hashed. Only new paths count, because unchanged copies are dropped.
+    private static func startingWriteBack(_ writeBack: WriteBack, over lowers: LayerStack) -> ([UInt8], Int64) -> Void {
+        var (files, bytes, isStarted) = (0, Int64(0), false)
+        return { path, size in
+            guard !isStarted, lowers.entry(at: path) == nil else { return }
+            files += 1
+            bytes += min(max(size, blockBytes), writeBackBytesMin)
+            isStarted = files > LayerDirectory.filesSyncedSinglyMax && bytes >= writeBackBytesMin
+            if isStarted { writeBack.startEarly() }
+        }
     }
 
     /// Removes sockets from the disk; a socket that hides a lower entry becomes a whiteout.

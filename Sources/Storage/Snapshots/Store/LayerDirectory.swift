@@ -11,7 +11,7 @@ internal import Transfer
 /// the boot id of the kernel whose page cache has the layer.
 struct LayerDirectory: Sendable, Hashable {
     /// Up to this many files are synced individually; for more, syncing the whole file system is cheaper.
-    private static let filesSyncedSinglyMax = 32
+    static let filesSyncedSinglyMax = 32
 
     let path: String
 

@@ -133,7 +133,8 @@ extension SnapshotStore {
         try SnapshotError.converting(MountTable.unmount(work.path))
         let lowers = try work.chain.layers.map { try self.manifest(of: $0.id) }
         var changes = try UpperDirectoryDiff(
-            at: work.layer.contentPath, over: LayerStack(lowers[...]), knowing: copied, checksums: checksums)
+            at: work.layer.contentPath, over: LayerStack(lowers[...]), knowing: copied, checksums: checksums,
+            writeBack: writeBack)
         try changes.removeSockets()
         try changes.expandOpaqueDirectories { try tree(of: work.chain) }
         try changes.dropUnchanged()
