@@ -83,6 +83,7 @@ let package = Package(
         library("CZstd", "libzstd", apt: "libzstd-dev"),
         library("CZlib", "zlib", apt: "zlib1g-dev"),
         library("CDeflate", "libdeflate", apt: "libdeflate-dev"),
+        library("CISAL", "libisal", apt: "libisal-dev"),
         library("CNGHTTP2", "libnghttp2", apt: "libnghttp2-dev"),
         library("CMicroHTTPD", "libmicrohttpd", apt: "libmicrohttpd-dev"),
         library("CJose", "jose", apt: "libjose-dev"),
@@ -141,7 +142,7 @@ let package = Package(
             ]),
 
         // Storage.
-        target("Archive", in: "Sources/Storage", ["CZlib", "CZstd", "Files", "OCI", "Transfer"]),
+        target("Archive", in: "Sources/Storage", ["CISAL", "CZstd", "Files", "OCI", "Transfer"]),
         target("ContentStore", in: "Sources/Storage", ["CDeflate", "ClusterModel", "Files", "OCI", "Tasks"]),
         target("ImageDiff", in: "Sources/Storage", ["Archive", "Files", "OCI", "Registry", "Transfer"]),
         target("Registry", in: "Sources/Storage", ["ClusterModel", "GoFormats", "HTTP", "Interfaces", "OCI", logging]),
@@ -323,7 +324,7 @@ let package = Package(
 
         // Tests.
         tests("AdmissionTests", ["Admission"]),
-        target("ArchiveFixtures", in: "Tests", ["Archive", "CZstd", "Snapshots", "Transfer"]),
+        target("ArchiveFixtures", in: "Tests", ["Archive", "CDeflate", "CZstd", "Snapshots", "Transfer"]),
         tests("ArchiveTests", ["Archive", "ArchiveFixtures", "ClusterModel", "OCI", "Transfer"]),
         tests("AuthorizationTests", ["Authorization", "ClusterModel"]),
         tests("BuildSimulationTests", ["BuildSimulation"]),

@@ -1,10 +1,11 @@
 internal import Archive
+internal import CDeflate
 internal import CZstd
 internal import Transfer
 
 /// Small archives for tests and fuzzing, in every format that the reader supports.
 package enum ArchiveSamples {
-    /// Returns archives with every entry type and every encoding of names, numbers, attributes and holes; one is
+    /// Returns archives with every entry type and every encoding of names, numbers, attributes and holes; two are
     /// compressed.
     package static func all() -> [[UInt8]] {
         let kinds =
@@ -15,7 +16,7 @@ package enum ArchiveSamples {
             + member("usr/.wh.gone", .file) + member("d/.wh..wh..opq", .file)
         return [
             kinds, others + TarWriter.endMark, compressed(kinds + others), extendedFile, longNames, listedHoles,
-            mappedHoles, headerHoles,
+            mappedHoles, headerHoles, gzipped(kinds + others),
         ]
     }
 
@@ -105,6 +106,16 @@ package enum ArchiveSamples {
             let size = ZSTD_compress(buffer.baseAddress, buffer.count, bytes, bytes.count, 3)
             precondition(ZSTD_isError(size) == 0, "\(bytes.count) bytes are not compressed: \(size)")
             count = size
+        }
+    }
+
+    /// Compresses `bytes` into one gzip member.
+    package static func gzipped(_ bytes: [UInt8]) -> [UInt8] {
+        let compressor = libdeflate_alloc_compressor(6)
+        defer { libdeflate_free_compressor(compressor) }
+        let capacity = libdeflate_gzip_compress_bound(compressor, bytes.count)
+        return [UInt8](unsafeUninitializedCapacity: capacity) { buffer, count in
+            count = libdeflate_gzip_compress(compressor, bytes, bytes.count, buffer.baseAddress, capacity)
         }
     }
 

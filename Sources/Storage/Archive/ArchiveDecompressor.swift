@@ -1,4 +1,3 @@
-internal import CZlib
 internal import CZstd
 internal import OCI
 
@@ -8,7 +7,7 @@ internal import OCI
 final class ArchiveDecompressor {
     private enum Codec {
         case plain
-        case gzip(UnsafeMutablePointer<z_stream>)
+        case gzip(GzipDecoder)
         case zstd(OpaquePointer)
     }
 
@@ -32,13 +31,7 @@ final class ArchiveDecompressor {
 
     deinit {
         input.deallocate()
-        switch codec {
-        case .gzip(let stream):
-            inflateEnd(stream)
-            stream.deallocate()
-        case .zstd(let context): ZSTD_freeDCtx(context)
-        case .plain, nil: break
-        }
+        if case .zstd(let context) = codec { ZSTD_freeDCtx(context) }
     }
 
     /// Reads into `output` and returns the byte count, which is 0 only at the end.
@@ -46,13 +39,11 @@ final class ArchiveDecompressor {
         if codec == nil { try detect() }
         while true {
             if available.isEmpty { try refill() }
-            if available.isEmpty {
-                guard isAtBoundary else { throw ArchiveError.compression("the stream is truncated") }
-                return 0
-            }
+            let isInputOver = available.isEmpty
+            if isInputOver, isAtBoundary { return 0 }
             let count: Int
             switch codec {
-            case .gzip(let stream): count = try inflate(stream, output)
+            case .gzip(let decoder): count = try inflate(decoder, output)
             case .zstd(let context): count = try decompress(context, output)
             case .plain, nil:
                 count = min(available.count, output.count)
@@ -60,6 +51,7 @@ final class ArchiveDecompressor {
                 available = available.lowerBound + count..<available.upperBound
             }
             if count > 0 { return count }
+            if isInputOver, !isAtBoundary { throw ArchiveError.compression("the stream is truncated") }
         }
     }
 
@@ -78,17 +70,7 @@ final class ArchiveDecompressor {
             available = 0..<available.upperBound + count
         }
         switch ArchiveCompression(startOf: input[available.prefix(4)]) {
-        case .gzip:
-            let stream = UnsafeMutablePointer<z_stream>.allocate(capacity: 1)
-            stream.initialize(to: z_stream())
-            // 15 window bits, plus 16 for the gzip wrapper (zlib.h).
-            let code = inflateInit2_(stream, 15 + 16, ZLIB_VERSION, Int32(MemoryLayout<z_stream>.size))
-            guard code == Z_OK else {
-                stream.deallocate()
-                throw ArchiveError.compression("zlib cannot start (\(code))")
-            }
-            codec = .gzip(stream)
-            isAtBoundary = false
+        case .gzip: codec = .gzip(GzipDecoder())
         case .zstd:
             guard let context = ZSTD_createDCtx() else { throw ArchiveError.compression("zstd is out of memory") }
             ZSTD_DCtx_setParameter(context, ZSTD_d_windowLogMax, Self.windowLogMax)
@@ -98,32 +80,11 @@ final class ArchiveDecompressor {
         }
     }
 
-    private func inflate(
-        _ stream: UnsafeMutablePointer<z_stream>, _ output: UnsafeMutableRawBufferPointer
-    ) throws -> Int {
-        if isAtBoundary {
-            // Another member follows, or padding, which gzip also ignores.
-            guard input[available.lowerBound] == 0x1F else {
-                available = available.upperBound..<available.upperBound
-                return 0
-            }
-            inflateReset(stream)
-            isAtBoundary = false
-        }
-        stream.pointee.next_in = input.baseAddress?.advanced(by: available.lowerBound)
-            .assumingMemoryBound(to: UInt8.self)
-        stream.pointee.avail_in = UInt32(available.count)
-        stream.pointee.next_out = output.baseAddress?.assumingMemoryBound(to: UInt8.self)
-        stream.pointee.avail_out = UInt32(min(output.count, Int(UInt32.max)))
-        let offered = Int(stream.pointee.avail_out)
-        let code = CZlib.inflate(stream, Z_NO_FLUSH)
-        available = available.upperBound - Int(stream.pointee.avail_in)..<available.upperBound
-        guard code == Z_OK || code == Z_STREAM_END || code == Z_BUF_ERROR else {
-            let why = stream.pointee.msg.map { String(cString: $0) } ?? "zlib error \(code)"
-            throw ArchiveError.compression("gzip: \(why)")
-        }
-        if code == Z_STREAM_END { isAtBoundary = true }
-        return offered - Int(stream.pointee.avail_out)
+    private func inflate(_ decoder: GzipDecoder, _ output: UnsafeMutableRawBufferPointer) throws -> Int {
+        let (consumed, produced) = try decoder.decode(.init(rebasing: input[available]), into: output)
+        available = available.dropFirst(consumed)
+        isAtBoundary = decoder.isAtBoundary
+        return produced
     }
 
     private func decompress(_ context: OpaquePointer, _ output: UnsafeMutableRawBufferPointer) throws -> Int {
