@@ -47,6 +47,18 @@ internal import Transfer
         }
     }
 
+    @Test func `the entries that wait for the lower layers are limited in number and size`() throws {
+        let header = TarWriter.header(TarEntry(name: Array("0123456789".utf8), kind: .fifo))
+        func read(entriesMax: Int, bytesMax: Int) throws -> Int {
+            let stream = ArchiveStream(ArchiveBytes(header + header + header))
+            return try ArchiveEntries(stream, entriesMax: entriesMax, metadataBytesMax: bytesMax) { _, _, _ in .empty }
+                .members.count
+        }
+        #expect(try read(entriesMax: 3, bytesMax: 30) == 3)
+        #expect(throws: ArchiveError.self) { try read(entriesMax: 2, bytesMax: 30) }
+        #expect(throws: ArchiveError.self) { try read(entriesMax: 3, bytesMax: 29) }
+    }
+
     @Test func `symbolic links cannot create a path beyond the maximum length`() throws {
         let long = Array(repeatElement(String(repeating: "d", count: 200), count: 15).joined(separator: "/").utf8)
         func link(_ name: String, _ kind: TarEntry.Kind, to target: [UInt8]) -> TarEntry {

@@ -304,3 +304,16 @@ func transfer(
         layer, from: [memoryHolder(1, layer, holder, sent: sent, tamper: tamper)], observer: tally.observer)
     return (tally.values.content, Int(sent.value.load(ordering: .relaxed)))
 }
+
+extension LayerArchives {
+    /// Runs all phases of an import for one archive.
+    func importLayer(
+        tar: any ByteSource, over chain: LayerChain = .scratch, diffID: Digest? = nil
+    ) async throws -> LayerDescriptor {
+        let archive = try await unpack(tar, diffID: diffID)
+        defer { archive.remove() }
+        let plan = try await plan(archive, over: chain)
+        try await importLayer(archive, as: plan)
+        return plan.layer
+    }
+}

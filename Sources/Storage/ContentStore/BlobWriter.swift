@@ -15,12 +15,15 @@ package final class BlobWriter: Sendable {
 
     private let store: ContentStore
     private let path: String
+    /// The digest under which followers find the writer.
+    private let announced: Digest?
     private let state: Mutex<State>
 
-    init(store: ContentStore, path: String) throws(ContentStoreError) {
+    init(store: ContentStore, path: String, announced: Digest?) throws(ContentStoreError) {
         let file = try ContentStoreError.converting(FileDescriptor.open(path, O_RDWR | O_CREAT | O_EXCL, mode: 0o600))
         self.store = store
         self.path = path
+        self.announced = announced
         state = Mutex(State(file: file))
     }
 
@@ -48,6 +51,7 @@ package final class BlobWriter: Sendable {
             state.checksum = ChecksumCache.checksum(bytes, after: state.checksum)
             state.written += Int64(bytes.count)
         }
+        notifyFollowers(.growing)
     }
 
     package func write(_ bytes: some Sequence<UInt8>) throws(ContentStoreError) {
@@ -75,6 +79,7 @@ package final class BlobWriter: Sendable {
             abort()
             throw .digestMismatch(expected: expected, actual: digest)
         }
+        notifyFollowers(digest == announced ? .verified : .abandoned)
         store.checksums.insert(state.withLock { $0.checksum }, for: digest)
         if try store.verify(digest) {
             abort()
@@ -96,5 +101,11 @@ package final class BlobWriter: Sendable {
             unlink(path)
             state.file = nil
         }
+        notifyFollowers(.abandoned)
+    }
+
+    private func notifyFollowers(_ status: BlobFollower.Status) {
+        guard let announced else { return }
+        for follower in store.followers.withLock({ $0 }) { follower.update(announced, at: path, to: status) }
     }
 }

@@ -93,7 +93,7 @@ package final class ImageShare: ImageSharing {
 
     /// Returns the blob's transfer, and whether the caller must lead it.
     private func begin(_ blob: Descriptor, _ plan: SharePlan) throws -> (transfer: InFlightBlob, isLeader: Bool) {
-        let fresh = InFlightBlob(writer: try content.ingest(), blob: blob)
+        let fresh = InFlightBlob(writer: try content.ingest(blob.digest), blob: blob)
         if plan.leadsToRegistry { fresh.enter(.holders) }
         return transfers.withLock { transfers in
             if let known = transfers[blob.digest] { return (known, false) }
@@ -176,7 +176,9 @@ package final class ImageShare: ImageSharing {
                 if isSingleSource, transfer.written > 0 { transfer = try restart(transfer, of: blob) }
                 isSoleSource = transfer.written == 0
                 guard try await pull(blob, attempt, into: transfer, source) else { continue }
-                try transfer.writer.commit(expected: blob.digest)
+                _ = try await BlockingThread.run { [writer = transfer.writer] in
+                    try writer.commit(expected: blob.digest)
+                }
                 isStored = true
                 source.progress(
                     ProgressStatus(
@@ -214,7 +216,7 @@ package final class ImageShare: ImageSharing {
     ///
     /// Followers of the old one see a failure.
     private func restart(_ transfer: InFlightBlob, of blob: Descriptor) throws -> InFlightBlob {
-        let fresh = InFlightBlob(writer: try content.ingest(), blob: blob)
+        let fresh = InFlightBlob(writer: try content.ingest(blob.digest), blob: blob)
         fresh.enter(.holders)
         transfers.withLock { $0[blob.digest] = fresh }
         transfer.writer.abort()
@@ -442,9 +444,11 @@ package final class ImageShare: ImageSharing {
                 try Task.checkCancellation()
                 if outcome == false { return try await refuse("it could not pull the blob", stream) }
                 if outcome == true { return try await send(blob, from: position, on: stream) }
-                guard let bytes = try transfer.writer.bytes(at: position, count: ShareMessage.payloadBytesMax),
-                    !bytes.isEmpty
-                else { continue }
+                guard let bytes = try transfer.writer.bytes(at: position, count: ShareMessage.payloadBytesMax) else {
+                    _ = try await transfer.outcome()
+                    continue
+                }
+                if bytes.isEmpty { continue }
                 position += Int64(bytes.count)
                 try await send(bytes, on: stream)
             }

@@ -145,7 +145,7 @@ package final class SavedBlobs: SavedBlobReader {
         try transfers.withLock { transfers in
             if let running = transfers[blob.digest] { return running }
             guard transfers.count < Self.transfersMax else { throw SavedBlobError.busy(blob.digest) }
-            let writer = try content.ingest()
+            let writer = try content.ingest(blob.digest)
             let fresh = Transfer(
                 progress: InFlightBlob(writer: writer, blob: blob), reader: try writer.reader(as: blob.digest))
             transfers[blob.digest] = fresh

@@ -5,7 +5,6 @@ package import OCI
 internal import Registry
 package import Snapshots
 internal import Tasks
-internal import Telemetry
 
 /// Tries to fetch a blob into the content store from another source, such as a peer; returns whether it succeeded.
 package typealias BlobFetcher = @Sendable (Descriptor) async throws -> Bool
@@ -113,38 +112,12 @@ package struct ImageLoader: Sendable {
         progress: @escaping OperationContext.Progress
     ) async throws -> LayerChain {
         try Self.checkTypes(of: wanted, in: provider.name)
-        let chainIDs = Digest.chainIDs(wanted.map(\.1))
-        // Pin the existing layers until the chain is complete: garbage collection may run at any time.
-        let found = zip(chainIDs, wanted).map { chainID, layer in pinned(chainID: chainID, diffID: layer.1) }
-        var held = found.compactMap { $0?.id }
-        defer { snapshots.unpin(held) }
-        let missing = zip(wanted, found).filter { $1 == nil }.map(\.0.0)
-        var seen: Set<Digest> = []
-        _ = try await missing.filter { seen.insert($0.digest).inserted }.concurrentMap(limit: Self.parallelMax) {
+        let pull = LayerPull(wanted, into: self, progress: progress) {
             try await fetch($0, from: provider, blobFetcher: blobFetcher, progress: progress)
         }
-        var chain = LayerChain.scratch
-        for (index, (blob, diffID)) in wanted.enumerated() {
-            var layer: LayerDescriptor
-            // Another build may have unpacked it meanwhile.
-            if let known = found[index] {
-                layer = known
-            } else if let known = pinned(chainID: chainIDs[index], diffID: diffID) {
-                held.append(known.id)
-                layer = known
-            } else {
-                layer = try await unpack(blob, diffID, over: chain, progress: progress) {
-                    try await fetch(blob, from: provider, blobFetcher: blobFetcher, progress: progress)
-                }
-                try snapshots.pin([layer.id])
-                held.append(layer.id)
-                try self.index.record(layer, forChainID: chainIDs[index])
-                self.index.proofs.insert(.diffID(diffID, of: blob.digest))
-            }
-            layer.blob = named(blob, by: provider)
-            chain = chain.appending(layer)
-        }
-        return chain
+        var layers = try await pull.run()
+        for index in layers.indices { layers[index].blob = named(wanted[index].0, by: provider) }
+        return LayerChain(layers)
     }
 
     /// Describes layers without fetching them, for a push that mounts their blobs; no snapshot has their ids.
@@ -176,42 +149,8 @@ package struct ImageLoader: Sendable {
     ///
     /// The diff id must match too. A lowest layer's chain id is its diff id, so a blob that consists of the text which
     /// a chain id hashes would otherwise lead to another image's layer.
-    private func known(chainID: Digest, diffID: Digest) -> LayerDescriptor? {
+    func known(chainID: Digest, diffID: Digest) -> LayerDescriptor? {
         index.layer(forChainID: chainID).flatMap { $0.diffID == diffID && snapshots.contains($0.id) ? $0 : nil }
-    }
-
-    /// Like `known`, but pins the layer; the caller must unpin it.
-    private func pinned(chainID: Digest, diffID: Digest) -> LayerDescriptor? {
-        guard let layer = known(chainID: chainID, diffID: diffID), (try? snapshots.pin([layer.id])) != nil else {
-            return nil
-        }
-        return layer
-    }
-
-    /// Unpacks a stored blob into a layer.
-    ///
-    /// A blob that is damaged on disk is deleted and fetched again, once.
-    private func unpack(
-        _ blob: Descriptor, _ diffID: Digest, over chain: LayerChain,
-        progress: @escaping OperationContext.Progress, fetch: () async throws -> Void
-    ) async throws -> LayerDescriptor {
-        let id = "extracting \(blob.digest)"
-        progress(ProgressStatus(id, action: "extracting"))
-        let span = Span.begin("extract", ["digest": "\(blob.digest)"])
-        defer { span?.end() }
-        let reader = try content.reader(of: blob.digest)
-        let layer: LayerDescriptor
-        do {
-            layer = try await LayerArchives(of: snapshots).importLayer(tar: reader, over: chain, diffID: diffID)
-        } catch {
-            try Task.checkCancellation()
-            guard try await !content.hasIntact(blob.digest) else { throw error }
-            try await fetch()
-            let fresh = try content.reader(of: blob.digest)
-            layer = try await LayerArchives(of: snapshots).importLayer(tar: fresh, over: chain, diffID: diffID)
-        }
-        progress(ProgressStatus(id, action: "extracting", isDone: true))
-        return layer
     }
 
     private func named(_ blob: Descriptor, by provider: any BlobProvider) -> Descriptor {
@@ -254,7 +193,7 @@ package struct ImageLoader: Sendable {
         _ blob: Descriptor, from provider: any BlobProvider, progress: @escaping OperationContext.Progress
     ) async throws {
         let id = blob.digest.description
-        let writer = try content.ingest()
+        let writer = try content.ingest(blob.digest)
         defer { writer.abort() }
         progress(ProgressStatus(id, total: blob.size))
         try await provider.read(blob) { bytes in
@@ -265,7 +204,7 @@ package struct ImageLoader: Sendable {
             try writer.write(bytes)
             progress(ProgressStatus(id, current: writer.written, total: blob.size))
         }
-        try writer.commit(expected: blob.digest)
+        _ = try await BlockingThread.run { try writer.commit(expected: blob.digest) }
         progress(ProgressStatus(id, current: blob.size, total: blob.size, isDone: true))
     }
 }

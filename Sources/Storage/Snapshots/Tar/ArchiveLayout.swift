@@ -8,7 +8,7 @@ package import Transfer
 /// system.
 package struct ArchiveLayout {
     /// The source of a file's content.
-    enum Content {
+    enum Content: Sendable {
         /// An archive entry, numbered in archive order.
         case data(Int)
         /// A file of a lower layer that a hard link refers to.
@@ -42,7 +42,6 @@ package struct ArchiveLayout {
     private let lower: MergedTree
     private let entriesMax: Int
     private let metadataBytesMax: Int
-    private var members = 0
     /// The number of names and extended attributes in the tree.
     private var parts = 0
     private var metadataBytes = 0
@@ -51,8 +50,8 @@ package struct ArchiveLayout {
 
     /// Creates an empty layer on top of `lower`.
     ///
-    /// `entriesMax` limits the archive entries, and also the names and extended attributes. `metadataBytesMax` limits
-    /// the size of paths, link targets and attributes. Beyond either limit, no node could read the manifest.
+    /// `entriesMax` limits the names and extended attributes. `metadataBytesMax` limits the size of paths, link targets
+    /// and attributes. Beyond either limit, no node could read the manifest.
     package init(
         over lower: MergedTree, entriesMax: Int = LayerManifest.entriesMax,
         metadataBytesMax: Int = LayerManifest.encodedBytesMax
@@ -62,14 +61,19 @@ package struct ArchiveLayout {
         self.metadataBytesMax = metadataBytesMax
     }
 
+    /// Adds all entries of an archive.
+    ///
+    /// - Throws: `ArchiveError.entry` for an entry that a layer cannot have.
+    package mutating func add(_ entries: ArchiveEntries) throws(ArchiveError) {
+        for (member, content) in entries.members { try add(member, content: content) }
+    }
+
     /// Adds one archive entry.
     ///
     /// `content` has the number under which a file's bytes were stored, and their chunks.
     ///
     /// - Throws: `ArchiveError.entry` for an entry that a layer cannot have.
     mutating func add(_ member: TarEntry, content: (number: Int, chunked: ChunkedContent)?) throws(ArchiveError) {
-        members += 1
-        guard members <= entriesMax else { throw refuse(member, "there are too many entries") }
         try countMetadata(of: member)
         let components = try components(member.name, of: member)
         guard let name = components.last else {
@@ -315,29 +319,5 @@ package struct ArchiveLayout {
             for index in sorted.dropFirst() { entries[index].kind = .hardlink(target: entries[sorted[0]].path) }
         }
         return try layerManifest(ExplicitWhiteouts.of(entries, over: lower))
-    }
-}
-
-extension ArchiveLayout {
-    /// Adds all entries of an archive.
-    ///
-    /// `store` receives each file, the reader with its content, and its number in archive order; it returns the
-    /// content's chunks.
-    ///
-    /// - Throws: `ArchiveError` for a corrupt or malicious archive; the errors of `store`.
-    package mutating func read(
-        _ stream: ArchiveStream,
-        store: (_ member: TarEntry, _ reader: inout TarReader, _ number: Int) throws -> ChunkedContent
-    ) throws {
-        var reader = TarReader(stream)
-        var number = 0
-        while let member = try reader.next() {
-            var content: (number: Int, chunked: ChunkedContent)?
-            if member.kind == .file {
-                content = (number, try store(member, &reader, number))
-                number += 1
-            }
-            try add(member, content: content)
-        }
     }
 }

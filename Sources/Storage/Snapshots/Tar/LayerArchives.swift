@@ -16,18 +16,57 @@ package struct LayerArchives: Sendable {
 
     // MARK: Import
 
-    /// Creates a layer from an OCI layer archive: tar, optionally compressed with gzip or zstd, with `.wh.` whiteouts.
+    /// Writes the files of an OCI layer archive to a staging directory, which the caller must remove.
     ///
     /// - Parameters:
-    ///   - tar: the archive; its compression is detected from its first bytes.
-    ///   - chain: the lower layers, which supply omitted parent directories and the targets of hard links.
+    ///   - tar: the archive, optionally compressed with gzip or zstd. It may block, and is read to its end.
     ///   - diffID: the expected digest of the uncompressed archive, if known.
-    /// - Returns: the durable layer, with its `diffID`.
-    /// - Throws: `ArchiveError` for a corrupt or malicious archive; `SnapshotError` for disk errors.
-    package func importLayer(
-        tar: any ByteSource, over chain: LayerChain = .scratch, diffID: Digest? = nil
-    ) async throws -> LayerDescriptor {
-        try await BlockingThread.runPooled { try importTar(tar, over: chain, diffID: diffID) }
+    /// - Returns: the input of `plan` and `importLayer`.
+    /// - Throws: `ArchiveError` for a corrupt archive; `SnapshotError` for disk errors; the errors of `tar`.
+    package func unpack(_ tar: any ByteSource, diffID: Digest?) async throws -> UnpackedArchive {
+        try await BlockingThread.run {
+            let staging = try store.makeStaging()
+            do {
+                let stream = ArchiveStream(tar, .hashed)
+                let entries = try ArchiveEntries(stream) { member, reader, number in
+                    try write(member, from: &reader, to: staging.filePath(number), staging.writes)
+                }
+                let actual = try stream.digest()
+                if let diffID, diffID != actual { throw ArchiveError.wrongDiffID(expected: diffID, actual: actual) }
+                return UnpackedArchive(staging: staging, entries: entries, diffID: actual)
+            } catch {
+                staging.remove()
+                throw error
+            }
+        }
+    }
+
+    /// Plans an archive's layer on top of pinned layers, which supply omitted parents and the targets of hard links.
+    ///
+    /// - Throws: `ArchiveError` for a malicious archive.
+    package func plan(_ archive: UnpackedArchive, over chain: LayerChain) async throws -> LayerPlan {
+        try await BlockingThread.runPooled { try plan(archive, onto: store.tree(of: chain)) }
+    }
+
+    /// Plans an archive's layer on top of another plan, whose layer need not be stored yet.
+    package func plan(_ archive: UnpackedArchive, over below: LayerPlan) async throws -> LayerPlan {
+        try await BlockingThread.runPooled { try plan(archive, onto: below.lower.applying(below.manifest)) }
+    }
+
+    private func plan(_ archive: UnpackedArchive, onto lower: MergedTree) throws -> LayerPlan {
+        var layout = ArchiveLayout(over: lower)
+        try layout.add(archive.entries)
+        let manifest = try layout.finish()
+        return LayerPlan(
+            layer: LayerDescriptor(id: manifest.id, bytes: manifest.contentBytes, diffID: archive.diffID),
+            manifest: manifest, lower: lower, contents: layout.contents)
+    }
+
+    /// Moves an archive's files to their planned paths, and stores the layer durably.
+    ///
+    /// - Throws: `SnapshotError` for disk errors.
+    package func importLayer(_ archive: UnpackedArchive, as plan: LayerPlan) async throws {
+        try await BlockingThread.run { try build(plan, in: archive.staging) }
     }
 
     /// Computes the digest of an archive's uncompressed bytes, without unpacking it.
@@ -35,43 +74,28 @@ package struct LayerArchives: Sendable {
         try await BlockingThread.runPooled { try ArchiveStream(tar, .hashed).digest() }
     }
 
-    private func importTar(
-        _ tar: any ByteSource, over chain: LayerChain, diffID: Digest?
-    ) throws -> LayerDescriptor {
-        let pinned = chain.layers.map(\.id)
-        try store.pin(pinned)
-        defer { store.unpin(pinned) }
-        let staging = try store.makeStaging()
-        defer { staging.remove() }
-        let stream = ArchiveStream(tar, .hashed)
-        var layout = ArchiveLayout(over: try store.tree(of: chain))
-        try layout.read(stream) { member, reader, number in
-            try write(member, from: &reader, to: staging.filePath(number))
-        }
-        let actual = try stream.digest()
-        if let diffID, diffID != actual { throw ArchiveError.wrongDiffID(expected: diffID, actual: actual) }
-        let manifest = try layout.finish()
-        if !store.contains(manifest.id) {
-            var builder = try LayerMaterializer(manifest, at: staging.layer.contentPath)
-            try builder.makeDirectories()
-            for (path, content) in layout.contents {
-                guard let entry = manifest.entry(at: path), case .file(let size, _) = entry.kind else { continue }
-                switch content {
-                case .data(let number): try builder.place(staging.filePath(number), as: entry)
-                case .lower(let layer, let source):
-                    let lower = try FileDescriptor.directory(store.contentPath(of: layer))
-                    let from = try lower.file(beneath: source, O_RDONLY)
-                    try FileContent.copy(from: from, to: builder.makeFile(entry), size: size, path)
-                }
+    private func build(_ plan: LayerPlan, in staging: StagedLayer) throws {
+        guard !store.contains(plan.manifest.id) else { return }
+        var builder = try LayerMaterializer(plan.manifest, at: staging.layer.contentPath)
+        try builder.makeDirectories()
+        for entry in plan.manifest.entries {
+            guard case .file(let size, _) = entry.kind, let content = plan.contents[entry.path] else { continue }
+            switch content {
+            case .data(let number): try builder.place(staging.filePath(number), as: entry)
+            case .lower(let layer, let source):
+                let lower = try FileDescriptor.directory(store.contentPath(of: layer))
+                let from = try lower.file(beneath: source, O_RDONLY)
+                try FileContent.copy(from: from, to: builder.makeFile(entry), size: size, entry.path)
             }
-            try builder.finish()
-            try store.seal(staging.layer, as: manifest, staging.writes)
         }
-        return LayerDescriptor(id: manifest.id, bytes: manifest.contentBytes, diffID: actual)
+        try builder.finish()
+        try store.seal(staging.layer, as: plan.manifest, staging.writes)
     }
 
     /// Writes an entry's content to its own file, chunking and hashing it on the way.
-    private func write(_ member: TarEntry, from reader: inout TarReader, to path: String) throws -> ChunkedContent {
+    private func write(
+        _ member: TarEntry, from reader: inout TarReader, to path: String, _ writes: PendingWrites
+    ) throws -> ChunkedContent {
         let file = try FileDescriptor.file(path, O_RDWR | O_CREAT | O_EXCL, mode: 0o600)
         var cutter = ContentChunker(size: member.size, hashRanges: store.checksums.recording(ContentChunker.hash))
         var position: Int64 = 0
@@ -79,11 +103,14 @@ package struct LayerArchives: Sendable {
             cutter.update(zeros: offset - position)
             cutter.update(piece)
             try file.writeSparse(piece, at: offset, path)
+            writes.add(Int64(piece.count))
             position = offset + Int64(piece.count)
         }
         cutter.update(zeros: member.size - position)
         // The file may end in a hole.
-        guard ftruncate(file.number, off_t(member.size)) == 0 else { throw SnapshotError.last("ftruncate", path) }
+        guard file.status?.st_size == off_t(member.size) || ftruncate(file.number, off_t(member.size)) == 0 else {
+            throw SnapshotError.last("ftruncate", path)
+        }
         return cutter.finish()
     }
 
@@ -126,3 +153,5 @@ package struct LayerArchives: Sendable {
 
 /// Lets a blob be read as an archive.
 extension BlobReader: ByteSource {}
+
+extension BlobFollower: ByteSource {}

@@ -1,0 +1,154 @@
+import Archive
+import ClusterModel
+import ContentStore
+import Foundation
+import OCI
+import Snapshots
+import Synchronization
+import Testing
+
+@testable import ImageSource
+
+@Suite(.timeLimit(.minutes(2))) struct LayerPullTests {
+    private typealias Sender = @Sendable ([UInt8]) async throws -> Void
+
+    private struct Blobs: BlobProvider {
+        let name = "blobs"
+        let layerAnnotations: [String: String] = [:]
+        let send: @Sendable (Descriptor, Sender) async throws -> Void
+
+        func document(_ descriptor: Descriptor, bytesMax: Int) async throws -> [UInt8] { throw Broken() }
+
+        func read(_ descriptor: Descriptor, _ piece: @escaping Sender) async throws {
+            try await send(descriptor, piece)
+        }
+    }
+
+    private struct Broken: Error {}
+
+    private static func entry(_ name: String, _ kind: TarEntry.Kind, link: String = "") -> [UInt8] {
+        var entry = TarEntry(name: Array(name.utf8), kind: kind)
+        (entry.mode, entry.linkName) = (0o755, Array(link.utf8))
+        return TarWriter.header(entry)
+    }
+
+    /// Returns an archive with one empty file, which follows `others`.
+    private static func archive(_ file: String, after others: [UInt8] = []) -> [UInt8] {
+        others + entry(file, .file) + TarWriter.endMark
+    }
+
+    private static func layer(_ archive: [UInt8]) -> (Descriptor, Digest) {
+        let digest = Digest.of(archive)
+        return (Descriptor(mediaType: MediaType.ociLayerGzip, digest: digest, size: Int64(archive.count)), digest)
+    }
+
+    private static func stagedPaths(of node: ImageFixture) -> [String] {
+        let staging = node.snapshots.root + "/staging"
+        func names(_ path: String) -> [String] { (try? FileManager.default.contentsOfDirectory(atPath: path)) ?? [] }
+        return names(staging).flatMap { name in [name] + names("\(staging)/\(name)/data").map { "\(name)/data/\($0)" } }
+    }
+
+    /// Sends all but the last byte, and keeps the download alive until the node has unpacked `count` files.
+    private static func sendStart(
+        of archive: [UInt8], to piece: Sender, until node: ImageFixture, hasFiles count: Int
+    ) async throws {
+        try await piece(Array(archive.dropLast()))
+        while stagedPaths(of: node).count(where: { $0.contains("/data/") }) < count {
+            try await piece([])
+            try await Task.sleep(for: .milliseconds(2))
+        }
+    }
+
+    @Test func `layers are unpacked together while they arrive, and equal those that are pulled singly`() async throws {
+        let archives = [
+            Self.archive("usr/a", after: Self.entry("usr", .directory) + Self.entry("lib", .symlink, link: "usr")),
+            Self.archive("lib/b"), Self.archive("c", after: Self.entry("lib/h", .hardlink, link: "lib/b")),
+        ]
+        let wanted = archives.map(Self.layer)
+        let bytes = Dictionary(uniqueKeysWithValues: archives.map { (Digest.of($0), $0) })
+        try await ImageFixture.with { node in
+            let waiting = Mutex(0)
+            let slow = Blobs { blob, piece in
+                let archive = bytes[blob.digest] ?? []
+                try await Self.sendStart(of: archive, to: piece, until: node, hasFiles: 3)
+                #expect(try node.snapshots.list().isEmpty)
+                waiting.withLock { $0 += 1 }
+                while waiting.withLock({ $0 }) < 3 { try await Task.sleep(for: .milliseconds(2)) }
+                try await piece(Array(archive.suffix(1)))
+            }
+            let chain = try await node.loader.layers(wanted, from: slow, progress: { _ in })
+            #expect(waiting.withLock { $0 } == 3)
+            #expect(Self.stagedPaths(of: node).isEmpty)
+            let top = try node.snapshots.contentPath(of: #require(chain.layers.last).id)
+            #expect(FileManager.default.fileExists(atPath: top + "/usr/h"))
+            try await ImageFixture.with { other in
+                let fast = Blobs { blob, piece in try await piece(bytes[blob.digest] ?? []) }
+                for count in 1...wanted.count {
+                    let part = try await other.loader.layers(Array(wanted[..<count]), from: fast, progress: { _ in })
+                    #expect(part.layers == Array(chain.layers[..<count]))
+                }
+            }
+        }
+    }
+
+    @Test(arguments: [false, true])
+    func `files from a download with the wrong digest are never used`(claimsForgedDiffID: Bool) async throws {
+        let (real, forged) = (Self.archive("real"), Self.archive("forged"))
+        let (blob, diffID) = (Self.layer(real).0, Digest.of(claimsForgedDiffID ? forged : real))
+        try await ImageFixture.with { node in
+            let attempts = Mutex(0)
+            let mirror = Blobs { _, piece in
+                attempts.withLock { $0 += 1 }
+                guard attempts.withLock({ $0 }) == 1 else { return try await piece(real) }
+                try await Self.sendStart(of: forged, to: piece, until: node, hasFiles: 1)
+                try await piece(Array(forged.suffix(1)))
+            }
+            let loader = node.loader
+            let chain = try? await loader.layers(
+                [(blob, diffID)], from: mirror,
+                blobFetcher: { (try? await loader.receive($0, from: mirror, progress: { _ in })) != nil },
+                progress: { _ in })
+            #expect(attempts.withLock { $0 } == 2)
+            #expect((chain == nil) == claimsForgedDiffID)
+            #expect(loader.index.proofs.contains(.diffID(diffID, of: blob.digest)) == !claimsForgedDiffID)
+            let names = try node.snapshots.list().flatMap {
+                try FileManager.default.contentsOfDirectory(atPath: node.snapshots.contentPath(of: $0))
+            }
+            #expect(names == (claimsForgedDiffID ? [] : ["real"]))
+            #expect(Self.stagedPaths(of: node).isEmpty)
+        }
+    }
+
+    @Test func `a failed download ends the pull with its error and leaves no files`() async throws {
+        let (lower, upper) = (Self.archive("lower"), Self.archive("upper"))
+        try await ImageFixture.with { node in
+            let blobs = Blobs { blob, piece in
+                guard blob.digest == Digest.of(lower) else { return try await piece(upper) }
+                try await Self.sendStart(of: lower, to: piece, until: node, hasFiles: 2)
+                throw Broken()
+            }
+            await #expect(throws: Broken.self) {
+                try await node.loader.layers([lower, upper].map(Self.layer), from: blobs, progress: { _ in })
+            }
+            let stored = try node.snapshots.list()
+            #expect(stored.isEmpty)
+            #expect(Self.stagedPaths(of: node).isEmpty)
+        }
+    }
+
+    @Test func `a blob may occur more often than layers are processed at once`() async throws {
+        let archive = Self.archive("same")
+        try await ImageFixture.with { node in
+            let reads = Mutex(0)
+            let blobs = Blobs { _, piece in
+                reads.withLock { $0 += 1 }
+                try await piece(archive)
+            }
+            let wanted = Array(repeating: Self.layer(archive), count: 3 * ImageLoader.parallelMax)
+            let chain = try await node.loader.layers(wanted, from: blobs, progress: { _ in })
+            #expect(chain.layers.count == wanted.count)
+            #expect(reads.withLock { $0 } == 1)
+            #expect(!chain.layers.contains { node.snapshots.isPinned($0.id) })
+        }
+    }
+}
