@@ -276,6 +276,7 @@ package final class Node: Sendable {
         if isLeaving { await peers.cluster.leave() }
         await peers.discovery?.stop()
         await jobs.stop()
+        executing.mounts.dropJournals()
         flushUsageTimes()
         await peers.links.stop()
         steps.shutdown()

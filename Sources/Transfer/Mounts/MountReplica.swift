@@ -39,8 +39,11 @@ package struct MountReplica: Sendable {
 
     /// Records the differences between a scan of the replica's directory and the replica.
     ///
-    /// Returns false if there are none, unless `always` is set.
-    package mutating func record(_ tree: LayerManifest, at stamp: WriteStamp, always: Bool = false) -> Bool {
+    /// `paths` are those that the scan covered, if not all. Returns false if there are no differences, unless `always`
+    /// is set.
+    package mutating func record(
+        _ tree: LayerManifest, only paths: Set<[UInt8]>? = nil, at stamp: WriteStamp, always: Bool = false
+    ) -> Bool {
         var changed: Set<[UInt8]> = []
         for entry in tree.entries {
             var isChanged = records[entry.path]?.entry != entry
@@ -50,7 +53,8 @@ package struct MountReplica: Sendable {
             changed.insert(entry.path)
             records[entry.path] = Record(stamp: stamp, entry: entry)
         }
-        let deleted = records.filter { $1.entry != nil && tree.entry(at: $0) == nil }.map(\.key)
+        let covered = paths.map { Array($0) } ?? Array(records.keys)
+        let deleted = covered.filter { tree.entry(at: $0) == nil && records[$0]?.entry != nil }
         for path in deleted { records[path] = Record(stamp: stamp) }
         guard always || !changed.isEmpty || !deleted.isEmpty else { return false }
         vector.add(stamp)

@@ -15,8 +15,8 @@ package import Worker
 
 /// This node's replicas of the cluster's cache mounts (docs/dev/decisions/002-cache-mounts.md).
 ///
-/// Steps use plain directories. After a step its directory is saved as a snapshot; before a step, the snapshots of all
-/// other replicas with writes that the directory lacks are merged into it.
+/// Steps use plain directories. After a step its writes are saved in a journal or a snapshot; before a step, the
+/// snapshots of all other replicas with writes that the directory lacks are merged into it.
 package final class ClusterMounts: CacheMountSynchronizer {
     /// The delay before a directory that was too large for a snapshot is scanned again.
     static let retryDelay = Duration.seconds(300)
@@ -195,7 +195,7 @@ package final class ClusterMounts: CacheMountSynchronizer {
 
     /// Marks the step's writes as finished.
     ///
-    /// The snapshot is taken concurrently with the rest of the build.
+    /// They are recorded concurrently with the rest of the build.
     package func leave(_ directory: CacheMountDirectory, _ use: CacheMountUse) {
         guard let mount = table.withLock({ $0.mounts[directory] }) else { return }
         mount.change {
@@ -206,7 +206,7 @@ package final class ClusterMounts: CacheMountSynchronizer {
         }
         guard use.writes, isExchanged(use.id) else { return }
         jobs.start { [self] in
-            await save(mount)
+            await recordWrites(to: mount)
             offerWarmReplicas(of: mount)
         }
     }
@@ -227,13 +227,31 @@ package final class ClusterMounts: CacheMountSynchronizer {
 
     // MARK: Snapshots
 
-    /// Saves the writes of the steps that have finished with a directory.
+    /// Records the writes of finished steps before another step changes them: in the journal, or else in a snapshot.
+    private func recordWrites(to mount: TrackedMount) async {
+        let ended = mount.state.ended
+        try? await mount.withExclusiveAccess {
+            guard max(mount.state.saved, mount.state.journal?.ended ?? 0) < ended else { return }
+            if await !snapshotter.appendToJournal(of: mount) { try await saveLocked(mount) }
+        }
+        await cleanUpInBackground()
+    }
+
+    /// Removes the files of all journals, when the node stops; the directories keep the writes.
+    package func dropJournals() {
+        for mount in all where mount.state.journal != nil { mount.change { $0.journal = nil } }
+    }
+
+    /// Takes a snapshot with the writes of the steps that have finished with a directory.
     ///
     /// A failure is recorded in the mount's state.
     func save(_ mount: TrackedMount) async {
         let ended = mount.state.ended
         guard mount.state.saved < ended else { return }
-        try? await mount.withExclusiveAccess { if mount.state.saved < ended { try await saveLocked(mount) } }
+        try? await mount.withExclusiveAccess {
+            if mount.state.saved < ended { await snapshotter.flushJournal(of: mount) }
+            if mount.state.saved < ended { try await saveLocked(mount) }
+        }
         await cleanUpInBackground()
     }
 
@@ -265,8 +283,8 @@ package final class ClusterMounts: CacheMountSynchronizer {
 
     func boundDigests(keeping mount: TrackedMount) {
         let mounts = all
-        guard mounts.reduce(0, { $0 + $1.state.digests.count }) > Self.digestsMax else { return }
-        for other in mounts where other !== mount || other.state.digests.count > Self.digestsMax {
+        guard mounts.reduce(0, { $0 + $1.state.cachedFiles }) > Self.digestsMax else { return }
+        for other in mounts where other !== mount || other.state.cachedFiles > Self.digestsMax {
             other.forgetDigests()
         }
     }

@@ -216,6 +216,7 @@ struct MountSync {
     /// The caller must have exclusive access to the mount.
     func restoreIfNeeded() async throws {
         guard mount.state.needsRestore || !mount.directory.exists else { return }
+        await snapshotter.flushJournal(of: mount)
         do { try await snapshotter.restore(mount) } catch {
             try Task.checkCancellation()
             await mounts.verifySnapshot(of: mount)
@@ -253,6 +254,7 @@ struct MountSync {
         try await mount.withExclusiveAccess {
             guard !mount.state.vector.covers(snapshot.vector) else { return }
             try await restoreIfNeeded()
+            await snapshotter.flushJournal(of: mount)
             let state = mount.state
             let isSaved =
                 state.snapshot == nil ? !mount.directory.exists : !state.hasUnsavedWrites && state.steps.isEmpty

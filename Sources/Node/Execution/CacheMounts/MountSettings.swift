@@ -7,9 +7,9 @@ package struct MountSettings: Sendable, Hashable {
     package var local: [String] = []
     /// The maximum size of a snapshot.
     ///
-    /// A step waits for the previous step's snapshot, which takes a minute or two at this size.
+    /// A step may wait for the previous step's snapshot, which takes a minute or two at this size.
     package var bytesMax: Int64 = 16 << 30
-    /// The time after a mount's last write before it is replicated to idle nodes, so that this happens once per build.
+    /// The time after a mount's last write before it is saved and replicated, so that this happens once per build.
     package var warmReplicaDelay = Duration.seconds(5)
     /// This node's tables, which must also allow a scope to inherit a mount with secrets.
     package var scopes = ScopePolicies()

@@ -53,40 +53,106 @@ struct MountSnapshotter: Sendable {
     /// Returns the device and inode numbers of its files.
     @discardableResult
     func save(_ mount: TrackedMount, isInitial: Bool = false) async throws -> Set<SIMD2<UInt64>> {
+        await flushJournal(of: mount)
         let held = LayerPins(snapshots)
         defer { held.release() }
         let (previous, state, snapshots, limit) = (mount.snapshot(pinnedIn: held), mount.state, snapshots, limit)
         let time = state.writers > 0 ? UnixTime.milliseconds : state.written
         await disk.reclaimSpace()
-        let (snapshot, scan) = try await Self.runCancellable { isStopped in
-            try snapshots.withScratchDirectory { spool -> (TrackedMount.Snapshot?, DirectoryScan) in
+        let (snapshot, scan, status) = try await Self.runCancellable { isStopped in
+            try snapshots.withScratchDirectory { spool -> (TrackedMount.Snapshot?, DirectoryScan, TreeStatus?) in
+                let status = state.writers > 0 ? nil : try? self.status(of: mount, isStopped)
                 let scan = try DirectoryScan(
                     of: mount.directory.path, known: previous == nil ? FileDigests() : state.digests,
                     spool: state.writers > 0 ? spool : nil, bytesMax: limit, entriesMax: Self.entriesMax,
                     isStopped: isStopped)
-                var replica = try load(previous)
-                let old = replica.entries
-                // Read after the scan, because a running step may have seen a secret meanwhile.
-                let isSecret = mount.state.isSecret
-                let stamp = state.vector.nextStamp(
-                    writer: WriteStamp.writer(state.writer, isSecret: isSecret), unixMilliseconds: time,
-                    scope: state.scope)
-                let becomesSecret = isSecret && !replica.vector.isSecret
-                guard replica.record(scan.manifest, at: isInitial ? .initial : stamp, always: becomesSecret) else {
-                    return (previous, scan)
-                }
-                try checkSpace(for: Self.contents(of: scan.manifest.entries, missingIn: old).values.reduce(0, +))
-                replica.sources = state.sources
-                let layer = try snapshots.store(
-                    replica, from: previous.map { [$0.layer.id] } ?? [], and: scan, isStopped: isStopped)
-                guard held.hold([layer.id]) else { throw SnapshotError.unknownLayer(layer.id) }
-                return (TrackedMount.Snapshot(layer: layer, vector: replica.vector), scan)
+                // `isSecret` is read after the scan, because a running step may have seen a secret meanwhile.
+                let entry = MountJournal.Entry(scan: scan, time: isInitial ? nil : time, isSecret: mount.state.isSecret)
+                return (try store([entry], after: previous, state, pinnedIn: held, isStopped), scan, status)
             }
         }
-        mount.change { ($0.snapshot, $0.saved, $0.digests, $0.failure) = (snapshot, state.ended, scan.digests, nil) }
+        adopt(snapshot, in: mount, status: status, ended: state.ended, digests: scan.digests)
+        return scan.inodes
+    }
+
+    /// Adds the writes of finished steps to the mount's journal; returns false if they need a snapshot instead.
+    func appendToJournal(of mount: TrackedMount) async -> Bool {
+        let state = mount.state
+        guard let journal = state.journal, state.writers == 0 else { return false }
+        await disk.reclaimSpace()
+        // The snapshot that replaces a failed entry reports the error.
+        let next = try? await Self.runCancellable { isStopped in
+            try journal.appending(status(of: mount, isStopped), of: mount, in: snapshots, isStopped: isStopped)
+        }
+        guard let next else { return false }
+        mount.change { $0.journal = next }
+        return true
+    }
+
+    /// Turns the journal's entries into a snapshot, without reading the directory.
+    ///
+    /// If that fails, the journal is dropped, and its writes remain unsaved.
+    func flushJournal(of mount: TrackedMount) async {
+        let held = LayerPins(snapshots)
+        defer { held.release() }
+        let state = mount.state
+        guard let journal = state.journal, !journal.entries.isEmpty else { return }
+        do {
+            guard let previous = mount.snapshot(pinnedIn: held) else { throw SnapshotError.unknownLayer(journal.base) }
+            await disk.reclaimSpace()
+            let snapshot = try await Self.runCancellable { isStopped in
+                try store(journal.entries, after: previous, state, pinnedIn: held, isStopped)
+            }
+            adopt(snapshot, in: mount, status: journal.status, ended: journal.ended, digests: state.digests)
+        } catch {
+            if !Task.isCancelled { mount.change { $0.journal = nil } }
+        }
+    }
+
+    private func status(of mount: TrackedMount, _ isStopped: @escaping @Sendable () -> Bool) throws -> TreeStatus {
+        try TreeStatus(of: mount.directory.path, bytesMax: limit, entriesMax: Self.entriesMax, isStopped: isStopped)
+    }
+
+    /// Applies scans in order to a snapshot, and stores the result unless nothing has changed.
+    private func store(
+        _ entries: [MountJournal.Entry], after previous: TrackedMount.Snapshot?, _ state: TrackedMount.State,
+        pinnedIn held: LayerPins, _ isStopped: @escaping @Sendable () -> Bool
+    ) throws -> TrackedMount.Snapshot? {
+        var replica = try load(previous)
+        let (old, scans) = (replica.entries, entries.map(\.scan))
+        var hasChanged = false
+        for entry in entries {
+            let writer = WriteStamp.writer(state.writer, isSecret: entry.isSecret)
+            let stamp = entry.time.map {
+                replica.vector.nextStamp(writer: writer, unixMilliseconds: $0, scope: state.scope)
+            }
+            let becomesSecret = entry.isSecret && !replica.vector.isSecret
+            if replica.record(entry.scan.manifest, only: entry.scan.paths, at: stamp ?? .initial, always: becomesSecret)
+            {
+                hasChanged = true
+            }
+        }
+        guard hasChanged else { return previous }
+        try checkSpace(for: Self.contents(of: scans.flatMap(\.manifest.entries), missingIn: old).values.reduce(0, +))
+        replica.sources = state.sources
+        let layer = try snapshots.store(
+            replica, from: previous.map { [$0.layer.id] } ?? [], and: scans, isStopped: isStopped)
+        guard held.hold([layer.id]) else { throw SnapshotError.unknownLayer(layer.id) }
+        return TrackedMount.Snapshot(layer: layer, vector: replica.vector)
+    }
+
+    /// Gives a mount a snapshot with the writes of `ended` steps; `status` describes the directory that it is equal to.
+    private func adopt(
+        _ snapshot: TrackedMount.Snapshot?, in mount: TrackedMount, status: TreeStatus?, ended: Int,
+        digests: FileDigests
+    ) {
+        mount.change {
+            ($0.snapshot, $0.saved, $0.digests, $0.failure, $0.journal) = (snapshot, ended, digests, nil, nil)
+            guard let snapshot, let status else { return }
+            $0.journal = MountJournal(base: snapshot.layer.id, status: status, ended: ended)
+        }
         // If the directory was removed meanwhile, the layer may lack files and must not be used as a snapshot.
         if let snapshot, mount.state.isRemoved { layers.discard(snapshot.layer.id) }
-        return scan.inodes
     }
 
     /// Restores a directory from its snapshot, after a reboot, an interrupted merge or a manual deletion.
@@ -153,7 +219,7 @@ struct MountSnapshotter: Sendable {
         let fetched = missing.isEmpty ? [] : [try await fetch { missing[$1] != nil }]
         let layer = try await Self.runCancellable { isStopped in
             try snapshots.store(
-                merged, from: (previous.map { [$0.layer.id] } ?? []) + fetched, and: nil, isStopped: isStopped)
+                merged, from: (previous.map { [$0.layer.id] } ?? []) + fetched, and: [], isStopped: isStopped)
         }
         temporary.append(layer.id)
         guard held.hold([layer.id]) else { throw SnapshotError.unknownLayer(layer.id) }

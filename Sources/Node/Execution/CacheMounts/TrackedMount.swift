@@ -61,6 +61,8 @@ final class TrackedMount: Sendable {
         var needsRestore = false
         /// The digests of the files at the last scan; the snapshot contains each file's content.
         var digests = FileDigests()
+        /// Nil until the whole directory has been scanned without writers, and again after a merge.
+        var journal: MountJournal?
         var sources = SourceHistory()
         var failure: (cause: Failure, retry: ContinuousClock.Instant)?
         /// Whether the directory is being removed; its path may already belong to another one.
@@ -70,6 +72,8 @@ final class TrackedMount: Sendable {
         var vector: VersionVector { snapshot?.vector ?? VersionVector() }
         /// Whether finished steps have writes that the snapshot lacks.
         var hasUnsavedWrites: Bool { ended > saved }
+        /// The number of files whose digest or status is kept in memory.
+        var cachedFiles: Int { max(digests.count, journal?.status.count ?? 0) }
 
         /// Drops a corrupt or missing snapshot.
         ///
@@ -116,6 +120,7 @@ final class TrackedMount: Sendable {
             if state.isRemoved { state.snapshot = nil }
             if let new = state.snapshot?.layer.id, new != old, !layers.pin(new) { state.dropSnapshot() }
             if let old, old != state.snapshot?.layer.id { layers.unpin(old) }
+            if state.journal?.base != state.snapshot?.layer.id { state.journal = nil }
             guard !state.isRemoved else { return }
             directory.write(note: Self.note(of: state))
             PersistentDirectory(path: directory.path).setScope(path: state.scope.path)
@@ -127,7 +132,13 @@ final class TrackedMount: Sendable {
         current.withLock { state in state.snapshot.flatMap { held.hold([$0.layer.id]) ? $0 : nil } }
     }
 
-    func forgetDigests() { current.withLock { $0.digests = FileDigests() } }
+    /// Drops the digests, and the journal unless it has entries.
+    func forgetDigests() {
+        current.withLock { state in
+            state.digests = FileDigests()
+            if state.journal?.entries.isEmpty == true { state.journal = nil }
+        }
+    }
 
     /// Runs `body` exclusively, which serializes snapshots, merges and the start of steps.
     ///

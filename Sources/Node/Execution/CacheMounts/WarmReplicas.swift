@@ -40,14 +40,14 @@ extension ClusterMounts {
         var isWorking = false
     }
 
-    /// Offers a replica to other nodes after no step has written to it for a while.
+    /// Saves a replica and offers it to other nodes, after no step has written to it for a while.
     func offerWarmReplicas(of mount: TrackedMount) {
         let (job, key) = ("warm replica of \(mount.directory.name)", mount.directory.key)
         jobs.cancel(job)
         jobs.start(job) { [self] in
-            guard (try? await Task.sleep(for: settings.warmReplicaDelay)) != nil,
-                let snapshot = mount.state.snapshot
-            else { return }
+            guard (try? await Task.sleep(for: settings.warmReplicaDelay)) != nil, !mount.state.isRemoved else { return }
+            await save(mount)
+            guard !Task.isCancelled, let snapshot = mount.state.snapshot else { return }
             let (own, members) = (dialer.selfID, dialer.livePeers(for: mount.state.scope).map(\.id))
             let ranked = RendezvousHash.ranked(members + [own], for: Self.name(of: key))
             let message = MountMessage.replicate(

@@ -14,6 +14,8 @@ package struct DirectoryScan: Sendable {
     private static let passesMax = 4
 
     package let manifest: LayerManifest
+    /// The paths that were scanned; nil for the whole directory.
+    package let paths: Set<[UInt8]>?
     /// The digests for the next scan of the same directory, which then reads only changed files.
     package let digests: FileDigests
     /// The device and inode numbers of its regular files.
@@ -25,18 +27,20 @@ package struct DirectoryScan: Sendable {
     /// If steps may write to it meanwhile, `spool` names an empty directory that receives a copy of each file that is
     /// not `known`. Files that vanish during such a scan are omitted.
     ///
+    /// `paths` limits the scan to the `TreeStatus.Changes` of a directory without writers, which needs only one pass.
+    ///
     /// - Throws: `SnapshotError.unsupported` if a limit is exceeded, `isStopped` is true, or a layer cannot store a
     ///   file.
     package init(
-        of path: String, known: FileDigests, spool: String? = nil, bytesMax: Int64 = .max, entriesMax: Int = .max,
-        isStopped: @escaping @Sendable () -> Bool
+        of path: String, only paths: Set<[UInt8]>? = nil, known: FileDigests, spool: String? = nil,
+        bytesMax: Int64 = .max, entriesMax: Int = .max, isStopped: @escaping @Sendable () -> Bool
     ) throws {
         var (known, files, inodes) = (known, FileLocations(), Set<SIMD2<UInt64>>())
         var last: LayerManifest?
-        for pass in 1...(spool == nil ? 1 : Self.passesMax) {
+        for pass in 1...(spool == nil || paths != nil ? 1 : Self.passesMax) {
             var scanner = TreeScanner(form: .exact)
             (scanner.known, scanner.spool) = (known, spool.map { "\($0)/\(pass)" })
-            scanner.filter = { path, _ in path != MountReplica.indexName }
+            scanner.filter = { path, _ in path != MountReplica.indexName && paths?.contains(path) != false }
             scanner.rejectionReason = Self.rejectionReason(bytesMax: bytesMax, entriesMax: entriesMax, isStopped)
             try scanner.scan(FileDescriptor.directory(path))
             var entries = scanner.entries
@@ -48,7 +52,7 @@ package struct DirectoryScan: Sendable {
             last = manifest
         }
         guard let last else { preconditionFailure("\(path) was not scanned") }
-        (manifest, digests, self.files, self.inodes) = (last, known, files, inodes)
+        (manifest, self.paths, digests, self.files, self.inodes) = (last, paths, known, files, inodes)
     }
 
     private static func rejectionReason(

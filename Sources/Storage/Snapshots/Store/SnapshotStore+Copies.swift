@@ -18,11 +18,11 @@ extension SnapshotStore {
 
     /// Stores a replica of a cache mount as a layer; a large one becomes durable shortly afterwards.
     ///
-    /// Files are hard-linked from the pinned `layers` where possible, and otherwise copied from `scan`.
+    /// Files are hard-linked from the pinned `layers` where possible, and otherwise copied from `scans`.
     ///
     /// - Throws: `SnapshotError`, also if `isStopped` becomes true.
     package func store(
-        _ replica: MountReplica, from layers: [Digest], and scan: DirectoryScan?,
+        _ replica: MountReplica, from layers: [Digest], and scans: [DirectoryScan],
         isStopped: @escaping @Sendable () -> Bool
     ) throws -> LayerDescriptor {
         try withScratchDirectory { scratch in
@@ -32,7 +32,8 @@ extension SnapshotStore {
             let entry = LayerEntry(
                 path: MountReplica.indexName, mode: 0o600, kind: .file(size: Int64(index.count), content: content))
             let whole = try layerManifest(replica.entries + [entry])
-            var copy = TreeCopy(manifest: whole, files: scan?.files ?? FileLocations(), isStopped: isStopped)
+            var copy = TreeCopy(manifest: whole, files: FileLocations(), isStopped: isStopped)
+            for scan in scans { copy.files.add(scan.files) }
             copy.files.add(content, at: Array("index".utf8), in: scratch)
             for layer in layers {
                 copy.linkSources.append((try manifest(of: layer), contentPath(of: layer)))

@@ -1,0 +1,105 @@
+internal import Files
+internal import Glibc
+internal import Synchronization
+internal import Transfer
+
+/// The inode, size and times of every name below a directory, from which later changes are found without opening files.
+///
+/// Like `FileDigests`, it relies on the kernel to advance a file's ctime at every change.
+package struct TreeStatus: Sendable {
+    /// The part of a tree that has to be scanned again.
+    package struct Changes: Sendable {
+        /// The changed, new and deleted paths, all other names of their files, and the directories above them.
+        package fileprivate(set) var paths: Set<[UInt8]> = [[]]
+        /// The total size of the files at these paths.
+        package fileprivate(set) var bytes: Int64 = 0
+
+        fileprivate mutating func add(_ path: [UInt8]) {
+            var path = path
+            while paths.insert(path).inserted { path = LayerEntry.parent(of: path) }
+        }
+    }
+
+    private struct Item: Hashable, Sendable {
+        let name: [UInt8]
+        let stamp: FileDigests.Stamp
+        let type: mode_t
+
+        var inode: SIMD2<UInt64> { [stamp.device, stamp.inode] }
+        var bytes: Int64 { type == S_IFREG ? stamp.size : 0 }
+
+        func path(in directory: [UInt8]) -> [UInt8] {
+            directory.isEmpty ? name : directory + [UInt8(ascii: "/")] + name
+        }
+    }
+
+    /// The items of each directory, sorted by name.
+    private let directories: [[UInt8]: [Item]]
+    /// The number of names.
+    package let count: Int
+
+    /// Lists a directory that nothing writes to, on all CPUs; the limits are those of `DirectoryScan`.
+    ///
+    /// - Throws: `SnapshotError`, also if a limit is exceeded or `isStopped` is true.
+    package init(
+        of path: String, bytesMax: Int64, entriesMax: Int, isStopped: @escaping @Sendable () -> Bool
+    ) throws {
+        let root = try FileDescriptor.directory(path)
+        let found = Mutex((directories: [[UInt8]: [Item]](), pending: [[UInt8]()], count: 0, bytesLeft: bytesMax))
+        while true {
+            let level = found.withLock { exchange(&$0.pending, with: []) }
+            guard !level.isEmpty else { break }
+            try ParallelWork.forEach(level.count) { index throws(SnapshotError) in
+                guard !isStopped() else { throw .unsupported(path: path, "the operation was cancelled") }
+                let directory = level[index]
+                let items = try Self.items(of: directory, in: root, countMax: entriesMax)
+                let fits = found.withLock { found -> Bool in
+                    found.directories[directory] = items
+                    found.count += items.count
+                    for item in items {
+                        guard item.bytes <= found.bytesLeft else { return false }
+                        found.bytesLeft -= item.bytes
+                        if item.type == S_IFDIR { found.pending.append(item.path(in: directory)) }
+                    }
+                    return found.count < entriesMax
+                }
+                guard fits else { throw .unsupported(path: path, "the directory is too large") }
+            }
+        }
+        (directories, count) = found.withLock { ($0.directories, $0.count) }
+    }
+
+    private static func items(
+        of path: [UInt8], in root: FileDescriptor, countMax: Int
+    ) throws(SnapshotError) -> [Item] {
+        let directory = try root.directory(beneath: path)
+        var items: [Item] = []
+        for name in try directory.names(display(path)).prefix(countMax) {
+            let status = try DirectoryEntry(directory: directory, name: name[...], path: path).status()
+            items.append(Item(name: name, stamp: FileDigests.Stamp(status), type: status.fileType))
+        }
+        return items
+    }
+
+    /// Returns the changes since an earlier status of the same directory, or nil if they exceed `pathsMax` paths.
+    package func changes(since old: TreeStatus, pathsMax: Int) -> Changes? {
+        var (changes, inodes) = (Changes(), Set<SIMD2<UInt64>>())
+        for directory in Set(directories.keys).union(old.directories.keys) {
+            let (items, oldItems) = (directories[directory] ?? [], old.directories[directory] ?? [])
+            guard items != oldItems else { continue }
+            for item in Set(items).symmetricDifference(oldItems) {
+                changes.add(item.path(in: directory))
+                inodes.insert(item.inode)
+            }
+            guard changes.paths.count <= pathsMax else { return nil }
+        }
+        // A renamed directory changes no ctime below it, but may change which name of a file the others link to.
+        for (directory, items) in directories {
+            for item in items where inodes.contains(item.inode) {
+                changes.add(item.path(in: directory))
+                changes.bytes += item.bytes
+            }
+        }
+        return changes.paths.count <= pathsMax ? changes : nil
+    }
+}
