@@ -1,6 +1,7 @@
 internal import Cluster
 internal import ClusterCache
 internal import ClusterModel
+internal import Execution
 internal import Interfaces
 package import OCI
 internal import Solver
