@@ -106,7 +106,9 @@ start_host() {
     await 60 "host $1" test -e "$dir/ready"
     pgrep -P $! >"$dir/pid"
     if [ "$2" = 1 ]; then
-        on "$1" sh -ec "ip link add lan type bridge; ip address add $subnet.1/24 dev lan; ip link set lan up"
+        # Without its own MAC address, a bridge takes that of a port, and ARP caches go stale when that host stops.
+        on "$1" ip link add lan address 02:00:00:00:00:01 type bridge
+        on "$1" sh -ec "ip address add $subnet.1/24 dev lan; ip link set lan up"
     else
         # The kernel removes the interface of a stopped host with a delay, so each one gets a new name.
         ip link add "host$!" netns "$(cat "$work/hosts/network/pid")" type veth \
