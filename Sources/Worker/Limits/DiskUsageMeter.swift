@@ -72,9 +72,10 @@ struct DiskUsageMeter: Sendable {
     /// The limit, if the container was over it when it exited.
     mutating func exceededLimitAtExit() -> StepDiskLimit? {
         updateEstimate()
-        // It may have filled the disk since its processes were last seen.
-        if freeBytes < Self.fullBytes { processBytes = nil }
-        return estimate > limit.bytes && scan() > limit.bytes ? limit : nil
+        // It may have filled the disk since its processes were last seen, also with space that others freed meanwhile.
+        let isFull = freeBytes < Self.fullBytes
+        if isFull { processBytes = nil }
+        return (isFull || estimate > limit.bytes) && scan() > limit.bytes ? limit : nil
     }
 
     /// Deletes the largest files that changed in the cache mounts, until the rest of them is a tenth of the limit.
