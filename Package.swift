@@ -220,8 +220,8 @@ let package = Package(
                 "Authorization", "CacheMap", "CacheRecords", "Cluster", "ClusterCache", "ClusterKeys", "ClusterModel",
                 "ContentStore", "Coordinator", "Dashboard", "DashboardAssets", "DashboardModel", "Execution", "Files",
                 "GarbageCollection", "GitSource", "GoFormats", "Gossip", "History", "HTTP", "HTTPServing",
-                "ImageSource", "Interfaces", "OCI", "Registry", "SavedImages", "Scheduler", "Signatures", "Snapshots",
-                "Sodium", "Solver", "Tasks", "Telemetry", "Transfer", "Wire", "Worker", logging, protobuf,
+                "ImageSource", "Interfaces", "OCI", "Processes", "Registry", "SavedImages", "Scheduler", "Signatures",
+                "Snapshots", "Sodium", "Solver", "Tasks", "Telemetry", "Transfer", "Wire", "Worker", logging, protobuf,
             ]),
         target(
             "Dashboard", in: "Sources/Node",

@@ -18,6 +18,7 @@ internal import ImageSource
 internal import Interfaces
 package import Logging
 internal import OCI
+internal import Processes
 internal import Registry
 package import SavedImages
 internal import Scheduler
@@ -246,6 +247,7 @@ package final class Node: Sendable {
         let scrubber = Scrubber(
             executing.integrity, bytesPerSecond: settings.scrub.bytesPerSecond, interval: settings.scrub.interval)
         jobs.start { await scrubber.run() }
+        jobs.start { await Heap.trimPeriodically() }
         stores.snapshots.backgroundRemover.begin()
         await discover()
         let addresses = await peers.seeds.lookUp()

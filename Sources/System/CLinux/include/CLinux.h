@@ -1,4 +1,7 @@
 #pragma once
+// Swift's Glibc module lacks this header.
+#include <malloc.h>
+
 #include "connections.h"
 #include "filesystem.h"
 #include "namespaces.h"
