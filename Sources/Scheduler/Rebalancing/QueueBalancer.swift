@@ -9,8 +9,9 @@ internal import Solver
 struct QueueBalancer: Sendable {
     /// The interval between two comparisons.
     private static let intervalNanoseconds = Duration.seconds(2).nanoseconds
-    /// The number of nodes that one comparison queries, in addition to the recent targets.
-    private static let queriedMax = 8
+    /// The number of nodes that one comparison queries, in addition to the recent targets. It is halved whenever the
+    /// step stays, because queues that are balanced tend to remain so.
+    private static let fanOuts = 2...8
     /// The number of recent targets that are queried again, because they have most inputs of the next steps.
     private static let targetsMax = 3
     /// One in this many comparisons is for the most urgent step.
@@ -22,6 +23,7 @@ struct QueueBalancer: Sendable {
 
     private let node: PeerID
     private var count: UInt64 = 0
+    private var fanOut = Self.fanOuts.upperBound
     private var comparedAt: MonotonicInstant?
     private var targets: [NodeInfo] = []
 
@@ -47,7 +49,7 @@ struct QueueBalancer: Sendable {
         let fits = { (other: NodeInfo) in
             other.condition == .healthy && !other.isSuspect && step.constraints.isSatisfied(by: other)
         }
-        var queried = Array(busy.filter(fits).prefix(Self.queriedMax))
+        var queried = Array(busy.filter(fits).prefix(fanOut))
         queried += targets.filter { target in fits(target) && !queried.contains { $0.peer == target.peer } }
         guard !queried.isEmpty else { return nil }
         comparedAt = now
@@ -66,7 +68,11 @@ struct QueueBalancer: Sendable {
         guard let here = offers.first(where: { $0.peer == node })?.waitSeconds,
             let best = offers.filter({ $0.peer != node }).min(by: { start($0) < start($1) }),
             start(best) + max(Self.gainSecondsMin, Self.gainShareMin * here) <= here
-        else { return nil }
+        else {
+            fanOut = max(Self.fanOuts.lowerBound, fanOut / 2)
+            return nil
+        }
+        fanOut = Self.fanOuts.upperBound
         targets = (targets.filter { $0.peer != best.peer } + queried.filter { $0.peer == best.peer }).suffix(
             Self.targetsMax)
         return best.peer
