@@ -284,8 +284,8 @@ let package = Package(
                 "Admission", "Authorization", "Client", "ClusterModel", "ControlAPI", "Daemon", "Dashboard",
                 "DashboardModel", "DockerfileFrontend", "Execution", "Exporters", "Files", "GarbageCollection",
                 "GoFormats", "GRPCTransport", "History", "HTTP", "HTTPServing", "ImageDiff", "Interfaces", "LLB", "OCI",
-                "Protos", "Provenance", "Registry", "Rootless", "Sodium", "Telemetry", "TOMLKit", "TraceExport",
-                "Worker", argumentParser, grpcCore, logging, protobuf,
+                "Processes", "Protos", "Provenance", "Registry", "Rootless", "Sodium", "Telemetry", "TOMLKit",
+                "TraceExport", "Worker", argumentParser, grpcCore, logging, protobuf,
             ],
             swiftSettings: own, linkerSettings: [staticRuntime]),
 

@@ -2,6 +2,7 @@ internal import ArgumentParser
 internal import Client
 internal import Foundation
 internal import Glibc
+internal import Processes
 
 /// The `peerbuild` executable.
 @main
@@ -41,6 +42,7 @@ struct PeerBuildCommand: AsyncParsableCommand {
     static func main() async {
         // A closed pipe should fail the write, not kill the process.
         signal(SIGPIPE, SIG_IGN)
+        Heap.limitArenas()
         do {
             if try await BuildKitShims.run(CommandLine.arguments) { return }
             // The parser would show the general help for `help biuld`.
