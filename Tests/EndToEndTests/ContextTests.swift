@@ -101,6 +101,42 @@ extension EndToEnd {
             return try uploaded(result)
         }
 
+        /// Git 2.39 records a converted file in the index with its own size and time, and the unconverted blob's id.
+        @Test(arguments: [".gitattributes", "sub/.gitattributes", ".git/info/attributes"])
+        func `a file that Git converts to the same size is not taken from an earlier checkout`(
+            attributes: String
+        ) async throws {
+            try await withWorkspace { workspace in
+                let cluster = try await TestCluster.start(["a"], in: workspace)
+                let origin = try workspace.context(
+                    "FROM scratch\nCOPY . /\n", [".dockerignore": ".git\n**/.gitattributes\n"])
+                // With this many similar files, the sample is unlikely to include the converted one.
+                let commit = """
+                    cd \(origin) && git init -q && mkdir sub && echo '200.txt filter=upper' > \(attributes) &&
+                    for n in $(seq 400); do seq -f "line $n %g" 1000 > sub/$n.txt; done && git add -A &&
+                    git -c user.name=test -c user.email=test@localhost commit -qm first
+                    """
+                try await workspace.check(["sh", "-c", commit])
+                let filter = "-c filter.upper.smudge='tr a-z A-Z' -c filter.upper.clean='tr A-Z a-z'"
+                for (number, options) in ["", filter].enumerated() {
+                    let (job, output) = ("\(workspace.path)/job\(number)", "out\(number)")
+                    let checkout = """
+                        git clone -qn \(options) \(origin) \(job) && cd \(job) &&
+                        cp -r \(origin)/.git/info .git && git reset -q --hard &&
+                        touch -d @170000000\(number).5 sub/*.txt && git update-index --refresh &&
+                        grep -q \(number == 0 ? "line" : "LINE") sub/200.txt
+                        """
+                    try await workspace.check(["sh", "-c", checkout])
+                    let result = try await Self.build(job, at: try cluster["a"], cluster.base, workspace, to: output)
+                    let bytes = try Self.uploaded(result)
+                    #expect(number == 0 || bytes < 1 << 20, "\(bytes)")
+                    let compare = "diff -rq -x .git -x .gitattributes \(job) \(workspace.path)/\(output)"
+                    try await workspace.check(["sh", "-c", compare])
+                }
+                #expect(try await cluster.stopAndFindLeftovers(in: workspace) == [])
+            }
+        }
+
         /// Runs a build that must succeed, with JSON progress, and exports it to a directory of the workspace.
         private static func build(
             _ context: String, at node: TestNode, _ base: BaseImage, _ workspace: Workspace, to directory: String,

@@ -48,6 +48,7 @@ package struct GitIndex: Sendable {
                 let blob = Array(bytes[(start + 40)..<(start + 60)])
                 entries[path] = Entry(size: number(at: start + 36), modified: modified, blob: blob)
             }
+            if GitAttributes.isAttributesFile(path) { attributesFiles.append(String(decoding: path, as: UTF8.self)) }
             let hash = Digest.of(path)
             repository = min(repository ?? hash, hash)
             start = version == 4 ? end + 1 : start + (end - start + 8) / 8 * 8
@@ -58,6 +59,9 @@ package struct GitIndex: Sendable {
     ///
     /// It is the MinHash of the paths: two commits agree in it with a probability of shared paths / all paths.
     package private(set) var repository: Digest?
+
+    /// The paths of the tracked `.gitattributes` files.
+    package private(set) var attributesFiles: [String] = []
 
     /// Returns the blob id of a file, if its size and time are still those in the index.
     package func blob(of file: ListedFile) -> [UInt8]? {

@@ -21,6 +21,8 @@ final class CheckoutSearch: Sendable {
     /// A peer's checkout is pulled only if it is at most this many times as large as the files that it may supply.
     private static let pullFactorMax: Int64 = 2
     private static let indexPath = ".git/index"
+    /// The client sends all files of a repository with more `.gitattributes` files than this.
+    private static let attributesFilesMax = 1_000
 
     private let request: DirectoryRequest
     private let session: any ClientSession
@@ -61,9 +63,12 @@ final class CheckoutSearch: Sendable {
         let blobs = files.map { index.blob(of: $0) }
         guard blobs.contains(where: { $0 != nil }) else { return nil }
         let bytes = zip(files, blobs).reduce(Int64(0)) { $0 + ($1.1 == nil ? 0 : $1.0.size) }
+        async let conversions = try? readConversions(of: files, index)
         let layer = await checkouts.replicator.checkout(
             name, in: scope, pullBytesMax: checkouts.asksPeers ? bytes * Self.pullFactorMax : nil, held: held)
-        return layer.map { EarlierCheckout(path: snapshots.contentPath(of: $0), blobs: blobs) }
+        guard let isConverted = await conversions, let layer else { return nil }
+        return EarlierCheckout(
+            path: snapshots.contentPath(of: layer), blobs: zip(blobs, isConverted).map { $1 ? nil : $0 })
     }
 
     /// Offers the result of the sync to later searches, if it is a checkout.
@@ -74,19 +79,46 @@ final class CheckoutSearch: Sendable {
     func release() { held.release() }
 
     private func readIndex() async throws -> GitIndex? {
-        guard mkdir(scratch, 0o700) == 0 else { return nil }
-        defer { FileTree.remove(scratch) }
-        let wanted = DirectoryRequest(name: request.name, includePatterns: [Self.indexPath], comparison: .none)
-        let changes = try await session.receiveDirectory(wanted, into: scratch) { _ in }
-        state.withLock { $0.indexBytes = changes.bytes }
-        guard changes.bytes > 0 else { return nil }
-        return try await BlockingThread.run { [scratch] () throws -> GitIndex? in
-            let root = try FileDescriptor.open(scratch, O_RDONLY | O_DIRECTORY)
+        try await receive([Self.indexPath]) { root in
             guard let file = try root.openRegularFile(beneath: Array(Self.indexPath.utf8), shown: Self.indexPath),
                 let time = file.status?.st_mtim,
                 let bytes = try file.readAll(bytesMax: GitIndex.bytesMax, name: Self.indexPath)
             else { return nil }
             return GitIndex(bytes, written: Int64(time.tv_sec) &* 1_000_000_000 &+ Int64(time.tv_nsec))
+        }
+    }
+
+    /// Returns for each file whether Git may have converted it; the index has the id of the unconverted content.
+    private func readConversions(of files: [ListedFile], _ index: GitIndex) async throws -> [Bool]? {
+        let listed = files.map(\.path).filter { GitAttributes.isAttributesFile($0.utf8) }
+        let expected = Set(index.attributesFiles + listed)
+        guard expected.count <= Self.attributesFilesMax else { return nil }
+        let paths = expected.union([".gitattributes", GitAttributes.infoPath]).sorted()
+        return try await receive(paths) { root in
+            var attributes = GitAttributes()
+            for path in paths {
+                let file = try? root.openRegularFile(beneath: Array(path.utf8), shown: path)
+                var status = stat()
+                // Git follows a symbolic link in place of its own attributes file, but the client does not.
+                guard expected.contains(path) || fstatat(root.number, path, &status, AT_SYMLINK_NOFOLLOW) == 0
+                else { continue }
+                attributes.add(try file?.readAll(bytesMax: GitAttributes.bytesMax, name: path), at: path)
+            }
+            return files.map { attributes.mayConvert($0.path) }
+        }
+    }
+
+    /// Receives these files of the context, whether it excludes them or not, and removes them after `read`.
+    private func receive<Value: Sendable>(
+        _ paths: [String], _ read: @escaping @Sendable (_ root: FileDescriptor) throws -> Value?
+    ) async throws -> Value? {
+        guard mkdir(scratch, 0o700) == 0 else { return nil }
+        defer { FileTree.remove(scratch) }
+        let wanted = DirectoryRequest(name: request.name, includePatterns: paths, comparison: .none)
+        let changes = try await session.receiveDirectory(wanted, into: scratch) { _ in }
+        state.withLock { $0.indexBytes += changes.bytes }
+        return try await BlockingThread.run { [scratch] in
+            try read(try FileDescriptor.open(scratch, O_RDONLY | O_DIRECTORY))
         }
     }
 }
