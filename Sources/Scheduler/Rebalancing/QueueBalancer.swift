@@ -9,8 +9,9 @@ internal import Solver
 struct QueueBalancer: Sendable {
     /// The interval between two comparisons.
     private static let intervalNanoseconds = Duration.seconds(2).nanoseconds
-    /// The number of nodes that one comparison queries, in addition to the recent targets. It is halved whenever the
-    /// step stays, because queues that are balanced tend to remain so.
+    /// The number of nodes that one comparison queries, in addition to the recent targets.
+    ///
+    /// It is halved whenever the step stays, because queues that are balanced tend to remain so.
     private static let fanOuts = 2...8
     /// The number of recent targets that are queried again, because they have most inputs of the next steps.
     private static let targetsMax = 3
