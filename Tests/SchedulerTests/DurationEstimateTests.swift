@@ -91,8 +91,8 @@ import Testing
                 effects = rebalancer.handle(.offered(offers), at: now)
             }
         }
-        // The fourth round moves the step, so the fifth also queries its target.
-        #expect(queried == [8, 4, 2, 2, 9])
+        // The fourth round moves the step. Its target is one of the eight nodes of the fifth.
+        #expect(queried == [8, 4, 2, 2, 8])
     }
 
     @Test func `all coordinators query the same estimate owner, and only once per name`() throws {
