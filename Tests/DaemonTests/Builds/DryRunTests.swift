@@ -18,8 +18,9 @@ import Testing
     private typealias Change = (inout BuildRequest) -> Void
 
     /// Four vertices: the client's directory, a copy of it, a step, and a copy of the step's file.
-    private static func definition(_ script: String = "echo 1 > /o", ignoresCache: Bool = false) throws -> Pb_Definition
-    {
+    private static func definition(
+        _ script: String = "echo 1 > /o", ignoresCache: Bool = false, endsAtStep: Bool = false
+    ) throws -> Pb_Definition {
         func copy(_ path: String, of input: Pb_Input) -> Pb_Op {
             var action = Pb_FileAction()
             (action.input, action.secondaryInput) = (-1, 0)
@@ -32,7 +33,7 @@ import Testing
         let directory = graph.directory()
         let root = graph.add(copy("/", of: directory))
         let step = graph.run(script, on: root)
-        let target = graph.add(copy("/o", of: step))
+        let target = endsAtStep ? step : graph.add(copy("/o", of: step))
         var definition = try graph.definition(for: target)
         if ignoresCache { definition.metadata[step.digest] = .with { $0.ignoreCache = true } }
         return definition
@@ -70,11 +71,13 @@ import Testing
         _ statuses: [DryRunReport.Status], _ definition: Pb_Definition, _ cluster: TestCluster, at node: Int = 0,
         sourceLocation: SourceLocation = #_sourceLocation, _ change: Change = { _ in }
     ) async throws -> DryRunReport {
-        let (executed, keys) = (await cluster.executed(), try cluster.nodes[node].store.allKeys())
+        // Aliases are not compared, because the previous build may store one after it has ended.
+        let records = { try Set(cluster.nodes[node].store.leastRecentlyUsed(.max).map(\.key)) }
+        let (executed, keys) = (await cluster.executed(), try records())
         let report = try await dryRun(definition, cluster, at: node, change)
         #expect(report.steps.map(\.status) == [.read] + statuses, sourceLocation: sourceLocation)
         #expect(await cluster.executed() == executed, sourceLocation: sourceLocation)
-        #expect(try Set(cluster.nodes[node].store.allKeys()).isSubset(of: keys), sourceLocation: sourceLocation)
+        #expect(try records().isSubset(of: keys), sourceLocation: sourceLocation)
         try await build(definition, cluster, at: node, change)
         #expect(await (cluster.executed() > executed) == report.wouldRun, sourceLocation: sourceLocation)
         return report
@@ -93,6 +96,19 @@ import Testing
             try await Self.expect(cached, plain, cluster) { $0.attributes["peerbuild.cache-ttl"] = "1h" }
             try Data("new".utf8).write(to: URL(fileURLWithPath: cluster.context + "/new"))
             try await Self.expect([.wouldRun, .wouldRun, .mayRun], plain, cluster)
+        }
+    }
+
+    @Test func `a dry run stores no alias for a hit by content, but a build does`() async throws {
+        try await TestCluster.with(1) { cluster in
+            let (store, script) = (cluster.nodes[0].store, "true; echo 1 > /o")
+            try await Self.build(try Self.definition(), cluster)
+            try await Self.build(try Self.definition(script, endsAtStep: true), cluster)
+            let keys = try store.allKeys()
+            #expect(try await !Self.dryRun(try Self.definition(script), cluster).wouldRun)
+            #expect(try store.allKeys() == keys)
+            try await Self.build(try Self.definition(script), cluster)
+            try await TestCluster.wait("the alias is stored") { try store.allKeys().count > keys.count }
         }
     }
 
