@@ -70,7 +70,7 @@ import Testing
         #expect(takers.count > 1 && Set(takers).count == 1, "\(takers)")
     }
 
-    @Test func `a queue is compared less often and with fewer nodes while no step moves`() {
+    @Test func `a queue is compared with fewer nodes while no step moves`() {
         let steps = [
             RebalancePolicy.Step(
                 number: 1, since: .zero, inputs: [], estimate: DurationEstimate(seconds: 10, chainSeconds: 10))
@@ -78,12 +78,11 @@ import Testing
         let peers = (2...30).map { NodeInfo(peer: PeerID(rawValue: $0), slots: 1) }
         let own = PeerID(rawValue: 1)
         var (rebalancer, queried) = (RebalancePolicy(node: own), [Int]())
-        for (round, ownWait) in [10.0, 10, 10, 10, 100, 10].enumerated() {
-            queried.append(0)
+        for (round, ownWait) in [10.0, 10, 10, 100, 10].enumerated() {
             let now = MonotonicInstant.zero + .seconds(2 * round + 2)
             var effects = rebalancer.handle(.due(steps, peers: peers), at: now)
             while case .ask(let query) = effects.first {
-                if query.includesCoordinator { queried[round] = query.peers.count }
+                if query.includesCoordinator { queried.append(query.peers.count) }
                 let offers = ((query.includesCoordinator ? [own] : []) + query.peers).map { peer in
                     var offer = Candidate(peer: peer, slots: 1, running: 1, queued: 1, bytesToPull: 0)
                     offer.waitSeconds = peer == own ? ownWait : 10
@@ -92,8 +91,8 @@ import Testing
                 effects = rebalancer.handle(.offered(offers), at: now)
             }
         }
-        // The fifth round moves the step. Its target is one of the eight nodes of the sixth.
-        #expect(queried == [8, 4, 2, 0, 2, 8])
+        // The fourth round moves the step. Its target is one of the eight nodes of the fifth.
+        #expect(queried == [8, 4, 2, 2, 8])
     }
 
     @Test func `all coordinators query the same estimate owner, and only once per name`() throws {

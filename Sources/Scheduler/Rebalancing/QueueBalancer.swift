@@ -8,9 +8,7 @@ internal import Solver
 /// that become free.
 struct QueueBalancer: Sendable {
     /// The interval between two comparisons.
-    ///
-    /// It is the longer one once a step has stayed at the smallest fan-out, and until a step moves.
-    private static let intervals = Duration.seconds(2)...Duration.seconds(4)
+    private static let intervalNanoseconds = Duration.seconds(2).nanoseconds
     /// The number of nodes that one comparison queries, in addition to the recent targets.
     ///
     /// It is halved whenever the step stays, because queues that are balanced tend to remain so.
@@ -27,14 +25,13 @@ struct QueueBalancer: Sendable {
     private let node: PeerID
     private var count: UInt64 = 0
     private var fanOut = Self.fanOuts.upperBound
-    private var interval = Self.intervals.lowerBound
     private var comparedAt: MonotonicInstant?
     private var targets: [NodeInfo] = []
 
     init(node: PeerID) { self.node = node }
 
     private func isDue(at now: MonotonicInstant) -> Bool {
-        comparedAt.map { now.nanoseconds - $0.nanoseconds >= interval.nanoseconds } ?? true
+        comparedAt.map { now.nanoseconds - $0.nanoseconds >= Self.intervalNanoseconds } ?? true
     }
 
     /// Updates the recent targets from gossip, if a comparison is due.
@@ -73,11 +70,10 @@ struct QueueBalancer: Sendable {
             let best = offers.filter({ $0.peer != node }).min(by: { start($0) < start($1) }),
             start(best) + max(Self.gainSecondsMin, Self.gainShareMin * here) <= here
         else {
-            if fanOut == Self.fanOuts.lowerBound { interval = Self.intervals.upperBound }
             fanOut = max(Self.fanOuts.lowerBound, fanOut / 2)
             return nil
         }
-        (fanOut, interval) = (Self.fanOuts.upperBound, Self.intervals.lowerBound)
+        fanOut = Self.fanOuts.upperBound
         targets = (targets.filter { $0.peer != best.peer } + queried.filter { $0.peer == best.peer }).suffix(
             Self.targetsMax)
         return best.peer

@@ -7,9 +7,7 @@ internal import Tasks
 /// Tells the peers that found this node busy when they have to query it again; the counterpart of `PeerLoads`.
 final class LoadWatch: Sendable {
     /// The time after which a peer queries again, even if nothing has changed.
-    ///
-    /// It can be long, because a change or a broken link ends the watch earlier.
-    static let durationMax = Duration.seconds(300)
+    static let durationMax = Duration.seconds(30)
     /// The interval between two checks of the load, a quarter of that between two rounds of rebalancing.
     private static let interval = Duration.milliseconds(50)
 
