@@ -379,7 +379,7 @@ let package = Package(
             "ImageTests",
             [
                 "Archive", "ClusterModel", "ContentStore", "Exporters", "GoFormats", "HTTP", "ImageSource",
-                "Interfaces", "OCI", "Registry", "RegistryFixtures", "Snapshots", logging,
+                "Interfaces", "OCI", "Registry", "RegistryFixtures", "Snapshots", "Tasks", logging,
             ]),
         tests("LLBTests", ["LLB", "OCI", protobuf]),
         tests("OCITests", ["GoFormats", "OCI"]),

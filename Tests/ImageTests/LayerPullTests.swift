@@ -2,9 +2,11 @@ import Archive
 import ClusterModel
 import ContentStore
 import Foundation
+import Interfaces
 import OCI
 import Snapshots
 import Synchronization
+import Tasks
 import Testing
 
 @testable import ImageSource
@@ -133,6 +135,56 @@ import Testing
             let stored = try node.snapshots.list()
             #expect(stored.isEmpty)
             #expect(Self.stagedPaths(of: node).isEmpty)
+        }
+    }
+
+    @Test func `concurrent pulls unpack a common layer once`() async throws {
+        let (common, count) = (Self.archive("common"), 8)
+        let archives = [common] + (0..<count).map { Self.archive("own\($0)") }
+        let bytes = Dictionary(uniqueKeysWithValues: archives.map { (Digest.of($0), $0) })
+        try await ImageFixture.with { node in
+            let (reads, unpacked) = (Mutex(0), Mutex(0))
+            let blobs = Blobs { blob, piece in
+                reads.withLock { $0 += 1 }
+                while reads.withLock({ $0 }) < 2 * count { try await Task.sleep(for: .milliseconds(2)) }
+                try await piece(bytes[blob.digest] ?? [])
+            }
+            var patched = node.loader
+            patched.unpacks = ActiveUnpacks(timeout: .seconds(100))
+            let loader = patched
+            let chains = try await archives[1...].map { [common, $0].map(Self.layer) }.concurrentMap { wanted in
+                try await loader.layers(wanted, from: blobs) { status in
+                    if status.action == "extracting", status.isDone { unpacked.withLock { $0 += 1 } }
+                }
+            }
+            #expect(unpacked.withLock { $0 } == 1 + count)
+            #expect(Set(chains.flatMap(\.layers).map(\.id)).count == 1 + count)
+        }
+    }
+
+    @Test(arguments: [false, true])
+    func `a pull succeeds although an earlier pull of its layer stalls or fails`(fails: Bool) async throws {
+        let archive = Self.archive("file")
+        try await ImageFixture.with { node in
+            var patched = node.loader
+            patched.unpacks = ActiveUnpacks(timeout: fails ? .seconds(1000) : .milliseconds(10))
+            let (loader, started, broken) = (patched, Promise<Void>(), Promise<Void>())
+            let stalling = Blobs { _, piece in
+                try await Self.sendStart(of: archive, to: piece, until: node, hasFiles: 1)
+                started.fulfil(())
+                try await broken.value
+                throw Broken()
+            }
+            async let first = try? loader.layers([Self.layer(archive)], from: stalling, progress: { _ in })
+            try await started.value
+            let working = Blobs { _, piece in
+                try await piece(archive)
+                if fails { broken.fulfil(()) }
+            }
+            let chain = try await loader.layers([Self.layer(archive)], from: working, progress: { _ in })
+            #expect(chain.layers.count == 1)
+            broken.fulfil(())
+            #expect(await first == nil)
         }
     }
 

@@ -20,6 +20,7 @@ package struct ImageLoader: Sendable {
     package let content: ContentStore
     package let snapshots: SnapshotStore
     package let index: LayerBlobIndex
+    var unpacks = ActiveUnpacks()
 
     package init(content: ContentStore, snapshots: SnapshotStore, index: LayerBlobIndex) {
         self.content = content

@@ -98,6 +98,12 @@ final class LayerPull: Sendable {
     private func make(_ index: Int, download: Promise<Void>?) async throws {
         let layer = layers[index]
         try Task.checkCancellation()
+        let other = loader.unpacks.begin(layer.chainID)
+        defer { if other == nil { loader.unpacks.end(layer.chainID) } }
+        if let other {
+            try await download?.value
+            _ = try await withTimeout(loader.unpacks.timeout) { try await other.value }
+        }
         // Another build may have unpacked it meanwhile.
         if reuse(layer) { return }
         let span = Span.begin("extract", ["digest": "\(layer.blob.digest)"])
