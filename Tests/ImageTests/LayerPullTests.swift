@@ -143,7 +143,8 @@ import Testing
         let archives = [common] + (0..<count).map { Self.archive("own\($0)") }
         let bytes = Dictionary(uniqueKeysWithValues: archives.map { (Digest.of($0), $0) })
         try await ImageFixture.with { node in
-            let (reads, unpacked) = (Mutex(0), Mutex(0))
+            let reads = Mutex(0)
+            let unpacked = Mutex(0)
             let blobs = Blobs { blob, piece in
                 reads.withLock { $0 += 1 }
                 while reads.withLock({ $0 }) < 2 * count { try await Task.sleep(for: .milliseconds(2)) }
