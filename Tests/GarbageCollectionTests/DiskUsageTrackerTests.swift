@@ -62,6 +62,41 @@ struct DiskUsageTrackerTests {
         #expect(gauge.needsGC(for: 0, free: 50, below: Self.hardLimit, now: now))
     }
 
+    /// Returns a tracker after a run that planned to leave `plannedFree` bytes, during which work started.
+    private static func gauge(afterPlanning plannedFree: Int64, hasSpace: Bool = true) -> DiskUsageTracker {
+        var gauge = DiskUsageTracker()
+        gauge.beginScan()
+        gauge.recordActivity()
+        gauge.record(plannedFree: plannedFree)
+        gauge.collected(since: 0, at: 0, hasSpace: hasSpace)
+        return gauge
+    }
+
+    @Test(arguments: [(Int64(900), Int64(175)), (200, 175), (150, 125)])
+    func `an early run starts a quarter of the way to the hard limit`(plannedFree: Int64, threshold: Int64) {
+        let gauge = Self.gauge(afterPlanning: plannedFree)
+        #expect(!gauge.needsEarlyGC(free: threshold + 1, target: 200, above: Self.hardLimit, now: 0))
+        #expect(gauge.needsEarlyGC(free: threshold, target: 200, above: Self.hardLimit, now: 0))
+    }
+
+    @Test func `no early run starts without a target above the hard limit, without work, or during a backoff`() {
+        var gauge = Self.gauge(afterPlanning: 200)
+        for target in [Int64(0), 100] {
+            #expect(!gauge.needsEarlyGC(free: 0, target: target, above: Self.hardLimit, now: 0))
+        }
+        gauge.beginScan()
+        #expect(!gauge.needsEarlyGC(free: 0, target: 200, above: Self.hardLimit, now: 0))
+        gauge = Self.gauge(afterPlanning: 200, hasSpace: false)
+        let runs = [DiskUsageTracker.backoffMin - 1, DiskUsageTracker.backoffMin].map {
+            gauge.needsEarlyGC(free: 0, target: 200, above: Self.hardLimit, now: $0)
+        }
+        #expect(runs == [false, true])
+    }
+
+    @Test func `work that starts during a run is followed by another run a minute later`() {
+        #expect(Self.gauge(afterPlanning: 200).isDue(at: DiskUsageTracker.activeInterval))
+    }
+
     @Test func `a store that takes long to scan is scanned less often`() {
         var gauge = DiskUsageTracker()
         gauge.collected(since: 0, at: DiskUsageTracker.activeInterval, hasSpace: true)
@@ -73,6 +108,7 @@ struct DiskUsageTrackerTests {
     @Test func `policies are applied a minute after the last run if there was work, otherwise hourly`() {
         var gauge = DiskUsageTracker()
         #expect(gauge.isDue(at: 0))
+        gauge.beginScan()
         gauge.collected(since: 0, at: 0, hasSpace: true)
         #expect(!gauge.isDue(at: DiskUsageTracker.activeInterval))
         #expect(gauge.isDue(at: DiskUsageTracker.idleInterval))

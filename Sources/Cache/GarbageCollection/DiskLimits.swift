@@ -85,6 +85,12 @@ package struct DiskLimits: Sendable, Hashable {
         return [sources, old, last, all]
     }
 
+    /// Returns the free space that the policies keep on a disk of `total` bytes, of which other programs leave `share`;
+    /// 0 if they keep none.
+    package func freeSpaceTarget(on total: Int64, share: Int64) -> Int64 {
+        policies(on: total).map { $0.within(share, isConfigured: hasFreeSpaceTarget).freeBytesMin }.max() ?? 0
+    }
+
     /// Returns the reserved space, capped at the maximum cache size.
     private func reservedBytes(of total: Int64) -> Int64 {
         let (reserved, most) = (reserved?.bytes(of: total) ?? 0, maximum?.bytes(of: total) ?? 0)

@@ -16,6 +16,9 @@ package struct DiskUsageTracker: Sendable {
     package static let idleInterval: Int64 = 3_600_000_000_000
     /// Periodic runs take at most the node's time divided by this, however large the cache is.
     package static let costDivisor: Int64 = 20
+    /// An early run starts when work has used the space between the free space target and the hard limit, divided by
+    /// this.
+    private static let earlyRunDivisor: Int64 = 4
 
     private var total: Int64?
     private var free: Int64 = 0
@@ -28,7 +31,10 @@ package struct DiskUsageTracker: Sendable {
     private var cost: Int64 = 0
     /// The time after the last run during which a lack of space starts no new one.
     private var backoff: Int64 = 0
+    /// Whether work has started since the last scan began.
     private var hasActivity = true
+    /// The free space that the last run would have left without concurrent writes.
+    private var plannedFree: Int64?
 
     package init() {}
 
@@ -39,7 +45,13 @@ package struct DiskUsageTracker: Sendable {
     }
 
     /// Records the start of a scan, which includes the layers recorded so far and may miss later ones.
-    package mutating func beginScan() { growth.beforeCurrent = growth.sinceScan }
+    package mutating func beginScan() {
+        growth.beforeCurrent = growth.sinceScan
+        hasActivity = false
+    }
+
+    /// Records the free space that a run's evictions should result in.
+    package mutating func record(plannedFree free: Int64) { plannedFree = free }
 
     /// Records the result of a scan: the node's total usage and the free space at that time.
     package mutating func record(total: Int64, free: Int64) {
@@ -53,7 +65,6 @@ package struct DiskUsageTracker: Sendable {
         collected = now
         cost = max(0, now - began)
         backoff = hasSpace ? 0 : min(max(2 * backoff, Self.backoffMin), Self.backoffMax)
-        hasActivity = false
     }
 
     /// Records that work starts, which shortens the time until the next periodic run.
@@ -72,6 +83,15 @@ package struct DiskUsageTracker: Sendable {
         if let collected, now - collected < backoff { return false }
         guard let total = total(whenFree: free) else { return free - space < hardLimit.freeBytesMin }
         return !hardLimit.admits(space, total: total, free: free)
+    }
+
+    /// Whether a run should start ahead of the next periodic one, so that it ends before work reaches the hard limit.
+    ///
+    /// `target` is the free space that the policies keep. If the last run could not reach it, only later writes count.
+    package func needsEarlyGC(free: Int64, target: Int64, above hardLimit: DiskHardLimit, now: Int64) -> Bool {
+        guard hasActivity, let collected, let plannedFree, now - collected >= backoff else { return false }
+        let margin = (target - hardLimit.freeBytesMin) / Self.earlyRunDivisor
+        return margin > 0 && free <= min(target, plannedFree) - margin
     }
 
     /// Whether a periodic run is due.

@@ -37,9 +37,11 @@ struct GarbageCollectorTests {
         var names: [String] { entries.withLock { $0.map(\.id) } }
         var free: Int64 { entries.withLock { 1_000 * GarbageCollectorTests.megabyte - $0.reduce(0) { $0 + $1.size } } }
 
-        func collector(removing: @escaping @Sendable () async -> Void = {}) async -> GarbageCollector {
+        func collector(
+            appliesPolicies: Bool = false, removing: @escaping @Sendable () async -> Void = {}
+        ) async -> GarbageCollector {
             var limits = DiskLimits()
-            limits.collects = false
+            limits.collects = appliesPolicies
             let logger = Logger(label: "test") { _ in SwiftLogNoOpLogHandler() }
             let collector = GarbageCollector(limits, at: "/root", jobs: TaskRegistry(), logger: logger) {
                 (self.free, 1_000 * GarbageCollectorTests.megabyte)
@@ -90,6 +92,29 @@ struct GarbageCollectorTests {
         #expect(disk.names == ["1", "2"])
         await collector.reclaimSpace(for: 200 * Self.megabyte)
         #expect(disk.reports.withLock(\.self) == 1)
+    }
+
+    @Test func `work that nears the hard limit starts an eviction and does not wait for it`() async {
+        let (gate, opening) = AsyncStream.makeStream(of: Void.self)
+        let (started, starting) = AsyncStream.makeStream(of: Void.self)
+        let removals = Mutex(0)
+        let disk = Disk(inUse: [false, true, true])
+        let collector = await disk.collector(appliesPolicies: true) {
+            guard removals.withLock({ $0 += 1; return $0 }) > 1 else { return }
+            starting.finish()
+            for await _ in gate {}
+        }
+        await collector.reclaimSpace(for: 1)
+        // This leaves 150 MB: less than the target of 200 MB, and more than the hard limit of 100 MB.
+        let entry = CacheUsage(id: "3", kind: "regular", size: 250 * Self.megabyte, created: 0)
+        disk.entries.withLock { $0.append(entry) }
+        await collector.reclaimSpace()
+        for await _ in started {}
+        #expect(disk.names == ["1", "2", "3"] && disk.reports.withLock(\.self) == 2)
+        opening.finish()
+        // This request does not fit, so it waits for the run.
+        await collector.reclaimSpace(for: 100 * Self.megabyte)
+        #expect(disk.names == ["1", "2"])
     }
 
     /// Fails the first `failures` attempts with a full disk; returns the number of attempts and whether the last

@@ -111,9 +111,17 @@ package actor GarbageCollector {
     /// Applies the policies periodically, and frees space while work writes, until the task is cancelled.
     package func run() async {
         while !Task.isCancelled {
-            if tracker.isDue(at: Self.now) || needsSpace(for: 0) { begin() }
+            if tracker.isDue(at: Self.now) || needsEarlyRun || needsSpace(for: 0) { begin() }
             do { try await Task.sleep(for: Self.pollInterval) } catch { return }
         }
+    }
+
+    /// Whether work is approaching the hard limit, where it would have to wait for a run.
+    private var needsEarlyRun: Bool {
+        guard let (free, total) = disk(), let own = tracker.total(whenFree: free) else { return false }
+        return tracker.needsEarlyGC(
+            free: free, target: limits.freeSpaceTarget(on: total, share: own + free),
+            above: limits.hardLimit(on: total, share: own + free), now: Self.now)
     }
 
     // MARK: Disk space
@@ -132,7 +140,10 @@ package actor GarbageCollector {
     /// because layer sizes reported by peers are untrusted.
     package func reclaimSpace(for bytes: Int64 = 0) async {
         tracker.recordActivity()
-        guard needsSpace(for: bytes) else { return }
+        guard needsSpace(for: bytes) else {
+            if needsEarlyRun { begin() }
+            return
+        }
         _ = try? await withTimeout(Self.reclaimTimeout) {
             await self.collect(for: SpaceRequest(bytes: bytes))
             // The run may have started earlier, for a smaller request.
@@ -231,6 +242,7 @@ package actor GarbageCollector {
             let free = disk()?.free ?? plan.free
             let total = plan.total(whenFree: free)
             tracker.record(total: total, free: free)
+            tracker.record(plannedFree: plan.free)
             entries += plan.removals.count
             freed += max(0, free - report.freeBytes)
             // Other processes write too, so the next scan settles what this measurement cannot.

@@ -113,7 +113,10 @@ package struct LayerFetcher: Sendable {
     ) async throws -> Value {
         // Layers from registries already have blobs. A packed layer is usually about half its size.
         let layers = Dictionary(trees.flatMap(\.layers).map { ($0.id, $0) }) { first, _ in first }
-        await disk.reclaimSpace(for: layers.values.filter { $0.blob == nil }.totalBytes / 2)
+        let bytes = layers.values.filter { $0.blob == nil }.totalBytes / 2
+        try await WaitNotice.during("waiting for disk space on \(dialer.name(of: dialer.selfID))", progress) { _ in
+            await disk.reclaimSpace(for: bytes)
+        }
         return try await disk.retryingOnDiskFull(progress) { try await integrity.checking(work) }
     }
 
