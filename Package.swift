@@ -210,9 +210,9 @@ let package = Package(
             [
                 "Authorization", "CacheMap", "CacheMiss", "CacheRecords", "Cluster", "ClusterCache", "ClusterModel",
                 "ContentStore", "DashboardModel", "DockerfileFrontend", "Execution", "Exporters", "Files", "GitSource",
-                "GoFormats", "Gossip", "ImageSource", "Interfaces", "LLB", "OCI", "PathPatterns", "Provenance",
-                "Registry", "RemoteCache", "Scheduler", "Snapshots", "Solver", "SourcePolicies", "Tasks", "Telemetry",
-                "Transfer", "Worker", logging, protobuf,
+                "GoFormats", "Gossip", "ImageSource", "Interfaces", "LLB", "OCI", "PathPatterns", "Processes",
+                "Provenance", "Registry", "RemoteCache", "Scheduler", "Snapshots", "Solver", "SourcePolicies", "Tasks",
+                "Telemetry", "Transfer", "Worker", logging, protobuf,
             ]),
         target(
             "Daemon", in: "Sources/Node",

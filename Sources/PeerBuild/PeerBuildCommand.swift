@@ -42,7 +42,7 @@ struct PeerBuildCommand: AsyncParsableCommand {
     static func main() async {
         // A closed pipe should fail the write, not kill the process.
         signal(SIGPIPE, SIG_IGN)
-        Heap.limitArenas()
+        Heap.configure()
         do {
             if try await BuildKitShims.run(CommandLine.arguments) { return }
             // The parser would show the general help for `help biuld`.

@@ -9,6 +9,7 @@ internal import Execution
 internal import Gossip
 package import Interfaces
 internal import OCI
+internal import Processes
 internal import Provenance
 internal import Scheduler
 internal import Solver
@@ -186,6 +187,7 @@ package final class BuildController: BuildBackend {
         }
         state.withLock { $0.running[build.request.reference] = nil }
         guard !build.request.isInternal else { return }
+        coordinator.jobs.start { Heap.trimIfBusy() }
         let report = report(of: build)
         let cached = build.progress.view(reference: report.reference, coordinator: name).cached
         coordinator.usage.add(ScopeUsage(cacheHits: UInt64(cached)), to: build.request.identity.scope)
