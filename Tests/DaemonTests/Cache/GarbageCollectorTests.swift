@@ -97,10 +97,9 @@ struct GarbageCollectorTests {
     @Test func `work that nears the hard limit starts an eviction and does not wait for it`() async {
         let (gate, opening) = AsyncStream.makeStream(of: Void.self)
         let (started, starting) = AsyncStream.makeStream(of: Void.self)
-        let removals = Mutex(0)
         let disk = Disk(inUse: [false, true, true])
         let collector = await disk.collector(appliesPolicies: true) {
-            guard removals.withLock({ $0 += 1; return $0 }) > 1 else { return }
+            guard disk.names.contains("3") else { return }
             starting.finish()
             for await _ in gate {}
         }
