@@ -43,4 +43,49 @@ internal import Testing
         try earlier.file("file", "hello\n")
         #expect(try await Self.sync(source, target, earlier).outcome.isDifferentDirectory)
     }
+
+    @Test func `a replaced file's other hard links keep their content and mode`() async throws {
+        let (source, target, earlier) = (try TestTree(), try TestTree(), try TestTree())
+        for (name, text) in ["copied": "hello\n", "sent": "old"] {
+            try source.file(name, "hello\n", mode: 0o755)
+            try earlier.file(name, text)
+            try #require(link("\(earlier.path)/\(name)", "\(target.path)/\(name)") == 0)
+        }
+        #expect(try await Self.sync(source, target, earlier).outcome.bytes == 6)
+        #expect(try target.listing() == source.listing())
+        #expect(earlier.text("sent") == "old")
+        #expect(earlier.stat("copied")?.st_mode == S_IFREG | 0o644)
+    }
+
+    @Test func `a large file is verified to its last byte`() async throws {
+        let (source, target, earlier) = (try TestTree(), try TestTree(), try TestTree())
+        let text = String(repeating: "a", count: 1_200_000)
+        // The result of `git hash-object` for that text.
+        let blob: [UInt8] = [
+            0x9f, 0xf0, 0x9b, 0xfd, 0xee, 0x08, 0x55, 0x4e, 0x3e, 0x38, 0xea, 0x9b, 0xf3, 0xd8, 0x25, 0x05, 0x64, 0x3c,
+            0xdf, 0x5c,
+        ]
+        for name in ["corrupt", "same"] { try source.file(name, text) }
+        try earlier.file("same", text)
+        try earlier.file("corrupt", text.dropLast() + "b")
+        let receiver = DirectoryReceiver(root: target.path, isPrivate: true) { [path = earlier.path] _ in
+            EarlierCheckout(path: path, blobs: [blob, blob])
+        }
+        #expect(try await Exchange.run(DirectorySender(root: source.path), receiver).outcome.bytes == 1_200_000)
+        #expect(["corrupt", "same"].filter { target.text($0) != text }.isEmpty)
+    }
+
+    @Test(arguments: [true, false])
+    func `directories whose names differ only in Unicode normalization stay apart`(isCopied: Bool) async throws {
+        let (source, target, earlier) = (try TestTree(), try TestTree(), try TestTree())
+        let files = [("e\u{301}", "one"), ("\u{e9}", "\u{301}two")]
+        for tree in isCopied ? [source, earlier] : [source] {
+            for (directory, name) in files {
+                try tree.directory(directory)
+                try tree.file("\(directory)/\(name)", "hello\n")
+            }
+        }
+        #expect(try await Self.sync(source, target, earlier).outcome.bytes == (isCopied ? 0 : 12))
+        for (directory, name) in files { #expect(target.text("\(directory)/\(name)") == "hello\n") }
+    }
 }

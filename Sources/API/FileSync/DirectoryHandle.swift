@@ -12,6 +12,9 @@ struct DirectoryHandle: Sendable {
 
     var descriptor: Int32 { directory.number }
 
+    /// Whether this is the directory at `other`; unlike `==`, it tells Unicode's normalization forms apart.
+    func isAt(_ other: String) -> Bool { path.utf8.elementsEqual(other.utf8) }
+
     /// Opens the root of a tree.
     ///
     /// The root's own path may contain symbolic links.

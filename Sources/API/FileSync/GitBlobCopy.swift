@@ -43,7 +43,7 @@ struct GitBlobCopy: Sendable {
             file.status?.st_size == Int(entry.size), try blobID(of: file) == blob
         else { return false }
         let (parent, name) = SyncPath.split(entry.path)
-        if directory.path != parent { directory = try root.openDirectory(parent) }
+        if !directory.isAt(parent) { directory = try root.openDirectory(parent) }
         let written = temporaryName ?? name
         let target = try directory.createFile(written)
         do {

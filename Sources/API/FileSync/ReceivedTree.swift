@@ -116,7 +116,7 @@ final class ReceivedTree {
         guard frames.last?.path == parentPath else {
             throw FileSyncError.protocolViolation("\(entry.path) is listed without its directory")
         }
-        if parent.path != parentPath { parent = try root.openDirectory(parentPath) }
+        if !parent.isAt(parentPath) { parent = try root.openDirectory(parentPath) }
         return (parent, name)
     }
 
@@ -241,7 +241,7 @@ final class ReceivedTree {
             throw FileSyncError.protocolViolation("content of more than \(Self.filesAtOnceMax) files at once")
         }
         let (path, lastName) = SyncPath.split(file.entry.path)
-        if receiving.path != path { receiving = try root.openDirectory(path) }
+        if !receiving.isAt(path) { receiving = try root.openDirectory(path) }
         let name = file.isWrittenInPlace ? lastName : Self.temporaryName()
         let target = Arriving(directory: receiving, name: name, file: try receiving.createFile(name))
         arriving[id] = target

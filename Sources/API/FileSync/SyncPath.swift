@@ -17,9 +17,9 @@ package enum SyncPath {
         guard !path.isEmpty, path.utf8.count <= bytesMax else {
             throw .protocolViolation("a path has \(path.utf8.count) bytes, not 1 to \(bytesMax)")
         }
-        for component in path.split(separator: "/", omittingEmptySubsequences: false) {
-            guard !component.isEmpty, component != ".", component != "..", !component.utf8.contains(0),
-                component.utf8.count <= componentBytesMax
+        // As a `Character`, a slash would merge with a combining mark after it.
+        for component in Array(path.utf8).split(separator: UInt8(ascii: "/"), omittingEmptySubsequences: false) {
+            guard !"..".utf8.starts(with: component), !component.contains(0), component.count <= componentBytesMax
             else { throw .protocolViolation("path \"\(path)\" is not a clean relative path") }
         }
     }

@@ -47,7 +47,7 @@ struct TreeWalk {
     }
 
     private mutating func visit(_ name: String, in parent: String) throws {
-        if directory.path != parent {
+        if !directory.isAt(parent) {
             guard let reopened = try? root.openDirectory(parent) else {
                 frames.removeLast()
                 return
