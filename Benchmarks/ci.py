@@ -60,6 +60,15 @@ def client_bytes():
     return listing["nftables"][-1]["counter"]["bytes"]
 
 
+def resource_usage(daemons):
+    """Returns the CPU seconds that the daemons have used so far, and the megabytes that they have written to disk."""
+    ticks = written = 0
+    for daemon in daemons:
+        ticks += sum(map(int, Path(f"/proc/{daemon.process.pid}/stat").read_text().rpartition(")")[2].split()[11:13]))
+        written += int(re.search(r"^write_bytes: (\d+)", Path(f"/proc/{daemon.process.pid}/io").read_text(), re.M)[1])
+    return ticks / os.sysconf("SC_CLK_TCK"), written / 1e6
+
+
 def layers_of(name):
     return manifest_of(f"http://{REGISTRY}/v2/{name}", "latest")["layers"]
 
@@ -362,26 +371,49 @@ class Bench:
             self.measure([Kind("... of Go's sources, MB", 1.03)], size)
             self.compare("source")
 
+    def soak_build(self, nodes, number, folder):
+        """Returns the seconds of a build, and the nodes' CPU seconds and written megabytes."""
+        os.sync()
+        before = resource_usage(nodes)
+        seconds, _ = self.timed(nodes[number % NODES], *push_flags(f"{OURS}/soak"), context=folder)
+        return seconds, *(new - old for new, old in zip(resource_usage(nodes), before))
+
     def soak(self):
         """Compares the second tenth of the builds with the last, and ten of the images with buildkitd's."""
         self.job_dockerfile(self.debian)
-        tenth, seconds, memory = self.options.commits // 10, [], []
+        tenth, commits, samples = self.options.commits // 10, self.commits(self.options.commits), []
         self.sides = [OURS, THEIRS]
         with self.daemons(SOAK_DISK_BYTES) as daemons:
-            for number, commit in enumerate(self.commits(self.options.commits)):
+            for number, commit in enumerate(commits):
+                began = time.monotonic()
                 with self.checkout(commit) as folder:
-                    os.sync()
-                    seconds.append(self.timed(daemons[OURS][number % NODES], *push_flags(f"{OURS}/soak"),
-                                              context=folder)[0])
-                    memory.append(sum(memory_megabytes(node.process) for node in daemons[OURS]))
+                    samples.append((time.monotonic() - began, *self.soak_build(daemons[OURS], number, folder),
+                                    sum(memory_megabytes(node.process) for node in daemons[OURS])))
                     if (number + 1) % tenth == 0:
                         self.build(daemons[THEIRS][0], *push_flags(f"{THEIRS}/soak"), context=folder)
                         self.compare("soak")
-                        print(f"build {number + 1}: equal trees, {statistics.median(seconds[-tenth:]):.2f} s, "
-                              f"{statistics.median(memory[-tenth:]):.0f} MB", file=sys.stderr)
-        print_header("", f"Last {tenth} builds", f"Builds {tenth + 1} to {2 * tenth}", "Ratio", "Target")
-        for name, figures in ("Time of a build, s", seconds), ("Anonymous memory of all nodes, MB", memory):
-            self.print_line(Kind(name, SOAK_GROWTH_MAX), figures[-tenth:], figures[tenth:2 * tenth])
+                        print("build {}: equal trees; checkout {:.2f} s, build {:.2f} s, CPU {:.2f} s, written {:.0f} MB, "
+                              "memory {:.0f} MB".format(number + 1, *map(statistics.median, zip(*samples[-tenth:]))),
+                              file=sys.stderr)
+            _, seconds, _, _, memory = zip(*samples)
+            print_header("", f"Last {tenth} builds", f"Builds {tenth + 1} to {2 * tenth}", "Ratio", "Target")
+            for name, figures in ("Time of a build, s", seconds), ("Anonymous memory of all nodes, MB", memory):
+                self.print_line(Kind(name, SOAK_GROWTH_MAX), figures[-tenth:], figures[tenth:2 * tenth])
+            if self.missed:
+                self.compare_with_new_cluster(daemons[OURS], commits[:2 * tenth])
+
+    def compare_with_new_cluster(self, aged, commits):
+        """Shows whether the nodes or the machine slowed down: both clusters build the second half of the commits."""
+        self.sides, seconds = [OURS], ([], [])
+        with self.daemons(SOAK_DISK_BYTES) as daemons:
+            for number, commit in enumerate(commits):
+                with self.checkout(commit) as folder:
+                    if number < len(commits) // 2:
+                        self.soak_build(daemons[OURS], number, folder)
+                        continue
+                    for side in number % 2, 1 - number % 2:
+                        seconds[side].append(self.soak_build((aged, daemons[OURS])[side], number, folder)[0])
+        self.print_line(Kind("Afterwards, alternating: the same cluster and a new one, s"), *seconds)
 
     def print_line(self, kind, *sides):
         ours, theirs, *older = map(statistics.median, sides)
