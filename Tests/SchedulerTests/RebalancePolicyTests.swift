@@ -104,4 +104,25 @@ import Testing
         }
         #expect(excludedNodes.prefix(2) == [[], [peer(2)]] && excludedNodes.count == RequeueState.movesMax + 1)
     }
+
+    @Test func `a peer that reports a change is queried in the next round, and only once`() {
+        let peers = (2...100).map { NodeInfo(peer: peer($0), slots: 1) }
+        for changed in peers.map(\.peer) {
+            var policy = RebalancePolicy(node: peer(1))
+            let effects = policy.handle(.due([step(1)], peers: peers, changed: [changed]), at: .zero + .seconds(1))
+            var queried: [PeerID] = []
+            if case .ask(let query)? = effects.last { queried = query.peers }
+            #expect(queried.count { $0 == changed } == 1)
+            #expect(queried.count < 10)
+        }
+    }
+
+    @Test func `the first round is early, and only for a step that can be prefetched`() {
+        let (first, peers) = (RebalancePolicy.delay(beforeRound: 0), [NodeInfo(peer: peer(2), slots: 1)])
+        var prefetched = step(2)
+        prefetched.canPrefetch = true
+        #expect(round([step(1)], peers, after: first.inSeconds).isEmpty)
+        #expect(round([prefetched], peers, after: first.inSeconds) == [2: peer(2)])
+        #expect(first + RebalancePolicy.delay(beforeRound: 1) == RebalancePolicy.interval)
+    }
 }

@@ -68,8 +68,9 @@ package struct RebalancePolicy: Sendable {
     }
 
     package enum Event: Sendable {
-        /// A round starts, with the queued steps (oldest first) and the live peers.
-        case due([Step], peers: [NodeInfo])
+        /// A round starts, with the queued steps (oldest first), the live peers, and those that have reported a change
+        /// of their load since the last round (`LoadWatchers`).
+        case due([Step], peers: [NodeInfo], changed: Set<PeerID> = [])
         /// The offers that arrived before the timeout.
         case offered([Candidate])
     }
@@ -112,6 +113,17 @@ package struct RebalancePolicy: Sendable {
         cursor = Int(SplitMix64.mix(node.rawValue) >> 40)
     }
 
+    /// Returns the delay before a round; the first one after the queue was empty has the number 0.
+    ///
+    /// That round is an additional one, which starts only prefetches, because no step has waited long enough to move.
+    package static func delay(beforeRound round: Int) -> Duration {
+        switch round {
+        case 0: interval / 4
+        case 1: interval * 3 / 4
+        default: interval
+        }
+    }
+
     /// Handles an event and returns the next actions.
     package mutating func handle(_ event: Event, at now: MonotonicInstant) -> [Effect] {
         let effects = advance(event, at: now)
@@ -122,7 +134,7 @@ package struct RebalancePolicy: Sendable {
 
     private mutating func advance(_ event: Event, at now: MonotonicInstant) -> [Effect] {
         switch event {
-        case .due(let waiting, let peers): return begin(waiting, peers, at: now)
+        case .due(let waiting, let peers, let changed): return begin(waiting, peers, changed, at: now)
         case .offered(let offers):
             if let (step, queried) = compared {
                 let target = balancer.target(of: step, among: queried, offers, at: now)
@@ -138,7 +150,9 @@ package struct RebalancePolicy: Sendable {
         }
     }
 
-    private mutating func begin(_ waiting: [Step], _ peers: [NodeInfo], at now: MonotonicInstant) -> [Effect] {
+    private mutating func begin(
+        _ waiting: [Step], _ peers: [NodeInfo], _ changed: Set<PeerID>, at now: MonotonicInstant
+    ) -> [Effect] {
         let latest = now.nanoseconds - Self.interval.nanoseconds
         // A prefetch does not delay its step, so it need not wait for a second round.
         let last = waiting.lastIndex {
@@ -149,11 +163,13 @@ package struct RebalancePolicy: Sendable {
         nodes.removeAll(keepingCapacity: true)
         guard !steps.isEmpty else { return [] }
         balancer.refresh(from: peers, at: now)
+        let isEligible = { (peer: NodeInfo) in !peer.isSuspect && peer.condition <= .degraded }
         for _ in peers.indices {
             guard nodes.count < fanOut else { break }
             cursor = (cursor + 1) % peers.count
-            if !peers[cursor].isSuspect, peers[cursor].condition <= .degraded { nodes.append(peers[cursor]) }
+            if isEligible(peers[cursor]), !changed.contains(peers[cursor].peer) { nodes.append(peers[cursor]) }
         }
+        if !changed.isEmpty { nodes += peers.filter { changed.contains($0.peer) && isEligible($0) } }
         return nodes.isEmpty ? [] : [query(nodes, [])]
     }
 

@@ -1,22 +1,24 @@
 internal import Cluster
 internal import Execution
 internal import Interfaces
+internal import Scheduler
 internal import Synchronization
 internal import Tasks
 
-/// Tells the peers that found this node busy when they have to query it again; the counterpart of `PeerLoads`.
+/// Tells the peers that found this node busy when they have to query it again.
+///
+/// It is the shell of `LoadWatchers`, and the counterpart of `PeerLoads`.
 final class LoadWatch: Sendable {
-    /// The time after which a peer queries again, even if nothing has changed.
-    static let durationMax = Duration.seconds(30)
-    /// The interval between two checks of the load, a quarter of that between two rounds of rebalancing.
-    private static let interval = Duration.milliseconds(50)
+    private typealias Watchers = LoadWatchers<Promise<Void>>
+
+    /// The longest time that a peer waits for a notification.
+    static let durationMax = Watchers.durationMax
 
     private let slots: Slots
     private let steps: WaitingSteps
     private let clock: any NodeClock
     private let jobs: TaskRegistry
-    /// The next change, by whether the peers were told that this node is rebalancing; they all share one check.
-    private let changes = Mutex<[Bool: Promise<Void>]>([:])
+    private let watchers = Mutex(Watchers())
 
     init(executor: Executor, clock: any NodeClock) {
         (slots, steps, jobs) = (executor.slots, executor.waiting, executor.jobs)
@@ -25,27 +27,31 @@ final class LoadWatch: Sendable {
 
     /// Returns when a slot is free, when a node that `wasRebalancing` no longer is, or after at most `durationMax`.
     func waitForChange(wasRebalancing: Bool) async throws {
-        let fresh = Promise<Void>()
-        let change = changes.withLock { changes in
-            let change = changes[wasRebalancing] ?? fresh
-            changes[wasRebalancing] = change
-            return change
+        let (change, now) = (Promise<Void>(), clock.elapsed)
+        let isFirst = watchers.withLock { watchers in
+            defer { watchers.add(change, wasRebalancing: wasRebalancing, at: now) }
+            return watchers.isEmpty
         }
-        if change === fresh {
+        if isFirst {
             jobs.start { [self] in
-                let end = clock.elapsed + Self.durationMax
-                while isBusy, !wasRebalancing || steps.isRebalancing, clock.elapsed < end {
-                    guard (try? await clock.sleep(for: Self.interval)) != nil else { break }
+                while (try? await clock.sleep(for: Watchers.interval)) != nil {
+                    guard notify(at: clock.elapsed) else { return }
                 }
-                changes.withLock { $0[wasRebalancing] = nil }
-                fresh.fulfil(())
+                // The node is stopping, so all watches expire.
+                _ = notify(at: clock.elapsed + Self.durationMax)
             }
         }
         try await change.value
     }
 
-    private var isBusy: Bool {
-        let load = steps.load(of: slots)
-        return load.queued > 0 || load.running >= slots.count
+    /// Notifies the peers that are due; returns whether others remain.
+    private func notify(at now: Duration) -> Bool {
+        let (load, isRebalancing) = (steps.load(of: slots), steps.isRebalancing)
+        let free = load.queued > 0 ? 0 : max(0, slots.count - load.running)
+        let (due, isEmpty) = watchers.withLock {
+            ($0.check(freeSlots: free, isRebalancing: isRebalancing, at: now), $0.isEmpty)
+        }
+        for change in due { change.fulfil(()) }
+        return !isEmpty
     }
 }

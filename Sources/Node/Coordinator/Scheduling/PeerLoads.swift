@@ -18,6 +18,7 @@ final class PeerLoads: Sendable {
     private let jobs: TaskRegistry
     /// The answers that are awaited or still valid.
     private let answers = Mutex<[PeerID: Promise<Response>]>([:])
+    private let changed = Mutex<Set<PeerID>>([])
 
     init(dialer: any PeerDialer, jobs: TaskRegistry) { (self.dialer, self.jobs) = (dialer, jobs) }
 
@@ -36,6 +37,9 @@ final class PeerLoads: Sendable {
         }
     }
 
+    /// Returns the peers that have reported a change since the last call.
+    func takeChanged() -> Set<PeerID> { changed.withLock { exchange(&$0, with: []) } }
+
     private func query(_ peer: PeerID, watches: Bool, _ answer: Promise<Response>) async {
         let (clock, late) = (dialer.clock, PeerCallError.timedOut(.offer, peer))
         let timeout = LoadWatch.durationMax + PeerClient.defaultTimeout
@@ -52,6 +56,7 @@ final class PeerLoads: Sendable {
             return response
         }
         answers.withLock { $0[peer] = nil }
+        if response?.isWatched == true { changed.withLock { _ = $0.insert(peer) } }
         if let response { answer.fulfil(response) } else { answer.fail(late) }
     }
 }

@@ -291,9 +291,11 @@ extension SchedulerShell {
     package nonisolated func rebalance() async {
         var policy = RebalancePolicy(node: dialer.selfID)
         for await _ in steps.arrivals {
-            while steps.hasMovable, (try? await clock.sleep(for: RebalancePolicy.interval)) != nil {
+            for round in 0... {
+                let delay = RebalancePolicy.delay(beforeRound: round)
+                guard steps.hasMovable, (try? await clock.sleep(for: delay)) != nil else { break }
                 let peers = dialer.livePeers.filter { $0.slots > 0 }.map(Self.known)
-                var event: RebalancePolicy.Event? = .due(steps.movable, peers: peers)
+                var event: RebalancePolicy.Event? = .due(steps.movable, peers: peers, changed: peerLoads.takeChanged())
                 while let next = event { event = await perform(policy.handle(next, at: steps.now)) }
             }
         }
