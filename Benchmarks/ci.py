@@ -408,6 +408,8 @@ class Bench:
         with self.daemons(SOAK_DISK_BYTES) as daemons:
             for number, commit in enumerate(commits):
                 with self.checkout(commit) as folder:
+                    # The aged cluster may still have this commit's result.
+                    (folder / "repeated").touch()
                     if number < len(commits) // 2:
                         self.soak_build(daemons[OURS], number, folder)
                         continue
