@@ -19,6 +19,7 @@ package enum SyncPath {
         }
         // As a `Character`, a slash would merge with a combining mark after it.
         for component in Array(path.utf8).split(separator: UInt8(ascii: "/"), omittingEmptySubsequences: false) {
+            // The prefixes of ".." are "", "." and "..".
             guard !"..".utf8.starts(with: component), !component.contains(0), component.count <= componentBytesMax
             else { throw .protocolViolation("path \"\(path)\" is not a clean relative path") }
         }

@@ -1,7 +1,7 @@
 /// Decides when a busy node notifies the peers that wait for it to have a free slot.
 ///
-/// Each notified peer queries the node at once. Notifying all of them would cause a thundering herd, so their number
-/// grows with the time for which the slot stays free.
+/// Each notified peer queries the node in its next round. Notifying all of them would cause a thundering herd, so their
+/// number grows with the time for which the slot stays free.
 package struct LoadWatchers<Watcher: Sendable>: Sendable {
     /// The interval between two checks, a quarter of that between two rounds of rebalancing.
     package static var interval: Duration { RebalancePolicy.interval / 4 }

@@ -115,7 +115,7 @@ package struct RebalancePolicy: Sendable {
 
     /// Returns the delay before a round; the first one after the queue was empty has the number 0.
     ///
-    /// That round is an additional one, which starts only prefetches, because no step has waited long enough to move.
+    /// That round is an additional one, and sends queries only if some step has large inputs that can be prefetched.
     package static func delay(beforeRound round: Int) -> Duration {
         switch round {
         case 0: interval / 4
