@@ -102,7 +102,7 @@ extension EndToEnd {
         }
 
         /// Git 2.39 records a converted file in the index with its own size and time, and the unconverted blob's id.
-        @Test(arguments: [".gitattributes", "sub/.gitattributes", ".git/info/attributes"])
+        @Test(arguments: [".gitattributes", "\u{e9}/.gitattributes", ".git/info/attributes"])
         func `a file that Git converts to the same size is not taken from an earlier checkout`(
             attributes: String
         ) async throws {
@@ -110,10 +110,12 @@ extension EndToEnd {
                 let cluster = try await TestCluster.start(["a"], in: workspace)
                 let origin = try workspace.context(
                     "FROM scratch\nCOPY . /\n", [".dockerignore": ".git\n**/.gitattributes\n"])
-                // With this many similar files, the sample is unlikely to include the converted one.
+                // With this many similar files, the sample is unlikely to include the converted one. The names of the
+                // two directories differ only in Unicode normalization.
                 let commit = """
-                    cd \(origin) && git init -q && mkdir sub && echo '200.txt filter=upper' > \(attributes) &&
-                    for n in $(seq 400); do seq -f "line $n %g" 1000 > sub/$n.txt; done && git add -A &&
+                    cd \(origin) && git init -q && mkdir \u{e9} e\u{301} && echo '*.txt text' > e\u{301}/.gitattributes &&
+                    echo '200.txt filter=upper' > \(attributes) &&
+                    for n in $(seq 400); do seq -f "line $n %g" 1000 > \u{e9}/$n.txt; done && git add -A &&
                     git -c user.name=test -c user.email=test@localhost commit -qm first
                     """
                 try await workspace.check(["sh", "-c", commit])
@@ -123,8 +125,8 @@ extension EndToEnd {
                     let checkout = """
                         git clone -qn \(options) \(origin) \(job) && cd \(job) &&
                         cp -r \(origin)/.git/info .git && git reset -q --hard &&
-                        touch -d @170000000\(number).5 sub/*.txt && git update-index --refresh &&
-                        grep -q \(number == 0 ? "line" : "LINE") sub/200.txt
+                        touch -d @170000000\(number).5 \u{e9}/*.txt && git update-index --refresh &&
+                        grep -q \(number == 0 ? "line" : "LINE") \u{e9}/200.txt
                         """
                     try await workspace.check(["sh", "-c", checkout])
                     let result = try await Self.build(job, at: try cluster["a"], cluster.base, workspace, to: output)

@@ -254,6 +254,15 @@ internal import Testing
         #expect(target.text("way/alias/file") == nil || target.text("real/dir/file") == "found")
     }
 
+    @Test func `followed paths that differ only in Unicode normalization are all sent`() async throws {
+        let (source, target) = (try TestTree(), try TestTree())
+        let names = ["e\u{301}", "\u{e9}"]
+        for name in names { try source.file(name, "\(name.utf8.count)") }
+        let sender = DirectorySender(root: source.path, followPaths: names)
+        _ = try await Exchange.run(sender, DirectoryReceiver(root: target.path))
+        #expect(names.map(target.text) == ["3", "2"])
+    }
+
     @Test func `Go modes and kernel modes round-trip`() {
         for type in [S_IFREG, S_IFDIR, S_IFLNK, S_IFCHR, S_IFBLK, S_IFIFO, S_IFSOCK] {
             for bits: UInt32 in [0o644, 0o755, 0o4755, 0o2711, 0o1777, 0] {

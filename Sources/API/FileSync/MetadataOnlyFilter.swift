@@ -19,7 +19,7 @@ struct MetadataOnlyFilter {
     /// The ancestors of the last entry that have not been created.
     private var parents: [Fsutil_Types_Stat] = []
     /// The selected regular files, which hard links may refer to.
-    private var files: Set<String> = []
+    private var files: Set<[UInt8]> = []
     private(set) var metadata: [UInt8] = []
     /// The latest modification time of any entry, in Unix nanoseconds.
     private(set) var newest: Int64 = 0
@@ -35,7 +35,7 @@ struct MetadataOnlyFilter {
         guard entry.path != Self.fileName else { return [] }
         try record(entry)
         let parent = SyncPath.split(entry.path).parent
-        while let last = parents.last, last.path != parent { parents.removeLast() }
+        while let last = parents.last, !last.path.utf8.elementsEqual(parent.utf8) { parents.removeLast() }
         let type = GoFileMode.toStat(entry.mode) & S_IFMT
         guard wanted.matches(entry.path) else {
             if type == S_IFDIR { parents.append(entry) }
@@ -44,8 +44,8 @@ struct MetadataOnlyFilter {
         var entry = entry
         if type == S_IFREG {
             // A hard link to an unselected file receives the content itself.
-            if !files.contains(entry.linkname) { entry.linkname = "" }
-            files.insert(entry.path)
+            if !files.contains(Array(entry.linkname.utf8)) { entry.linkname = "" }
+            files.insert(Array(entry.path.utf8))
         }
         defer { parents = [] }
         return parents + [entry]

@@ -54,7 +54,7 @@ final class ReceivedTree {
     /// The listed regular files.
     ///
     /// Tracked only if the directory also holds unlisted ones.
-    private var linkTargets: Set<String> = []
+    private var linkTargets: Set<[UInt8]> = []
     private var seenInodes: Set<InodeID> = []
     /// Nil if metadata is trusted.
     private var check: ContentSampler?
@@ -157,7 +157,7 @@ final class ReceivedTree {
         _ entry: Fsutil_Types_Stat, _ id: UInt32, _ name: String, in directory: DirectoryHandle
     ) throws {
         guard entry.size >= 0 else { throw FileSyncError.protocolViolation("\(entry.path) has \(entry.size) bytes") }
-        if options.isMerging { linkTargets.insert(entry.path) }
+        if options.isMerging { linkTargets.insert(Array(entry.path.utf8)) }
         let found = frames.last?.isNew == true && !options.isMerging ? nil : try directory.stat(name)
         // Two hard links that the sender lists as separate files must become separate files.
         if let found, isFirstName(of: found), isUnchanged(entry, found) {
@@ -317,7 +317,7 @@ final class ReceivedTree {
         let (targetParent, targetName) = SyncPath.split(entry.linkname)
         let isListedBefore =
             SyncPath.precedes(entry.linkname, entry.path)
-            && (!options.isMerging || linkTargets.contains(entry.linkname))
+            && (!options.isMerging || linkTargets.contains(Array(entry.linkname.utf8)))
         guard isListedBefore, let targetDirectory = try? root.openDirectory(targetParent),
             let target = try targetDirectory.stat(targetName), target.st_mode & S_IFMT == S_IFREG
         else {

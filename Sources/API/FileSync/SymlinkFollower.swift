@@ -7,14 +7,15 @@ struct SymlinkFollower {
     private static let linksMax = 10_000
 
     private let root: DirectoryHandle
-    private var resolved: Set<String> = []
-    private var visited: Set<String> = []
+    // These hold bytes, because strings that differ only in Unicode normalization are equal.
+    private var resolved: Set<[UInt8]> = []
+    private var visited: Set<[UInt8]> = []
 
     /// Returns the paths (as patterns, if they have wildcards) and all links and targets on the way, sorted.
     static func resolve(_ paths: [String], below root: DirectoryHandle) throws -> [String] {
         var follower = SymlinkFollower(root: root)
         for path in paths { try follower.follow(path) }
-        return follower.resolved.sorted { $0.utf8.lexicographicallyPrecedes($1.utf8) }
+        return follower.resolved.sorted { $0.lexicographicallyPrecedes($1) }.map { String(decoding: $0, as: UTF8.self) }
     }
 
     private init(root: DirectoryHandle) { self.root = root }
@@ -23,12 +24,12 @@ struct SymlinkFollower {
         var waiting = [SyncPath.confined(first)]
         while let path = waiting.popLast() {
             // A cycle either makes the path grow without bound or revisits a path.
-            guard path.utf8.count <= SyncPath.bytesMax, visited.insert(path).inserted else { continue }
+            guard path.utf8.count <= SyncPath.bytesMax, visited.insert(Array(path.utf8)).inserted else { continue }
             guard visited.count < Self.linksMax else {
                 throw FileSyncError.protocolViolation("more than \(Self.linksMax) links to follow")
             }
             guard !path.isEmpty else {
-                resolved.insert(".")
+                resolved.insert(Array(".".utf8))
                 continue
             }
             waiting += try step(path.split(separator: "/").map(String.init))
@@ -43,10 +44,10 @@ struct SymlinkFollower {
             let rest = components[(index + 1)...].joined(separator: "/")
             let targets = try targets(of: current)
             guard !targets.isEmpty else {
-                if rest.isEmpty { resolved.insert(current) }
+                if rest.isEmpty { resolved.insert(Array(current.utf8)) }
                 continue
             }
-            resolved.insert(current)
+            resolved.insert(Array(current.utf8))
             return targets.map { SyncPath.confined($0 + "/" + rest) }
         }
         return []

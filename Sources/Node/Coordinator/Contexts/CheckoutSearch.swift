@@ -91,16 +91,19 @@ final class CheckoutSearch: Sendable {
     /// Returns for each file whether Git may have converted it; the index has the id of the unconverted content.
     private func readConversions(of files: [ListedFile], _ index: GitIndex) async throws -> [Bool]? {
         let listed = files.map(\.path).filter { GitAttributes.isAttributesFile($0.utf8) }
-        let expected = Set(index.attributesFiles + listed)
+        // Strings that differ only in Unicode normalization are equal, but name different files.
+        let expected = Set((index.attributesFiles + listed).map { Array($0.utf8) })
         guard expected.count <= Self.attributesFilesMax else { return nil }
-        let paths = expected.union([".gitattributes", GitAttributes.infoPath]).sorted()
+        let paths = expected.union([".gitattributes", GitAttributes.infoPath].map { Array($0.utf8) })
+            .map { String(decoding: $0, as: UTF8.self) }.sorted()
         return try await receive(paths) { root in
             var attributes = GitAttributes()
             for path in paths {
                 let file = try? root.openRegularFile(beneath: Array(path.utf8), shown: path)
                 var status = stat()
                 // Git follows a symbolic link in place of its own attributes file, but the client does not.
-                guard expected.contains(path) || fstatat(root.number, path, &status, AT_SYMLINK_NOFOLLOW) == 0
+                guard
+                    expected.contains(Array(path.utf8)) || fstatat(root.number, path, &status, AT_SYMLINK_NOFOLLOW) == 0
                 else { continue }
                 attributes.add(try file?.readAll(bytesMax: GitAttributes.bytesMax, name: path), at: path)
             }
