@@ -417,8 +417,8 @@ let package = Package(
         tests(
             "WorkerTests",
             [
-                "ClusterModel", "Files", "Interfaces", "Isolation", "LLB", "OCI", "Processes", "Snapshots", "Transfer",
-                "Worker",
+                "ClusterModel", "ContentStore", "Files", "Interfaces", "Isolation", "LLB", "OCI", "Processes",
+                "Snapshots", "Transfer", "Worker",
             ]),
     ],
     swiftLanguageModes: [.v6]

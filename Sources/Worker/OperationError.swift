@@ -5,8 +5,8 @@ package import Files
 package enum OperationError: Error, Hashable, Sendable {
     /// The step's process exited with a code that is not a valid exit code; 128 + n after signal n.
     case exit(arguments: [String], code: Int32)
-    /// The step failed, and the file system of the node's root directory is full.
-    case diskFull(arguments: [String], code: Int32, path: String, bytesFree: Int64)
+    /// The file system of the node's root directory was full while the step ran; `code` is nil if its process succeeded.
+    case diskFull(arguments: [String], code: Int32?, path: String, bytesFree: Int64)
     /// The operation exceeded a limit of the node; a file operation has no arguments and no exit code.
     case limitExceeded(LimitViolation, arguments: [String], code: Int32?)
     /// The OCI runtime could not start the step's process; `reason` is the runtime's message.
@@ -42,7 +42,9 @@ extension OperationError: CustomStringConvertible {
         case .diskFull(let arguments, let code, let path, let bytesFree):
             Self.processFailed(
                 arguments,
-                "exit code: \(code): no space left on device: \(path) has \(bytesFree) bytes free; free space or prune")
+                (code.map { "exit code: \($0)" } ?? "its files may be incomplete") + ": no space left on device: "
+                    + "\(path) had \(bytesFree > 0 ? "\(bytesFree) bytes" : "no bytes or no inodes") free; free space or prune"
+            )
         case .limitExceeded(let limit, let arguments, let code?):
             Self.processFailed(arguments, "exit code: \(code): \(limit)")
         case .limitExceeded(let limit, _, nil): limit.description
@@ -85,8 +87,8 @@ extension OperationError {
     /// The exit code of the step's process, which clients receive as `ExitMessage`; nil for other failures.
     package var exitCode: Int32? {
         switch self {
-        case .exit(_, let code), .diskFull(_, let code, _, _): code
-        case .limitExceeded(_, _, let code): code
+        case .exit(_, let code): code
+        case .diskFull(_, let code, _, _), .limitExceeded(_, _, let code): code
         default: nil
         }
     }

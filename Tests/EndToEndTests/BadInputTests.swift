@@ -73,16 +73,40 @@ extension EndToEnd {
                 let node = try TestNode(
                     "a", in: workspace, keyFile: nil, root: disk + "/root", more: ["--step-disk-limit", "0"])
                 try await node.start()
-                let full = try workspace.context("FROM base\nRUN head -c 100000000 /dev/zero > /big\n")
-                let result = try await node.build(full, base: base)
-                #expect(result.status == Self.failed)
-                let message = result.errors.split(separator: "\n").last ?? ""
-                #expect(message.contains("no space left on device: \(node.root)"), "\(result.errors)")
+                // The step may ignore the error, and may free the space again before it exits.
+                for rest in ["", "; truncate -s 1000000 /big", "; rm /big; false"] {
+                    let step = "head -c 100000000 /dev/zero > /big" + (rest.isEmpty ? "" : "; sleep 1" + rest)
+                    let result = try await node.build(try workspace.context("FROM base\nRUN \(step)\n"), base: base)
+                    #expect(result.status == Self.failed)
+                    let message = result.errors.split(separator: "\n").last ?? ""
+                    #expect(message.contains("no space left on device: \(node.root)"), "\(result.errors)")
+                }
                 // The step's files are removed, so there is free space again.
                 let small = try workspace.context("FROM base\nRUN head -c 10000000 /dev/zero > /small\n")
                 try await node.mustBuild(small, base: base)
                 try await node.stop()
                 #expect(try workspace.leftovers(ofRoots: [node.root]) == [])
+            }
+        }
+
+        @Test func `a step that ignores a failed write runs again after garbage collection`() async throws {
+            try await withWorkspace { workspace in
+                let base = try await BaseImage.make(in: workspace)
+                let disk = try workspace.addMemoryFileSystem("disk", bytes: 200 << 20)
+                let node = try TestNode("a", in: workspace, keyFile: nil, root: disk + "/root")
+                try await node.start()
+                // The last step's file fits only after the cache of the others is evicted.
+                for (name, megabytes) in [("a", 40), ("b", 40), ("c", 40), ("d", 35), ("e", 58)] {
+                    let dockerfile = """
+                        FROM base
+                        RUN head -c \(megabytes)000000 /dev/urandom > /\(name); true
+                        RUN test $(wc -c < /\(name)) = \(megabytes)000000
+                        """
+                    let result = try await node.build(try workspace.context(dockerfile), base: base)
+                    let isRetried = result.errors.contains("No space left") || result.errors.contains("I/O error")
+                    #expect(result.status == 0 && isRetried == (name == "e"), "\(result.errors)")
+                }
+                try await node.stop()
             }
         }
 

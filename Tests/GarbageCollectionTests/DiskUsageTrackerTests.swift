@@ -32,6 +32,24 @@ struct DiskUsageTrackerTests {
         #expect(gauge.needsGC(for: 301, free: 5_000, below: Self.hardLimit, now: 0))
     }
 
+    @Test func `entries that are being evicted count as free, up to half of the hard limit`() {
+        var gauge = Self.gauge(total: 100, free: 100)
+        func largestAdmitted() -> Int64? {
+            (0...100).last { !gauge.needsGC(for: $0, free: 100, below: Self.hardLimit, now: 0) }
+        }
+        gauge.beginEviction(of: 20)
+        #expect(largestAdmitted() == 20)
+        gauge.beginEviction(of: 500)
+        #expect(largestAdmitted() == 50)
+        // The eviction has freed nothing.
+        gauge.record(total: 100, free: 100)
+        #expect(largestAdmitted() == 0)
+        // The maximum size of the cache has no such allowance.
+        gauge.record(total: 900, free: 100)
+        gauge.beginEviction(of: 500)
+        #expect(largestAdmitted() == 0)
+    }
+
     @Test func `before the first scan, work waits for garbage collection only if the disk is full`() {
         let gauge = DiskUsageTracker()
         #expect(!gauge.needsGC(for: 100, free: 200, below: Self.hardLimit, now: 0))

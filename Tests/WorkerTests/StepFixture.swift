@@ -1,4 +1,5 @@
 internal import ClusterModel
+internal import ContentStore
 internal import Foundation
 internal import Interfaces
 internal import LLB
@@ -21,10 +22,10 @@ final class StepFixture: Sendable {
         "readlink", "rm", "sh", "sleep", "stat", "su", "touch", "true", "ulimit", "umount", "yes", "head",
     ]
 
-    init(forbidsNewPrivileges: Bool = false, limits: StepLimits = StepLimits()) throws {
+    init(forbidsNewPrivileges: Bool = false, limits: StepLimits = StepLimits(), disk: DiskCalls = .system) throws {
         root = NSTemporaryDirectory() + "peerbuild-step-\(UUID().uuidString)"
         try FileManager.default.createDirectory(atPath: root, withIntermediateDirectories: true)
-        snapshots = try SnapshotStore(root: root + "/snapshots")
+        snapshots = try SnapshotStore(root: root + "/snapshots", disk: disk)
         let work = try snapshots.prepare(over: .scratch)
         for directory in ["bin", "etc", "tmp"] {
             try FileManager.default.createDirectory(

@@ -1,6 +1,8 @@
 internal import ClusterModel
+internal import ContentStore
 internal import Interfaces
 internal import LLB
+internal import Synchronization
 internal import Testing
 
 @testable internal import Worker
@@ -23,6 +25,29 @@ internal import Testing
         } catch OperationError.limitExceeded(let violation, _, _) {
             return violation
         }
+    }
+
+    @Test func `what a step writes is written back while it still runs`() async throws {
+        let isRunning = Atomic(false)
+        let (syncs, syncing) = AsyncStream.makeStream(of: Void.self)
+        var disk = DiskCalls.system
+        disk.syncFileSystem = { _ in
+            if isRunning.load(ordering: .relaxed) { syncing.yield() }
+            return 0
+        }
+        let fixture = try StepFixture(disk: disk)
+        defer { fixture.close() }
+        isRunning.store(true, ordering: .relaxed)
+        let step = Task {
+            defer { syncing.finish() }
+            _ = try await fixture.executor.execute(
+                StepFixture.step("while head -c 70000000 /dev/zero >/f; do sleep 1; done"), platform: nil,
+                resources: nil, inputs: [fixture.base],
+                context: made(OperationContext()) { $0.diskLimit = StepDiskLimit(bytes: 1 << 30) })
+        }
+        #expect(await syncs.contains { _ in true })
+        step.cancel()
+        _ = await step.result
     }
 
     @Test func `default limits leave room for the node within the tightest cgroup`() {

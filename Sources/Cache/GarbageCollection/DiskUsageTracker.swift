@@ -35,6 +35,8 @@ package struct DiskUsageTracker: Sendable {
     private var hasActivity = true
     /// The free space that the last run would have left without concurrent writes.
     private var plannedFree: Int64?
+    /// The size of the entries that the current run is evicting.
+    private var evictingBytes: Int64 = 0
 
     package init() {}
 
@@ -50,6 +52,9 @@ package struct DiskUsageTracker: Sendable {
         hasActivity = false
     }
 
+    /// Records that a run starts to evict entries of this size, until it records its result or ends.
+    package mutating func beginEviction(of bytes: Int64) { evictingBytes = bytes }
+
     /// Records the free space that a run's evictions should result in.
     package mutating func record(plannedFree free: Int64) { plannedFree = free }
 
@@ -57,12 +62,14 @@ package struct DiskUsageTracker: Sendable {
     package mutating func record(total: Int64, free: Int64) {
         self.total = total
         self.free = free
+        evictingBytes = 0
         growth = (growth.sinceScan - growth.beforeCurrent, 0)
     }
 
     /// Records a run from `began` to `now`, and whether it freed the requested space.
     package mutating func collected(since began: Int64, at now: Int64, hasSpace: Bool) {
         collected = now
+        evictingBytes = 0
         cost = max(0, now - began)
         backoff = hasSpace ? 0 : min(max(2 * backoff, Self.backoffMin), Self.backoffMax)
     }
@@ -81,8 +88,17 @@ package struct DiskUsageTracker: Sendable {
     /// Before the first scan only the free space counts, because a scan may take longer than the work.
     package func needsGC(for space: Int64, free: Int64, below hardLimit: DiskHardLimit, now: Int64) -> Bool {
         if let collected, now - collected < backoff { return false }
-        guard let total = total(whenFree: free) else { return free - space < hardLimit.freeBytesMin }
-        return !hardLimit.admits(space, total: total, free: free)
+        let expected = expectedFree(free, above: hardLimit)
+        guard let total = total(whenFree: free) else { return expected - space < hardLimit.freeBytesMin }
+        return !hardLimit.admits(space, total: total, free: expected)
+    }
+
+    /// Returns the free space that work may count on when the disk has `free` bytes.
+    ///
+    /// An eviction takes seconds, because peers must learn of it first. Meanwhile, its entries count as free, up to
+    /// half of the hard limit's free space; the other half is for steps that write more than expected.
+    package func expectedFree(_ free: Int64, above hardLimit: DiskHardLimit) -> Int64 {
+        free + min(evictingBytes, hardLimit.freeBytesMin / 2)
     }
 
     /// Whether a run should start ahead of the next periodic one, so that it ends before work reaches the hard limit.

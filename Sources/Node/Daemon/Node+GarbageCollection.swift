@@ -14,6 +14,7 @@ internal import ImageSource
 package import Interfaces
 internal import Logging
 internal import OCI
+internal import Processes
 internal import SavedImages
 internal import Snapshots
 internal import Tasks
@@ -289,6 +290,8 @@ extension Node: CollectedStorage {
         try await remove(layers, leasedUntil, removed)
         try await BlockingThread.run { [index = executing.loader.index, snapshots = stores.snapshots] in
             index.prune { snapshots.contains($0) }
+            // The cached manifests and trees of these layers have been freed.
+            Heap.trim()
         }
     }
 

@@ -16,8 +16,6 @@ struct DiskUsageMeter: Sendable {
     private static let scanInterval = Duration.seconds(10)
     /// Pauses between scans, as multiples of the last scan's duration: at least, and for periodic scans.
     private static let pauseFactor = (minimum: 4, periodic: 50)
-    /// A disk with less free space is full.
-    private static let fullBytes: Int64 = 16 << 20
     /// Bounds the descriptors that a scan holds.
     private static let depthMax = 512
 
@@ -29,7 +27,7 @@ struct DiskUsageMeter: Sendable {
     private let started: (seconds: Int, nanoseconds: Int)
     private var freeBytes: Int64
     /// The result of the last scan, plus every loss of free space since.
-    private var estimate: Int64 = 0
+    private(set) var estimate: Int64 = 0
     private var lastScan = (end: SuspendingClock.now, duration: Duration.zero)
     /// The highest total of bytes written that was observed for the container's processes; nil if unknown.
     private var processBytes: Int64?
@@ -52,10 +50,12 @@ struct DiskUsageMeter: Sendable {
     }
 
     /// The time until `exceededLimit` should be called again.
-    var interval: Duration {
-        let range = Self.intervalMilliseconds
-        return .milliseconds(
-            min(range.upperBound, max(range.lowerBound, (limit.bytes - estimate) / Self.bytesPerMillisecond)))
+    var interval: Duration { Self.interval(forWriting: limit.bytes - estimate) }
+
+    /// Returns the time between two reads of the free space while `bytes` may still be written.
+    static func interval(forWriting bytes: Int64) -> Duration {
+        let range = intervalMilliseconds
+        return .milliseconds(min(range.upperBound, max(range.lowerBound, bytes / bytesPerMillisecond)))
     }
 
     /// The limit, if the running container is over it.
@@ -73,7 +73,7 @@ struct DiskUsageMeter: Sendable {
     mutating func exceededLimitAtExit() -> StepDiskLimit? {
         updateEstimate()
         // It may have filled the disk since its processes were last seen, also with space that others freed meanwhile.
-        let isFull = freeBytes < Self.fullBytes
+        let isFull = freeBytes < FreeSpaceMonitor.fullBytes
         if isFull { processBytes = nil }
         return (isFull || estimate > limit.bytes) && scan() > limit.bytes ? limit : nil
     }

@@ -1,5 +1,6 @@
 internal import Files
 internal import Interfaces
+internal import Snapshots
 
 /// Checks a running container against the node's limits.
 ///
@@ -17,11 +18,16 @@ final class ResourceMonitor {
         var endsAtOOMKill: Bool
         /// Zero is no limit.
         var timeout: Duration
+        var freeSpace: FreeSpaceMonitor
         var disk: DiskUsageMeter?
+        /// Learns what `disk` measures, so that most of it is written back before the commit.
+        var writes: PendingWrites?
         var scopeTimeout: Duration?
         var reportCPUTime: (@Sendable (Duration) -> Void)?
         /// Whether `scopeTimeout` limits the CPU time: a frontend waits for the steps of its build.
         var mayIdle = false
+
+        fileprivate var diskInterval: Duration { min(freeSpace.interval, disk?.interval ?? freeSpace.interval) }
     }
 
     /// The exit code of a process that was killed.
@@ -47,8 +53,11 @@ final class ResourceMonitor {
             subject.cgroup, isUnified: Cgroup.isUnified, isNested: subject.isNested,
             limitBytes: subject.ownMemoryBytes, content: FileDescriptor.text(at:))
         memoryDue = start + Self.memoryInterval
-        diskDue = start + (subject.disk?.interval ?? Self.memoryInterval)
+        diskDue = start + subject.diskInterval
     }
+
+    /// The free space of the node's disk while the container has run.
+    var freeSpace: FreeSpaceMonitor { subject.freeSpace }
 
     /// The longest time that the caller may wait before it calls `check`.
     var waitMilliseconds: Int32 {
@@ -68,8 +77,10 @@ final class ResourceMonitor {
                 hasOwnMemoryLimit: subject.ownMemoryBytes != nil)
         }
         if now >= diskDue {
+            subject.freeSpace.sample()
             if violation == nil, let limit = subject.disk?.exceededLimit() { violation = .disk(limit) }
-            diskDue = .now + (subject.disk?.interval ?? Self.memoryInterval)
+            subject.writes?.reach(subject.disk?.estimate ?? 0)
+            diskDue = .now + subject.diskInterval
         }
         if violation == nil, subject.timeout > .zero, start.duration(to: now) >= subject.timeout {
             violation = .timeout(subject.timeout)
@@ -84,6 +95,7 @@ final class ResourceMonitor {
 
     /// Makes the last measurements after the container has exited by itself, while its cgroup exists.
     func finish(code: Int32, hasFailed: Bool) {
+        subject.freeSpace.sample()
         reportCPUTime()
         guard violation == nil else { return }
         if hasFailed { subject.endsAtOOMKill = true }

@@ -244,11 +244,19 @@ package final class ContainerExecutor: Sendable {
         try checkLimits(request, run, monitor, code: code)
         let capture = try container.finishEgress()
         container.beginCleanup()
-        guard meta.accepts(exitCode: code) else {
+        let hasFailed = !meta.accepts(exitCode: code)
+        // A shell may ignore a failed write, and the step would then be cached with incomplete files.
+        let wasFull = monitor.freeSpace.wasFull(hasFailed: hasFailed)
+        if hasFailed {
             if let hint = networks.failureHint(specification.network) { request.context.log(2, Array(hint.utf8)) }
             request.context.onFailure?(mounts.commitPartialResults(by: request.op.mounts), nil)
-            throw failure(meta.args, code)
         }
+        if wasFull {
+            throw OperationError.diskFull(
+                arguments: meta.args, code: hasFailed ? code : nil, path: configuration.root,
+                bytesFree: monitor.freeSpace.lowestBytes)
+        }
+        if hasFailed { throw OperationError.exit(arguments: meta.args, code: code) }
         return (try mounts.commit(), capture)
     }
 
@@ -270,16 +278,4 @@ package final class ContainerExecutor: Sendable {
     }
 
     func nextID() -> String { "step-\(steps.add(1, ordering: .relaxed).newValue)" }
-
-    /// A failed step is reported as "disk full" if fewer bytes than this are free.
-    ///
-    /// The threshold is above zero, because many programs delete a file that they could not finish.
-    private static let fullDiskBytes: Int64 = 16 << 20
-
-    private func failure(_ arguments: [String], _ code: Int32) -> OperationError {
-        guard let free = FileSystem.space(at: configuration.root)?.free, free < Self.fullDiskBytes else {
-            return .exit(arguments: arguments, code: code)
-        }
-        return .diskFull(arguments: arguments, code: code, path: configuration.root, bytesFree: free)
-    }
 }

@@ -161,7 +161,8 @@ final class StepContainer {
         }
         return ResourceMonitor.Subject(
             cgroup: cgroup, limiter: executor.limiter, isNested: isNested, ownMemoryBytes: ownMemoryBytes,
-            endsAtOOMKill: !isInsecure, timeout: timeout, disk: disk,
+            endsAtOOMKill: !isInsecure, timeout: timeout,
+            freeSpace: FreeSpaceMonitor(root: executor.configuration.root), disk: disk, writes: mounts.writes,
             scopeTimeout: request.context.build?.stepTimeout, reportCPUTime: request.context.reportCPUTime)
     }
 

@@ -73,7 +73,7 @@ struct GarbageCollectorTests {
         let disk = Disk(inUse: [false, false, false])
         let collector = await disk.collector()
         // The first scan, which evicts the oldest result.
-        await collector.reclaimSpace(for: 1)
+        await collector.reclaimSpace(for: 100 * Self.megabyte)
         #expect(await collector.stepLimit == StepDiskLimit(bytes: 300 * Self.megabyte))
         let exceeded = OperationError.limitExceeded(.disk(StepDiskLimit(bytes: 1)), arguments: [], code: nil)
         #expect(await !collector.isOutOfSpace(exceeded))
@@ -103,7 +103,7 @@ struct GarbageCollectorTests {
             starting.finish()
             for await _ in gate {}
         }
-        await collector.reclaimSpace(for: 1)
+        await collector.reclaimSpace(for: 100 * Self.megabyte)
         // This leaves 150 MB: less than the target of 200 MB, and more than the hard limit of 100 MB.
         let entry = CacheUsage(id: "3", kind: "regular", size: 250 * Self.megabyte, created: 0)
         disk.entries.withLock { $0.append(entry) }
@@ -112,7 +112,22 @@ struct GarbageCollectorTests {
         #expect(disk.names == ["1", "2", "3"] && disk.reports.withLock(\.self) == 2)
         opening.finish()
         // This request does not fit, so it waits for the run.
-        await collector.reclaimSpace(for: 100 * Self.megabyte)
+        await collector.reclaimSpace(for: 200 * Self.megabyte)
+        #expect(disk.names == ["1", "2"])
+    }
+
+    @Test func `work that is slightly over the hard limit starts while entries are evicted`() async {
+        let (gate, opening) = AsyncStream.makeStream(of: Void.self)
+        let disk = Disk(inUse: [false, true, true])
+        let collector = await disk.collector { for await _ in gate {} }
+        // The free space equals the hard limit of 100 MB.
+        await collector.reclaimSpace(for: 30 * Self.megabyte)
+        #expect(await !collector.needsSpace(for: 30 * Self.megabyte))
+        #expect(await collector.reclaimSpace(forReplicaOf: 30 * Self.megabyte))
+        #expect(await collector.needsSpace(for: 60 * Self.megabyte))
+        #expect(disk.names == ["0", "1", "2"])
+        opening.finish()
+        await collector.reclaimSpace(for: 60 * Self.megabyte)
         #expect(disk.names == ["1", "2"])
     }
 
@@ -137,6 +152,17 @@ struct GarbageCollectorTests {
         #expect(disk.names == ["1"])
         let used = Disk(inUse: [true, true, true])
         #expect(await Self.attempts(failures: 3, on: used) == (1, false))
+    }
+
+    @Test func `a step that saw a full disk is retried if others have freed the space`() async throws {
+        let disk = Disk(inUse: [true])
+        let collector = await disk.collector()
+        var count = 0
+        try await collector.retryingOnDiskFull({ _ in }) {
+            count += 1
+            if count == 1 { throw OperationError.diskFull(arguments: [], code: nil, path: "/root", bytesFree: 0) }
+        }
+        #expect(count == 2)
     }
 
     @Test func `an out-of-space error says what uses the disk`() async {

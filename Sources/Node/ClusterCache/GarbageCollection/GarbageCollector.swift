@@ -77,6 +77,8 @@ package actor GarbageCollector {
     private var scopes = ScopePolicies()
     /// Fulfilled when the current run ends; nil while none is in progress.
     private var currentRun: Promise<Void>?
+    /// Fulfilled when the current run starts to evict, or ends without evicting; nil afterwards.
+    private var currentPlan: Promise<Void>?
     /// The largest request since the last run started.
     private var pending = SpaceRequest()
     private var lastWarning: Int64?
@@ -157,8 +159,8 @@ package actor GarbageCollector {
         guard let (free, total) = disk() else { return true }
         guard (0...total).contains(bytes) else { return false }
         let own = tracker.total(whenFree: free)
-        return limits.hardLimit(on: total, share: own.map { $0 + free } ?? total).admits(
-            bytes, total: own ?? 0, free: free)
+        let hardLimit = limits.hardLimit(on: total, share: own.map { $0 + free } ?? total)
+        return hardLimit.admits(bytes, total: own ?? 0, free: tracker.expectedFree(free, above: hardLimit))
     }
 
     /// Frees much more space than is available, for work that found the disk full; with `isLast`, as much as possible.
@@ -192,7 +194,9 @@ package actor GarbageCollector {
         pending.bytes = max(pending.bytes, request.bytes)
         pending.isUrgent = pending.isUrgent || request.isUrgent
         begin()
-        await waitForCurrentRun()
+        let run = currentRun
+        _ = try? await currentPlan?.value
+        if request.isUrgent || needsSpace(for: request.bytes) { _ = try? await run?.value }
     }
 
     private func waitForCurrentRun() async { _ = try? await currentRun?.value }
@@ -202,7 +206,7 @@ package actor GarbageCollector {
     /// Starts a run unless one is in progress.
     private func begin() {
         guard currentRun == nil, let backend else { return }
-        currentRun = Promise()
+        (currentRun, currentPlan) = (Promise(), Promise())
         jobs.start { await self.collect(backend) }
     }
 
@@ -219,6 +223,7 @@ package actor GarbageCollector {
         meters.update { $0.gcDurations.add(.nanoseconds(Self.now - began)) }
         // Callers that requested space meanwhile check again whether it is available.
         pending = SpaceRequest()
+        currentPlan.take()?.fulfil(())
         currentRun.take()?.fulfil(())
     }
 
@@ -236,6 +241,8 @@ package actor GarbageCollector {
             let (plan, canReclaim) = try await Self.plan(limits, report, request, backend)
             tracker.record(layerBytes: backend.layerBytes)
             if !plan.removals.isEmpty {
+                tracker.beginEviction(of: plan.free - report.freeBytes)
+                currentPlan.take()?.fulfil(())
                 try await backend.removeUsage(plan.removals, leasedUntil: leasedUntil) { _ in }
             }
             tracker.record(layerBytes: backend.layerBytes)
@@ -362,9 +369,15 @@ package actor GarbageCollector {
                 let hasMore = try await WaitNotice.during(
                     "the node's disk is full; running garbage collection before retrying", progress
                 ) { _ in await reclaimAfterDiskFull(isLast: isLast, isForStep: isForStep) }
-                guard hasMore, !Task.isCancelled else { throw error }
+                guard hasMore || hasSpaceAgain(after: error), !Task.isCancelled else { throw error }
             }
         }
+    }
+
+    /// Whether a step saw a full disk that has space again, as when the step that filled it has ended.
+    private nonisolated func hasSpaceAgain(after error: any Error) -> Bool {
+        guard case OperationError.diskFull(_, _, _, let lowest) = error else { return false }
+        return (disk()?.free ?? 0) >= lowest + Self.gainMin
     }
 
     /// Whether work failed for lack of disk space, judged by its error or by the remaining free space.

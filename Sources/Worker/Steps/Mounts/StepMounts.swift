@@ -112,6 +112,9 @@ final class StepMounts {
     /// The directories that receive what the step writes to its root and its bind mounts.
     var upperDirectories: [String] { works.map(\.upperPath) }
 
+    /// The pending writes of one of these directories; a write-back covers the whole file system.
+    var writes: PendingWrites? { works.first?.writes }
+
     /// Returns the tree of the mount at a destination; nil for mounts without one on the host, such as a tmpfs.
     func tree(at destination: String) -> RootedTree? {
         let components = Self.components(destination)
