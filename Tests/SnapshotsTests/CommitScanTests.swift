@@ -33,6 +33,19 @@ internal import Transfer
         }
     }
 
+    @Test func `the cached manifests of similar layers share memory, and keep their differences`() throws {
+        let store = try TestStore()
+        let files = "for i in $(seq 1000 2100); do echo $i > $i; done"
+        let manifests = try ["echo old > 1500; touch 1200a", "echo new > 1500; rm 1001; touch 0 z"].map { change in
+            try store.snapshots.manifest(of: store.layer("\(files); \(change)").layers[0].id)
+        }
+        for manifest in manifests { #expect(try LayerManifest(entries: manifest.entries).id == manifest.id) }
+        let addresses = manifests.map { manifest in
+            manifest.entry(at: Array("2000".utf8))?.path.withUnsafeBytes { Int(bitPattern: $0.baseAddress) }
+        }
+        #expect(addresses[0] != nil && addresses[0] == addresses[1])
+    }
+
     @Test func `reading a file for its digest keeps its access time`() throws {
         let store = try TestStore()
         let layer = try store.layer("echo 1 > a; touch -a -d @1000 a").layers[0].id

@@ -29,7 +29,7 @@ package struct LayerManifest: Sendable {
     /// Attributes with this prefix control overlayfs, so an untrusted layer must not contain them.
     package static let overlayAttributePrefix = Array("trusted.overlay.".utf8)
 
-    package let entries: [LayerEntry]
+    package private(set) var entries: [LayerEntry]
     /// The layer's ID in the cluster: the digest of `encoded()`.
     package let id: Digest
     /// The total size of all files, not counting hard links.
@@ -49,6 +49,20 @@ package struct LayerManifest: Sendable {
         (contentBytes, deletions) = try Self.check(entries)
         self.entries = entries
         self.id = id ?? Digest.of(Self.encode(entries))
+    }
+
+    /// Returns an equal manifest that uses the memory of `other` for the paths and contents that both have.
+    package func sharingMemory(with other: LayerManifest) -> LayerManifest {
+        var result = self
+        var rest = other.entries[...]
+        for (index, entry) in entries.enumerated() {
+            rest = rest.drop { $0.path != entry.path && $0.path.lexicographicallyPrecedes(entry.path) }
+            guard let known = rest.first, known.path == entry.path else { continue }
+            rest.removeFirst()
+            result.entries[index].path = known.path
+            if known.kind == entry.kind { result.entries[index].kind = known.kind }
+        }
+        return result
     }
 
     /// Finds the entry at `path` by binary search.

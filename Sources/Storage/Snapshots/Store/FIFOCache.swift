@@ -13,6 +13,9 @@ struct FIFOCache<Value: Sendable>: Sendable {
 
     subscript(id: Digest) -> Value? { values[id]?.value }
 
+    /// Returns the `count` newest values, newest first.
+    func newest(_ count: Int) -> [Value] { order.suffix(count).reversed().compactMap { self[$0] } }
+
     /// Inserts a value; one that alone exceeds the limit stays until the next insertion.
     mutating func insert(_ value: Value, as id: Digest, cost: Int) {
         guard values.updateValue((value, cost), forKey: id) == nil else { return }

@@ -18,6 +18,9 @@ package final class SnapshotStore: Sendable {
     /// The size of the manifest cache, in manifest entries.
     private static let cachedEntriesMax = 300_000
     private static let cachedTreesMax = 64
+    /// A manifest with this many entries shares memory with a similar one among the `similarCandidatesMax` newest.
+    private static let sharedEntriesMin = 1_000
+    private static let similarCandidatesMax = 128
 
     private struct State {
         var pins = LayerPinCounts()
@@ -104,11 +107,25 @@ package final class SnapshotStore: Sendable {
             throw SnapshotError.corruptLayer(layer, "its manifest has digest \(manifest.id)")
         }
         cache(manifest)
-        return manifest
+        return state.withLock { $0.manifests[layer] } ?? manifest
     }
 
     /// Caches the manifest of a stored layer.
-    func cache(_ manifest: LayerManifest) { state.withLock { $0.manifests.insert(manifest) } }
+    ///
+    /// The layers of a repository's commits have almost the same entries. Separate copies of their paths and digests
+    /// would be most of a node's small allocations, and would fragment its heap as layers come and go.
+    func cache(_ manifest: LayerManifest) {
+        var manifest = manifest
+        if manifest.entries.count >= Self.sharedEntriesMin {
+            let path = manifest.entries[manifest.entries.count / 2].path
+            let candidates = state.withLock { $0.manifests.newest(Self.similarCandidatesMax) }
+            if let similar = candidates.first(where: { $0.entry(at: path) != nil }) {
+                guard similar != manifest else { return }
+                manifest = manifest.sharingMemory(with: similar)
+            }
+        }
+        state.withLock { [manifest] in $0.manifests.insert(manifest) }
+    }
 
     /// Returns the merged tree of a chain, sharing structure with the trees of its prefixes.
     package func tree(of chain: LayerChain) throws -> MergedTree {
