@@ -89,23 +89,22 @@ extension EndToEnd {
             }
         }
 
-        @Test func `a step that ignores a failed write runs again after garbage collection`() async throws {
+        @Test func `a step that ignores a failed write runs again`() async throws {
             try await withWorkspace { workspace in
                 let base = try await BaseImage.make(in: workspace)
                 let disk = try workspace.addMemoryFileSystem("disk", bytes: 200 << 20)
-                let node = try TestNode("a", in: workspace, keyFile: nil, root: disk + "/root")
+                let node = try TestNode(
+                    "a", in: workspace, keyFile: nil, root: disk + "/root", more: ["--step-disk-limit", "0"])
                 try await node.start()
-                // The last step's file fits only after the cache of the others is evicted.
-                for (name, megabytes) in [("a", 40), ("b", 40), ("c", 40), ("d", 35), ("e", 58)] {
-                    let dockerfile = """
-                        FROM base
-                        RUN head -c \(megabytes)000000 /dev/urandom > /\(name); true
-                        RUN test $(wc -c < /\(name)) = \(megabytes)000000
-                        """
-                    let result = try await node.build(try workspace.context(dockerfile), base: base)
-                    let isRetried = result.errors.contains("No space left") || result.errors.contains("I/O error")
-                    #expect(result.status == 0 && isRetried == (name == "e"), "\(result.errors)")
-                }
+                // The first attempt fills the disk, whenever garbage collection runs.
+                let dockerfile = """
+                    FROM base
+                    RUN --mount=type=cache,target=/state mkdir /state/ran && cat /dev/zero > /ballast; \\
+                        head -c 1000000 /dev/zero > /file; true
+                    RUN test $(wc -c < /file) = 1000000 && test ! -e /ballast
+                    """
+                let result = try await node.build(try workspace.context(dockerfile), base: base)
+                #expect(result.status == 0 && result.errors.contains("No space left"), "\(result.errors)")
                 try await node.stop()
             }
         }
