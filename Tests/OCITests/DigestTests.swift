@@ -18,6 +18,16 @@ import Testing
         #expect(Digest(hex: digest.hex) == digest)
     }
 
+    @Test func `digests compare like their bytes`() throws {
+        var lists: [[UInt8]] = []
+        for index in 0..<Digest.byteCount {
+            for value: UInt8 in [1, 128] { lists.append((0..<Digest.byteCount).map { $0 == index ? value : 0 }) }
+        }
+        let digests = lists.compactMap { Digest(bytes: $0) }
+        #expect(digests.sorted().map(\.bytes) == lists.sorted { $0.lexicographicallyPrecedes($1) })
+        for digest in digests { #expect(digests.count(where: { $0 == digest }) == 1) }
+    }
+
     @Test(arguments: [
         "", "sha256:", "sha512:00", "ba7816", "sha256:BA7816BF8F01CFEA414140DE5DAE2223B00361A396177A9CB410FF61F20015AD",
     ])

@@ -6,14 +6,24 @@ package struct Digest: Hashable, Sendable, Comparable {
     package static let byteCount = 32
     private static let prefix = "sha256:"
 
+    /// The raw hash, in memory order.
+    ///
+    /// It is stored inline, because a node keeps one for every file of its cached layers.
+    private var words: (UInt64, UInt64, UInt64, UInt64) = (0, 0, 0, 0)
+
     /// The raw hash, `byteCount` bytes.
-    package let bytes: [UInt8]
+    package var bytes: [UInt8] {
+        [UInt8](unsafeUninitializedCapacity: Self.byteCount) { buffer, count in
+            withUnsafeBytes(of: words) { UnsafeMutableRawBufferPointer(buffer).copyMemory(from: $0) }
+            count = Self.byteCount
+        }
+    }
 
     /// Wraps raw hash bytes; nil unless there are exactly `byteCount`.
     package init?(bytes: some Sequence<UInt8>) {
         let copy = [UInt8](bytes)
         guard copy.count == Self.byteCount else { return nil }
-        self.bytes = copy
+        words = copy.withUnsafeBytes { $0.loadUnaligned(as: (UInt64, UInt64, UInt64, UInt64).self) }
     }
 
     /// Parses the `sha256:<hex>` form; nil for any other algorithm, length or letter.
@@ -33,7 +43,7 @@ package struct Digest: Hashable, Sendable, Comparable {
             else { return nil }
             raw.append(high << 4 | low)
         }
-        bytes = raw
+        self.init(bytes: raw)
     }
 
     /// Hashes content in one call.
@@ -72,11 +82,20 @@ package struct Digest: Hashable, Sendable, Comparable {
         return String(decoding: text, as: UTF8.self)
     }
 
-    /// Hashes all bytes in one call; `Array` would hash them one by one.
-    package func hash(into hasher: inout Hasher) { bytes.withUnsafeBytes { hasher.combine(bytes: $0) } }
+    package func hash(into hasher: inout Hasher) { withUnsafeBytes(of: words) { hasher.combine(bytes: $0) } }
 
+    package static func == (left: Digest, right: Digest) -> Bool {
+        left.words.0 == right.words.0 && left.words.1 == right.words.1 && left.words.2 == right.words.2
+            && left.words.3 == right.words.3
+    }
+
+    /// Orders digests by their bytes.
     package static func < (left: Digest, right: Digest) -> Bool {
-        left.bytes.lexicographicallyPrecedes(right.bytes)
+        let (left, right) = (left.words, right.words)
+        if left.0 != right.0 { return left.0.bigEndian < right.0.bigEndian }
+        if left.1 != right.1 { return left.1.bigEndian < right.1.bigEndian }
+        if left.2 != right.2 { return left.2.bigEndian < right.2.bigEndian }
+        return left.3.bigEndian < right.3.bigEndian
     }
 
     private static let hexDigits = Array("0123456789abcdef".utf8)
@@ -92,10 +111,7 @@ package struct Digest: Hashable, Sendable, Comparable {
     /// Finalizes a copy of `hasher`.
     fileprivate init(finishing hasher: SHA256_CTX) {
         var hasher = hasher
-        bytes = [UInt8](unsafeUninitializedCapacity: Self.byteCount) { buffer, count in
-            SHA256_Final(buffer.baseAddress, &hasher)
-            count = Self.byteCount
-        }
+        _ = withUnsafeMutableBytes(of: &words) { SHA256_Final($0.bindMemory(to: UInt8.self).baseAddress, &hasher) }
     }
 }
 

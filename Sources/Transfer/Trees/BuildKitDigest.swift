@@ -52,7 +52,7 @@ package struct BuildKitDigest {
 
     /// Returns the digest of a file, or of a directory without its contents.
     func ownDigest(of node: MergedTree.Node) throws -> Digest {
-        if isLocalSource, node === tree.root { return Digest.of([]) }
+        if isLocalSource, node.isSame(as: tree.root) { return Digest.of([]) }
         return try digest(node, Self.header(of: node))
     }
 

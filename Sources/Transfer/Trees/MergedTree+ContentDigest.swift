@@ -1,6 +1,5 @@
 package import OCI
 internal import PathPatterns
-internal import Synchronization
 
 extension MergedTree {
     /// Returns a digest of the selected content that does not depend on how it is split into layers.
@@ -81,16 +80,16 @@ extension MergedTree {
         return Self.filteredDigest(of: node, at: "", filter) ?? Self.header(of: node).finish()
     }
 
-    /// Returns the digest of `node` and everything below it, cached per node.
+    /// Returns the digest of `node` and everything below it, cached per directory.
     static func digest(of node: Node) -> Digest {
-        if let known = node.contentDigest.withLock({ $0 }) { return known }
+        if let known = node.cachedDigest { return known }
         var hasher = header(of: node)
         for child in node.children {
             update(&hasher, counted: child.name)
             hasher.update(digest(of: child.node).bytes)
         }
         let digest = hasher.finish()
-        node.contentDigest.withLock { $0 = digest }
+        node.cachedDigest = digest
         return digest
     }
 

@@ -4,36 +4,90 @@ internal import Synchronization
 
 /// The file tree that a sequence of layers forms, as overlayfs presents it.
 ///
-/// The tree is persistent: `applying` shares all unchanged nodes with the original.
+/// The tree is persistent: `applying` shares all unchanged directories with the original. Nodes refer to the entries of
+/// the manifests, and each layer adds only a few arrays. An object per file would take several times the memory, and
+/// would fragment the heap as trees come and go.
 package struct MergedTree: Sendable {
     /// One entry of the tree.
-    package final class Node: Sendable {
-        /// The layer entry, which may be a hard link.
-        package let entry: LayerEntry
-        /// The kind of the content; for a hard link, that of its target.
-        package let kind: LayerEntry.Kind
-        /// The layer that contains `entry`; nil for a root that no layer lists.
-        package let layer: Digest?
-        /// The children, sorted bytewise by name; empty unless this is a directory.
-        package let children: [Child]
-        /// The cached content digest of the subtree.
-        let contentDigest = Mutex<Digest?>(nil)
+    package struct Node: Sendable {
+        /// The layer that contains the entry; nil for a root that no layer lists.
+        fileprivate let source: Source?
+        /// The table that has the children; nil for a file, and for a directory that is stored in its own table.
+        fileprivate var table: Table?
+        /// The index of the entry in `source`.
+        fileprivate let position: Int32
+        /// The index of the directory in `table`; negative for a file.
+        fileprivate let directory: Int32
 
-        init(entry: LayerEntry, kind: LayerEntry.Kind, layer: Digest?, children: [Child] = []) {
-            self.entry = entry
-            self.kind = kind
-            self.layer = layer
-            self.children = children
+        /// The layer entry, which may be a hard link; a directory is never opaque.
+        package var entry: LayerEntry {
+            guard var entry = source?.manifest.entries[Int(position)] else {
+                return LayerEntry(path: [], mode: 0o755, kind: .directory(isOpaque: false))
+            }
+            if isDirectory { entry.kind = .directory(isOpaque: false) }
+            return entry
+        }
+
+        /// The kind of the content; for a hard link, that of its target.
+        package var kind: LayerEntry.Kind {
+            guard !isDirectory, let source else { return .directory(isOpaque: false) }
+            let kind = source.manifest.entries[Int(position)].kind
+            guard case .hardlink(let target) = kind else { return kind }
+            return source.manifest.entry(at: target)?.kind ?? kind
+        }
+
+        /// The layer that contains `entry`; nil for a root that no layer lists.
+        package var layer: Digest? { source?.manifest.id }
+
+        package var isDirectory: Bool { directory >= 0 }
+
+        /// The children, sorted bytewise by name; empty unless this is a directory.
+        ///
+        /// Each access creates the list.
+        package var children: [Child] {
+            let nameStart = nameStart
+            return storedChildren.map { Child(name: Array($0.path[nameStart...]), node: resolving($0)) }
         }
 
         /// Finds a child by binary search.
         package func child(_ name: some RandomAccessCollection<UInt8>) -> Node? {
-            let low = children.partitioningIndex { !$0.name.lexicographicallyPrecedes(name) }
-            return low < children.count && children[low].name.elementsEqual(name) ? children[low].node : nil
+            // Calls from other targets are not specialized, and a copy is cheaper than generic comparisons.
+            child(named: Array(name))
         }
 
-        package var isDirectory: Bool {
-            if case .directory = kind { true } else { false }
+        /// Whether both are the same node of related trees, so that nothing below them can differ.
+        func isSame(as other: Node) -> Bool {
+            source === other.source && position == other.position && table === other.table
+        }
+
+        /// The content digest of a directory's subtree, once it is set; always nil for a file.
+        var cachedDigest: Digest? {
+            get { table?.digests.withLock { $0[Int(directory)] } }
+            nonmutating set { table?.digests.withLock { $0[Int(directory)] = newValue } }
+        }
+
+        fileprivate var path: [UInt8] { source?.manifest.entries[Int(position)].path ?? [] }
+
+        /// The offset of the name in a child's path.
+        private var nameStart: Int { path.isEmpty ? 0 : path.count + 1 }
+
+        /// The children as they are stored, before `resolving`.
+        fileprivate var storedChildren: ArraySlice<Node> {
+            table.map { $0.children[$0.directories[Int(directory)]] } ?? []
+        }
+
+        /// Returns one of `storedChildren` with its table, which cannot refer to itself without a reference cycle.
+        fileprivate func resolving(_ child: Node) -> Node {
+            var child = child
+            if child.isDirectory, child.table == nil { child.table = table }
+            return child
+        }
+
+        private func child(named name: [UInt8]) -> Node? {
+            let (children, nameStart) = (storedChildren, nameStart)
+            let low = children.partitioningIndex { !$0.path[nameStart...].lexicographicallyPrecedes(name) }
+            guard low < children.endIndex, children[low].path[nameStart...].elementsEqual(name) else { return nil }
+            return resolving(children[low])
         }
     }
 
@@ -42,12 +96,75 @@ package struct MergedTree: Sendable {
         package let node: Node
     }
 
+    /// A layer's manifest, which its nodes share.
+    fileprivate final class Source: Sendable {
+        let manifest: LayerManifest
+
+        init(_ manifest: LayerManifest) { self.manifest = manifest }
+    }
+
+    /// The contents of the directories that one layer lists, after merging them with the lower layers.
+    fileprivate final class Table: Sendable {
+        /// Each directory's range in `children`.
+        let directories: [Range<Int>]
+        let children: [Node]
+        /// The cached content digest of each directory.
+        let digests: Mutex<[Digest?]>
+
+        init(directories: [Range<Int>], children: [Node]) {
+            self.directories = directories
+            self.children = children
+            digests = Mutex(Array(repeating: nil, count: directories.count))
+        }
+    }
+
+    /// Builds the table of one layer.
+    private struct TableBuilder {
+        let source: Source
+        private(set) var directories: [Range<Int>] = []
+        private(set) var children: [Node] = []
+        /// The indices of the layer's entries by the path of their directory, in name order.
+        private var index: [ArraySlice<UInt8>: [Int]] = [:]
+
+        init(_ layer: LayerManifest) {
+            source = Source(layer)
+            children.reserveCapacity(layer.entries.count)
+            for (position, entry) in layer.entries.enumerated() where !entry.path.isEmpty {
+                let parent = entry.path[..<(entry.path.lastIndex(of: UInt8(ascii: "/")) ?? 0)]
+                index[parent, default: []].append(position)
+            }
+        }
+
+        /// Merges a directory of the layer over the lower node, which may be absent or not a directory.
+        ///
+        /// Returns the directory's index in the table.
+        mutating func merge(_ entry: LayerEntry, over below: Node?) -> Int32 {
+            let visible = entry.kind == .directory(isOpaque: true) ? nil : below
+            var kept = ArraySlice(visible.map { $0.storedChildren.map($0.resolving) } ?? [])
+            var merged: [Node] = []
+            for position in index[entry.path[...]] ?? [] {
+                let upper = source.manifest.entries[position]
+                while kept.first?.path.lexicographicallyPrecedes(upper.path) == true {
+                    merged.append(kept.removeFirst())
+                }
+                let lower = kept.first?.path == upper.path ? kept.removeFirst() : nil
+                if upper.isWhiteout { continue }
+                let directory = upper.isDirectory ? merge(upper, over: lower) : -1
+                merged.append(Node(source: source, position: Int32(position), directory: directory))
+            }
+            let start = children.count
+            children += merged
+            children += kept
+            directories.append(start..<children.count)
+            return Int32(directories.count - 1)
+        }
+    }
+
     package let root: Node
 
     /// Creates a tree with an empty root directory, mode 0755 and owned by root.
     package init() {
-        let entry = LayerEntry(path: [], mode: 0o755, kind: .directory(isOpaque: false))
-        root = Node(entry: entry, kind: entry.kind, layer: nil)
+        root = Node(source: nil, table: Table(directories: [0..<0], children: []), position: 0, directory: 0)
     }
 
     private init(root: Node) { self.root = root }
@@ -59,59 +176,11 @@ package struct MergedTree: Sendable {
 
     /// Returns the tree with one more layer on top.
     package func applying(_ layer: LayerManifest) -> MergedTree {
-        var children: ChildIndex = [:]
-        for (position, entry) in layer.entries.enumerated() where !entry.path.isEmpty {
-            let parent = entry.path[..<(entry.path.lastIndex(of: UInt8(ascii: "/")) ?? 0)]
-            children[parent, default: []].append(position)
-        }
+        var builder = TableBuilder(layer)
         let listed = layer.entries.first.flatMap { $0.path.isEmpty ? $0 : nil }
-        return MergedTree(
-            root: Self.merge(listed ?? root.entry, isFromLayer: listed != nil, over: root, layer, children))
-    }
-
-    /// The indices of a layer's entries by the path of their directory, in name order.
-    private typealias ChildIndex = [ArraySlice<UInt8>: [Int]]
-
-    /// Merges a layer's directory over the lower node, which may be absent or not a directory.
-    private static func merge(
-        _ entry: LayerEntry, isFromLayer: Bool, over below: Node?, _ layer: LayerManifest, _ index: ChildIndex
-    ) -> Node {
-        let kept = entry.kind == .directory(isOpaque: true) ? [] : below?.children ?? []
-        let children = index[entry.path[...]] ?? []
-        let nameStart = entry.path.isEmpty ? 0 : entry.path.count + 1
-        var plain = entry
-        plain.kind = .directory(isOpaque: false)
-        var merged: [Child] = []
-        merged.reserveCapacity(kept.count + children.count)
-        var old = 0
-        for child in children {
-            let upper = layer.entries[child]
-            let name = [UInt8](upper.path[nameStart...])
-            while old < kept.count, kept[old].name.lexicographicallyPrecedes(name) {
-                merged.append(kept[old])
-                old += 1
-            }
-            var lower: Node?
-            if old < kept.count, kept[old].name == name {
-                lower = kept[old].node
-                old += 1
-            }
-            if upper.isWhiteout { continue }
-            let node =
-                upper.isDirectory
-                ? merge(upper, isFromLayer: true, over: lower, layer, index)
-                : Node(entry: upper, kind: layer.contentKind(of: upper), layer: layer.id)
-            merged.append(Child(name: name, node: node))
-        }
-        merged += kept[old...]
-        return Node(entry: plain, kind: plain.kind, layer: isFromLayer ? layer.id : below?.layer, children: merged)
-    }
-}
-
-extension LayerManifest {
-    /// The kind of an entry's content; for a hard link, that of its target.
-    fileprivate func contentKind(of entry: LayerEntry) -> LayerEntry.Kind {
-        guard case .hardlink(let target) = entry.kind else { return entry.kind }
-        return self.entry(at: target)?.kind ?? entry.kind
+        let directory = builder.merge(listed ?? root.entry, over: root)
+        let table = Table(directories: builder.directories, children: builder.children)
+        let source = listed == nil ? root.source : builder.source
+        return MergedTree(root: Node(source: source, table: table, position: 0, directory: directory))
     }
 }

@@ -50,7 +50,7 @@ package struct TreeDiff: Sendable {
 
     private mutating func compare(_ lower: MergedTree.Node?, _ upper: MergedTree.Node, at path: [UInt8]) {
         // Both trees share this node, so nothing below it can differ.
-        if let lower, lower === upper { return }
+        if let lower, lower.isSame(as: upper) { return }
         if upper.isDirectory {
             let position = entries.count
             compareChildren(lower, upper, at: path)
