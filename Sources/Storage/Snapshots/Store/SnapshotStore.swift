@@ -112,8 +112,8 @@ package final class SnapshotStore: Sendable {
 
     /// Caches the manifest of a stored layer.
     ///
-    /// The layers of a repository's commits have almost the same entries. Separate copies of their paths and digests
-    /// would be most of a node's small allocations, and would fragment its heap as layers come and go.
+    /// The layers of a repository's commits have almost the same entries. Separate copies of their paths would be
+    /// most of a node's small allocations, and would fragment its heap as layers come and go.
     func cache(_ manifest: LayerManifest) {
         var manifest = manifest
         if manifest.entries.count >= Self.sharedEntriesMin {
