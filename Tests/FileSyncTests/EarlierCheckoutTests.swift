@@ -57,6 +57,27 @@ internal import Testing
         #expect(earlier.stat("copied")?.st_mode == S_IFREG | 0o644)
     }
 
+    @Test func `a recycled file gets new metadata only if no other tree links to it`() async throws {
+        let (source, target, recycled, other) = (try TestTree(), try TestTree(), try TestTree(), try TestTree())
+        let links = ["alone": [], "cached": [target], "foreign": [other], "shared": [target, other], "stale": []]
+        for (name, trees) in links {
+            try source.file(name, "hello\n", mode: 0o755)
+            try recycled.file(name, name == "stale" ? "jello\n" : "hello\n")
+            for tree in trees { try #require(link("\(recycled.path)/\(name)", "\(tree.path)/\(name)") == 0) }
+        }
+        try other.file("stale", "hello\n")
+        let before = try other.listing().map { $0.split(separator: " ").prefix(4) }
+        let checkout = EarlierCheckout(
+            path: other.path, recycledPath: recycled.path, blobs: links.map { _ in Self.hello })
+        let receiver = DirectoryReceiver(root: target.path, isPrivate: true) { _ in checkout }
+        #expect(try await Exchange.run(DirectorySender(root: source.path), receiver).outcome.bytes == 0)
+        #expect(
+            links.keys.filter { target.stat($0)?.st_ino == recycled.stat($0)?.st_ino }.sorted() == ["alone", "cached"])
+        for name in links.keys { try #require(unlink("\(recycled.path)/\(name)") == 0) }
+        #expect(try target.listing() == source.listing())
+        #expect(try other.listing().map { $0.split(separator: " ").prefix(4) } == before)
+    }
+
     @Test func `a large file is verified to its last byte`() async throws {
         let (source, target, earlier) = (try TestTree(), try TestTree(), try TestTree())
         let text = String(repeating: "a", count: 1_200_000)

@@ -118,15 +118,18 @@ extension DirectoryHandle {
     /// Applies the owner and the metadata of `entry` to an entry that the caller created or checked.
     ///
     /// The owner is set first, because changing it clears set-uid bits and capabilities. The time is set last. A file
-    /// passed as `open` is not looked up again.
+    /// passed as `open` is not looked up again, and keeps the owner and mode that it was `found` to have if they fit.
     func setMetadata(
-        _ name: String, of entry: Fsutil_Types_Stat, owner: (uid: uid_t, gid: gid_t), open: OpenFile? = nil
+        _ name: String, of entry: Fsutil_Types_Stat, owner: (uid: uid_t, gid: gid_t), open: OpenFile? = nil,
+        found: Glibc.stat? = nil
     ) throws(SystemError) {
         let mode = GoFileMode.toStat(entry.mode)
         var times = [timespec.omit, timespec(nanoseconds: entry.modTime)]
         if let open, entry.xattrs.isEmpty {
-            try check(fchown(open.descriptor.number, owner.uid, owner.gid), "chown", name)
-            try check(fchmod(open.descriptor.number, mode & 0o7777), "chmod", name)
+            if found.map({ ($0.st_uid, $0.st_gid, $0.st_mode) == (owner.uid, owner.gid, mode) }) != true {
+                try check(fchown(open.descriptor.number, owner.uid, owner.gid), "chown", name)
+                try check(fchmod(open.descriptor.number, mode & 0o7777), "chmod", name)
+            }
             return try check(futimens(open.descriptor.number, &times), "utimensat", name)
         }
         try check(fchownat(descriptor, name, owner.uid, owner.gid, AT_SYMLINK_NOFOLLOW), "chown", name)

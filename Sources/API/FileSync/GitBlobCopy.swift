@@ -2,16 +2,31 @@ internal import COpenSSL
 internal import Dispatch
 internal import Files
 internal import Glibc
+internal import Interfaces
 internal import Protos
 internal import Synchronization
 
 /// A file that is copied from an earlier checkout instead of being requested, if the content has the expected blob id.
 ///
-/// The id is computed from the bytes at every use, so neither a forged index nor a corrupt file can plant content.
+/// The id is computed from the bytes at every use, so neither a forged index nor a corrupt file can plant content. A
+/// file of a recycled checkout is not copied, but gets the new metadata.
 struct GitBlobCopy: Sendable {
     private static let pieceBytes: Int64 = 1 << 20
     /// The number of adjacent files that one thread copies; threads contend only within a directory.
     private static let runFiles = 256
+
+    /// A tree whose last directory stays open.
+    private struct Tree {
+        private let root: DirectoryHandle
+        private var last: DirectoryHandle
+
+        init(_ root: DirectoryHandle) { (self.root, last) = (root, root) }
+
+        mutating func directory(_ path: String) throws(SystemError) -> DirectoryHandle {
+            if !last.isAt(path) { last = try root.openDirectory(path) }
+            return last
+        }
+    }
 
     let id: UInt32
     let entry: Fsutil_Types_Stat
@@ -21,34 +36,49 @@ struct GitBlobCopy: Sendable {
     let temporaryName: String?
 
     /// Makes the copies on all CPUs, and returns the ids of those that succeeded.
-    static func make(_ copies: [GitBlobCopy], from checkout: String, in root: DirectoryHandle) -> Set<UInt32> {
-        guard let source = try? DirectoryHandle.openRoot(checkout) else { return [] }
+    static func make(_ copies: [GitBlobCopy], from checkout: EarlierCheckout, in root: DirectoryHandle) -> Set<UInt32> {
+        let open = { (path: String?) in path.flatMap { try? Tree(DirectoryHandle.openRoot($0)) } }
+        let trees = (recycled: open(checkout.recycledPath), kept: open(checkout.path))
         let copied = Mutex(Set<UInt32>())
         DispatchQueue.concurrentPerform(iterations: (copies.count + runFiles - 1) / runFiles) { run in
-            var directory = root
-            var ids: [UInt32] = []
-            for copy in copies[(run * runFiles)...].prefix(runFiles)
-            where (try? copy.make(from: source, in: root, lastDirectory: &directory)) == true {
-                ids.append(copy.id)
-            }
-            copied.withLock { [ids] in $0.formUnion(ids) }
+            var (recycled, kept, target) = (trees.recycled, trees.kept, Tree(root))
+            let batch = copies[(run * runFiles)...].prefix(runFiles)
+            var ahead = recycled ?? kept
+            for copy in batch { try? copy.open(in: &ahead)?.file.descriptor.startReadahead() }
+            let ids = batch.filter { copy in
+                (try? copy.make(from: &recycled, isRecycled: true, in: &target)) == true
+                    || (try? copy.make(from: &kept, isRecycled: false, in: &target)) == true
+            }.map(\.id)
+            copied.withLock { $0.formUnion(ids) }
         }
         return copied.withLock { $0 }
     }
 
-    private func make(
-        from source: DirectoryHandle, in root: DirectoryHandle, lastDirectory directory: inout DirectoryHandle
-    ) throws -> Bool {
-        guard let file = try source.directory.openRegularFile(beneath: Array(entry.path.utf8), shown: entry.path),
-            file.status?.st_size == Int(entry.size), try blobID(of: file) == blob
-        else { return false }
+    /// Opens the file's earlier version, if it is a regular file of the same size.
+    private func open(in earlier: inout Tree?) throws -> (file: OpenFile, status: stat, directory: DirectoryHandle)? {
         let (parent, name) = SyncPath.split(entry.path)
-        if !directory.isAt(parent) { directory = try root.openDirectory(parent) }
-        let written = temporaryName ?? name
-        let target = try directory.createFile(written)
+        guard let directory = try earlier?.directory(parent), let status = try directory.stat(name),
+            status.isRegularFile, status.st_size == Int(entry.size)
+        else { return nil }
+        return (try directory.openFile(name), status, directory)
+    }
+
+    private func make(from earlier: inout Tree?, isRecycled: Bool, in tree: inout Tree) throws -> Bool {
+        let (parent, name) = SyncPath.split(entry.path)
+        guard let (file, status, source) = try open(in: &earlier), try blobID(of: file.descriptor) == blob
+        else { return false }
+        let directory = try tree.directory(parent)
+        // The link counts prove that no layer or other context would see the new metadata.
+        if isRecycled, status.st_nlink == 2, try directory.stat(name).map(InodeID.init) == InodeID(status) {
+            try directory.setMetadata(name, of: entry, owner: owner, open: file, found: status)
+            return true
+        }
+        let (written, isLinked) = (temporaryName ?? name, isRecycled && status.st_nlink == 1)
+        if isLinked { try directory.makeLink(written, to: name, in: source) }
+        let target = isLinked ? file : try directory.createFile(written)
         do {
-            try file.copy(to: target.descriptor, size: entry.size, name: entry.path)
-            try directory.setMetadata(written, of: entry, owner: owner, open: target)
+            if !isLinked { try file.descriptor.copy(to: target.descriptor, size: entry.size, name: entry.path) }
+            try directory.setMetadata(written, of: entry, owner: owner, open: target, found: isLinked ? status : nil)
             if temporaryName != nil { try directory.rename(written, to: name) }
         } catch {
             try? directory.unlink(written)

@@ -281,7 +281,7 @@ final class ReceivedTree {
                 id: wanted.id, entry: wanted.file.entry, blob: blob, owner: owner(of: wanted.file.entry),
                 temporaryName: wanted.file.isWrittenInPlace ? nil : Self.temporaryName())
         }
-        return try await BlockingThread.run { [root] in GitBlobCopy.make(copies, from: checkout.path, in: root) }
+        return try await BlockingThread.run { [root] in GitBlobCopy.make(copies, from: checkout, in: root) }
     }
 
     /// Creates hard links and sets the metadata of directories, deepest first.

@@ -89,7 +89,10 @@ package struct Coordinator: Sendable {
         local = try LocalSources(
             root: stores.root + "/contexts", snapshots: snapshots,
             contextReplicator: replicatesContexts ? contextReplicator : nil,
-            checkouts: readsGitIndex ? .init(replicator: contextReplicator, asksPeers: replicatesContexts) : nil,
+            checkouts: readsGitIndex
+                ? .init(
+                    replicator: contextReplicator, asksPeers: replicatesContexts,
+                    recycle: { [disk] in await disk.recycle($0) }) : nil,
             integrity: integrity)
         contents = ContentDigests(snapshots: snapshots, integrity: integrity, dialer: cluster)
         metadata = SourceMetadata(

@@ -13,10 +13,10 @@ internal import Gossip
 internal import ImageSource
 package import Interfaces
 internal import Logging
-internal import OCI
+package import OCI
 internal import Processes
 internal import SavedImages
-internal import Snapshots
+package import Snapshots
 internal import Tasks
 internal import Worker
 
@@ -292,6 +292,20 @@ extension Node: CollectedStorage {
             index.prune { snapshots.contains($0) }
             // The cached manifests and trees of these layers have been freed.
             Heap.trim()
+        }
+    }
+
+    package func recycle(_ layer: Digest) async -> RecycledLayer? {
+        // A running build reads its context again to export its cache, or to repeat a step.
+        guard await !coordinator.solver.hasResult(with: layer),
+            !executing.records.beginEviction([layer]).isEmpty
+        else { return nil }
+        defer { executing.records.finishEviction(of: [layer]) }
+        return try? await BlockingThread.run { [stores] in
+            guard try stores.records.keys(using: layer).isEmpty else { return nil }
+            let recycled = try RecycledLayer(layer, from: stores.snapshots)
+            try stores.records.delete([], layers: [layer])
+            return recycled
         }
     }
 

@@ -28,8 +28,8 @@ package struct GitAttributes: Sendable {
     package init() {}
 
     /// Whether a path names a `.gitattributes` file.
-    package static func isAttributesFile(_ path: some Collection<UInt8>) -> Bool {
-        path.reversed().prefix { $0 != UInt8(ascii: "/") }.elementsEqual(".gitattributes".utf8.reversed())
+    package static func isAttributesFile(_ path: [UInt8]) -> Bool {
+        path[(path.lastIndex(of: UInt8(ascii: "/")).map { $0 + 1 } ?? 0)...].elementsEqual(".gitattributes".utf8)
     }
 
     /// Adds the attributes file at `path`; without its `content`, all files that it governs count as converted.

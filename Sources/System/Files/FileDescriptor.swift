@@ -91,6 +91,9 @@ package final class FileDescriptor: Sendable {
         return poll(&request, 1, timeout) > 0
     }
 
+    /// Starts to read the beginning of the file into the page cache, so that the reads of many small files overlap.
+    package func startReadahead() { _ = posix_fadvise(number, 0, 256 << 10, POSIX_FADV_WILLNEED) }
+
     /// Starts to write back dirty pages, so that syncing several files later takes a single journal commit.
     package func startWriteback() { _ = linux_start_writeback(number) }
 

@@ -1,4 +1,5 @@
 internal import ClusterModel
+internal import Glibc
 package import OCI
 
 /// The canonical description of a layer.
@@ -66,9 +67,10 @@ package struct LayerManifest: Sendable {
     }
 
     /// Finds the entry at `path` by binary search.
-    package func entry(at path: some RandomAccessCollection<UInt8>) -> LayerEntry? {
-        // Calls from other targets are not specialized, and a copy is cheaper than generic comparisons.
-        let path = Array(path)
+    package func entry(at path: some RandomAccessCollection<UInt8>) -> LayerEntry? { entry(at: Array(path)) }
+
+    /// Calls from other targets are not specialized, and a copy is cheaper than generic comparisons.
+    package func entry(at path: [UInt8]) -> LayerEntry? {
         let index = lowerBound(of: path)
         return index < entries.count && entries[index].path == path ? entries[index] : nil
     }
@@ -78,6 +80,14 @@ package struct LayerManifest: Sendable {
 
     static func lowerBound(of path: [UInt8], in entries: ArraySlice<LayerEntry>) -> Int {
         entries.partitioningIndex { !$0.path.lexicographicallyPrecedes(path) }
+    }
+}
+
+extension [UInt8] {
+    /// Compares like the generic method, which takes several times as long for the paths of a manifest.
+    package func lexicographicallyPrecedes(_ other: [UInt8]) -> Bool {
+        let order = memcmp(self, other, Swift.min(count, other.count))
+        return order == 0 ? count < other.count : order < 0
     }
 }
 

@@ -4,6 +4,7 @@ import GarbageCollection
 import Glibc
 import Interfaces
 import Logging
+import OCI
 import Snapshots
 import Synchronization
 import Testing
@@ -56,6 +57,8 @@ struct GarbageCollectorTests {
             return DiskUsageReport(
                 records: entries.withLock(\.self), freeBytes: free, diskBytes: 1_000 * GarbageCollectorTests.megabyte)
         }
+
+        func recycle(_ layer: Digest) -> RecycledLayer? { nil }
 
         func leaseAtHolders(_ entries: [CacheUsage]) -> Set<String> { Set(entries.map(\.id)) }
 

@@ -48,15 +48,19 @@ package struct ListedFile: Sendable, Hashable {
     }
 }
 
-/// A directory of the node that may have the content of some of a client's files, at the same paths.
+/// Directories of the node that may have the content of some of a client's files, at the same paths.
 package struct EarlierCheckout: Sendable {
     package typealias Search = @Sendable ([ListedFile]) async -> EarlierCheckout?
 
-    package let path: String
+    /// A directory that is only read.
+    package let path: String?
+    /// A directory that is tried first, and whose files may be reused with new metadata if nothing else links to them.
+    package let recycledPath: String?
     /// For each file of the search, the Git blob id that its content must have; nil if the client must send it.
     package let blobs: [[UInt8]?]
 
-    package init(path: String, blobs: [[UInt8]?]) {
+    package init(path: String?, recycledPath: String? = nil, blobs: [[UInt8]?]) {
+        self.recycledPath = recycledPath
         self.path = path
         self.blobs = blobs
     }

@@ -7,7 +7,8 @@ package import GarbageCollection
 internal import Glibc
 package import Interfaces
 package import Logging
-internal import Snapshots
+package import OCI
+package import Snapshots
 internal import Tasks
 package import Telemetry
 internal import Worker
@@ -30,6 +31,8 @@ package protocol CollectedStorage: AnyObject, Sendable {
         _ records: [CacheUsage], leasedUntil: ContinuousClock.Instant?,
         removed: @escaping @Sendable (CacheUsage) async throws -> Void
     ) async throws
+    /// Evicts a layer that no cache record, build or peer needs, and returns its files; nil if it must stay.
+    func recycle(_ layer: Digest) async -> RecycledLayer?
 }
 
 /// Keeps a node's disk usage within its limits: before work needs space, while it runs, afterwards, and as entries
@@ -106,6 +109,9 @@ package actor GarbageCollector {
         self.backend = backend
         self.scopes = scopes
     }
+
+    /// Evicts an unused layer of a build context ahead of time, and returns its files; nil if it must stay.
+    package func recycle(_ layer: Digest) async -> RecycledLayer? { await backend?.recycle(layer) }
 
     /// Shortens the time until the next periodic run.
     package func recordActivity() { tracker.recordActivity() }

@@ -60,7 +60,7 @@ package struct LayerFetcher: Sendable {
         self.integrity = integrity
         self.disk = disk
         self.logger = logger
-        puller = LayerPuller(into: snapshots)
+        puller = LayerPuller(into: snapshots) { await disk.recycle($0) }
     }
 
     /// A fetcher for replicas that no build is waiting for.

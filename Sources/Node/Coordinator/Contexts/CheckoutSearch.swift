@@ -8,6 +8,7 @@ internal import OCI
 internal import Snapshots
 internal import Synchronization
 internal import Tasks
+internal import Transfer
 
 /// Finds an earlier checkout of the repository that one sync receives, by way of the client's `.git/index`.
 ///
@@ -24,20 +25,38 @@ final class CheckoutSearch: Sendable {
     /// The client sends all files of a repository with more `.gitattributes` files than this.
     private static let attributesFilesMax = 1_000
 
+    /// The cached directory that the sync updates.
+    struct Cache {
+        let owner: LocalSources
+        let name: String
+        /// The layer that shares its files; nil for a new directory.
+        let baseline: LayerManifest?
+    }
+
+    private struct State {
+        var name: Digest?
+        var indexBytes: Int64 = 0
+        var recycled: RecycledLayer?
+        /// Fulfilled when the next search for this repository may start.
+        var lock: Promise<Void>?
+    }
+
     private let request: DirectoryRequest
     private let session: any ClientSession
     private let scope: CacheScope
     private let checkouts: LocalSources.Checkouts
     private let snapshots: SnapshotStore
     private let scratch: String
+    private let cache: Cache
     private let held: LayerPins
-    private let state = Mutex<(name: Digest?, indexBytes: Int64)>((nil, 0))
+    private let state = Mutex(State())
 
     /// Creates a search that receives the index in `scratch`, an unused path outside every context.
     init(
         for request: DirectoryRequest, session: any ClientSession, scope: CacheScope,
-        checkouts: LocalSources.Checkouts, snapshots: SnapshotStore, scratch: String
+        checkouts: LocalSources.Checkouts, snapshots: SnapshotStore, scratch: String, cache: Cache
     ) {
+        self.cache = cache
         self.request = request
         self.session = session
         self.scope = scope
@@ -51,6 +70,8 @@ final class CheckoutSearch: Sendable {
     var indexBytes: Int64 { state.withLock { $0.indexBytes } }
 
     /// Returns a checkout that may have some of the files, and pins it until `release`.
+    ///
+    /// If no build needs an earlier version any more, its layer is recycled, so that its files need not be copied.
     func find(_ files: [ListedFile]) async -> EarlierCheckout? {
         let cost = files.reduce(0) { $0 + min($1.size, Self.transferBytesMin) + Self.fileCostBytes }
         guard cost >= Self.transferBytesMin, let index = try? await readIndex(), let repository = index.repository
@@ -62,21 +83,46 @@ final class CheckoutSearch: Sendable {
         state.withLock { $0.name = name }
         let blobs = files.map { index.blob(of: $0) }
         guard blobs.contains(where: { $0 != nil }) else { return nil }
-        let bytes = zip(files, blobs).reduce(Int64(0)) { $0 + ($1.1 == nil ? 0 : $1.0.size) }
+        let known = zip(files, blobs).compactMap { $1 == nil ? nil : $0 }
         async let conversions = try? readConversions(of: files, index)
-        let layer = await checkouts.replicator.checkout(
-            name, in: scope, pullBytesMax: checkouts.asksPeers ? bytes * Self.pullFactorMax : nil, held: held)
-        guard let isConverted = await conversions, let layer else { return nil }
+        let own = cache.baseline.flatMap { Self.isReplaced($0, by: known) ? $0.id : nil }
+        let lock = await cache.owner.lockCheckout(name)
+        defer { state.withLock { if $0.recycled == nil { lock.fulfil(()) } else { $0.lock = lock } } }
+        let pullBytesMax =
+            checkouts.asksPeers && own == nil ? known.reduce(0) { $0 + $1.size } * Self.pullFactorMax : nil
+        let latest = await checkouts.replicator.checkout(name, in: scope, pullBytesMax: pullBytesMax, held: held)
+        guard let isConverted = await conversions, let source = latest ?? own else { return nil }
+        if own != nil || (try? Self.isReplaced(snapshots.manifest(of: source), by: known)) == true {
+            held.release()
+            let recycled = await cache.owner.recycle(own ?? source, for: cache.name, evictsDirectories: own == nil)
+            state.withLock { $0.recycled = recycled }
+        }
         return EarlierCheckout(
-            path: snapshots.contentPath(of: layer), blobs: zip(blobs, isConverted).map { $1 ? nil : $0 })
+            path: held.hold([source]) ? snapshots.contentPath(of: source) : nil,
+            recycledPath: state.withLock { $0.recycled?.contentPath },
+            blobs: zip(blobs, isConverted).map { $1 ? nil : $0 })
     }
+
+    /// Whether a layer can be recycled, and at least half of its files seem to be among `files`.
+    private static func isReplaced(_ layer: LayerManifest, by files: [ListedFile]) -> Bool {
+        let equal = files.count { file in
+            if case .file(file.size, _) = layer.entry(at: Array(file.path.utf8))?.kind { true } else { false }
+        }
+        return layer.isRecyclable && equal > 0 && 2 * equal >= layer.entries.count { !$0.isDirectory }
+    }
+
+    /// Returns the layer that the search has recycled, once.
+    func takeRecycled() -> RecycledLayer? { state.withLock { $0.recycled.take() } }
 
     /// Offers the result of the sync to later searches, if it is a checkout.
     func record(_ layer: LayerDescriptor) {
         if let name = state.withLock({ $0.name }) { checkouts.replicator.keep(layer, of: name) }
     }
 
-    func release() { held.release() }
+    func release() {
+        held.release()
+        state.withLock { $0.lock.take() }?.fulfil(())
+    }
 
     private func readIndex() async throws -> GitIndex? {
         try await receive([Self.indexPath]) { root in
@@ -90,7 +136,7 @@ final class CheckoutSearch: Sendable {
 
     /// Returns for each file whether Git may have converted it; the index has the id of the unconverted content.
     private func readConversions(of files: [ListedFile], _ index: GitIndex) async throws -> [Bool]? {
-        let listed = files.map(\.path).filter { GitAttributes.isAttributesFile($0.utf8) }
+        let listed = files.map(\.path).filter { GitAttributes.isAttributesFile(Array($0.utf8)) }
         // Strings that differ only in Unicode normalization are equal, but name different files.
         let expected = Set((index.attributesFiles + listed).map { Array($0.utf8) })
         guard expected.count <= Self.attributesFilesMax else { return nil }

@@ -21,6 +21,8 @@ package actor LocalSources {
     /// A smaller directory of a client without a shared key is not cached: resending it is fast and safe.
     static let keylessEntriesMin = 256
     static let keylessBytesMin: Int64 = 4 << 20
+    /// The longest wait for a checkout that another sync is replacing; the client then sends the files.
+    private static let checkoutLockTimeout = Duration.seconds(5)
     /// The name prefix of directories that a later process does not reuse.
     private static let temporaryPrefix = "passing-"
 
@@ -28,6 +30,7 @@ package actor LocalSources {
     struct Checkouts {
         let replicator: ContextReplicator
         let asksPeers: Bool
+        let recycle: RecycledLayer.Provider
     }
 
     private struct Entry {
@@ -47,6 +50,8 @@ package actor LocalSources {
     private let integrity: StoreIntegrity?
     private var directories: [String: Entry] = [:]
     private var uses: UInt64 = 0
+    /// The last search for each checkout, until it has unlocked it.
+    private var checkoutLocks: [Digest: Promise<Void>] = [:]
 
     init(
         root: String, snapshots: SnapshotStore, contextReplicator: ContextReplicator? = nil,
@@ -134,7 +139,8 @@ package actor LocalSources {
         let search = checkouts.map {
             CheckoutSearch(
                 for: request, session: session, scope: scope, checkouts: $0, snapshots: snapshots,
-                scratch: root + "/" + Self.temporaryPrefix + UUID().uuidString)
+                scratch: root + "/" + Self.temporaryPrefix + UUID().uuidString,
+                cache: .init(owner: self, name: name, baseline: old))
         }
         defer { search?.release() }
         var searching = request
@@ -145,7 +151,9 @@ package actor LocalSources {
                 return found
             }
         }
-        var layer = try await sync(searching, into: name, session: session) { progress($0 + (search?.indexBytes ?? 0)) }
+        var layer = try await sync(searching, into: name, session: session, search: search) {
+            progress($0 + (search?.indexBytes ?? 0))
+        }
         search?.record(layer)
         guard layer.id != old?.id else { return layer }
         if let old, request.comparison == .metadata {
@@ -172,7 +180,7 @@ package actor LocalSources {
 
     /// Receives the client's changes to a directory and imports it as a layer.
     private func sync(
-        _ request: DirectoryRequest, into name: String, session: any ClientSession,
+        _ request: DirectoryRequest, into name: String, session: any ClientSession, search: CheckoutSearch? = nil,
         progress: @escaping @Sendable (Int64) -> Void
     ) async throws -> LayerDescriptor {
         let directory = root + "/" + name
@@ -189,7 +197,8 @@ package actor LocalSources {
         }
         // Runs off this actor, so that other builds' directories do not wait for the disk.
         let imported = try await BlockingThread.run { [snapshots] in
-            try snapshots.importDirectory(directory, previous: last?.digests, writes: writes)
+            try snapshots.importDirectory(
+                directory, previous: last?.digests, writes: writes, recycled: search?.takeRecycled())
         }
         directories[name]?.imported = imported
         return imported.layer
@@ -269,6 +278,35 @@ package actor LocalSources {
             // Anything that cannot be removed now is found again at the next start.
             FileTree.remove(root + "/" + oldest.key)
         }
+    }
+
+    // MARK: Recycling
+
+    /// Waits for the earlier searches for a checkout, and returns a promise that the caller must fulfil.
+    ///
+    /// A search would otherwise find no checkout between the eviction of one version and the import of the next.
+    func lockCheckout(_ name: Digest) async -> Promise<Void> {
+        checkoutLocks = checkoutLocks.filter { $0.value.outcome == nil }
+        let lock = Promise<Void>()
+        if let previous = checkoutLocks.updateValue(lock, forKey: name) {
+            _ = try? await withTimeout(Self.checkoutLockTimeout) { try await previous.value }
+        }
+        return lock
+    }
+
+    /// Recycles a layer for the sync of the directory `name`, unless a build or another directory needs it.
+    ///
+    /// With `evictsDirectories`, directories of the same scope that were used only once are removed with it: a CI
+    /// runner that is new for each job never returns to its directory.
+    func recycle(_ layer: Digest, for name: String, evictsDirectories: Bool) async -> RecycledLayer? {
+        let scope = PersistentDirectory(path: root + "/" + name).scopePath
+        let others = usage().filter { $0.layer == layer && $0.name != name }
+        let areUnused = others.allSatisfy {
+            evictsDirectories && !$0.isInUse && $0.directory.usage?.uses == 1 && $0.directory.scopePath == scope
+        }
+        guard areUnused, let recycled = await checkouts?.recycle(layer) else { return nil }
+        for other in others { _ = await remove(other.name) }
+        return recycled
     }
 
     // MARK: Usage

@@ -10,6 +10,9 @@ internal import Transfer
 /// Chunks are verified and written in place, in any order and from several threads. The directory survives restarts. A
 /// resumed pull hashes its content again, which detects torn writes and needs no separate progress record.
 final class PulledLayer: Sendable {
+    /// The most files that one thread of a resumed pull keeps open, so that the disk reads them together.
+    private static let readaheadFiles = 32
+
     let manifest: LayerManifest
     let table: ChunkTable
     let layer: LayerDirectory
@@ -50,25 +53,29 @@ final class PulledLayer: Sendable {
         let files = places.indices.filter { !places[$0].isEmpty }
         let work = places
         let found = Mutex([Bool](repeating: true, count: table.chunks.count))
-        try ParallelWork.forEach(files.count) { index throws(SnapshotError) in
-            let missing = try self.missing(files[index], work[files[index]])
-            guard !missing.isEmpty else { return }
-            found.withLock { for ordinal in missing { $0[ordinal] = false } }
+        let root = try FileDescriptor.directory(layer.contentPath)
+        let run = max(1, min(Self.readaheadFiles, files.count / Self.readaheadFiles))
+        try ParallelWork.forEach((files.count + run - 1) / run) { turn throws(SnapshotError) in
+            let batch = files[(turn * run)...].prefix(run)
+            let opened = batch.map { try? root.file(beneath: self.manifest.entries[$0].path, O_RDONLY | O_NONBLOCK) }
+            for file in opened { file?.startReadahead() }
+            for (entry, file) in zip(batch, opened) {
+                let missing = try self.missing(entry, work[entry], in: file)
+                found.withLock { for ordinal in missing { $0[ordinal] = false } }
+            }
         }
         return found.withLock { $0 }
     }
 
     /// Returns the ordinals of a file's chunks that are missing or corrupt.
+    ///
+    /// It sets the metadata of a file whose only chunk is correct.
     private func missing(
-        _ entry: Int, _ chunks: [(ordinal: Int, offset: Int64)]
+        _ entry: Int, _ chunks: [(ordinal: Int, offset: Int64)], in file: FileDescriptor?
     ) throws(SnapshotError) -> [Int] {
-        guard case .file(let size, _) = manifest.entries[entry].kind else { return [] }
-        let root = try FileDescriptor.directory(layer.contentPath)
+        guard case .file(let size, let content) = manifest.entries[entry].kind else { return [] }
         let all = chunks.map(\.ordinal)
-        guard let file = try? root.file(beneath: manifest.entries[entry].path, O_RDONLY | O_NONBLOCK) else {
-            return all
-        }
-        guard let status = file.status, status.isRegularFile else { return all }
+        guard let file, let status = file.status, status.isRegularFile else { return all }
         // A short file is extended by `finish`; a file that is too long is not from this pull.
         guard Int64(status.st_size) <= size, size > Int64(ChunkedContent.blockBytes) || Int64(status.st_size) == size
         else { return all }
@@ -82,6 +89,10 @@ final class PulledLayer: Sendable {
             let isPresent = try Self.fill(
                 bytes, from: file, at: offset, size: Int64(status.st_size), manifest.entries[entry])
             if !isPresent || Digest.of(UnsafeRawBufferPointer(bytes)) != chunk.digest { missing.append(ordinal) }
+        }
+        if missing.isEmpty, content.pieces.isEmpty, Int64(status.st_size) == size {
+            try LayerMaterializer.setMetadata(of: manifest.entries[entry], on: file, isNew: false)
+            settled.withLock { $0[entry] = true }
         }
         return missing
     }

@@ -14,9 +14,9 @@ extension SnapshotStore {
     ///
     /// With the `digests` of an earlier import as `previous`, unchanged files are not read. `filter` selects the paths;
     /// excluded directories are not entered. A caller that has just written the files passes the `writes` that it began
-    /// beforehand.
+    /// beforehand. The directories and hard links of a `recycled` layer are reused.
     package func importDirectory(
-        _ path: String, previous: FileDigests? = nil, writes: PendingWrites? = nil,
+        _ path: String, previous: FileDigests? = nil, writes: PendingWrites? = nil, recycled: RecycledLayer? = nil,
         including filter: ((_ path: [UInt8], _ isDirectory: Bool) -> Bool)? = nil
     ) throws -> DirectoryImport {
         let source = try FileDescriptor.file(path, O_RDONLY | O_DIRECTORY)
@@ -24,6 +24,7 @@ extension SnapshotStore {
         scanner.filter = filter
         scanner.checksums = checksums
         scanner.known = previous ?? FileDigests()
+        if let recycled { scanner.known.add(try recycled.digestsOfReusedFiles()) }
         try scanner.scan(source)
         let entries = scanner.entries.filter { !$0.path.isEmpty }
         let manifest = try layerManifest(entries.isEmpty ? [] : entries + [Self.defaultRoot])
@@ -35,13 +36,20 @@ extension SnapshotStore {
         let staging = try makeStaging()
         defer { staging.remove() }
         let target = staging.layer.contentPath
+        var (finder, existing) = (EntryFinder(source), [[UInt8]: FileDigests.Stamp]())
+        try recycled?.move(to: target, for: manifest) { entry, status throws(SnapshotError) in
+            let stamp = FileDigests.Stamp(status)
+            guard try FileDigests.Stamp(finder.entry(at: entry.path).status()) == stamp else { return false }
+            existing[entry.path] = stamp
+            return true
+        }
         var builder = try LayerMaterializer(manifest, at: target)
         try builder.makeDirectories()
         let stamps = Mutex([FileDigests.Stamp?](repeating: nil, count: manifest.entries.count))
         let (count, run) = (manifest.entries.count, Self.linkedRunEntries)
-        try ParallelWork.forEach((count + run - 1) / run) { turn throws(SnapshotError) in
+        try ParallelWork.forEach((count + run - 1) / run) { [existing] turn throws(SnapshotError) in
             let indices = (turn * run)..<min(count, (turn + 1) * run)
-            let linked = try link(indices, of: manifest, from: source, to: target)
+            let linked = try link(indices, of: manifest, from: source, to: target, existing: existing)
             stamps.withLock { $0.replaceSubrange(indices, with: linked) }
         }
         let linked = stamps.withLock { $0 }
@@ -63,15 +71,19 @@ extension SnapshotStore {
     /// Hard-links the files among some entries into a layer whose directories exist, and copies those that cannot be
     /// linked.
     ///
-    /// Returns a new stamp for each linked entry, because linking changes the inode's ctime.
+    /// Returns a new stamp for each linked entry, because linking changes the inode's ctime. The `existing` files are
+    /// linked already.
     private func link(
-        _ indices: Range<Int>, of manifest: LayerManifest, from source: FileDescriptor, to target: String
+        _ indices: Range<Int>, of manifest: LayerManifest, from source: FileDescriptor, to target: String,
+        existing: [[UInt8]: FileDigests.Stamp]
     ) throws(SnapshotError) -> [FileDigests.Stamp?] {
         var builder = try LayerMaterializer(manifest, at: target)
         var finder = EntryFinder(source)
         var stamps = [FileDigests.Stamp?](repeating: nil, count: indices.count)
         for (position, entry) in manifest.entries[indices].enumerated() {
             guard case .file(let size, _) = entry.kind else { continue }
+            stamps[position] = existing[entry.path]
+            guard stamps[position] == nil else { continue }
             let file = try finder.entry(at: entry.path)
             guard try builder.linkOrCopy(file, size: size, as: entry) else { continue }
             stamps[position] = FileDigests.Stamp(try file.status())

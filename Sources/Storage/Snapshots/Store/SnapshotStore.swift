@@ -161,16 +161,24 @@ package final class SnapshotStore: Sendable {
     /// - Throws: `.layerInUse` if the layer is pinned.
     package func remove(_ layer: Digest) throws {
         let trash = root + "/trash/\(nextNumber())"
+        try detach(layer, to: trash)
+        if let failure = FileTree.remove(trash) { throw SnapshotError(failure) }
+    }
+
+    /// Moves an unpinned layer's directory out of the store to `target`; returns false if it does not exist.
+    @discardableResult
+    func detach(_ layer: Digest, to target: String) throws -> Bool {
         try state.withLock { state in
             guard !state.pins.isPinned(layer) else { throw SnapshotError.layerInUse(layer) }
             // Rename under the lock, so that no snapshot can start using the layer.
             let path = directory(of: layer).path
-            guard rename(path, trash) == 0 || errno == ENOENT else { throw SnapshotError.last("rename", path) }
+            let isMoved = rename(path, target) == 0
+            guard isMoved || errno == ENOENT else { throw SnapshotError.last("rename", path) }
             state.inventory.remove(layer)
             state.manifests.remove(layer)
             state.trees.removeAll { $0.top == layer }
+            return isMoved
         }
-        if let failure = FileTree.remove(trash) { throw SnapshotError(failure) }
     }
 
     // MARK: Pins, quarantine and publication
