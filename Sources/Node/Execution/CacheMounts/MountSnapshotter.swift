@@ -110,7 +110,9 @@ struct MountSnapshotter: Sendable {
     }
 
     private func status(of mount: TrackedMount, _ isStopped: @escaping @Sendable () -> Bool) throws -> TreeStatus {
-        try TreeStatus(of: mount.directory.path, bytesMax: limit, entriesMax: Self.entriesMax, isStopped: isStopped)
+        try TreeStatus(
+            of: mount.directory.path, after: mount.state.journal?.status, bytesMax: limit, entriesMax: Self.entriesMax,
+            isStopped: isStopped)
     }
 
     /// Applies scans in order to a snapshot, and stores the result unless nothing has changed.
