@@ -44,8 +44,11 @@ enum SeccompFilter {
         guard let pipe = try? Processes.Pipe(), seccomp_export_bpf(context, pipe.writing.number) == 0 else {
             return nil
         }
-        pipe.closeWriting()
-        return try? pipe.reading.readAll(bytesMax: programBytesMax, name: "the seccomp program")
+        // One read gets all of it. The end of the file may come late, because a starting child inherits the write end.
+        var program = [UInt8](repeating: 0, count: programBytesMax + 1)
+        let count = try? program.withUnsafeMutableBytes { try pipe.reading.read(into: $0, name: "the seccomp program") }
+        guard let count, count <= programBytesMax else { return nil }
+        return Array(program[..<count])
     }
 
     /// __NR_SCMP_ERROR of seccomp.h.
