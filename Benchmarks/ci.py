@@ -159,12 +159,17 @@ class Bench:
         self.build(daemon, *flags, context=context)
         return time.monotonic() - began, (client_bytes() - sent) / 1e6
 
+    def wait_for_disk(self):
+        """Keeps the files that a node writes after a build from slowing down the next measurement."""
+        os.sync()
+        wait_for(lambda: not any(self.work.glob("*/*/snapshots/layers/*/unsynced")), "the nodes' writes")
+
     def measure(self, kinds, work, is_warm_up=False):
         """Calls work(side) for each side, which returns one figure per kind. Each call starts with the next side."""
         first = self.turns[kinds[0]] % len(self.sides)
         self.turns[kinds[0]] += 1
         for side in self.sides[first:] + self.sides[:first]:
-            os.sync()
+            self.wait_for_disk()
             figures = work(side)
             for kind, figure in zip([] if is_warm_up else kinds, figures):
                 self.figures[kind][side].append(figure)
@@ -313,6 +318,11 @@ class Bench:
                 self.dockerfile(f"FROM {self.base} AS base", "FROM base", f"COPY --from=base /usr/local/go /{number}")
                 self.measure([Kind("6: `COPY --from` of Go's tree, s", 0.3)],
                              lambda side: self.timed(daemons[side][0]), is_warm_up)
+            # A node writes the files in the background, and only a later step has to wait for them.
+            for number, is_warm_up in self.rounds():
+                self.dockerfile(f"FROM {self.base} AS base", "FROM base",
+                                f"COPY --from=base /usr/local/go /run{number}", "RUN true")
+                self.measure([Kind("... and a `RUN`, s")], lambda side: self.timed(daemons[side][0]), is_warm_up)
             self.push_and_compare(daemons, "copy")
 
     def one_change(self):

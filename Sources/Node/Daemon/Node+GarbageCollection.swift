@@ -43,6 +43,8 @@ extension Node: LocalCache {
     var stores: NodeStores { root.stores }
 
     package func diskUsage() async throws -> DiskUsageReport {
+        // Otherwise, the layers of a build that has just ended would be in use, and a prune would keep them.
+        try await BlockingThread.run { [stores] in stores.snapshots.waitForBackgroundCopies() }
         let keepers = try await preferredHolders()
         let contexts = await coordinator.local.usage()
         let repositories = await executing.repositories.store.usage()

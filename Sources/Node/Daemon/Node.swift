@@ -282,6 +282,7 @@ package final class Node: Sendable {
         flushUsageTimes()
         await peers.links.stop()
         steps.shutdown()
+        stores.snapshots.waitForBackgroundCopies()
         stores.snapshots.backgroundRemover.finish()
         registry.shutdown()
         coordinator.downloads.shutdown()

@@ -129,7 +129,7 @@ final class FileOperationRun {
                 return
             }
             try contents.add(made.copies, from: view.chain, in: snapshots)
-            contents.deferred = try made.deferred.map { try deferredCopy($0, from: view.chain, work.writes) }
+            contents.deferred = try made.deferred.map { try deferredCopy($0, from: view.chain) }
             copied[ObjectIdentifier(work)] = contents
         case nil: throw OperationError.unsupported("this version does not support the type of a file action")
         }
@@ -137,14 +137,13 @@ final class FileOperationRun {
 
     /// Prepares the part of a copy that the commit performs, and pins its source until `release`.
     private func deferredCopy(
-        _ plan: DirectoryCopyPlan, from source: LayerChain, _ writes: PendingWrites
+        _ plan: DirectoryCopyPlan, from source: LayerChain
     ) throws -> DirectoryCopy {
         let layers = source.layers.map(\.id)
         try snapshots.pin(layers)
         pinned += layers
-        return DirectoryCopy(plan, in: snapshots) { [quota] bytes in
-            writes.add(bytes)
-            return (try? quota.charge(bytes, for: "")) != nil
+        return DirectoryCopy(plan, in: snapshots, fitsQuota: quota.hasRoom(for: plan.cost)) { [quota] bytes in
+            (try? quota.charge(bytes, for: "")) != nil
         }
     }
 

@@ -14,6 +14,8 @@ final class WriteQuota: Sendable {
     /// The limit, once `charge` has failed.
     var exceededLimit: StepDiskLimit? { limit.flatMap { bytes.load(ordering: .relaxed) > $0.bytes ? $0 : nil } }
 
+    func hasRoom(for count: Int64) -> Bool { limit.map { bytes.load(ordering: .relaxed) <= $0.bytes - count } ?? true }
+
     /// Counts `count` bytes before they are written to `path`.
     ///
     /// - Throws: `EDQUOT` if they exceed the limit.

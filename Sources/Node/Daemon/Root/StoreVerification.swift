@@ -49,6 +49,7 @@ package final class StoreVerification: Sendable {
     /// With `quarantining`, a corrupt layer is taken out of use. When the node needs it, it fetches only the corrupt
     /// parts from a peer.
     package func verify(_ layer: Digest, quarantining: Bool) throws -> [String] {
+        guard lock != nil || !snapshots.isIncomplete(layer) else { return [] }
         let damages: [LayerDamage]
         do { damages = try inspector.verify(layer) } catch {
             // The node has evicted the layer meanwhile.

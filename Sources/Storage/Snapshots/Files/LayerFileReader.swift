@@ -14,10 +14,18 @@ final class LayerFileReader {
     let root: FileDescriptor
     private let layer: Digest
     private let checksums: ChecksumCache
+    private var pending: (copy: BackgroundCopy, nodes: [[UInt8]: MergedTree.Node], sources: SourceFiles)?
     private let buffer = UnsafeMutableRawBufferPointer.allocate(byteCount: FastCDC.chunkBytesMax, alignment: 64)
 
-    init(_ layer: Digest, in store: SnapshotStore) throws(SnapshotError) {
-        do { root = try FileDescriptor.directory(store.contentPath(of: layer)) } catch {
+    /// With `readsSources`, files that a background copy is writing are read from their sources instead of awaited.
+    init(_ layer: Digest, in store: SnapshotStore, readsSources: Bool = false) throws(SnapshotError) {
+        if readsSources, let copy = store.backgroundCopies[layer], copy.isWriting {
+            let nodes = Dictionary(copy.plan.items.lazy.map { ($0.entry.path, $0.source) }) { first, _ in first }
+            pending = (copy, nodes, SourceFiles(store: store))
+        } else {
+            try store.waitForFiles(of: [layer])
+        }
+        do { root = try FileDescriptor.directory(store.directory(of: layer).contentPath) } catch {
             throw Self.asDamage(error, of: layer)
         }
         self.layer = layer
@@ -33,6 +41,12 @@ final class LayerFileReader {
     }
 
     func open(_ path: [UInt8]) throws(SnapshotError) -> FileDescriptor {
+        if let copy = pending?.copy, let node = pending?.nodes[path] {
+            // The sources may be evicted as soon as the copy has ended.
+            if copy.isWriting, let file = try? pending?.sources.open(node).file { return file }
+            do { try copy.waitForFiles() } catch { throw .corruptLayer(layer, "\(error)") }
+            pending = nil
+        }
         do { return try root.file(beneath: path, O_RDONLY | O_NONBLOCK) } catch {
             throw Self.asDamage(error, of: layer)
         }

@@ -16,6 +16,7 @@ package struct LayerInspector: Sendable {
     package func verify(_ layer: Digest) throws -> [LayerDamage] {
         try store.pin([layer])
         defer { store.unpin([layer]) }
+        try store.waitForFiles(of: [layer])
         return try Self.damages(of: layer, in: store.directory(of: layer))
     }
 

@@ -12,32 +12,39 @@ package struct DirectoryCopy: Sendable {
 
     /// The approximate size of one thread's batch of adjacent entries.
     private static let batchBytes: Int64 = 4 << 20
-    /// Creating an entry takes about as long as writing this many bytes.
-    private static let entryBytes: Int64 = 32 << 10
     /// Files up to this size are copied with one read and write, which costs no more than seeking holes or cloning.
     private static let smallBytes: Int64 = 32 << 10
 
-    private let plan: DirectoryCopyPlan
+    let plan: DirectoryCopyPlan
+    /// Whether `mayWrite` is expected to accept all files.
+    let fitsQuota: Bool
     private let store: SnapshotStore
     private let mayWrite: MayWrite
 
     /// The caller must keep the source's layers pinned until the commit.
-    package init(_ plan: DirectoryCopyPlan, in store: SnapshotStore, mayWrite: @escaping MayWrite) {
+    package init(_ plan: DirectoryCopyPlan, in store: SnapshotStore, fitsQuota: Bool, mayWrite: @escaping MayWrite) {
         self.plan = plan
+        self.fitsQuota = fitsQuota
         self.store = store
         self.mayWrite = mayWrite
     }
 
-    /// Fills the plan's directories below `upper`, and returns the new entries.
+    /// Returns the entries that `write` creates.
     ///
     /// The copies keep the digests of their sources, so a copy of a damaged file is detected as damaged too.
-    ///
-    /// - Throws: `SnapshotError`; `.corruptLayer` if a source file is missing or has the wrong type or size.
-    func write(in upper: FileDescriptor) throws(SnapshotError) -> [LayerEntry] {
+    func entries() throws(SnapshotError) -> [LayerEntry] {
         let entries = plan.items.map(\.entry)
         if let long = entries.first(where: { $0.path.count > LayerManifest.pathBytesMax }) {
             throw .unsupported(path: long.displayPath, "its path is longer than 4,095 bytes")
         }
+        return entries
+    }
+
+    /// Fills the plan's directories below `upper`, and reports the bytes to `writes`.
+    ///
+    /// - Throws: `SnapshotError`; `.corruptLayer` if a source file is missing or has the wrong type or size.
+    func write(in upper: FileDescriptor, reporting writes: PendingWrites?) throws(SnapshotError) {
+        let entries = plan.items.map(\.entry)
         for root in plan.roots {
             // New entries must belong to this process, but would inherit the group of a setgid directory.
             let own = LayerEntry(path: root.path, mode: 0o700, uid: geteuid(), gid: getegid(), kind: root.kind)
@@ -50,20 +57,18 @@ package struct DirectoryCopy: Sendable {
         }
         let batches = Self.batches(of: entries)
         try ParallelWork.forEach(batches.count) { index throws(SnapshotError) in
-            try write(plan.items[batches[index]], in: upper)
+            try write(plan.items[batches[index]], in: upper, writes)
         }
         for directory in directories + plan.roots {
             try LayerMaterializer.setMetadata(of: directory, on: upper.directory(beneath: directory.path), isNew: true)
         }
-        return entries
     }
 
     private static func batches(of entries: [LayerEntry]) -> [Range<Int>] {
         var batches: [Range<Int>] = []
         var (start, bytes) = (0, Int64(0))
         for (index, entry) in entries.enumerated() {
-            bytes += entryBytes
-            if case .file(let size, _) = entry.kind { bytes += size }
+            bytes += DirectoryCopyPlan.cost(of: entry)
             guard bytes >= batchBytes || index == entries.count - 1 else { continue }
             batches.append(start..<index + 1)
             (start, bytes) = (index + 1, 0)
@@ -72,7 +77,9 @@ package struct DirectoryCopy: Sendable {
     }
 
     /// Creates the files and symbolic links among `items`.
-    private func write(_ items: ArraySlice<DirectoryCopyPlan.Item>, in upper: FileDescriptor) throws(SnapshotError) {
+    private func write(
+        _ items: ArraySlice<DirectoryCopyPlan.Item>, in upper: FileDescriptor, _ writes: PendingWrites?
+    ) throws(SnapshotError) {
         var targets = EntryFinder(upper)
         var sources = SourceFiles(store: store)
         for item in items where !item.entry.isDirectory {
@@ -85,6 +92,7 @@ package struct DirectoryCopy: Sendable {
             }
             let (source, status) = try sources.open(item.source)
             guard mayWrite(Int64(status.st_blocks) * 512) else { throw .diskFull(path: entry.displayPath) }
+            writes?.add(Int64(status.st_blocks) * 512)
             let flags = O_WRONLY | O_CREAT | O_EXCL | O_CLOEXEC
             let file = FileDescriptor(try target.perform("openat") { openat($0, $1, flags, 0o600) })
             let size = Int64(status.st_size)
@@ -100,7 +108,7 @@ package struct DirectoryCopy: Sendable {
 }
 
 /// Opens the regular files of a tree in their layers, and keeps the last directory open.
-private struct SourceFiles {
+struct SourceFiles {
     private let store: SnapshotStore
     private var last: (layer: Digest, finder: EntryFinder)?
 

@@ -1,3 +1,4 @@
+internal import OCI
 package import Transfer
 
 /// The directories of a copy whose contents are taken from the source's manifests instead of a walk of its files.
@@ -11,6 +12,11 @@ package struct DirectoryCopyPlan: Sendable {
         let source: MergedTree.Node
     }
 
+    /// Creating an entry takes about as long as writing this many bytes.
+    private static let entryBytes: Int64 = 32 << 10
+
+    /// The bytes whose writing takes as long as the copy; the copy takes less disk space than that.
+    package private(set) var cost: Int64 = 0
     /// The added directories, which exist and are empty.
     private(set) var roots: [LayerEntry] = []
     /// Everything below them; parents precede their children, and siblings are adjacent.
@@ -49,10 +55,20 @@ package struct DirectoryCopyPlan: Sendable {
             for child in directory.node.children {
                 let path = prefix + child.name
                 items.append(Item(entry: copy(of: child.node, at: path), source: child.node))
+                cost += Self.cost(of: items[items.count - 1].entry)
                 if child.node.isDirectory { pending.append((child.node, path)) }
             }
         }
         return true
+    }
+
+    /// The layers that have the copied files.
+    var sourceLayers: [Digest] { Set(items.lazy.filter { !$0.source.isDirectory }.compactMap(\.source.layer)).sorted() }
+
+    static func cost(of entry: LayerEntry) -> Int64 {
+        guard case .file(let size, _) = entry.kind else { return entryBytes }
+        // The limit keeps sums of huge sparse files from overflowing.
+        return entryBytes + min(size, 1 << 40)
     }
 
     private func copy(of node: MergedTree.Node, at path: [UInt8]) -> LayerEntry {

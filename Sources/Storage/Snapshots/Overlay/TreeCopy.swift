@@ -32,6 +32,8 @@ struct TreeCopy: Sendable {
     var linkSources: [(manifest: LayerManifest, path: String)] = []
     /// The source layer, if copies must be hashed and compared with the manifest.
     var verifiedLayer: Digest?
+    /// The paths of the files to create, if the others exist already.
+    var selection: Set<[UInt8]>?
 
     /// Fills the empty directory `path`, and gives it the metadata of the manifest's root.
     func make(in path: String) throws(SnapshotError) {
@@ -56,7 +58,9 @@ struct TreeCopy: Sendable {
             return directory
         }
         for entry in entries {
-            guard case .file(let size, let content) = entry.kind else { continue }
+            guard case .file(let size, let content) = entry.kind, selection?.contains(entry.path) != false else {
+                continue
+            }
             if let linkSource = linkSources.first(where: { $0.manifest.entry(at: entry.path) == entry }),
                 (try? builder.link(opened(linkSource.path).entry(beneath: entry.path), as: entry)) != nil
             {

@@ -20,10 +20,12 @@ struct UpperDirectoryDiff: ~Copyable {
     private let upper: FileDescriptor
     private let lowers: LayerStack
 
-    /// Scans the upper directory at `path`, which must be unmounted, and completes its deferred copies.
+    /// Scans the upper directory at `path`, which must be unmounted.
+    ///
+    /// The entries include those of a deferred copy, whose files are created only with `deferredWrites`.
     init(
         at path: String, over lowers: LayerStack, knowing copied: CopiedContents, checksums: ChecksumCache,
-        writeBack: WriteBack
+        writeBack: WriteBack, deferredWrites: PendingWrites?
     ) throws {
         let upper = try FileDescriptor.directory(path)
         var scanner = TreeScanner(form: .overlayUpper)
@@ -31,8 +33,9 @@ struct UpperDirectoryDiff: ~Copyable {
         scanner.checksums = checksums
         scanner.willRead = Self.startingWriteBack(writeBack, over: lowers)
         try scanner.scan(upper)
-        let written = try copied.deferred?.write(in: upper) ?? []
-        entries = written + scanner.entries
+        let deferred = try copied.deferred?.entries() ?? []
+        if let deferredWrites { try copied.deferred?.write(in: upper, reporting: deferredWrites) }
+        entries = deferred + scanner.entries
         root = entries.removeLast()
         sockets = scanner.sockets
         self.upper = upper

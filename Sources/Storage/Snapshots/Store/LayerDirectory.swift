@@ -8,10 +8,11 @@ internal import Transfer
 ///
 /// `fs` is the content in overlayfs format, `manifest` its canonical encoding, and `chunks` the chunk index. The marker
 /// `unsynced` exists until a large pulled layer is on disk. It is durable before the layer is published, and contains
-/// the boot id of the kernel whose page cache has the layer.
+/// the boot id of the kernel whose page cache has the layer. During a `BackgroundCopy`, it lists the source layers.
 struct LayerDirectory: Sendable, Hashable {
     /// Up to this many files are synced individually; for more, syncing the whole file system is cheaper.
     static let filesSyncedSinglyMax = 32
+    private static let sourcesPrefix = "sources: "
 
     let path: String
 
@@ -74,6 +75,19 @@ struct LayerDirectory: Sendable, Hashable {
     func markUnsynced(_ disk: DiskCalls) throws(SnapshotError) {
         try FileDescriptor.create(markPath, content: Self.bootID() ?? []).sync(markPath, disk)
         try syncDirectory(path, disk)
+    }
+
+    /// Marks the layer as lacking files that are to be copied from `sources`; the caller syncs the marker.
+    func markIncomplete(sources: [Digest]) throws(SnapshotError) {
+        try FileDescriptor.create(
+            markPath, content: Array((Self.sourcesPrefix + sources.map(\.hex).joined(separator: " ")).utf8))
+    }
+
+    /// The argument of `markIncomplete`; nil if the layer has no such marker.
+    var markedSources: [Digest]? {
+        let text = String(decoding: (try? readFile(markPath)) ?? [], as: UTF8.self)
+        guard text.hasPrefix(Self.sourcesPrefix) else { return nil }
+        return text.dropFirst(Self.sourcesPrefix.count).split(separator: " ").compactMap { Digest(hex: String($0)) }
     }
 
     /// The inode of the file that marks the layer as not synced; nil if there is none.

@@ -83,7 +83,10 @@ extension SnapshotStore {
     /// Returns a layer's total disk usage, counting a proportional share of hard-linked files.
     ///
     /// The first call walks the whole layer; later calls do so only if it shares files.
-    package func diskBytes(of layer: Digest) -> Int64 { TreeDiskUsage.cachedBytes(directory(of: layer).path) }
+    package func diskBytes(of layer: Digest) -> Int64 {
+        try? waitForFiles(of: [layer])
+        return TreeDiskUsage.cachedBytes(directory(of: layer).path)
+    }
 
     /// Invalidates a layer's cached disk usage after its files were hard-linked into another tree.
     package func invalidateDiskUsage(of layer: Digest) { TreeDiskUsage.invalidate(directory(of: layer).path) }

@@ -22,6 +22,7 @@ package final class RecycledLayer: Sendable {
     ///
     /// - Throws: `SnapshotError`; `.layerInUse` if the layer is pinned, `.unknownLayer` if it is missing.
     package init(_ layer: Digest, from store: SnapshotStore) throws {
+        store.waitForBackgroundCopies(from: layer)
         manifest = try store.manifest(of: layer)
         scratch = try ScratchDirectory(in: store)
         guard try store.detach(layer, to: directory.path) else { throw SnapshotError.unknownLayer(layer) }

@@ -17,6 +17,7 @@ extension SnapshotStore {
         let relative = "work/\(nextNumber())"
         let directory = root + "/" + relative
         do {
+            try waitForFiles(of: stack)
             let (rootEntry, writes) = (try rootEntry(of: chain), try beginWrites())
             try makeDirectory(directory)
             for name in ["layer", "layer/fs", "work", "merged"] { try makeDirectory(directory + "/" + name) }
@@ -69,6 +70,7 @@ extension SnapshotStore {
         let relative = "work/\(nextNumber())"
         let directory = root + "/" + relative
         do {
+            try waitForFiles(of: stack)
             let rootEntry = try rootEntry(of: chain)
             let top = try stack.last.map { try manifest(of: $0) }
             let needsRoot = top.map { $0.entries.first?.path.isEmpty != true && rootEntry != Self.defaultRoot } ?? true
@@ -131,10 +133,11 @@ extension SnapshotStore {
             unpin(work.pinned)
         }
         try SnapshotError.converting(MountTable.unmount(work.path))
-        let lowers = try work.chain.layers.map { try self.manifest(of: $0.id) }
+        let lowers = LayerStack(try work.chain.layers.map { try self.manifest(of: $0.id) }[...])
+        let background = copied.deferred.flatMap { allowsInBackground($0, over: lowers) ? $0 : nil }
         var changes = try UpperDirectoryDiff(
-            at: work.layer.contentPath, over: LayerStack(lowers[...]), knowing: copied, checksums: checksums,
-            writeBack: writeBack)
+            at: work.layer.contentPath, over: lowers, knowing: copied, checksums: checksums, writeBack: writeBack,
+            deferredWrites: background == nil ? work.writes : nil)
         try changes.removeSockets()
         try changes.expandOpaqueDirectories { try tree(of: work.chain) }
         try changes.dropUnchanged()
@@ -152,7 +155,11 @@ extension SnapshotStore {
         isEmptied = entries.isEmpty
         guard !entries.isEmpty else { return nil }
         let manifest = try layerManifest(entries)
-        try seal(work.layer, as: manifest, work.writes)
+        if let background {
+            try seal(work, as: manifest, completing: background)
+        } else {
+            try seal(work.layer, as: manifest, work.writes)
+        }
         isEmptied = true
         return manifest.layerDescriptor
     }

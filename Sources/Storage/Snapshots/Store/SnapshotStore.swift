@@ -28,6 +28,7 @@ package final class SnapshotStore: Sendable {
         /// Merged trees with their top layers, by chain id.
         var trees = FIFOCache<(tree: MergedTree, top: Digest)>(costMax: cachedTreesMax)
         var inventory = LayerInventory()
+        var copies: [Digest: BackgroundCopy] = [:]
         var quarantineCount = 0
         /// The value of `quarantineCount` after each layer's last quarantine.
         var quarantined: [Digest: Int] = [:]
@@ -88,8 +89,12 @@ package final class SnapshotStore: Sendable {
 
     /// Returns the layer's content directory, in overlayfs format.
     ///
-    /// It must not be written to.
-    package func contentPath(of layer: Digest) -> String { directory(of: layer).contentPath }
+    /// It must not be written to. The call blocks while a background copy fills it.
+    package func contentPath(of layer: Digest) -> String {
+        // A failed copy removes the directory, which callers notice like any other missing layer.
+        try? waitForFiles(of: [layer])
+        return directory(of: layer).contentPath
+    }
 
     /// Returns a layer's manifest.
     ///
@@ -177,6 +182,7 @@ package final class SnapshotStore: Sendable {
             state.inventory.remove(layer)
             state.manifests.remove(layer)
             state.trees.removeAll { $0.top == layer }
+            state.copies[layer] = nil
             return isMoved
         }
     }
@@ -212,6 +218,7 @@ package final class SnapshotStore: Sendable {
             guard rename(path, target) == 0 else { throw SnapshotError.last("rename", path) }
             state.inventory.remove(layer)
             state.manifests.remove(layer)
+            state.copies[layer] = nil
             state.quarantineCount += 1
             state.quarantined[layer] = state.quarantineCount
         }
@@ -227,6 +234,26 @@ package final class SnapshotStore: Sendable {
         }
     }
 
+    var backgroundCopies: [Digest: BackgroundCopy] { state.withLock { $0.copies } }
+
+    /// Makes the readers of a layer wait for `copy`, and pins the layer and its sources, which are pinned already.
+    ///
+    /// Returns false if too many copies are running, or if an earlier copy into the layer is running or may have failed.
+    func register(_ copy: BackgroundCopy, for layer: Digest) -> Bool {
+        state.withLock { state in
+            guard state.copies.count < BackgroundCopy.concurrentMax, state.copies[layer] == nil,
+                state.quarantined[layer] == nil
+            else { return false }
+            state.copies[layer] = copy
+            state.pins.pin([layer] + copy.sources)
+            return true
+        }
+    }
+
+    func unregister(_ copy: BackgroundCopy, for layer: Digest) {
+        state.withLock { if $0.copies[layer] === copy { $0.copies[layer] = nil } }
+    }
+
     func withInventory<Result>(_ body: (inout LayerInventory) -> Result) -> Result {
         state.withLock { body(&$0.inventory) }
     }
@@ -235,16 +262,17 @@ package final class SnapshotStore: Sendable {
 
     /// Moves a layer's directory into the store and, if `isDurable`, syncs the parent directory.
     ///
-    /// An existing copy of the layer is kept.
+    /// An existing copy of the layer is kept; the result is then false.
+    @discardableResult
     func publish(
         _ made: LayerDirectory, as manifest: LayerManifest, isDurable: Bool = true
-    ) throws(SnapshotError) {
+    ) throws(SnapshotError) -> Bool {
         let (layer, target) = (manifest.id, directory(of: manifest.id).path)
         var code = disk.rename(made.path, target)
         if code != 0, errno == ENOTEMPTY || errno == EEXIST {
             if contains(layer) {
                 FileTree.remove(made.path)
-                return
+                return false
             }
             // The target was partly deleted by hand, since layers only ever appear complete.
             FileTree.remove(target)
@@ -253,5 +281,6 @@ package final class SnapshotStore: Sendable {
         guard code == 0 else { throw .last("rename", target) }
         state.withLock { if contains(layer) { $0.inventory.add(layer, bytes: manifest.contentBytes) } }
         if isDurable { try syncDirectory(root + "/layers", disk) }
+        return true
     }
 }

@@ -130,7 +130,7 @@ package struct LayerArchives: Sendable {
         try store.pin([layer])
         defer { store.unpin([layer]) }
         let manifest = try store.manifest(of: layer)
-        let reader = try LayerFileReader(layer, in: store)
+        let reader = try LayerFileReader(layer, in: store, readsSources: true)
         var hasher = DigestHasher()
         func write(_ bytes: UnsafeRawBufferPointer) throws {
             hasher.update(bytes)
