@@ -64,6 +64,37 @@ extension FileOperationsTests {
         #expect(!files.snapshots.isPinned(source.layers[0].id))
     }
 
+    /// buildkitd v0.33 gave these modes and owners for `COPY`, `WORKDIR` and `ADD`.
+    @Test(arguments: [
+        ("chgrp 44 x; chmod 2775 x", false, "2755 0:44", "2755 0:0"),
+        ("chgrp 44 x; chmod 2775 x", true, "2755 5:6", "2755 0:0"),
+        ("chgrp 44 x", true, "755 5:6", "755 0:0"),
+        (
+            "setfattr -n system.posix_acl_default -v \(defaultACL.dropLast(16))20000000ffffffff x", false, "750 0:0",
+            "750 0:0"
+        ),
+    ])
+    func `new parent directories inherit a setgid bit, its group and a default ACL`(
+        parent: String, hasOwner: Bool, expected: String, unlisted: String
+    ) async throws {
+        let files = try Files()
+        defer { files.close() }
+        let inputs = [try files.tree("mkdir x; \(parent)"), try files.tree("mkdir d; echo > d/f; tar cf a.tar d/f")]
+        let owner = made(Pb_ChownOpt()) { if hasOwner { ($0.user.byID, $0.group.byID) = (5, 6) } }
+        var copy = Self.copy("/d/f", "/x/a/b/f")
+        var add = Self.copy("/a.tar", "/x/a/b") { $0.attemptUnpackDockerCompatibility = true }
+        var mkdir = made(Pb_FileAction()) {
+            ($0.mkdir.path, $0.mkdir.mode, $0.mkdir.makeParents) = ("/x/a/b", 0o755, true)
+        }
+        (copy.copy.owner, add.copy.owner, mkdir.mkdir.owner) = (owner, owner, owner)
+        for action in [copy, mkdir, add] {
+            let result = try await files.run([action], inputs)
+            #expect(try files.look(result, "stat -c '%a %u:%g' x/a x/a/b") == "\(expected)\n\(expected)\n")
+            guard action == add else { continue }
+            #expect(try files.look(result, "stat -c '%a %u:%g' x/a/b/d") == "\(unlisted)\n")
+        }
+    }
+
     @Test func `only files outside of plain new directories pass through the mount`() throws {
         let files = try Files()
         defer { files.close() }

@@ -111,10 +111,10 @@ package final class RootedTree: Sendable {
     /// Creates a directory and its missing parents, leaving existing directories unchanged.
     ///
     /// `time` is the modification time of the new directories; nil is the current time. Returns the new directories,
-    /// outermost first.
+    /// outermost first. For `mode` and `owner`, see `setMetadata(ofNew:in:owner:mode:time:shown:)`.
     @discardableResult
     package func makeDirectories(
-        _ path: String, mode: UInt32, owner: (uid: UInt32, gid: UInt32), time: timespec? = nil
+        _ path: String, mode: UInt32, owner: (uid: UInt32, gid: UInt32)?, time: timespec? = nil
     ) throws(SystemError) -> [Location] {
         let location = try resolve(path)
         guard !location.exists else {
@@ -126,7 +126,7 @@ package final class RootedTree: Sendable {
             let part = Location(components: Array(location.components[..<count]), existing: count)
             let (parent, name) = try openParent(of: part)
             try SystemError.check(mkdirat(parent.number, name, mode_t(mode)), "mkdir", part.text)
-            try Self.setMetadata(parent, name, owner: owner, mode: mode, time: nil, shown: part.text)
+            try Self.setMetadata(ofNew: name, in: parent, owner: owner, mode: mode, time: nil, shown: part.text)
             made.append(part)
         }
         if let time { try setTimes(of: made, to: time) }
@@ -150,6 +150,24 @@ package final class RootedTree: Sendable {
         } catch {
             throw error.code == ENOENT ? SystemError("lstat", parent.text, code: ENOENT) : error
         }
+    }
+
+    /// Gives an entry that was just created with `mode` the metadata that it would have if root had no umask.
+    ///
+    /// It inherits the group of a setgid parent, and a directory also inherits that bit. `owner` overrides the user and
+    /// group. A default ACL of the parent restricts the mode (acl(5)).
+    package static func setMetadata(
+        ofNew name: [CChar], in parent: FileDescriptor, owner: (uid: UInt32, gid: UInt32)?, mode: UInt32?,
+        time: timespec?, shown: String
+    ) throws(SystemError) {
+        guard let directory = parent.status, let entry = parent.status(of: name) else {
+            throw SystemError("lstat", shown, code: errno)
+        }
+        let group = directory.st_mode & S_ISGID != 0 ? directory.st_gid : 0
+        let ignoresUmask = fgetxattr(parent.number, "system.posix_acl_default", nil, 0) > 0
+        try setMetadata(
+            parent, name, owner: owner ?? (0, group),
+            mode: ignoresUmask ? nil : mode.map { $0 | entry.st_mode & S_ISGID }, time: time, shown: shown)
     }
 
     /// Sets the owner, mode, extended attributes and time of an entry; nil values are left unchanged.

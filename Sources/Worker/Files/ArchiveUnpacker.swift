@@ -40,7 +40,7 @@ struct ArchiveUnpacker {
         } catch is ArchiveError {
             return false
         }
-        try tree.makeDirectories(target, mode: 0o755, owner: owner ?? (0, 0))
+        try tree.makeDirectories(target, mode: 0o755, owner: owner)
         // The target is the archive's root, so its links cannot reach the rest of the tree.
         let directory = try tree.open(target, O_RDONLY | O_DIRECTORY)
         var extractor = TarExtractor(tree: try RootedTree(directory.procPath), owner: owner, quota: quota)

@@ -11,7 +11,6 @@ struct FileActions {
 
     let tree: RootedTree
     let quota: WriteQuota
-    private static let root: Owner = (0, 0)
 
     func makeFile(_ action: Pb_FileActionMkFile, owner: Owner?) throws {
         let location = try tree.resolve(action.path)
@@ -22,10 +21,12 @@ struct FileActions {
         let flags = O_WRONLY | O_CREAT | O_TRUNC | O_NOFOLLOW
         try parent.open(entry: name, flags, mode: UInt32(action.mode & 0o777), shown: action.path)
             .writeAll(action.data, name: action.path)
+        let time = Self.time(action.timestamp)
+        guard !location.exists else {
+            return try RootedTree.setMetadata(parent, name, owner: owner, mode: nil, time: time, shown: action.path)
+        }
         try RootedTree.setMetadata(
-            parent, name, owner: owner ?? Self.root,
-            mode: location.exists ? nil : UInt32(truncatingIfNeeded: action.mode) & 0o777,
-            time: Self.time(action.timestamp), shown: action.path)
+            ofNew: name, in: parent, owner: owner, mode: UInt32(action.mode & 0o777), time: time, shown: action.path)
     }
 
     func makeDirectory(_ action: Pb_FileActionMkDir, owner: Owner?) throws {
@@ -41,7 +42,7 @@ struct FileActions {
         if !action.makeParents, location.existing < location.components.count - 1 {
             throw SystemError("mkdir", action.path, code: ENOENT)
         }
-        try tree.makeDirectories(action.path, mode: mode, owner: owner ?? Self.root, time: time)
+        try tree.makeDirectories(action.path, mode: mode, owner: owner, time: time)
     }
 
     func makeLink(_ action: Pb_FileActionSymlink, owner: Owner?) throws {
@@ -49,7 +50,7 @@ struct FileActions {
         let (parent, name) = try tree.openParent(of: location)
         try SystemError.check(symlinkat(action.oldpath, parent.number, name), "symlink", action.newpath)
         try RootedTree.setMetadata(
-            parent, name, owner: owner ?? Self.root, mode: nil, time: Self.time(action.timestamp), shown: action.newpath
+            ofNew: name, in: parent, owner: owner, mode: nil, time: Self.time(action.timestamp), shown: action.newpath
         )
     }
 
@@ -133,7 +134,7 @@ struct FileActions {
         let parent = copiesContents ? location : location.parent
         // A numeric mode also applies to the new parent directories.
         let mode = action.modeStr.isEmpty && action.mode >= 0 ? UInt32(action.mode) & 0o777 : 0o755
-        made += try tree.makeDirectories(parent.text, mode: mode, owner: owner ?? Self.root)
+        made += try tree.makeDirectories(parent.text, mode: mode, owner: owner)
         return location
     }
 
