@@ -405,7 +405,10 @@ let package = Package(
         tests("SchedulerTests", ["CacheMap", "ClusterModel", "LLB", "OCI", "Scheduler", "Solver"]),
         tests(
             "SnapshotsTests",
-            ["Archive", "ArchiveFixtures", "ClusterModel", "ContentStore", "Files", "OCI", "Snapshots", "Transfer"]),
+            [
+                "Archive", "ArchiveFixtures", "ClusterModel", "ContentStore", "Files", "OCI", "Snapshots", "Tasks",
+                "Transfer",
+            ]),
         tests("SodiumTests", ["ClusterKeys", "Sodium"]),
         tests("SolverTests", ["CacheMap", "ClusterModel", "LLB", "OCI", "Solver", protobuf]),
         tests("SourcePoliciesTests", ["LLB", "SourcePolicies", protobuf]),

@@ -70,7 +70,7 @@ internal import Transfer
         /// Opens the state that a crash would leave now, after `script` has run in the directory of the layers.
         func crashed(_ script: String = "true") throws -> SnapshotStore {
             let (from, to) = (store.snapshots.root, store.root + "/crashed")
-            shell("mkdir \(to); cp -a \(from)/format \(from)/layers \(to); cd \(to)/layers; \(script)")
+            shell("mkdir -p \(to); cp -a \(from)/format \(from)/layers \(to); cd \(to)/layers; \(script)")
             return try SnapshotStore(root: to)
         }
     }
@@ -132,7 +132,20 @@ internal import Transfer
         let copy = try Copy()
         copy.pause()
         let layer = try copy.commit().id
-        #expect(try !copy.crashed("S=\(copy.sourceID.hex); \(damage)").contains(layer))
+        let store = try copy.crashed("S=\(copy.sourceID.hex); \(damage)")
+        #expect(try !store.contains(layer) && store.partialPulls.list().isEmpty)
+        let reported = Mutex<[Digest]>([])
+        store.observeFailedCopies { layer, _ in reported.withLock { $0.append(layer) } }
+        #expect(reported.withLock { $0 } == [layer])
+    }
+
+    @Test func `an interrupted copy is dropped if it would fill the disk`() throws {
+        let copy = try Copy()
+        copy.pause()
+        let layer = try copy.commit().id
+        shell("mkdir \(copy.store.root)/crashed; mount -t tmpfs -o size=4m tmpfs \(copy.store.root)/crashed")
+        let store = try copy.crashed()
+        #expect(!store.contains(layer) && store.contains(copy.sourceID))
     }
 
     @Test func `the marker is durable before the commit returns, and stays until the files are`() throws {

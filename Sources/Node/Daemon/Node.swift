@@ -212,6 +212,11 @@ package final class Node: Sendable {
             settings.savedImages, pullHost: settings.savedImages.registryNames.first ?? registryHosts.first,
             images: savedImages, reader: executing.savedBlobs)
         dashboard.show(self)
+        stores.snapshots.observeFailedCopies { [logger] layer, error in
+            logger.warning(
+                "the files of a COPY could not be written; the step runs again when its result is needed",
+                metadata: ["layer": "\(layer)", "error": "\(error)"])
+        }
         if let damage = root.recordsDamage { executing.integrity.recordCorruption(.records, damage) }
         builds.observer.fulfil(dashboard)
         await executing.disk.start(self, scopes: settings.scopes)

@@ -8,7 +8,7 @@ internal import Transfer
 /// A large `DirectoryCopy` that writes its files after their layer has been committed.
 ///
 /// The layer is durable from the start: its manifest and its sources are on disk, and its marker lists the sources,
-/// which stay pinned until the files are on disk too. After a crash, `restore` copies the files again. Readers of the
+/// which stay pinned until the files are on disk too. After a crash, `recoverCopy` copies the files again. Readers of the
 /// layer wait for the files, except exports, which read the sources.
 final class BackgroundCopy: Sendable {
     /// Smaller copies end in about the time of the second `syncfs`; see `DirectoryCopyPlan.cost`.
@@ -21,6 +21,12 @@ final class BackgroundCopy: Sendable {
     ///
     /// Both would take CPU time and disk bandwidth from the build's next step or its export.
     private static let delay = DispatchTimeInterval.seconds(3)
+
+    /// The recipient of failures, and those that happened before there was one.
+    struct Failures {
+        var observer: (@Sendable (Digest, String) -> Void)?
+        var unreported: [(Digest, String)] = []
+    }
 
     let plan: DirectoryCopyPlan
     let sources: [Digest]
@@ -69,8 +75,10 @@ extension SnapshotStore {
         // The commit compares a directory that replaces another one with its predecessor, and needs its files for that.
         return copy.fitsQuota && (BackgroundCopy.costMin...BackgroundCopy.costMax).contains(cost)
             && copy.plan.roots.allSatisfy { lowers.entry(at: $0.path) == nil }
-            && FileSystem.space(at: root).map { $0.free > 2 * reserved } == true
+            && hasSpace(forCopying: reserved)
     }
+
+    private func hasSpace(forCopying cost: Int64) -> Bool { (FileSystem.space(at: root)?.free ?? 0) > 2 * cost }
 
     /// Seals a snapshot's layer, whose upper directory lacks the files of `copy`.
     func seal(_ work: ActiveSnapshot, as manifest: LayerManifest, completing copy: DirectoryCopy) throws {
@@ -110,6 +118,7 @@ extension SnapshotStore {
                 let trash = root + "/trash/\(nextNumber())"
                 try? moveOut(layer, to: trash, evenIfInUse: true)
                 job.finishWriting(.failure(error))
+                reportFailedCopy(into: layer, error)
                 FileTree.remove(trash)
                 return
             }
@@ -151,13 +160,51 @@ extension SnapshotStore {
     /// Whether the node may still be copying files into the layer; other processes can ask this too.
     package func isIncomplete(_ layer: Digest) -> Bool { directory(of: layer).markedSources != nil }
 
-    /// Copies the `damages` of an interrupted background copy from its sources again, and syncs them.
+    /// Sets the function that is called for each layer that is dropped because its copy failed, also at startup.
+    package func observeFailedCopies(_ observer: @escaping @Sendable (Digest, String) -> Void) {
+        let earlier = failedCopies.withLock { state in
+            state.observer = observer
+            return exchange(&state.unreported, with: [])
+        }
+        for (layer, reason) in earlier { observer(layer, reason) }
+    }
+
+    private func reportFailedCopy(into layer: Digest, _ error: any Error) {
+        let observer = failedCopies.withLock { state in
+            if state.observer == nil { state.unreported.append((layer, "\(error)")) }
+            return state.observer
+        }
+        observer?(layer, "\(error)")
+    }
+
+    /// Completes the background copy of an earlier process from `sources`, or removes its layer; returns which.
+    func recoverCopy(into layer: Digest, from sources: [Digest]) throws -> Bool {
+        do {
+            let inspector = LayerInspector(of: self)
+            let damages = try inspector.verify(layer)
+            guard !damages.isEmpty else { return true }
+            try restore(layer, damages, from: sources)
+            if let damage = try inspector.verify(layer).first {
+                throw SnapshotError.corruptLayer(layer, damage.description)
+            }
+            return true
+        } catch {
+            // The files must not be kept for a pull, because the node may need their space to start.
+            try remove(layer)
+            reportFailedCopy(into: layer, error)
+            return false
+        }
+    }
+
+    /// Copies the `damages` again, and syncs them.
     ///
     /// It can be repeated after another crash, because the files that have no source were durable before the copy.
-    func restore(_ layer: Digest, _ damages: [LayerDamage], from sources: [Digest]) throws {
+    private func restore(_ layer: Digest, _ damages: [LayerDamage], from sources: [Digest]) throws {
         let (path, writes) = (contentPath(of: layer), try beginWrites())
         var copy = TreeCopy(manifest: try manifest(of: layer), files: FileLocations(), isStopped: { false })
         for source in sources { copy.files.add(try manifest(of: source), at: contentPath(of: source)) }
+        let cost = damages.compactMap { copy.manifest.entry(at: $0.path) }.map(DirectoryCopyPlan.cost).reduce(0, +)
+        guard hasSpace(forCopying: cost) else { throw SnapshotError.diskFull(path: path) }
         copy.selection = Set(damages.map(\.path))
         let root = try FileDescriptor.directory(path)
         for damage in damages where damage.kind != .missing && copy.manifest.entry(at: damage.path)?.isDirectory != true

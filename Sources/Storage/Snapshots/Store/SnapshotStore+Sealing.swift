@@ -69,13 +69,12 @@ extension SnapshotStore {
         let inspector = LayerInspector(of: self)
         var whole: [Digest] = []
         for layer in layers where directory(of: layer).unsyncedMark != nil {
-            // Without a reboot, the page cache still has everything that the earlier process wrote.
-            var damages = try directory(of: layer).isInPageCache() ? [] : inspector.verify(layer)
-            if !damages.isEmpty, let sources = directory(of: layer).markedSources {
-                // If this fails, as on a full disk, the layer is quarantined below.
-                try? restore(layer, damages, from: sources)
-                damages = try inspector.verify(layer)
+            if let sources = directory(of: layer).markedSources {
+                if try recoverCopy(into: layer, from: sources) { whole.append(layer) }
+                continue
             }
+            // Without a reboot, the page cache still has everything that the earlier process wrote.
+            let damages = try directory(of: layer).isInPageCache() ? [] : inspector.verify(layer)
             if damages.isEmpty { whole.append(layer) } else { try inspector.quarantineUnpinned(damages) }
         }
         if !whole.isEmpty { startWriteBack(whole) }

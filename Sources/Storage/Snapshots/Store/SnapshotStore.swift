@@ -44,6 +44,7 @@ package final class SnapshotStore: Sendable {
     let disk: DiskCalls
     let writeBack: WriteBack
     let checksums = ChecksumCache()
+    let failedCopies = Mutex(BackgroundCopy.Failures())
     private let state = Mutex(State())
     private let numbers = Atomic<UInt64>(0)
 
