@@ -64,7 +64,7 @@ extension FileOperationsTests {
         #expect(!files.snapshots.isPinned(source.layers[0].id))
     }
 
-    /// buildkitd v0.33 gave these modes and owners for `COPY`, `WORKDIR` and `ADD`.
+    /// buildkitd (73ed6825c, August 2026) gave these modes and owners for `COPY`, `WORKDIR` and `ADD`.
     @Test(arguments: [
         ("chgrp 44 x; chmod 2775 x", false, "2755 0:44", "2755 0:0"),
         ("chgrp 44 x; chmod 2775 x", true, "2755 5:6", "2755 0:0"),

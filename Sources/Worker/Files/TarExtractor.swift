@@ -26,7 +26,7 @@ struct TarExtractor {
         let location = try locate(entry.name, shown)
         guard !location.components.isEmpty else { return }
         try quota.charge(DiskUsageMeter.entryBytes, for: shown)
-        // As in BuildKit v0.33, `owner` does not apply to directories that the archive does not list.
+        // As in BuildKit (73ed6825c), `owner` does not apply to directories that the archive does not list.
         try tree.makeDirectories(location.parent.text, mode: 0o755, owner: (0, 0))
         let (parent, name) = try tree.openParent(of: location)
         if let existing = tree.status(location), entry.kind != .directory || !existing.isDirectory {

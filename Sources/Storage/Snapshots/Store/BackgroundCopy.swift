@@ -114,6 +114,7 @@ extension SnapshotStore {
             defer { end(job, for: layer) }
             job.delayWriting()
             do throws(SnapshotError) { try copy.write(in: upper, reporting: nil) } catch {
+                unpin(job.sources)
                 // The step runs again when its result is needed, and then reports the error if it recurs.
                 let trash = root + "/trash/\(nextNumber())"
                 try? moveOut(layer, to: trash, evenIfInUse: true)
@@ -132,9 +133,12 @@ extension SnapshotStore {
     }
 
     private func end(_ job: BackgroundCopy, for layer: Digest) {
-        unpin([layer] + job.sources)
-        // A layer that could be neither completed nor removed must stay unreadable.
-        if (try? job.waitForFiles()) != nil { unregister(job, for: layer) }
+        unpin([layer])
+        // A failed copy has unpinned its sources. If its layer could not be removed, that must stay unreadable.
+        if (try? job.waitForFiles()) != nil {
+            unpin(job.sources)
+            unregister(job, for: layer)
+        }
         job.finish()
     }
 
