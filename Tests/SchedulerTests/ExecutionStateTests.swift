@@ -88,6 +88,16 @@ import Testing
         #expect(found == .found(record(on: peers[1], peers[2])))
     }
 
+    @Test(arguments: [(RecordSearch.Answer.held(load: 9), [1, 0]), (.timedOut, [0, 1]), (.denied, [0])])
+    func `a prefetched record is preferred only if its peer reports the key`(answer: RecordSearch.Answer, order: [Int])
+    {
+        var search = RecordSearch(prefetching: peers[1])
+        _ = search.handle(.hinted([peers[0], peers[1]]))
+        var effects = [search.handle(.answered([peers[0]: .held(load: 0), peers[1]: answer]))]
+        for _ in order { effects.append(search.handle(.confirmed(nil))) }
+        #expect(effects == order.map { .confirm(at: peers[$0]) } + [.missed])
+    }
+
     @Test func `a record search misses without a digest hit, or when no peer has the key`() {
         var search = RecordSearch()
         #expect(search.handle(.hinted([])) == .missed)

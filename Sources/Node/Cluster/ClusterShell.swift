@@ -288,6 +288,8 @@ package actor ClusterShell: ClusterMembership {
         }
     }
 
+    package nonisolated func linked(among peers: [PeerID]) async -> [PeerID] { await links.linked(among: peers) }
+
     package nonisolated func name(of peer: PeerID) -> String {
         view.withLock { $0.members[peer]?.name } ?? "\(peer)"
     }

@@ -4,6 +4,9 @@ package import ClusterModel
 ///
 /// A digest hit is only a hint. A few peers are queried in parallel by datagram. The record is then requested from one
 /// at a time, the least busy first, until one returns it.
+///
+/// A peer with an open link gets that request together with the query, which saves a round trip, and is tried first
+/// if it holds the key. Other peers do not, because a false positive is not worth a new link.
 package struct RecordSearch: Sendable {
     /// The number of peers with a digest hit that are queried in parallel.
     package static let queriedMax = 3
@@ -34,6 +37,7 @@ package struct RecordSearch: Sendable {
         case missed
     }
 
+    private let prefetching: PeerID?
     private var queried: [PeerID] = []
     /// The peers that reported holding the key.
     private var holders: [PeerID] = []
@@ -41,7 +45,8 @@ package struct RecordSearch: Sendable {
     private var candidates: [PeerID] = []
     private var confirming: PeerID?
 
-    package init() {}
+    /// `prefetching` is the peer from which the caller has already requested the record.
+    package init(prefetching: PeerID? = nil) { self.prefetching = prefetching }
 
     /// Handles an event and returns the next action.
     package mutating func handle(_ event: Event) -> Effect {
@@ -70,7 +75,7 @@ package struct RecordSearch: Sendable {
             switch answers[peer] ?? .timedOut {
             case .timedOut: (.max, peer)
             case .denied: nil
-            case .held(let load): (load, peer)
+            case .held(let load): (peer == prefetching ? -1 : load, peer)
             }
         }.sorted { $0 < $1 }
         candidates = ranked.map(\.peer)

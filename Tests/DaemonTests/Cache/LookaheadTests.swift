@@ -47,6 +47,11 @@ import Testing
             try await TestCluster.wait("the keys are advertised") {
                 await cold.digests.holders(of: keys).allSatisfy { !$0.isEmpty }
             }
+            // With a link, the record is requested together with the query, and must not be requested again.
+            let link = try await cold.cluster.open(.times, to: holder.cluster.selfID)
+            link.reset()
+            let peers = [cold.cluster.selfID, holder.cluster.selfID]
+            #expect(await cold.cluster.linked(among: peers) == [holder.cluster.selfID])
             let calls = "services.have.streamsAccepted"
             let (before, executed) = (await holder.links().counters[calls] ?? 0, await cluster.executed())
             #expect(try await Self.build(at: cold, in: scope, cluster) == first)

@@ -13,6 +13,8 @@ package protocol PeerDialer: AnyObject, Sendable {
     var clock: any NodeClock { get }
     /// Opens a stream to a live peer.
     func open(_ service: PeerService, to peer: PeerID, priority: StreamPriority) async throws -> any PeerStream
+    /// Returns those `peers`, in order, to which `open` need not dial.
+    func linked(among peers: [PeerID]) async -> [PeerID]
     /// Returns a node's display name.
     func name(of peer: PeerID) -> String
     /// Returns a node's label `zone`; the nodes without one form a zone of their own.
@@ -32,6 +34,8 @@ extension PeerDialer {
     package var clock: any NodeClock { SystemClock() }
 
     package func zone(of peer: PeerID) -> String? { nil }
+
+    package func linked(among peers: [PeerID]) async -> [PeerID] { [] }
 
     /// Splits peers, in their given order, into those in this node's zone and the others.
     package func byZone(_ peers: [PeerID]) -> (near: [PeerID], far: [PeerID]) {

@@ -197,7 +197,7 @@ package final class RecordIndex: RecordProvider {
         for ((search, _, refresher), answers) in zip(queries, answers) {
             // The query is a datagram, which may be lost.
             for (peer, answer) in answers where answer != .denied && (answer != .timedOut || peer == refresher) {
-                guard let record = await search.accepted(await confirm(search, at: peer)) else { continue }
+                guard let record = await search.accepted(counted(await request(search, at: peer))) else { continue }
                 meters.update { $0.peerCacheHits += 1 }
                 return record
             }
@@ -242,13 +242,18 @@ package final class RecordIndex: RecordProvider {
             meters.update { $0.peerCacheHits += 1 }
             return record
         }
-        var search = RecordSearch()
+        guard !hinted.isEmpty else { return nil }
+        let linked = await dialer.linked(among: Array(hinted.prefix(RecordSearch.queriedMax))).first
+        // If the search ends without this answer, the request is cancelled.
+        async let prefetched = prefetch(wanted, at: linked)
+        var search = RecordSearch(prefetching: linked)
         var effect = search.handle(.hinted(hinted))
         while true {
             switch effect {
             case .ask(let peers): effect = search.handle(.answered(await query(peers, for: key)))
             case .confirm(let peer):
-                effect = search.handle(.confirmed(await wanted.accepted(await confirm(wanted, at: peer))))
+                let record = counted(peer == linked ? await prefetched : await request(wanted, at: peer))
+                effect = search.handle(.confirmed(await wanted.accepted(record)))
             case .found(let record):
                 meters.update { $0.peerCacheHits += 1 }
                 return record
@@ -270,11 +275,22 @@ package final class RecordIndex: RecordProvider {
 
     /// Fetches a peer's record of a key; returns nil if it has none or does not respond.
     package func confirm(_ key: CacheKey, at peer: PeerID) async -> FoundRecord? {
-        await confirm(Search(key: key, scope: .root, filter: { _ in true }), at: peer)
+        counted(await request(Search(key: key, scope: .root, filter: { _ in true }), at: peer))
     }
 
-    private func confirm(_ search: Search, at peer: PeerID) async -> FoundRecord? {
+    /// Counts a digest hit, and whether its peer has returned the record.
+    private func counted(_ record: FoundRecord?) -> FoundRecord? {
         counters.add(\.bloomHits, 1)
+        if record == nil { counters.add(\.bloomHitsDenied, 1) }
+        return record
+    }
+
+    private func prefetch(_ search: Search, at peer: PeerID?) async -> FoundRecord? {
+        guard let peer else { return nil }
+        return await request(search, at: peer)
+    }
+
+    private func request(_ search: Search, at peer: PeerID) async -> FoundRecord? {
         do {
             let steps = await search.lookahead?.steps() ?? KeyLookahead()
             var found = try await PeerClient(dialer: dialer)
@@ -289,7 +305,6 @@ package final class RecordIndex: RecordProvider {
                 "a peer did not confirm a cache hit",
                 metadata: ["peer": "\(dialer.name(of: peer))", "error": "\(error)"])
         }
-        counters.add(\.bloomHitsDenied, 1)
         return nil
     }
 

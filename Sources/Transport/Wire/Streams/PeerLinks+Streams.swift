@@ -46,6 +46,9 @@ extension PeerLinks {
         return stream
     }
 
+    /// Returns those `peers`, in order, that have an established link for new streams.
+    package func linked(among peers: [PeerID]) -> [PeerID] { peers.filter { table.link(to: $0) != nil } }
+
     /// Makes the next `open` that expects no particular node dial `address` again; existing links stay open.
     package func redialNext(_ address: PeerAddress) { table.forget(address) }
 
