@@ -76,6 +76,11 @@ package struct Solver: Sendable {
     /// Returns the vertex with this id, as long as a build holds it.
     package func vertex(_ id: VertexID) -> Vertex? { live[id]?.vertex }
 
+    /// Whether a step that ignores the cache reads this vertex directly.
+    package func hasUncachedConsumer(_ id: VertexID) -> Bool {
+        live[id]?.consumers.contains { live[$0]?.ignoresCache == true } ?? false
+    }
+
     /// Returns the record and aliases of a build's vertex; nil until it has a result with all outputs.
     ///
     /// Also nil for the result of an ancestor scope, of which the build must not store a second record.

@@ -70,6 +70,30 @@ extension EndToEnd {
             }
         }
 
+        @Test func `--no-cache finds an edit that the index hides, even after a build that missed it`() async throws {
+            try await withWorkspace { workspace in
+                let cluster = try await TestCluster.start(["a"], in: workspace)
+                let (a, job) = (try cluster["a"], workspace.path + "/job")
+                let origin = try await Self.makeRepository(in: workspace)
+                _ = try await Self.buildCheckout(0, of: origin, at: a, scope: nil, cluster.base, workspace)
+                let checkout = """
+                    git clone -q \(origin) \(job) && cd \(job) && touch -d @5.5 large && git update-index --refresh &&
+                    printf edited | dd of=large conv=notrunc && touch -d @5.5 large
+                    """
+                try await workspace.check(["sh", "-c", checkout])
+                var uploads: [Bool] = []
+                for (number, flags) in [[], ["--no-cache"], ["--no-cache"]].enumerated() {
+                    let output = "exact\(number)"
+                    let result = try await Self.build(job, at: a, cluster.base, workspace, to: output, flags: flags)
+                    uploads.append(try Self.uploaded(result) >= Self.largeBytes)
+                    guard !flags.isEmpty else { continue }
+                    try await workspace.check(["cmp", job + "/large", "\(workspace.path)/\(output)/large"])
+                }
+                #expect(uploads == [false, true, false])
+                #expect(try await cluster.stopAndFindLeftovers(in: workspace) == [])
+            }
+        }
+
         /// Creates a repository with a large file and an ignored one, and returns its path.
         private static func makeRepository(in workspace: Workspace) async throws -> String {
             let files = [".dockerignore": ".git\nignored\n", "ignored": "marker", "edited": "old"]

@@ -11,6 +11,8 @@ package struct DirectoryRequest: Sendable {
     /// If set, only matching entries are transferred; the others are only listed, in the file `.fsutil-metadata`.
     package var contentPatterns: [String]?
     package var comparison: Comparison
+    /// Whether files may come from an earlier checkout, if the node allows that.
+    package var usesGitIndex = true
     /// If set, it is asked once for another source of the changed files, before the client sends any.
     package var findCheckout: EarlierCheckout.Search?
 

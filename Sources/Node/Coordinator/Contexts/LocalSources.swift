@@ -89,7 +89,9 @@ package actor LocalSources {
         waits: @escaping OperationContext.Progress = { _ in },
         progress: @escaping @Sendable (Int64) -> Void
     ) async throws -> LayerChain {
-        let source = scope.storageKey(Self.digest([request.name, hint, session.sharedKey])).hex
+        // The usual directory may have files from an earlier checkout, which a comparison of metadata would keep.
+        let variant = request.usesGitIndex || checkouts == nil ? [] : ["without index"]
+        let source = scope.storageKey(Self.digest([request.name, hint, session.sharedKey] + variant)).hex
         var patterns = [request.includePatterns, request.excludePatterns, request.followPaths]
         if let whole = request.contentPatterns { patterns.append(["listed"] + whole) }
         let name = source + "-" + Self.digest(patterns.map { $0.joined(separator: "\n") }).hex
@@ -136,7 +138,7 @@ package actor LocalSources {
         }
         PersistentDirectory(path: context.path).setScope(path: scope.path)
         if old == nil { directories[name]?.imported = nil }
-        let search = checkouts.map {
+        let search = (request.usesGitIndex ? checkouts : nil).map {
             CheckoutSearch(
                 for: request, session: session, scope: scope, checkouts: $0, snapshots: snapshots,
                 scratch: root + "/" + Self.temporaryPrefix + UUID().uuidString,

@@ -114,6 +114,7 @@ struct SourceIdentification: SourceResolver {
             followPaths: try Self.list(attributes["local.followpaths"]),
             comparison: attributes["local.differ"] == "none" ? .none : .metadata)
         request.contentPatterns = try Self.contentPatterns(attributes)
+        request.usesGitIndex = !reader.ignoresCache
         let label = "transferring \(name):"
         let received = Mutex<Int64>(0)
         let hint = attributes["local.sharedkeyhint"] ?? name
@@ -371,6 +372,8 @@ package struct SourceClients: Sendable {
     var scope: CacheScope
     /// Whether the source must get no cache record.
     var isDryRun = false
+    /// Whether a step reads the source with `--no-cache`.
+    var ignoresCache = false
 }
 
 /// The session that a source names is not open.
