@@ -115,4 +115,18 @@ extension Lineage {
     package var isSecret: Bool { self[Self.secretMarker] != nil }
 
     package mutating func markSecret() { mark(Self.secretMarker) }
+
+    /// The first word of the markers of cache mounts.
+    private static let cacheMountTag = marker("cache mount").word(0)
+
+    /// Returns the key of the marker of the steps that write to a cache mount in a scope.
+    ///
+    /// Its invalidation makes these steps and their dependants run again, when the mount has lost their writes.
+    package static func marker(ofCacheMount id: String, in scope: CacheScope) -> CacheKey {
+        let hash = marker("cache mount", "\(scope.path)\0\(id)")
+        return CacheKey(words: [cacheMountTag, hash.word(1), hash.word(2), hash.word(3)])
+    }
+
+    /// The markers of the cache mounts that the result's steps wrote to.
+    package var cacheMountMarkers: [Run] { runs.filter { $0.key.word(0) == Self.cacheMountTag } }
 }

@@ -103,7 +103,7 @@ extension Lineage {
 
 extension CacheKey {
     /// Missing words are 0.
-    fileprivate init(words: [UInt64]) {
+    init(words: [UInt64]) {
         let bytes = (0..<Digest.byteCount).map { index in
             UInt8(truncatingIfNeeded: index / 8 < words.count ? words[index / 8] >> (56 - index % 8 * 8) : 0)
         }
@@ -111,7 +111,7 @@ extension CacheKey {
         self.init(digest)
     }
 
-    fileprivate func word(_ index: Int) -> UInt64 {
+    func word(_ index: Int) -> UInt64 {
         digest.bytes[index * 8..<index * 8 + 8].reduce(0) { $0 << 8 | UInt64($1) }
     }
 }

@@ -17,6 +17,9 @@ package final class TaskRegistry: Sendable {
 
     package init() {}
 
+    /// Whether `stop` was called.
+    package var isStopped: Bool { state.withLock { $0.isStopped } }
+
     /// Starts `work`; does nothing after `stop`.
     ///
     /// The work belongs to no build unless `scope` names one, because it may outlive its caller's build or serve many.

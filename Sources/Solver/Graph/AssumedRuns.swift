@@ -60,7 +60,8 @@ extension LiveVertex {
     /// Returns the lineage of the inputs that count by key (`inherited`), and of those that count by content (`reads`).
     ///
     /// Only the vertex's alias, its definition key, depends on the runs of the latter. Their secret marker is inherited
-    /// all the same, because the files that were read may contain the secret.
+    /// all the same, because the files that were read may contain the secret. So are their markers of cache mounts,
+    /// because a step may rely on what an earlier stage has left in a mount.
     func inputLineages(in live: [VertexID: LiveVertex]) -> (inherited: Lineage, reads: Lineage) {
         var (inherited, reads) = ([Lineage](), [Lineage]())
         for (edge, dependency) in zip(inputs, dependencies) {
@@ -73,6 +74,7 @@ extension LiveVertex {
         }
         var lineage = Lineage(merging: inherited)
         if isSecret || reads.contains(where: \.isSecret) { lineage.markSecret() }
+        for run in reads.flatMap(\.cacheMountMarkers) { lineage.mark(run.key, generation: run.generation) }
         return (lineage, Lineage(merging: reads))
     }
 }

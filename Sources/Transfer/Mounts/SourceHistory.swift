@@ -15,7 +15,8 @@ package struct StepSources: Sendable {
         let modified: Int64
     }
 
-    let command: UInt64
+    /// The hash of the step's arguments.
+    package let command: UInt64
     /// The files by the hash of their path in the container.
     private(set) var files: [UInt64: File] = [:]
 

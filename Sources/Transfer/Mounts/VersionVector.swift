@@ -70,6 +70,12 @@ package struct VersionVector: Hashable, Sendable {
     /// Whether a merge with a replica that has the `other` vector would add nothing.
     package func covers(_ other: VersionVector) -> Bool { merging(other) == self }
 
+    /// Whether the replica has a write, or one that supersedes it; the writes of dropped writers count as contained.
+    func contains(_ stamp: WriteStamp) -> Bool {
+        if let time = times[stamp.writer] { return stamp.time <= time }
+        return stamp == .initial || (times.count == Self.writersMax && times.values.allSatisfy { $0 > stamp.time })
+    }
+
     /// The vector of a replica that contains the writes of both.
     package func merging(_ other: VersionVector) -> VersionVector {
         var merged = self

@@ -213,11 +213,15 @@ package final class GatewayContainer: BuildContainer {
         }
         cancellation.raise()
         let end = await tearDown()
+        var conflict: CacheMountConflict?
+        do { try await steps.commitCaches(of: definition) } catch { conflict = error as? CacheMountConflict }
         agents.finish()
         onRelease(self)
         released.fulfil(())
         switch end {
-        case nil, .exited(0): break
+        case nil, .exited(0):
+            // Unlike a step, a container cannot be run again by the node.
+            if let conflict { throw BuildError("\(conflict), and were discarded; mount it with sharing=locked") }
         case .released: throw CancellationError()
         case .exited(let code): throw BuildError("exit code: \(code)", exitCode: code)
         case .notStarted(let reason), .killed(let reason): throw BuildError(reason)
@@ -234,7 +238,6 @@ package final class GatewayContainer: BuildContainer {
                 for process in parts.processes { process.join() }
                 parts.running?.run.cleanUp()
                 parts.container.release()
-                steps.releaseCaches(of: definition)
                 return first.withLock { $0?.knownEnd }
             }
         }
@@ -276,7 +279,7 @@ extension ContainerExecutor {
                 }
             }
         } catch {
-            releaseCaches(of: request)
+            await abandonCaches(of: request)
             throw error
         }
     }

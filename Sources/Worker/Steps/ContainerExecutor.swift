@@ -90,6 +90,8 @@ package final class ContainerExecutor: Sendable {
     }
 
     /// Runs a step and commits its outputs; the results are indexed by output, with nil for gaps.
+    ///
+    /// A step runs again if its writes to a cache mount conflict with those that another replica has committed first.
     package func execute(
         _ op: Pb_ExecOp, platform: Pb_Platform?, resources: Pb_LinuxResources?, inputs: [LayerChain],
         context: OperationContext, share: StepResourceOptions = StepResourceOptions()
@@ -97,8 +99,37 @@ package final class ContainerExecutor: Sendable {
         try Task.checkCancellation()
         try op.check(entitlements: context.entitlements)
         try Emulation.check(platform)
-        let request = try await resolveRequest(op, resources: resources, inputs: inputs, context: context, share: share)
-        defer { releaseCaches(of: request) }
+        var conflicts = 0
+        while true {
+            let request = try await resolveRequest(
+                op, resources: resources, inputs: inputs, context: context, share: share, conflicts: conflicts)
+            let outputs: [LayerChain?]
+            do { outputs = try await execute(request, platform: platform) } catch {
+                await abandonCaches(of: request)
+                throw error
+            }
+            guard !request.heldCaches.isEmpty else { return outputs }
+            // Garbage collection may run while the commit waits for a lock.
+            let layers = outputs.flatMap { $0?.layers.map(\.id) ?? [] }
+            let isPinned = (try? snapshots.pin(layers)) != nil
+            defer { if isPinned { snapshots.unpin(layers) } }
+            do {
+                try await commitCaches(of: request)
+                return outputs
+            } catch let conflict as CacheMountConflict {
+                conflicts += 1
+                guard conflicts < Self.cacheAttemptsMax else {
+                    throw OperationError.invalid(
+                        "\(conflict), in \(conflicts) runs of this step; check the network between the nodes, or mount "
+                            + "it with sharing=locked")
+                }
+                context.log(2, Array("peerbuild: \(conflict); running this step again\n".utf8))
+            }
+        }
+    }
+
+    private func execute(_ request: Request, platform: Pb_Platform?) async throws -> [LayerChain?] {
+        let (op, context) = (request.op, request.context)
         let cancellation = try CancellationSignal()
         let agents = SSHForwarder()
         return try await withTaskCancellationHandler {
@@ -162,7 +193,7 @@ package final class ContainerExecutor: Sendable {
 
     func resolveRequest(
         _ written: Pb_ExecOp, resources: Pb_LinuxResources?, inputs: [LayerChain], context: OperationContext,
-        share: StepResourceOptions = StepResourceOptions()
+        share: StepResourceOptions = StepResourceOptions(), conflicts: Int = 0
     ) async throws -> Request {
         let op = written.withAbsoluteMounts
         guard let root = op.mounts.first(where: { StepMounts.components($0.dest).isEmpty && $0.mountType == .bind })
@@ -184,7 +215,7 @@ package final class ContainerExecutor: Sendable {
         }
         request.environmentSecrets = try await variables(of: op.secretenv, context)
         request.mounts = try await withoutMissingAgents(sorted, context)
-        try await acquireCaches(&request)
+        try await acquireCaches(&request, conflicts: conflicts)
         return request
     }
 

@@ -11,6 +11,7 @@ import Solver
 import SwiftProtobuf
 import Synchronization
 import Testing
+import Transfer
 import Wire
 import Worker
 
@@ -76,21 +77,33 @@ extension ClusterMountTests {
         return output.text
     }
 
-    /// Runs `body` while a step waits between two scripts; returns what the second script prints.
+    /// Runs `body` while a step waits between two scripts; returns what it prints.
     @discardableResult
     static func during(
         _ before: String, then after: String = "true", at number: Int, _ cluster: TestCluster,
         sharing: Pb_CacheSharingOpt = .shared, _ body: () async throws -> Void
     ) async throws -> String {
-        let (shown, gate) = (Output(), "." + UUID().uuidString)
+        let (shown, gate, end) = (Output(), "." + UUID().uuidString, Promise<Void>())
         let script = "\(before); echo begun; until [ -e \(gate) ]; do sleep 0.02; done; \(after)"
-        async let output = run(script, at: number, cluster, sharing: sharing, shown: shown)
+        async let output = {
+            defer { end.fulfil(()) }
+            return try await run(script, at: number, cluster, sharing: sharing, shown: shown)
+        }()
         try await TestCluster.wait("the step runs") { shown.text.contains("begun") }
         try await body()
-        for mount in cluster.nodes[number].executing.mounts.all {
-            try Data().write(to: URL(fileURLWithPath: "\(mount.directory.path)/\(gate)"))
+        // A step that runs again gets a restored directory, without the file.
+        try await TestCluster.wait("the step ends") {
+            for mount in cluster.nodes[number].executing.mounts.all
+            where mount.state.steps.contains(where: { !$0.hasEnded && $0.use.sources.command == command(script) }) {
+                close(open("\(mount.directory.path)/\(gate)", O_CREAT | O_RDONLY | O_CLOEXEC, 0o644))
+            }
+            return end.outcome != nil
         }
         return try await output.replacing("begun\n", with: "")
+    }
+
+    private static func command(_ script: String) -> UInt64 {
+        StepSources(command: step(script).meta.args).command
     }
 
     static func mounts(of node: Node) async throws -> [CacheUsage] {
@@ -99,7 +112,7 @@ extension ClusterMountTests {
 
     static func version(at node: Node) async throws -> Digest {
         let mounts = node.executing.mounts
-        try await TestCluster.wait("a snapshot is made") { !mounts.all.contains { $0.state.hasUnsavedWrites } }
+        for mount in mounts.all { await mounts.save(mount) }
         return try #require(mounts.snapshotLayers.values.first)
     }
 }

@@ -68,41 +68,41 @@ struct ClusterMountTests {
     }
 
     @Test(arguments: [Pb_CacheSharingOpt.shared, .private])
-    func `concurrent steps keep their disjoint changes, and the last one wins all conflicts`(
-        sharing: Pb_CacheSharingOpt
-    ) async throws {
+    func `concurrent steps keep their disjoint changes, and run once`(sharing: Pb_CacheSharingOpt) async throws {
         try await Self.with(3) { cluster in
-            try await Self.run("for f in p q r old1 old2; do echo 0 > $f; done", at: 2, cluster, sharing: sharing)
-            let last = "echo 1 > p; echo 1 > one; busybox rm q old1"
-            try await Self.during("true", then: last, at: 0, cluster, sharing: sharing) {
+            let files = "busybox mkdir d e; for f in d/p e/q r old1 old2; do echo 0 > $f; done"
+            try await Self.run(files, at: 2, cluster, sharing: sharing)
+            let last = "echo 1 > d/p; echo 1 > one; busybox rm old1"
+            let log = try await Self.during("true", then: last, at: 0, cluster, sharing: sharing) {
                 // A private step gets a second directory on the same node.
-                let script = "echo 2 > p; echo 2 > q; echo 2 > two; busybox rm old2"
+                let script = "echo 2 > e/q; echo 2 > two; busybox rm old2"
                 try await Self.run(script, at: sharing == .shared ? 1 : 0, cluster, sharing: sharing)
             }
+            #expect(log.isEmpty)
             for node in 0..<3 {
-                let seen = try await Self.run("busybox grep . *", at: node, cluster, sharing: sharing)
-                #expect(seen == "one:1\np:1\nr:0\ntwo:2\n")
+                let seen = try await Self.run("busybox grep -r . *", at: node, cluster, sharing: sharing)
+                #expect(seen == "d/p:1\ne/q:2\none:1\nr:0\ntwo:2\n")
             }
         }
     }
 
     @Test func `finished writes are synchronized even while other steps write to the directory`() async throws {
         try await Self.with(2) { cluster in
-            try await Self.run("echo 0 > n; echo 0 > gone", at: 0, cluster)
+            try await Self.run("busybox mkdir d e; echo 0 > d/n; echo 0 > gone", at: 0, cluster)
             let churn = """
-                (while :; do busybox mkdir -p t/u; echo x >> t/u/f; busybox mv t/u t/v; busybox rm -r t; \
+                (cd e; while :; do busybox mkdir -p t/u; echo x >> t/u/f; busybox mv t/u t/v; busybox rm -r t; \
                 echo x >> log; sleep 0.01; done 2>/dev/null &)
                 """
             try await Self.during(churn + "; echo > first", at: 0, cluster) {
-                try await Self.during("echo > second", then: "echo late >> second", at: 1, cluster) {
+                try await Self.during("echo > second", then: "echo late > third", at: 1, cluster) {
                     for round in 0..<6 {
-                        let script = "cat n; echo \(round + 1) > n; busybox rm -f gone"
+                        let script = "cat d/n; echo \(round + 1) > d/n; busybox rm -f gone"
                         let seen = try await Self.run(script, at: round % 2, cluster)
                         #expect(seen == "\(round)\n")
                     }
                 }
             }
-            let seen = try await Self.run("cat n first second; [ ! -e gone ]", at: 0, cluster)
+            let seen = try await Self.run("cat d/n first second third; [ ! -e gone ]", at: 0, cluster)
             #expect(seen == "6\n\n\nlate\n")
         }
     }
@@ -133,18 +133,20 @@ struct ClusterMountTests {
         async throws
     {
         try await Self.with(2) { cluster in
-            for name in ["a", "b"] {
+            try FileManager.default.createDirectory(
+                atPath: cluster.context + "/etc/d", withIntermediateDirectories: true)
+            for name in ["d/a", "b"] {
                 try Data("0\n".utf8).write(to: URL(fileURLWithPath: "\(cluster.context)/etc/\(name)"))
             }
             let shown = Output()
             let gated = "echo begun; until [ -e go ]; do sleep 0.02; done"
             async let late = Self.run(gated, at: 1, cluster, from: "/etc", shown: shown)
             try await TestCluster.wait("it runs") { shown.text.contains("begun") }
-            try await Self.run("echo 1 > a; busybox rm b", at: 0, cluster, from: "/etc")
+            try await Self.run("echo 1 > d/a; busybox rm b", at: 0, cluster, from: "/etc")
             let directory = try #require(cluster.nodes[1].executing.mounts.all.first).directory
             try Data("2\n".utf8).write(to: URL(fileURLWithPath: directory.path + "/go"))
             _ = try await late
-            #expect(try await Self.run("busybox grep . *", at: 1, cluster, from: "/etc") == "a:1\ngo:2\n")
+            #expect(try await Self.run("busybox grep -r . *", at: 1, cluster, from: "/etc") == "d/a:1\ngo:2\n")
         }
     }
 
@@ -332,7 +334,9 @@ struct ClusterMountTests {
     @Test func `a mount message survives a round trip, and no truncation decodes to the same message`() throws {
         var status = MountStatus(generation: MountGeneration().reset(by: 7, unixMilliseconds: 8))
         status.failure = .init(reason: "too large", isPermanent: true)
-        let snapshot = TrackedMount.Snapshot(layer: LayerDescriptor(id: .of([2]), bytes: 3), vector: status.vector)
+        (status.hasUnfinishedFiles, status.conflictingCommands) = (true, [1, .max])
+        let snapshot = TrackedMount.Snapshot(
+            layer: LayerDescriptor(id: .of([2]), bytes: 3), vector: status.vector, isLocked: true)
         for message: MountMessage in [
             .find(status.generation), .status(status), .open(generation: 7, beyond: status.vector), .snapshot(nil),
             .snapshot(snapshot), .verify(.of([6])),

@@ -31,6 +31,7 @@ struct MountJournalTests {
         try await Mounts.with(2) { cluster in
             let mount = try await write(
                 "busybox mkdir d; for f in $(busybox seq 200); do echo $f > d/$f; done", cluster)
+            await cluster.nodes[0].executing.mounts.save(mount)
             let first = mount.state.snapshot
             for script in ["echo a > a", "echo b >> d/7", "busybox rm d/8"] { try await write(script, cluster) }
             let scanned = mount.state.journal?.entries.map(\.scan.manifest.entries.count)
@@ -57,16 +58,18 @@ struct MountJournalTests {
         }
     }
 
-    @Test func `each step in a journal keeps its own time in a conflict`() async throws {
+    @Test func `each step in a journal keeps its own time, and the last writer of a cache entry wins`() async throws {
         try await Mounts.with(2) { cluster in
-            let mount = try await write("echo 0 > early; echo 0 > late", cluster)
+            let (early, late) = (Digest.of([1]).hex, Digest.of([2]).hex)
+            let mount = try await write("echo 0 > \(early); echo 0 > \(late)", cluster)
             // The second step starts before the peer's step ends, so that it merges nothing.
             let (shown, gate) = (Mounts.Output(), "echo begun; until [ -e .go ]; do sleep 0.02; done")
-            async let other = Mounts.run("echo peer > early; echo peer > late; " + gate, at: 1, cluster, shown: shown)
+            async let other = Mounts.run(
+                "echo peer > \(early); echo peer > \(late); " + gate, at: 1, cluster, shown: shown)
             try await TestCluster.wait("the peer's step runs") { shown.text.contains("begun") }
-            try await write("echo first > early", cluster)
+            try await write("echo first > \(early)", cluster)
             let later = Mounts.Output()
-            async let second = Mounts.run("echo second > late; " + gate, at: 0, cluster, shown: later)
+            async let second = Mounts.run("echo second > \(late); " + gate, at: 0, cluster, shown: later)
             try await TestCluster.wait("the second step runs") { later.text.contains("begun") }
             let peer = try #require(cluster.nodes[1].executing.mounts.all.first)
             try Data().write(to: URL(fileURLWithPath: peer.directory.path + "/.go"))
@@ -77,7 +80,7 @@ struct MountJournalTests {
             try Data().write(to: URL(fileURLWithPath: mount.directory.path + "/.go"))
             _ = try await second
             try await TestCluster.wait("both are in the journal") { mount.state.journal?.entries.count == 2 }
-            #expect(try await Mounts.run("cat early late", at: 1, cluster) == "peer\nsecond\n")
+            #expect(try await Mounts.run("cat \(early) \(late)", at: 1, cluster) == "peer\nsecond\n")
         }
     }
 
@@ -85,6 +88,7 @@ struct MountJournalTests {
         try await Mounts.with(2) { cluster in
             let mount = try await write("busybox mkdir -p m/n x; echo 1 > m/n/f; echo 2 > x/g; echo 3 > p", cluster)
             let mounts = cluster.nodes[0].executing.mounts
+            await mounts.save(mount)
             let rounds = [
                 ["busybox ln m/n/f k; busybox ln -s p s; busybox mkfifo q", "echo 4 > p; busybox chmod 700 . x"],
                 // The first name of a linked file changes, and then is deleted.

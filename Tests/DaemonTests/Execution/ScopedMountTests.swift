@@ -1,4 +1,5 @@
 import Authorization
+import CacheMap
 import Cluster
 import ClusterCache
 import ClusterModel
@@ -26,6 +27,8 @@ struct ScopedMountTests {
         let cluster: TestCluster
         let node: Node
         var build = BuildIdentity(id: BuildID(UUID().uuidString))
+        /// The scopes on whose writers the client's steps depend.
+        var dependencies: [CacheScope] = []
 
         init(_ scope: String, at number: Int, _ cluster: TestCluster) throws {
             (self.cluster, node) = (cluster, cluster.nodes[number % cluster.nodes.count])
@@ -47,6 +50,7 @@ struct ScopedMountTests {
             var context = OperationContext(
                 build: build, log: { if $0 == 1 { output.add(String(decoding: $1, as: UTF8.self)) } })
             (context.ignoresCache, context.secretUse) = (noCache, secretUse)
+            context.dependsOnCacheMount = { [dependencies] in dependencies.contains($1) }
             _ = try await node.steps.execute(op, platform: nil, resources: nil, inputs: [try root], context: context)
             return output.text
         }
@@ -69,14 +73,72 @@ struct ScopedMountTests {
             try await root.run("echo root > r; echo root > t")
             try await main.run("echo main > m; echo main > t")
             #expect(try await pull.files() == ["m:main", "r:root", "t:main"])
-            try await pull.run("echo pr > t; busybox rm r")
+            try await pull.run("echo pr > p; busybox rm r")
             #expect(try await main.files() == ["m:main", "r:root", "t:main"])
             #expect(try await team.files() == ["r:root", "t:root"])
             #expect(try await root.files() == ["r:root", "t:root"])
             // A step that the child finds in main's cache may have made these writes.
-            try await main.run("echo later > m; echo later > t")
-            #expect(try await Client("a/x/pr", at: 2, cluster).files() == ["m:later", "t:pr"])
+            try await main.run("echo later > n; busybox rm t")
+            #expect(try await Client("a/x/pr", at: 2, cluster).files() == ["m:main", "n:later", "p:pr"])
             #expect(try await Mounts.mounts(of: pull.node).contains { $0.scope == pull.build.scope })
+        }
+    }
+
+    @Test(arguments: [1, 2])
+    func `after a conflict with its parent, a step gets the whole mount of the scope that it depends on`(
+        nodes: Int
+    )
+        async throws
+    {
+        try await Mounts.with(nodes) { cluster in
+            let main = try Client("a", at: 0, cluster)
+            var pull = try Client("a/pr", at: 1, cluster)
+            try await main.run("echo 0 > db")
+            try await pull.run("echo pr > db-wal")
+            try await main.run("echo 1 > db")
+            pull.dependencies = [pull.build.scope, main.build.scope]
+            #expect(try await pull.files() == ["db:0", "db-wal:pr"])
+            func isValid(writerOf scope: CacheScope, in reader: CacheScope) -> Bool {
+                var lineage = Lineage()
+                lineage.mark(Lineage.marker(ofCacheMount: "/c", in: scope))
+                return pull.node.executing.records.invalidations.table.isValid(lineage, in: reader)
+            }
+            #expect(isValid(writerOf: pull.build.scope, in: pull.build.scope))
+            pull.dependencies = [main.build.scope]
+            #expect(try await pull.files() == ["db:1"])
+            #expect(!isValid(writerOf: pull.build.scope, in: pull.build.scope))
+            #expect(isValid(writerOf: main.build.scope, in: pull.build.scope))
+        }
+    }
+
+    @Test func `a build whose step was cached before a conflict with its parent repeats that step`() async throws {
+        try await Mounts.with(1) { cluster in
+            /// Adds a package to the mount's index, and then looks for it there.
+            func build(_ package: String, edit: Int, in scope: String) async throws -> String {
+                var graph = TestGraph()
+                let mount = Mounts.step("").mounts[1]
+                let fetch = graph.run("echo \(package) >> /c/index", on: graph.directory()) {
+                    $0.exec.mounts.append(mount)
+                }
+                let use = graph.run("busybox grep -c \(package) /c/index > /o; : \(edit)", on: fetch) {
+                    $0.exec.mounts.append(mount)
+                    $0.exec.mounts[$0.exec.mounts.count - 1].readonly = true
+                }
+                let session = cluster.session(UUID().uuidString, sharedKey: "key")
+                let identity = try Client(scope, at: 0, cluster).build
+                let handle = try await cluster.nodes[0].builds.beginBuild(BuildRequest(identity, session: session))
+                let result = try await handle.load(try graph.definition(for: use))
+                let output = try await handle.readFile(result, path: "/o", range: nil)
+                _ = try await handle.run(exporting: BuildResult(references: .single(result)))
+                return String(decoding: output, as: UTF8.self)
+            }
+            let history = [
+                ("one", "a"), ("two", "a/pr"), ("three", "a"), ("two", "a/pr"), ("three", "a/pr"), ("two", "a/pr"),
+            ]
+            for (edit, (package, scope)) in history.enumerated() {
+                let found = try await build(package, edit: edit, in: scope)
+                #expect(found == "1\n", "build \(edit)")
+            }
         }
     }
 

@@ -51,6 +51,9 @@ struct History: Hashable, Sendable {
 
         /// A history has one mount for each sharing mode.
         var sharing: Sharing
+        /// Named like the entries of a content-addressed cache, so that concurrent writers merge and run only once.
+        static let files = ["a", "b"].map { $0 + String(repeating: "0", count: 23) }
+
         /// A file that other steps may change too.
         var file: String
         /// Whether the step deletes that file instead of overwriting it.

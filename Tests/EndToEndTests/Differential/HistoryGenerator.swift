@@ -91,7 +91,9 @@ struct HistoryGenerator {
     private mutating func run() -> History.Instruction.Operation {
         let output: History.Output = pick([.constant, .functionOfInput, .nondeterministic, .nondeterministic])
         guard chance(70, of: .mounts) else { return .run(output, nil) }
-        return .run(output, History.MountUse(sharing: pick(sharingModes), file: pick(["a", "b"]), deletes: chance(15)))
+        return .run(
+            output,
+            History.MountUse(sharing: pick(sharingModes), file: pick(History.MountUse.files), deletes: chance(15)))
     }
 
     // MARK: The builds

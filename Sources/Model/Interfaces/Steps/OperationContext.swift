@@ -31,6 +31,8 @@ package struct OperationContext: Sendable {
     package var reportCPUTime: (@Sendable (Duration) -> Void)?
     /// Marked from the start if the operation declares a secret or an SSH agent, or if an input was made with one.
     package var secretUse = SecretUse()
+    /// Returns whether the operation's inputs derive from a step that wrote to the cache mount with an id in a scope.
+    package var dependsOnCacheMount: @Sendable (_ id: String, _ scope: CacheScope) -> Bool = { _, _ in false }
 
     package init(
         session: (any StepSession)? = nil, build: BuildIdentity? = nil,

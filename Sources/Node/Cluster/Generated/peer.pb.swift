@@ -2651,6 +2651,12 @@ package nonisolated struct Peerbuild_Peer_V1_MountMessage: Sendable {
 
     package var permanent: Bool = false
 
+    /// Whether its snapshots may have files that a running step has yet to finish or remove.
+    package var unfinished: Bool = false
+
+    /// The hashes of the commands whose writes have conflicted recently.
+    package var conflictingCommands: [UInt64] = []
+
     package var unknownFields = SwiftProtobuf.UnknownStorage()
 
     package init() {}
@@ -2685,6 +2691,9 @@ package nonisolated struct Peerbuild_Peer_V1_MountMessage: Sendable {
     package mutating func clearLayer() {self._layer = nil}
 
     package var vector: Data = Data()
+
+    /// Whether a running step held a file lock in the mount when the snapshot was taken.
+    package var locked: Bool = false
 
     package var unknownFields = SwiftProtobuf.UnknownStorage()
 
@@ -7866,7 +7875,7 @@ nonisolated extension Peerbuild_Peer_V1_MountMessage: SwiftProtobuf.Message, Swi
 
 nonisolated extension Peerbuild_Peer_V1_MountMessage.Status: SwiftProtobuf.Message, SwiftProtobuf._MessageImplementationBase, SwiftProtobuf._ProtoNameProviding {
   package static let protoMessageName: String = Peerbuild_Peer_V1_MountMessage.protoMessageName + ".Status"
-  package static let _protobuf_nameMap = SwiftProtobuf._NameMap(bytecode: "\0\u{1}generation\0\u{1}vector\0\u{1}failure\0\u{1}permanent\0")
+  package static let _protobuf_nameMap = SwiftProtobuf._NameMap(bytecode: "\0\u{1}generation\0\u{1}vector\0\u{1}failure\0\u{1}permanent\0\u{1}unfinished\0\u{3}conflicting_commands\0")
 
   package mutating func decodeMessage<D: SwiftProtobuf.Decoder>(decoder: inout D) throws {
     while let fieldNumber = try decoder.nextFieldNumber() {
@@ -7878,6 +7887,8 @@ nonisolated extension Peerbuild_Peer_V1_MountMessage.Status: SwiftProtobuf.Messa
       case 2: try { try decoder.decodeSingularBytesField(value: &self.vector) }()
       case 3: try { try decoder.decodeSingularStringField(value: &self.failure) }()
       case 4: try { try decoder.decodeSingularBoolField(value: &self.permanent) }()
+      case 5: try { try decoder.decodeSingularBoolField(value: &self.unfinished) }()
+      case 6: try { try decoder.decodeRepeatedFixed64Field(value: &self.conflictingCommands) }()
       default: break
       }
     }
@@ -7896,6 +7907,12 @@ nonisolated extension Peerbuild_Peer_V1_MountMessage.Status: SwiftProtobuf.Messa
     if self.permanent != false {
       try visitor.visitSingularBoolField(value: self.permanent, fieldNumber: 4)
     }
+    if self.unfinished != false {
+      try visitor.visitSingularBoolField(value: self.unfinished, fieldNumber: 5)
+    }
+    if !self.conflictingCommands.isEmpty {
+      try visitor.visitPackedFixed64Field(value: self.conflictingCommands, fieldNumber: 6)
+    }
     try unknownFields.traverse(visitor: &visitor)
   }
 
@@ -7904,6 +7921,8 @@ nonisolated extension Peerbuild_Peer_V1_MountMessage.Status: SwiftProtobuf.Messa
     if lhs.vector != rhs.vector {return false}
     if lhs.failure != rhs.failure {return false}
     if lhs.permanent != rhs.permanent {return false}
+    if lhs.unfinished != rhs.unfinished {return false}
+    if lhs.conflictingCommands != rhs.conflictingCommands {return false}
     if lhs.unknownFields != rhs.unknownFields {return false}
     return true
   }
@@ -7946,7 +7965,7 @@ nonisolated extension Peerbuild_Peer_V1_MountMessage.Open: SwiftProtobuf.Message
 
 nonisolated extension Peerbuild_Peer_V1_MountMessage.Snapshot: SwiftProtobuf.Message, SwiftProtobuf._MessageImplementationBase, SwiftProtobuf._ProtoNameProviding {
   package static let protoMessageName: String = Peerbuild_Peer_V1_MountMessage.protoMessageName + ".Snapshot"
-  package static let _protobuf_nameMap = SwiftProtobuf._NameMap(bytecode: "\0\u{1}layer\0\u{1}vector\0")
+  package static let _protobuf_nameMap = SwiftProtobuf._NameMap(bytecode: "\0\u{1}layer\0\u{1}vector\0\u{1}locked\0")
 
   package mutating func decodeMessage<D: SwiftProtobuf.Decoder>(decoder: inout D) throws {
     while let fieldNumber = try decoder.nextFieldNumber() {
@@ -7956,6 +7975,7 @@ nonisolated extension Peerbuild_Peer_V1_MountMessage.Snapshot: SwiftProtobuf.Mes
       switch fieldNumber {
       case 1: try { try decoder.decodeSingularMessageField(value: &self._layer) }()
       case 2: try { try decoder.decodeSingularBytesField(value: &self.vector) }()
+      case 3: try { try decoder.decodeSingularBoolField(value: &self.locked) }()
       default: break
       }
     }
@@ -7972,12 +7992,16 @@ nonisolated extension Peerbuild_Peer_V1_MountMessage.Snapshot: SwiftProtobuf.Mes
     if !self.vector.isEmpty {
       try visitor.visitSingularBytesField(value: self.vector, fieldNumber: 2)
     }
+    if self.locked != false {
+      try visitor.visitSingularBoolField(value: self.locked, fieldNumber: 3)
+    }
     try unknownFields.traverse(visitor: &visitor)
   }
 
   package static func ==(lhs: Peerbuild_Peer_V1_MountMessage.Snapshot, rhs: Peerbuild_Peer_V1_MountMessage.Snapshot) -> Bool {
     if lhs._layer != rhs._layer {return false}
     if lhs.vector != rhs.vector {return false}
+    if lhs.locked != rhs.locked {return false}
     if lhs.unknownFields != rhs.unknownFields {return false}
     return true
   }

@@ -51,11 +51,11 @@ extension ClusterMounts {
             for mount in all {
                 let state = mount.state
                 if state.isSecret {
-                    for step in state.steps where !step.secretUse.isMarked {
-                        step.secretUse.mark()
+                    for step in state.steps where !step.use.secretUse.isMarked {
+                        step.use.secretUse.mark()
                         hasChanged = true
                     }
-                } else if state.steps.contains(where: { $0.writes && $0.secretUse.isMarked }) {
+                } else if state.steps.contains(where: { $0.use.writes && $0.use.secretUse.isMarked }) {
                     mount.change { $0.isSecret = true }
                     hasChanged = true
                 }

@@ -15,8 +15,8 @@ package import Worker
 
 /// This node's replicas of the cluster's cache mounts (docs/dev/decisions/002-cache-mounts.md).
 ///
-/// Steps use plain directories. After a step its writes are saved in a journal or a snapshot; before a step, the
-/// snapshots of all other replicas with writes that the directory lacks are merged into it.
+/// Steps use plain directories. After a step its writes are committed (`MountCommit`) to a journal or a snapshot; before
+/// a step, the snapshots of all other replicas with writes that the directory lacks are merged into it (`MountSync`).
 package final class ClusterMounts: CacheMountSynchronizer {
     /// The delay before a directory that was too large for a snapshot is scanned again.
     static let retryDelay = Duration.seconds(300)
@@ -24,11 +24,17 @@ package final class ClusterMounts: CacheMountSynchronizer {
     static let digestsMax = 2 * MountSnapshotter.entriesMax
     /// The maximum number of stored generations; beyond it, those of mounts without a local directory are dropped.
     static let generationsMax = 4_096
+    /// The maximum number of remembered commands with conflicts; beyond it, those that expire first are dropped.
+    private static let conflictsMax = 1_024
+    /// The bounds of the time for which a command takes the write lock after a conflict: five times its duration.
+    private static let conflictLifetimes = Duration.seconds(60)...Duration.seconds(3_600)
 
     private struct Table {
         var mounts: [CacheMountDirectory: TrackedMount] = [:]
         /// The generations of mounts that were reset, by key.
         var generations: [String: MountGeneration] = [:]
+        /// The commands whose writes have conflicted on this node, with the mount's key.
+        var conflicts: [(key: String, command: UInt64, expiry: ContinuousClock.Instant)] = []
     }
 
     let settings: MountSettings
@@ -42,7 +48,7 @@ package final class ClusterMounts: CacheMountSynchronizer {
     let jobs: TaskRegistry
     let logger: Logger
     private let claims: ClaimClient
-    private let invalidations: any InvalidationProvider
+    let invalidations: any InvalidationProvider
     private let table: Mutex<Table>
 
     init(
@@ -141,7 +147,11 @@ package final class ClusterMounts: CacheMountSynchronizer {
         return MountStatus(
             generation: isLocal ? MountGeneration() : generation(of: key),
             vector: state.reduce(VersionVector()) { $0.merging($1.vector) },
-            failure: state.filter(\.hasUnsavedWrites).compactMap(\.failure?.cause).first)
+            failure: state.filter(\.hasUnsavedWrites).compactMap(\.failure?.cause).first,
+            // A commit that is not saved yet may be the one that finishes them.
+            hasUnfinishedFiles: state.contains { $0.hasUnfinishedFiles || ($0.hasUnsavedWrites && $0.failure == nil) },
+            conflictingCommands: Set(
+                table.withLock { $0.conflicts }.filter { $0.key == key && $0.expiry > .now }.map(\.command)))
     }
 
     /// Returns this node's newest snapshot with writes that `vector` lacks.
@@ -168,6 +178,26 @@ package final class ClusterMounts: CacheMountSynchronizer {
         return { end.finish() }
     }
 
+    /// Acquires the mount's write lock for a directory; `joinsLate` is as in `MountWriteLock`.
+    func acquireWriteLock(of mount: TrackedMount, joinsLate: Bool) async throws -> MountWriteLock.Release {
+        let lock = MountLock(claims: claims, key: CacheKey(Self.name(of: "writes \(mount.directory.key)")))
+        return try await mount.writeLock.acquire(lock, joinsLate: joinsLate, jobs: jobs)
+    }
+
+    /// Makes later steps with the commands of these hold the write lock while they run, on any node.
+    func noteConflicts(of steps: [TrackedMount.Step], in mount: TrackedMount) {
+        let (key, now, bounds) = (mount.directory.key, ContinuousClock.now, Self.conflictLifetimes)
+        table.withLock { table in
+            for step in steps {
+                let command = step.use.sources.command
+                let lifetime = min(max((now - step.began) * 5, bounds.lowerBound), bounds.upperBound)
+                table.conflicts.removeAll { $0.expiry < now || ($0.key, $0.command) == (key, command) }
+                table.conflicts.append((key, command, now + lifetime))
+            }
+            table.conflicts = table.conflicts.sorted { $0.expiry < $1.expiry }.suffix(Self.conflictsMax)
+        }
+    }
+
     /// The digest by which nodes are ranked for a mount, and under which its lock is claimed.
     static func name(of key: String) -> Digest { Digest.of(Array("cache mount \(key)".utf8)) }
 
@@ -185,29 +215,51 @@ package final class ClusterMounts: CacheMountSynchronizer {
             return (statuses, await ancestors)
         }
         try Task.checkCancellation()
-        return CacheMountPlan(reset: pendingReset(of: use.key)) { [self] directory, create in
+        let hasConflicted = (statuses.compactMap(\.1) + [status(of: use.key)]).contains {
+            $0.conflictingCommands.contains(use.sources.command)
+        }
+        // A step whose writes were discarded for those of a neighbour gets one more run without the lock.
+        let reserves = !members.isEmpty && use.writes && (hasConflicted || use.conflicts > 1)
+        let reserve: CacheMountPlan.Reserve = { [self] directory in
+            let mount = mount(of: directory, id: use.id, in: use.scope)
+            // The steps of one build may wait for each other.
+            let hasSibling = mount.state.steps.contains { $0.build == context.build?.id }
+            let notice = "waiting for the cache mount \(use.id), to which conflicting steps write on one node at a time"
+            return try await WaitNotice.during(notice, context.progress) { _ in
+                try await acquireWriteLock(of: mount, joinsLate: hasSibling)
+            }
+        }
+        return CacheMountPlan(reset: pendingReset(of: use.key), reserve: reserves ? reserve : nil) {
+            [self] directory, create in
             let entry = MountPreparation(
                 mounts: self, mount: mount(of: directory, id: use.id, in: use.scope), use: use, context: context,
-                ancestors: ancestors)
-            try await entry.run(statuses, create)
+                ancestors: ancestors, holdsWriteLock: reserves)
+            // The previous holders of the lock have written since the first query.
+            let current =
+                reserves ? await peers.find(use.key, generation(of: use.key), at: dialer.livePeers.map(\.id)) : statuses
+            try await entry.run(current, create)
         }
     }
 
-    /// Marks the step's writes as finished.
-    ///
-    /// They are recorded concurrently with the rest of the build.
-    package func leave(_ directory: CacheMountDirectory, _ use: CacheMountUse) {
-        guard let mount = table.withLock({ $0.mounts[directory] }) else { return }
-        mount.change {
-            if let index = $0.steps.firstIndex(where: { $0.secretUse === use.secretUse }) { $0.steps.remove(at: index) }
-            guard use.writes else { return }
-            ($0.ended, $0.written) = ($0.ended + 1, UnixTime.milliseconds)
-            $0.sources.record(use.sources, unixNanoseconds: UnixTime.now())
+    package func leave(
+        _ directory: CacheMountDirectory, _ use: CacheMountUse, ended: @escaping @Sendable ((any Error)?) -> Void
+    ) {
+        guard let mount = table.withLock({ $0.mounts[directory] }) else { return ended(nil) }
+        mount.change { state in
+            if let index = state.steps.firstIndex(where: { $0.matches(use) }) { state.steps[index].ended = ended }
+            if use.writes { state.written = UnixTime.milliseconds }
         }
-        guard use.writes, isExchanged(use.id) else { return }
+        let state = mount.state
+        let steps = state.steps.filter { $0.matches(use) }
+        guard use.writes else { return mount.finish(steps, with: nil) }
+        // Without peers, a snapshot is taken only when a descendant scope needs one.
+        guard isExchanged(use.id) || state.conflict != nil || state.hasUnfinishedFiles else {
+            return mount.commit(steps)
+        }
+        guard !jobs.isStopped else { return mount.finish(steps, with: CancellationError()) }
         jobs.start { [self] in
-            await recordWrites(to: mount)
-            offerWarmReplicas(of: mount)
+            await MountCommit(mounts: self, mount: mount).run()
+            if isExchanged(use.id) { offerWarmReplicas(of: mount) }
         }
     }
 
@@ -227,22 +279,12 @@ package final class ClusterMounts: CacheMountSynchronizer {
 
     // MARK: Snapshots
 
-    /// Records the writes of finished steps before another step changes them: in the journal, or else in a snapshot.
-    private func recordWrites(to mount: TrackedMount) async {
-        let ended = mount.state.ended
-        try? await mount.withExclusiveAccess {
-            guard max(mount.state.saved, mount.state.journal?.ended ?? 0) < ended else { return }
-            if await !snapshotter.appendToJournal(of: mount) { try await saveLocked(mount) }
-        }
-        await cleanUpInBackground()
-    }
-
     /// Removes the files of all journals, when the node stops; the directories keep the writes.
     package func dropJournals() {
         for mount in all where mount.state.journal != nil { mount.change { $0.journal = nil } }
     }
 
-    /// Takes a snapshot with the writes of the steps that have finished with a directory.
+    /// Takes a snapshot with the committed writes to a directory.
     ///
     /// A failure is recorded in the mount's state.
     func save(_ mount: TrackedMount) async {
@@ -255,17 +297,35 @@ package final class ClusterMounts: CacheMountSynchronizer {
         await cleanUpInBackground()
     }
 
-    /// Calls `MountSnapshotter.save` and handles its failures.
+    /// Stores a committed draft, or else takes a snapshot of all that is in the directory.
     ///
     /// The caller must have exclusive access to the mount.
-    @discardableResult
-    func saveLocked(_ mount: TrackedMount, isInitial: Bool = false) async throws -> Set<SIMD2<UInt64>> {
+    func saveLocked(_ mount: TrackedMount, _ committed: MountDraft? = nil, isInitial: Bool = false) async throws {
+        var committed = committed
+        try await reportingFailure(of: mount) {
+            let draft =
+                if let draft = committed.take() { draft } else {
+                    try await snapshotter.draft(of: mount, isInitial: isInitial, allowsJournal: false)
+                }
+            if !draft.lockedFiles.isEmpty, draft.mayConflict { mount.noteFileLocks(draft.lockedFiles) }
+            defer {
+                if mount.startsWatching() {
+                    jobs.start { await MountCommit(mounts: self, mount: mount).watchUnfinishedFiles() }
+                }
+            }
+            try await snapshotter.save(draft, of: mount)
+            if draft.lockedFiles.isEmpty { mount.clearFileLocks() }
+        }
+    }
+
+    /// Runs `work` on a directory and its snapshot, again if that was corrupt, and records a failure in its state.
+    func reportingFailure<Value>(of mount: TrackedMount, _ work: () async throws -> Value) async throws -> Value {
         if let failure = mount.state.failure, failure.retry > .now { throw VertexFailure(failure.cause.reason) }
         defer { boundDigests(keeping: mount) }
         do {
-            do { return try await snapshotter.save(mount, isInitial: isInitial) } catch SnapshotError.corruptLayer {
+            do { return try await work() } catch SnapshotError.corruptLayer {
                 await verifySnapshot(of: mount)
-                return try await snapshotter.save(mount, isInitial: isInitial)
+                return try await work()
             }
         } catch {
             try Task.checkCancellation()

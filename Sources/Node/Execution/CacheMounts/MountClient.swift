@@ -109,6 +109,10 @@ struct MountStatus: Hashable, Sendable {
     var vector = VersionVector()
     /// The reason why the node has further writes that it cannot share.
     var failure: TrackedMount.Failure?
+    /// Whether its snapshots may have files that a running step has yet to finish or remove.
+    var hasUnfinishedFiles = false
+    /// The hashes of the commands whose writes have conflicted there recently.
+    var conflictingCommands: Set<UInt64> = []
 }
 
 /// A message of the `mounts` peer service.
@@ -148,12 +152,15 @@ enum MountMessage: Hashable, Sendable {
             message.status.vector = Self.data(status.vector.encode)
             message.status.failure = Self.cut(status.failure?.reason ?? "")
             message.status.permanent = status.failure?.isPermanent == true
+            message.status.unfinished = status.hasUnfinishedFiles
+            message.status.conflictingCommands = status.conflictingCommands.sorted()
         case .open(let generation, let vector):
             (message.open.generation, message.open.vector) = (generation, Self.data(vector.encode))
         case .snapshot(nil): message.noSnapshot = true
         case .snapshot(let snapshot?):
             message.snapshot.layer = PeerMessage.layer(snapshot.layer)
             message.snapshot.vector = Self.data(snapshot.vector.encode)
+            message.snapshot.locked = snapshot.isLocked
         case .verify(let layer): message.verify = Data(layer.bytes)
         case .replicate(let id, let scope, let bytes, let isUrgent):
             message.replicate = .with { ($0.id, $0.bytes, $0.urgent) = (Self.cut(id), bytes, isUrgent) }
@@ -177,6 +184,9 @@ enum MountMessage: Hashable, Sendable {
         case .status(let message):
             var status = MountStatus(generation: try read(message.generation, MountGeneration.init(from:)))
             status.vector = try read(message.vector, VersionVector.init(from:))
+            (status.hasUnfinishedFiles, status.conflictingCommands) = (
+                message.unfinished, Set(message.conflictingCommands)
+            )
             if !message.failure.isEmpty {
                 status.failure = .init(reason: cut(message.failure), isPermanent: message.permanent)
             }
@@ -186,7 +196,8 @@ enum MountMessage: Hashable, Sendable {
         case .noSnapshot: return .snapshot(nil)
         case .snapshot(let snapshot):
             let vector = try read(snapshot.vector, VersionVector.init(from:))
-            return .snapshot(.init(layer: try PeerMessage.layer(snapshot.layer), vector: vector))
+            return .snapshot(
+                .init(layer: try PeerMessage.layer(snapshot.layer), vector: vector, isLocked: snapshot.locked))
         case .verify(let layer): return .verify(try PeerMessage.digest(layer))
         case .replicate(let offer) where (0...LayerDescriptor.bytesMax).contains(offer.bytes):
             return .replicate(

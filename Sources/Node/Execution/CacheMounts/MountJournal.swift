@@ -19,17 +19,21 @@ struct MountJournal: Sendable {
         /// The time of the writes in Unix milliseconds; nil for the initial content.
         let time: UInt64?
         let isSecret: Bool
+        /// The paths that a running step may have been writing when they were first recorded.
+        let unfinished: Set<[UInt8]>
+        /// Whether steps were writing during the scan.
+        let hasWriters: Bool
+        /// The directory with copies of the scanned files, if steps can change the originals before they are stored.
+        let spool: ScratchDirectory?
     }
 
     /// The layer of the snapshot that the entries follow.
     let base: Digest
     /// The directory when it was equal to that snapshot with all entries applied.
     private(set) var status: TreeStatus
-    /// The number of writing steps that had ended by then.
+    /// The number of commits by then.
     private(set) var ended: Int
     private(set) var entries: [Entry] = []
-    /// The directories with the entries' files.
-    private var spools: [ScratchDirectory] = []
     private var paths = 0
     private var bytes: Int64 = 0
 
@@ -38,7 +42,7 @@ struct MountJournal: Sendable {
         (self.base, self.status, self.ended) = (base, status, ended)
     }
 
-    /// Returns the journal with an entry for the changes of a directory without writers, or nil if they do not fit.
+    /// Returns the journal after a commit of the changes of a directory without writers, or nil if they do not fit.
     ///
     /// `current` is the directory's status now. Blocks the calling thread.
     func appending(
@@ -55,9 +59,11 @@ struct MountJournal: Sendable {
         )
         let state = mount.state
         var next = self
-        next.entries.append(Entry(scan: scan, time: state.written, isSecret: state.isSecret))
-        next.spools.append(spool)
-        (next.status, next.ended) = (current, state.ended)
+        next.entries.append(
+            Entry(
+                scan: scan, time: state.written, isSecret: state.isSecret, unfinished: state.unfinished,
+                hasWriters: false, spool: spool))
+        (next.status, next.ended) = (current, state.ended + 1)
         (next.paths, next.bytes) = (paths + changes.paths.count, bytes + changes.bytes)
         return next
     }

@@ -4,10 +4,10 @@ internal import ClusterModel
 internal import Gossip
 internal import Scheduler
 
-/// The cluster-wide lock of a `sharing=locked` cache mount: a claim on its name that never has an outcome.
+/// A cluster-wide lock of a cache mount, for `sharing=locked` or for commits: a claim that never has an outcome.
 ///
 /// A holder that dies or hangs loses the lock like any claim. Each node has its own directory, so two holders in a
-/// partitioned cluster corrupt nothing: their writes are merged like those to a `shared` mount.
+/// partitioned cluster corrupt nothing: if their writes conflict, the later ones are kept when the partition heals.
 struct MountLock: Sendable {
     /// The interval at which the holder checks whether another node has become the arbiter.
     private static let pollInterval = Duration.milliseconds(250)

@@ -5,13 +5,12 @@ internal import ClusterModel
 internal import Foundation
 internal import Interfaces
 internal import Logging
-internal import Snapshots
 internal import Solver
 internal import Transfer
 internal import Worker
 
 /// Prepares the directory of a cache mount for a step: updates it, and warns about writes that the step will miss.
-struct MountPreparation {
+struct MountPreparation: Sendable {
     /// Substrings of the ids of well-known caches whose tools compare content or versions, never modification times.
     private static let contentKeyedCaches = [
         "go-build", "pkg/mod", "cache/apt", "lib/apt", "cache/apk", "cache/dnf", "cache/yum", "cache/pip", "cache/uv",
@@ -23,16 +22,18 @@ struct MountPreparation {
     let use: CacheMountUse
     let context: OperationContext
     let ancestors: [AncestorMount]
+    /// Whether the step holds the mount's write lock.
+    let holdsWriteLock: Bool
 
     /// `statuses` are the other members' responses to this step's query; nil where one did not respond.
     ///
-    /// - Throws: `CancellationError`, the errors of `create`, and a failure that sends the step to another node.
+    /// - Throws: `CancellationError`, `CacheMountConflict`, the errors of `create`, and a failure that sends the step to
+    ///   another node.
     func run(_ statuses: [(PeerID, MountStatus?)], _ create: CacheMountPlan.Create) async throws {
         var update = MountSync(mount, of: mounts)
-        update.progress = context.progress
+        (update.progress, update.warn) = (context.progress, { [self] in warn($0) })
         let isExchanged = mounts.isExchanged(use.id)
-        if isExchanged { try await pull(statuses, with: update) }
-        try await inherit(with: update)
+        let unfinished = try await (isExchanged ? pull(statuses, with: update) : []) + inherit(with: update)
         let notice = "waiting for the cache mount \(use.id), which is being saved or merged for another step"
         try await WaitNotice.during(notice, context.progress) { isOver in
             try await mount.withExclusiveAccess {
@@ -40,14 +41,18 @@ struct MountPreparation {
                 try await update.restoreIfNeeded()
                 if !mount.directory.exists {
                     try await create()
-                    if isExchanged || !ancestors.isEmpty, use.hasInitialContent {
-                        _ = try? await mounts.saveLocked(mount, isInitial: true)
+                    if isExchanged || (!ancestors.isEmpty && use.hasInitialContent) {
+                        try? await mounts.saveLocked(mount, isInitial: true)
                     }
+                } else if isExchanged, !mount.state.isRecorded {
+                    // The state to which the directory returns if this step's writes conflict.
+                    try? await mounts.saveLocked(mount)
                 }
                 try Task.checkCancellation()
                 if use.writes { warnOfBackdatedSources() }
                 mount.change {
-                    $0.steps.append((use.secretUse, use.writes))
+                    $0.steps.append(
+                        TrackedMount.Step(use: use, build: context.build?.id, holdsWriteLock: holdsWriteLock))
                     guard use.writes else { return }
                     $0.written = UnixTime.milliseconds
                     $0.sources.record(use.sources, unixNanoseconds: UnixTime.now())
@@ -55,9 +60,14 @@ struct MountPreparation {
                 mounts.propagateSecrets()
             }
         }
+        if mount.startsFollowing(unfinished) {
+            mounts.jobs.start { [mounts, mount] in await MountSync.follow(for: mount, of: mounts) }
+        }
     }
 
-    private func pull(_ statuses: [(PeerID, MountStatus?)], with update: MountSync) async throws {
+    /// Merges the writes of the mount's other replicas; returns those with unfinished files.
+    private func pull(_ statuses: [(PeerID, MountStatus?)], with update: MountSync) async throws -> [MountSync.Followed]
+    {
         for other in mounts.replicas(of: use.key) where other !== mount { await mounts.save(other) }
         let own = mounts.status(of: use.key)
         var holders: [(node: PeerID, status: MountStatus)] = []
@@ -78,19 +88,33 @@ struct MountPreparation {
         for (node, status) in [(node: mounts.dialer.selfID, status: own)] + holders {
             do { try await update.pull(status.vector, from: node) } catch {
                 try Task.checkCancellation()
+                if error is CacheMountConflict { throw error }
                 if error is MountSnapshotter.NoSpace, status.vector.covers(own.vector) {
                     try refuse(for: node, "\(error)")
                 }
                 warn(missing: node, error is LayersUnavailable ? "the transfer failed" : "\(error)")
             }
         }
+        let hasUnfinishedSibling = mounts.replicas(of: use.key).contains { $0 !== mount && $0.state.hasUnfinishedFiles }
+        // A holder may have sent a later snapshot than it had announced.
+        let isAnnounced = holders.reduce(own.vector) { $0.merging($1.status.vector) }.covers(mount.state.vector)
+        let nodes = holders.filter { $0.status.hasUnfinishedFiles || !isAnnounced }.map(\.node)
+        return (nodes + (hasUnfinishedSibling ? [mounts.dialer.selfID] : [])).map {
+            MountSync.Followed(source: update.source, holder: $0)
+        }
     }
 
-    /// Merges the writes of ancestor scopes; a mount that `--no-cache` has reset inherits nothing.
-    private func inherit(with update: MountSync) async throws {
-        guard mount.state.generation == MountGeneration() else { return }
-        var update = update
+    /// Merges the writes of ancestor scopes; returns the replicas with unfinished files.
+    ///
+    /// A mount that `--no-cache` has reset inherits nothing. If the writes of two scopes conflict, the directory gets
+    /// those of the nearest scope on whose writers the step depends, or else keeps its own.
+    private func inherit(with update: MountSync) async throws -> [MountSync.Followed] {
+        guard mount.state.generation == MountGeneration() else { return [] }
+        var (update, unfinished, nearer) = (update, [MountSync.Followed](), [use.scope])
+        let needed = use.scope.readable.first { context.dependsOnCacheMount(use.id, $0) }
         for ancestor in ancestors {
+            update.replacedScopes = ancestor.scope == needed ? nearer : []
+            if ancestor.holders.contains(where: { !$0.status.vector.isEmpty }) { nearer.append(ancestor.scope) }
             let allowsSecrets =
                 context.build?.secretSharingScopes.contains(ancestor.scope) == true
                 && mounts.settings.scopes.sharesSecretResults(of: ancestor.scope)
@@ -106,12 +130,20 @@ struct MountPreparation {
                 key: ancestor.key, generation: ancestor.generation.id, allowsSecrets: allowsSecrets)
             for (node, status) in ancestor.holders {
                 if let failure = status.failure { warn(missing: node, failure.reason) }
-                do { try await update.pull(status.vector, from: node) } catch {
+                do { try await update.pull(status.vector, from: node) } catch let diverged as MountSync.Diverged {
+                    warn(
+                        "does not get the latest changes of scope \(ancestor.scope), which conflict with those of this "
+                            + "scope at /\(String(decoding: diverged.path, as: UTF8.self))")
+                    break
+                } catch {
                     try Task.checkCancellation()
+                    if error is CacheMountConflict { throw error }
                     warn(missing: node, error is LayersUnavailable ? "the transfer failed" : "\(error)")
                 }
+                if status.hasUnfinishedFiles { unfinished.append(.init(source: update.source, holder: node)) }
             }
         }
+        return unfinished
     }
 
     /// Rejects the step, so that it is scheduled on the node whose writes cannot be replicated here.
@@ -147,126 +179,5 @@ struct MountPreparation {
 
     private func warn(_ text: String) {
         context.log(2, Array("peerbuild: warning: cache mount \(use.id) \(text)\n".utf8))
-    }
-}
-
-/// Merges the writes of other replicas into a directory that the caller has leased.
-struct MountSync {
-    /// The maximum time that a merge waits for a running step to release its file locks in the mount; then it proceeds.
-    static let fileLockTimeout = Duration.seconds(600)
-    /// The maximum number of snapshots merged from one node, which has one per directory of the mount.
-    private static let snapshotsMax = 256
-
-    /// The mount whose snapshots are merged: the directory's own, or that of an ancestor scope.
-    struct Source {
-        let key: String
-        let generation: UInt64
-        let allowsSecrets: Bool
-    }
-
-    let mounts: ClusterMounts
-    let mount: TrackedMount
-    var source: Source
-    var snapshotter: MountSnapshotter
-    var progress: OperationContext.Progress = { _ in }
-    private let lockDeadline = ContinuousClock.now + MountSync.fileLockTimeout
-
-    init(_ mount: TrackedMount, of mounts: ClusterMounts) {
-        (self.mounts, self.mount, snapshotter) = (mounts, mount, mounts.snapshotter)
-        source = Source(key: mount.directory.key, generation: mount.state.generation.id, allowsSecrets: true)
-    }
-
-    private var key: String { source.key }
-
-    /// Merges snapshots of a node, which may be this one, until the directory has the writes of `wanted`.
-    ///
-    /// It is not an error if the node no longer has the writes, for example after a prune.
-    func pull(_ wanted: VersionVector, from holder: PeerID) async throws {
-        var failures = 0
-        for _ in 0..<Self.snapshotsMax {
-            do {
-                guard !mount.state.vector.covers(wanted), try await mergeNext(from: holder) else { return }
-            } catch let locked as MountSnapshotter.Locked {
-                let notice = "waiting for another step to release its file locks in the cache mount \(mount.state.id)"
-                try await WaitNotice.during(notice, progress) { _ in
-                    repeat {
-                        try await Task.sleep(for: MountClient.pollInterval)
-                    } while ContinuousClock.now < lockDeadline && MountSnapshotter.areLocked(locked.inodes)
-                }
-            } catch {
-                try Task.checkCancellation()
-                failures += 1
-                guard failures < MountClient.attemptsMax, error is LayersUnavailable || error is SnapshotError,
-                    mounts.dialer.isLive(holder)
-                else { throw error }
-                if let missing = error as? LayersUnavailable {
-                    try? await mounts.peers.request(.verify(missing.layer), about: key, at: holder)
-                } else if case SnapshotError.corruptLayer = error {
-                    for replica in Set([key, mount.directory.key]).flatMap(mounts.replicas) {
-                        try await replica.withExclusiveAccess { await mounts.verifySnapshot(of: replica) }
-                        await mounts.save(replica)
-                    }
-                }
-            }
-        }
-    }
-
-    /// Restores the directory from its snapshot if necessary.
-    ///
-    /// The caller must have exclusive access to the mount.
-    func restoreIfNeeded() async throws {
-        guard mount.state.needsRestore || !mount.directory.exists else { return }
-        await snapshotter.flushJournal(of: mount)
-        do { try await snapshotter.restore(mount) } catch {
-            try Task.checkCancellation()
-            await mounts.verifySnapshot(of: mount)
-            if mount.state.snapshot != nil { throw error }
-        }
-        // Unsaved writes to a deleted directory are lost.
-        if !mount.directory.exists { mount.change { $0.saved = $0.ended } }
-    }
-
-    /// Merges the holder's next snapshot; returns false if it has no more.
-    private func mergeNext(from holder: PeerID) async throws -> Bool {
-        let (generation, vector) = (source.generation, mount.state.vector)
-        guard holder != mounts.dialer.selfID else {
-            let held = LayerPins(mounts.layers.snapshots)
-            defer { held.release() }
-            return try await merge(
-                mounts.snapshot(of: key, generation: generation, beyond: vector, pinnedIn: held), holder)
-        }
-        return try await mounts.peers.call(.open(generation: generation, beyond: vector), about: key, at: holder) {
-            guard case .snapshot(let snapshot) = $0 else {
-                throw PeerCallError.malformed("a response to another request")
-            }
-            return try await merge(snapshot, holder)
-        }
-    }
-
-    private func merge(_ snapshot: TrackedMount.Snapshot?, _ holder: PeerID) async throws -> Bool {
-        guard let snapshot, source.allowsSecrets || !snapshot.vector.isSecret else { return false }
-        let line = "cache mount \(mount.state.id): merging the changes of \(mounts.dialer.name(of: holder))"
-        progress(.started(line))
-        defer {
-            progress(.done(line))
-            mounts.jobs.start { [mounts] in await mounts.cleanUpInBackground() }
-        }
-        try await mount.withExclusiveAccess {
-            guard !mount.state.vector.covers(snapshot.vector) else { return }
-            try await restoreIfNeeded()
-            await snapshotter.flushJournal(of: mount)
-            let state = mount.state
-            let isSaved =
-                state.snapshot == nil ? !mount.directory.exists : !state.hasUnsavedWrites && state.steps.isEmpty
-            let inodes = isSaved ? [] : try await mounts.saveLocked(mount)
-            if snapshot.vector.isSecret {
-                mount.change { $0.isSecret = true }
-                mounts.propagateSecrets()
-            }
-            try await snapshotter.merge(
-                snapshot.layer, from: [holder], into: mount, guarded: ContinuousClock.now < lockDeadline ? inodes : [])
-            mounts.boundDigests(keeping: mount)
-        }
-        return true
     }
 }

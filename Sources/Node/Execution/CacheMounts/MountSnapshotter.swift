@@ -1,7 +1,6 @@
 internal import ClusterCache
 internal import ClusterModel
 internal import Files
-internal import Glibc
 internal import Interfaces
 internal import OCI
 internal import Snapshots
@@ -20,13 +19,12 @@ struct MountSnapshotter: Sendable {
     static let entriesMax = 500_000
     /// A snapshot may take at most the disk size divided by this, because a merge stores its content up to four times.
     static let diskDivisor: Int64 = 8
-    /// The maximum size of `/proc/locks` that is read: about 250,000 locks.
-    private static let lockListBytesMax = 16 << 20
 
-    /// A merge would replace files under a running step that holds a file lock in the mount.
-    struct Locked: Error {
-        /// The device and inode numbers of the mount's files.
-        let inodes: Set<SIMD2<UInt64>>
+    /// Another replica's snapshot, of which only the index has been fetched.
+    struct OpenSnapshot: Sendable {
+        let replica: MountReplica
+        /// Returns a layer with the selected files, which is pinned while the snapshot is open.
+        let fetch: @Sendable (_ isSelected: ([UInt8], ChunkedContent) -> Bool) async throws -> Digest
     }
 
     /// A replica exceeds this node's size limit or free space.
@@ -47,46 +45,92 @@ struct MountSnapshotter: Sendable {
 
     // MARK: Snapshots
 
-    /// Saves the changes of a directory since its last snapshot, even while steps write to it.
+    /// Scans the changes of a directory since its last commit, even while steps write to it.
     ///
     /// `isInitial` means that the directory has only its initial content, which any write to any replica supersedes.
-    /// Returns the device and inode numbers of its files.
-    @discardableResult
-    func save(_ mount: TrackedMount, isInitial: Bool = false) async throws -> Set<SIMD2<UInt64>> {
-        await flushJournal(of: mount)
-        let held = LayerPins(snapshots)
-        defer { held.release() }
-        let (previous, state, snapshots, limit) = (mount.snapshot(pinnedIn: held), mount.state, snapshots, limit)
-        let time = state.writers > 0 ? UnixTime.milliseconds : state.written
+    func draft(of mount: TrackedMount, isInitial: Bool = false, allowsJournal: Bool = true) async throws -> MountDraft {
         await disk.reclaimSpace()
-        let (snapshot, scan, status) = try await Self.runCancellable { isStopped in
-            try snapshots.withScratchDirectory { spool -> (TrackedMount.Snapshot?, DirectoryScan, TreeStatus?) in
-                let status = state.writers > 0 ? nil : try? self.status(of: mount, isStopped)
-                let scan = try DirectoryScan(
-                    of: mount.directory.path, known: previous == nil ? FileDigests() : state.digests,
-                    spool: state.writers > 0 ? spool : nil, bytesMax: limit, entriesMax: Self.entriesMax,
-                    isStopped: isStopped)
-                // `isSecret` is read after the scan, because a running step may have seen a secret meanwhile.
-                let entry = MountJournal.Entry(scan: scan, time: isInitial ? nil : time, isSecret: mount.state.isSecret)
-                return (try store([entry], after: previous, state, pinnedIn: held, isStopped), scan, status)
+        var state = mount.state
+        if allowsJournal, let journal = state.journal, state.isRecorded, state.runningWriters == 0 {
+            // The snapshot that replaces a failed entry reports the error.
+            let next = try? await Self.runCancellable { isStopped in
+                try journal.appending(status(of: mount, isStopped), of: mount, in: snapshots, isStopped: isStopped)
+            }
+            if let next, let entry = next.entries.last {
+                return MountDraft(
+                    entry: entry, steps: state.steps.filter(\.hasEnded), access: state.accesses, ended: state.ended,
+                    journal: next)
             }
         }
-        adopt(snapshot, in: mount, status: status, ended: state.ended, digests: scan.digests)
-        return scan.inodes
+        await flushJournal(of: mount)
+        state = mount.state
+        var draft = try await Self.runCancellable { [state, limit] isStopped in
+            let hasWriters = state.runningWriters > 0
+            let (spool, locked) = hasWriters ? (try ScratchDirectory(in: snapshots), FilesInUse.locked) : (nil, [])
+            let status = hasWriters ? nil : try? self.status(of: mount, isStopped)
+            let scan = try DirectoryScan(
+                of: mount.directory.path, known: state.snapshot == nil ? FileDigests() : state.digests,
+                spool: spool?.path, bytesMax: limit, entriesMax: Self.entriesMax, isStopped: isStopped)
+            // `isSecret` is read after the scan, because a running step may have seen a secret meanwhile.
+            let entry = MountJournal.Entry(
+                scan: scan, time: isInitial ? nil : hasWriters ? UnixTime.milliseconds : state.written,
+                isSecret: mount.state.isSecret, unfinished: state.unfinished, hasWriters: hasWriters, spool: spool)
+            return MountDraft(
+                entry: entry, steps: state.steps.filter(\.hasEnded), access: state.accesses, ended: state.ended,
+                status: status,
+                lockedFiles: hasWriters ? locked.union(FilesInUse.locked).intersection(scan.inodes) : [])
+        }
+        draft.applied = try await apply(draft, to: mount)
+        return draft
     }
 
-    /// Adds the writes of finished steps to the mount's journal; returns false if they need a snapshot instead.
-    func appendToJournal(of mount: TrackedMount) async -> Bool {
-        let state = mount.state
-        guard let journal = state.journal, state.writers == 0 else { return false }
-        await disk.reclaimSpace()
-        // The snapshot that replaces a failed entry reports the error.
-        let next = try? await Self.runCancellable { isStopped in
-            try journal.appending(status(of: mount, isStopped), of: mount, in: snapshots, isStopped: isStopped)
+    /// Returns the replica that the mount would have after the commit of a draft.
+    func apply(_ draft: MountDraft, to mount: TrackedMount) async throws -> MountDraft.Applied {
+        if let applied = draft.applied { return applied }
+        let held = LayerPins(snapshots)
+        defer { held.release() }
+        let (previous, state) = (mount.snapshot(pinnedIn: held), mount.state)
+        return try await BlockingThread.run { try apply(draft.journal?.entries ?? [draft.entry], to: previous, state) }
+    }
+
+    /// Stores a committed draft, in the journal or as a snapshot.
+    func save(_ draft: MountDraft, of mount: TrackedMount) async throws {
+        if let journal = draft.journal { return mount.change { $0.journal = journal } }
+        let held = LayerPins(snapshots)
+        defer { held.release() }
+        let applied = try await apply(draft, to: mount)
+        let (previous, state) = (mount.snapshot(pinnedIn: held), mount.state)
+        // Before the snapshot can be requested, so that whoever merges it also waits for the rest.
+        mount.change { state in
+            for index in state.steps.indices where state.steps[index].use.writes {
+                let remaining = state.steps[index].unfinished.filter { applied.replica[$0] != nil }
+                state.steps[index].unfinished = remaining.union(applied.added)
+            }
         }
-        guard let next else { return false }
-        mount.change { $0.journal = next }
-        return true
+        let snapshot = try await Self.runCancellable { isStopped in
+            try store(applied, of: [draft.entry.scan], after: previous, state, pinnedIn: held, isStopped)
+        }
+        adopt(snapshot, in: mount, status: draft.status, ended: draft.ended, digests: draft.entry.scan.digests)
+        withExtendedLifetime(draft) {}
+    }
+
+    /// Removes from the snapshot the locks that steps whose writes are discarded have released.
+    ///
+    /// Otherwise these steps would wait for their own locks when they run again.
+    func removeLocks(of mount: TrackedMount) async throws {
+        let held = LayerPins(snapshots)
+        defer { held.release() }
+        let state = mount.state
+        guard state.hasUnfinishedFiles, let previous = mount.snapshot(pinnedIn: held) else { return }
+        let snapshot = try await Self.runCancellable { isStopped in
+            let replica = try load(previous)
+            var applied = MountDraft.Applied(replica: replica, old: replica.entries)
+            applied.hasChanged = try applied.replica.removeLocks(
+                among: FilesInUse.missing(among: state.unfinished, in: mount.directory.path),
+                at: Self.nextStamp(of: replica, state, at: UnixTime.milliseconds, isSecret: state.isSecret))
+            return try store(applied, of: [], after: previous, state, pinnedIn: held, isStopped)
+        }
+        adopt(snapshot, in: mount, status: nil, ended: state.saved, digests: FileDigests())
     }
 
     /// Turns the journal's entries into a snapshot, without reading the directory.
@@ -101,7 +145,10 @@ struct MountSnapshotter: Sendable {
             guard let previous = mount.snapshot(pinnedIn: held) else { throw SnapshotError.unknownLayer(journal.base) }
             await disk.reclaimSpace()
             let snapshot = try await Self.runCancellable { isStopped in
-                try store(journal.entries, after: previous, state, pinnedIn: held, isStopped)
+                try store(
+                    apply(journal.entries, to: previous, state), of: journal.entries.map(\.scan), after: previous,
+                    state,
+                    pinnedIn: held, isStopped)
             }
             adopt(snapshot, in: mount, status: journal.status, ended: journal.ended, digests: state.digests)
         } catch {
@@ -115,27 +162,45 @@ struct MountSnapshotter: Sendable {
             isStopped: isStopped)
     }
 
-    /// Applies scans in order to a snapshot, and stores the result unless nothing has changed.
-    private func store(
-        _ entries: [MountJournal.Entry], after previous: TrackedMount.Snapshot?, _ state: TrackedMount.State,
-        pinnedIn held: LayerPins, _ isStopped: @escaping @Sendable () -> Bool
-    ) throws -> TrackedMount.Snapshot? {
+    /// Applies scans in order to a snapshot.
+    private func apply(
+        _ entries: [MountJournal.Entry], to previous: TrackedMount.Snapshot?, _ state: TrackedMount.State
+    ) throws -> MountDraft.Applied {
         var replica = try load(previous)
-        let (old, scans) = (replica.entries, entries.map(\.scan))
-        var hasChanged = false
+        var applied = MountDraft.Applied(replica: MountReplica(), old: replica.entries)
+        var (vector, before) = (replica.vector, MountReplica?.none)
         for entry in entries {
-            let writer = WriteStamp.writer(state.writer, isSecret: entry.isSecret)
-            let stamp = entry.time.map {
-                replica.vector.nextStamp(writer: writer, unixMilliseconds: $0, scope: state.scope)
-            }
-            let becomesSecret = entry.isSecret && !replica.vector.isSecret
-            if replica.record(entry.scan.manifest, only: entry.scan.paths, at: stamp ?? .initial, always: becomesSecret)
-            {
-                hasChanged = true
-            }
+            let stamp = entry.time.map { Self.nextStamp(of: replica, state, at: $0, isSecret: entry.isSecret) }
+            (vector, before) = (replica.vector, entry.hasWriters ? replica : nil)
+            let hasChanged = replica.record(
+                entry.scan.manifest, only: entry.scan.paths, at: stamp ?? .initial,
+                always: entry.isSecret && !replica.vector.isSecret, unfinished: entry.unfinished,
+                read: entry.scan.content)
+            applied.hasChanged = applied.hasChanged || hasChanged
         }
-        guard hasChanged else { return previous }
-        try checkSpace(for: Self.contents(of: scans.flatMap(\.manifest.entries), missingIn: old).values.reduce(0, +))
+        (applied.replica, applied.writes) = (replica, replica.writes(unseenBy: vector))
+        applied.added = before.map(replica.paths(addedTo:)) ?? []
+        return applied
+    }
+
+    private static func nextStamp(
+        of replica: MountReplica, _ state: TrackedMount.State, at time: UInt64, isSecret: Bool
+    ) -> WriteStamp {
+        replica.vector.nextStamp(
+            writer: WriteStamp.writer(state.writer, isSecret: isSecret), unixMilliseconds: time, scope: state.scope)
+    }
+
+    /// Stores a changed replica, whose new files are in `scans`.
+    private func store(
+        _ applied: MountDraft.Applied, of scans: [DirectoryScan], after previous: TrackedMount.Snapshot?,
+        _ state: TrackedMount.State, pinnedIn held: LayerPins, _ isStopped: @escaping @Sendable () -> Bool
+    ) throws -> TrackedMount.Snapshot? {
+        guard applied.hasChanged else {
+            return previous.map { TrackedMount.Snapshot(layer: $0.layer, vector: $0.vector) }
+        }
+        let missing = Self.contents(of: scans.flatMap(\.manifest.entries), missingIn: applied.old)
+        try checkSpace(for: missing.values.reduce(0, +))
+        var replica = applied.replica
         replica.sources = state.sources
         let layer = try snapshots.store(
             replica, from: previous.map { [$0.layer.id] } ?? [], and: scans, isStopped: isStopped)
@@ -143,7 +208,7 @@ struct MountSnapshotter: Sendable {
         return TrackedMount.Snapshot(layer: layer, vector: replica.vector)
     }
 
-    /// Gives a mount a snapshot with the writes of `ended` steps; `status` describes the directory that it is equal to.
+    /// Gives a mount a snapshot with `ended` commits; `status` describes the directory that it is equal to.
     private func adopt(
         _ snapshot: TrackedMount.Snapshot?, in mount: TrackedMount, status: TreeStatus?, ended: Int,
         digests: FileDigests
@@ -157,14 +222,14 @@ struct MountSnapshotter: Sendable {
         if let snapshot, mount.state.isRemoved { layers.discard(snapshot.layer.id) }
     }
 
-    /// Restores a directory from its snapshot, after a reboot, an interrupted merge or a manual deletion.
+    /// Restores a directory from its snapshot, after a conflict, a crash, a reboot or a manual deletion.
     func restore(_ mount: TrackedMount) async throws {
         let held = LayerPins(snapshots)
         defer { held.release() }
         guard let layer = mount.snapshot(pinnedIn: held)?.layer.id else { return }
         let digests = try await Self.runCancellable { [snapshots] isStopped in
             try mount.directory.update { path, staging in
-                let found = try DirectoryScan(of: path, known: FileDigests(), isStopped: isStopped)
+                let found = try DirectoryScan(of: path, known: mount.state.digests, isStopped: isStopped)
                 var digests = found.digests
                 digests.add(
                     try snapshots.patch(
@@ -177,53 +242,86 @@ struct MountSnapshotter: Sendable {
 
     // MARK: Merges
 
-    /// Merges the snapshot of another replica, local or from `holders`, into a directory and its snapshot.
+    /// Runs `body` with the snapshot of another replica, local or at `holder`.
     ///
-    /// The mount's own snapshot must be up to date. `guarded` are the files whose locks delay the merge.
-    /// - Throws: `Locked`, `NoSpace`, `LayersUnavailable`, `SnapshotError`.
-    func merge(
-        _ other: LayerDescriptor, from holders: [PeerID], into mount: TrackedMount, guarded: Set<SIMD2<UInt64>>
-    ) async throws {
+    /// - Throws: `NoSpace`, `LayersUnavailable`, `SnapshotError`.
+    func open<Value>(
+        _ other: LayerDescriptor, from holder: PeerID, _ body: (OpenSnapshot) async throws -> Value
+    ) async throws -> Value {
         guard other.bytes <= limit else {
             throw NoSpace(description: "it has \(other.bytes) bytes, and this node's limit is \(limit)")
         }
-        let (held, snapshots) = (LayerPins(snapshots), snapshots)
-        var temporary: [Digest] = []
+        let held = LayerPins(snapshots)
+        let temporary = Mutex<[Digest]>([])
         defer {
             held.release()
-            for layer in temporary where layer != mount.state.snapshot?.layer.id { layers.discard(layer) }
+            for layer in temporary.withLock({ $0 }) { layers.discard(layer) }
         }
-        let (previous, isLocal) = (mount.snapshot(pinnedIn: held), held.hold([other.id]))
+        let isLocal = held.hold([other.id])
         let whole =
-            isLocal ? try snapshots.manifest(of: other.id) : try await fetcher.manifest(of: other, from: holders)
-        /// Returns a pinned layer with the selected files of the other snapshot.
-        func fetch(_ isSelected: ([UInt8], ChunkedContent) -> Bool) async throws -> Digest {
+            isLocal ? try snapshots.manifest(of: other.id) : try await fetcher.manifest(of: other, from: [holder])
+        @Sendable func fetch(_ isSelected: ([UInt8], ChunkedContent) -> Bool) async throws -> Digest {
             guard !isLocal else { return other.id }
             let part = try PartialLayer(of: whole, files: isSelected)
-            temporary.append(part.manifest.id)
-            try await fetcher.pull(part, from: holders)
-            guard held.hold([part.manifest.id]) else {
-                throw LayersUnavailable(layer: other.id, holdersTried: holders.count)
-            }
+            temporary.withLock { $0.append(part.manifest.id) }
+            try await fetcher.pull(part, from: [holder])
+            guard held.hold([part.manifest.id]) else { throw LayersUnavailable(layer: other.id, holdersTried: 1) }
             return part.manifest.id
         }
         let index = try await fetch { path, _ in path == MountReplica.indexName }
-        let (old, merged, missing) = try await BlockingThread.run { [self] in
-            let own = try load(previous)
-            let (old, merged) = (own.entries, own.merging(try snapshots.replica(of: whole, indexIn: index)))
-            if Self.areLocked(guarded), merged.replacesFiles(of: own) { throw Locked(inodes: guarded) }
+        let replica = try await BlockingThread.run { try snapshots.replica(of: whole, indexIn: index) }
+        return try await body(OpenSnapshot(replica: replica, fetch: fetch))
+    }
+
+    /// Returns the replica in a mount's snapshot.
+    func committedReplica(of mount: TrackedMount) async throws -> MountReplica {
+        let held = LayerPins(snapshots)
+        defer { held.release() }
+        let snapshot = mount.snapshot(pinnedIn: held)
+        return try await BlockingThread.run { try load(snapshot) }
+    }
+
+    /// Merges another replica into a directory and its snapshot, whose replica is `own`.
+    ///
+    /// `current` has the uncommitted writes too. If the replicas conflict, the result has the files of `winner` alone.
+    /// - Throws: `NoSpace`, `LayersUnavailable`, `SnapshotError`.
+    func merge(
+        _ other: OpenSnapshot, into mount: TrackedMount, own: MountReplica, current: MountReplica? = nil,
+        winner: MountReplica? = nil
+    ) async throws {
+        let (held, snapshots, state) = (LayerPins(snapshots), snapshots, mount.state)
+        var stored: Digest?
+        defer {
+            held.release()
+            if let stored, stored != mount.state.snapshot?.layer.id { layers.discard(stored) }
+        }
+        let previous = mount.snapshot(pinnedIn: held)
+        let (old, merged, missing) = try await BlockingThread.run {
+            var merged = own.merging(other.replica)
+            if let winner {
+                let stamp = Self.nextStamp(of: merged, state, at: UnixTime.milliseconds, isSecret: state.isSecret)
+                _ = merged.record(try LayerManifest(entries: winner.entries), at: stamp, always: true)
+            }
+            // A patch leaves alone what differs from `old`, but a file that a step has only touched must be replaced.
+            let old = own.entries.map { entry in
+                let file = entry.linkTarget.flatMap { own[$0] } ?? entry
+                guard let touched = current?[entry.path], touched.kind == entry.kind, !entry.isDirectory,
+                    current?[file.path]?.kind == file.kind, merged[file.path]?.kind != file.kind
+                else { return entry }
+                return touched
+            }
             return (old, merged, Self.contents(of: merged.entries, missingIn: old))
         }
         // The content is stored in both the layer and the directory.
         let bytes = 2 * missing.values.reduce(0, +)
         await disk.reclaimSpace(for: bytes)
         try checkSpace(for: bytes)
-        let fetched = missing.isEmpty ? [] : [try await fetch { missing[$1] != nil }]
+        let fetched = missing.isEmpty ? [] : [try await other.fetch { missing[$1] != nil }]
         let layer = try await Self.runCancellable { isStopped in
             try snapshots.store(
                 merged, from: (previous.map { [$0.layer.id] } ?? []) + fetched, and: [], isStopped: isStopped)
         }
-        temporary.append(layer.id)
+        stored = layer.id
         guard held.hold([layer.id]) else { throw SnapshotError.unknownLayer(layer.id) }
         mount.change { $0.needsRestore = $0.snapshot != nil && $0.writers == 0 && !$0.hasUnsavedWrites }
         let digests = try await Self.runCancellable { isStopped in
@@ -235,25 +333,6 @@ struct MountSnapshotter: Sendable {
             ($0.snapshot, $0.needsRestore) = (TrackedMount.Snapshot(layer: layer, vector: merged.vector), false)
             $0.digests.add(digests)
             $0.sources.merge(merged.sources)
-        }
-    }
-
-    /// Whether a process holds an exclusive lock on one of these files (proc_locks(5)).
-    static func areLocked(_ inodes: Set<SIMD2<UInt64>>) -> Bool {
-        guard !inodes.isEmpty,
-            let list = try? FileDescriptor.open("/proc/locks", O_RDONLY).readAll(
-                bytesMax: lockListBytesMax, name: "locks")
-        else { return false }
-        return String(decoding: list, as: UTF8.self).split(separator: "\n").contains { line in
-            // 1: FLOCK  ADVISORY  WRITE 1234 fe:01:5678 0 EOF
-            let fields = line.split(separator: " ").drop { $0 != "WRITE" }.dropFirst(2)
-            guard let file = fields.first?.split(separator: ":"), file.count == 3,
-                let major = UInt64(file[0], radix: 16),
-                let minor = UInt64(file[1], radix: 16), let inode = UInt64(file[2])
-            else { return false }
-            // makedev(3).
-            let device = (minor & 0xFF) | (major << 8) | ((minor >> 8) << 20)
-            return inodes.contains([device, inode])
         }
     }
 

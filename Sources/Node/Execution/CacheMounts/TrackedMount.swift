@@ -11,7 +11,7 @@ internal import Worker
 
 /// One replica of a cache mount: a directory for steps, and its latest snapshot as a pinned layer.
 ///
-/// The directory holds the snapshot plus later writes of steps. The directory's note persists this state across
+/// The directory holds the snapshot plus later writes of steps, committed or not. The directory's note persists this state across
 /// restarts.
 final class TrackedMount: Sendable {
     /// The maximum stored length of an id.
@@ -29,6 +29,44 @@ final class TrackedMount: Sendable {
     struct Snapshot: Hashable, Sendable {
         var layer: LayerDescriptor
         var vector: VersionVector
+        /// Whether a running step may have been in the middle of a change under a file lock.
+        var isLocked = false
+    }
+
+    /// A step in the directory, until it has ended and its writes are committed or discarded.
+    struct Step: Sendable {
+        /// The number of separately kept merges; beyond it, the oldest is forgotten.
+        private static let mergesMax = 256
+
+        let use: CacheMountUse
+        let build: BuildID?
+        let holdsWriteLock: Bool
+        let began = ContinuousClock.now
+        /// The writes of other replicas that were merged while it ran; it may have read the earlier files.
+        private(set) var merged: [MountWrites] = []
+        /// The new paths of the snapshots that were taken while it ran.
+        var unfinished: Set<[UInt8]> = []
+        /// Receives the outcome of the commit; nil while the step runs.
+        var ended: (@Sendable ((any Error)?) -> Void)?
+
+        init(use: CacheMountUse, build: BuildID?, holdsWriteLock: Bool) {
+            (self.use, self.build, self.holdsWriteLock) = (use, build, holdsWriteLock)
+        }
+
+        var hasEnded: Bool { ended != nil }
+
+        func matches(_ other: CacheMountUse) -> Bool { use.secretUse === other.secretUse }
+
+        mutating func noteMerge(of writes: MountWrites) { merged = merged.suffix(Self.mergesMax - 1) + [writes] }
+    }
+
+    /// The file locks that running steps held when the snapshot was taken.
+    ///
+    /// Until a snapshot without them is taken, other replicas do not merge it, and this one keeps the write lock.
+    struct FileLocks: Sendable {
+        var inodes: FilesInUse.Inodes
+        let deadline: ContinuousClock.Instant
+        let releaseWriteLock: MountWriteLock.Release?
     }
 
     /// The cause of the last failed snapshot.
@@ -50,9 +88,17 @@ final class TrackedMount: Sendable {
         ///
         /// It changes whenever the history of its writes may be incomplete.
         var writer = UInt64.random(in: 1 ... .max)
-        /// The running steps that use the directory.
-        var steps: [(secretUse: SecretUse, writes: Bool)] = []
-        /// The number of writing steps that have ended, and of those that the snapshot contains.
+        var steps: [Step] = []
+        /// The reason why the uncommitted writes are discarded, until the last step has left the directory.
+        var conflict: CacheMountConflict?
+        var fileLocks: FileLocks?
+        /// The replicas whose unfinished files the steps may be waiting for.
+        var followed: Set<MountSync.Followed> = []
+        fileprivate var isFollowing = false
+        fileprivate var isWatching = false
+        /// The number of exclusive accesses so far.
+        fileprivate(set) var accesses = 0
+        /// The number of commits, and of those that the snapshot contains.
         var ended = 0
         var saved = 0
         /// The time when a writing step last started or ended, in Unix milliseconds.
@@ -68,9 +114,16 @@ final class TrackedMount: Sendable {
         /// Whether the directory is being removed; its path may already belong to another one.
         var isRemoved = false
 
-        var writers: Int { steps.count { $0.writes } }
+        /// The number of steps whose writes are not committed yet, and of those that are still running.
+        var writers: Int { steps.count { $0.use.writes } }
+        var runningWriters: Int { steps.count { $0.use.writes && !$0.hasEnded } }
+        /// The paths of the snapshot that a step may have yet to finish or remove.
+        var unfinished: Set<[UInt8]> { steps.reduce(into: []) { $0.formUnion($1.unfinished) } }
+        var hasUnfinishedFiles: Bool { fileLocks != nil || steps.contains { !$0.unfinished.isEmpty } }
+        /// Whether the snapshot and the journal have all committed writes.
+        var isRecorded: Bool { snapshot != nil && max(saved, journal?.ended ?? 0) >= ended }
         var vector: VersionVector { snapshot?.vector ?? VersionVector() }
-        /// Whether finished steps have writes that the snapshot lacks.
+        /// Whether there are committed writes that the snapshot lacks.
         var hasUnsavedWrites: Bool { ended > saved }
         /// The number of files whose digest or status is kept in memory.
         var cachedFiles: Int { max(digests.count, journal?.status.count ?? 0) }
@@ -86,6 +139,7 @@ final class TrackedMount: Sendable {
     }
 
     let directory: CacheMountDirectory
+    let writeLock = MountWriteLock()
     private let layers: MountSnapshotLayers
     private let current: Mutex<State>
     /// Fulfilled when the current exclusive access ends; nil while no task has it.
@@ -129,7 +183,77 @@ final class TrackedMount: Sendable {
 
     /// Returns the snapshot, with its layer pinned in `held`.
     func snapshot(pinnedIn held: LayerPins) -> Snapshot? {
-        current.withLock { state in state.snapshot.flatMap { held.hold([$0.layer.id]) ? $0 : nil } }
+        current.withLock { state in
+            guard var snapshot = state.snapshot, held.hold([snapshot.layer.id]) else { return nil }
+            snapshot.isLocked = state.fileLocks != nil
+            return snapshot
+        }
+    }
+
+    /// Counts the directory's writes as committed, and finishes the steps that have ended.
+    func commit(_ steps: [Step]) {
+        change { state in
+            (state.ended, state.written) = (state.ended + 1, UnixTime.milliseconds)
+            for step in steps { state.sources.record(step.use.sources, unixNanoseconds: UnixTime.now()) }
+        }
+        finish(steps, with: nil)
+    }
+
+    /// Removes steps from the directory, and gives those that have ended the outcome of their commit.
+    func finish(_ steps: [Step], with error: (any Error)?) {
+        var removed: [Step] = []
+        change { state in
+            for step in steps {
+                guard let index = state.steps.firstIndex(where: { $0.matches(step.use) }) else { continue }
+                removed.append(state.steps.remove(at: index))
+            }
+            if error is CancellationError, !removed.isEmpty, state.isRecorded { state.needsRestore = true }
+            if state.writers == 0 { state.conflict = nil }
+        }
+        for step in removed { step.ended?(error) }
+    }
+
+    /// Notes that the next snapshot may show half of a change under a lock on one of these files.
+    func noteFileLocks(_ inodes: FilesInUse.Inodes) {
+        current.withLock { state in
+            guard state.fileLocks == nil else {
+                state.fileLocks?.inodes = inodes
+                return
+            }
+            state.fileLocks = FileLocks(
+                inodes: inodes, deadline: .now + MountSync.fileLockTimeout, releaseWriteLock: writeLock.join())
+        }
+    }
+
+    func clearFileLocks() { current.withLock { $0.fileLocks.take() }?.releaseWriteLock?() }
+
+    /// Returns whether the caller has to start `MountCommit.watchUnfinishedFiles`.
+    func startsWatching() -> Bool {
+        current.withLock { $0.hasUnfinishedFiles && !exchange(&$0.isWatching, with: true) }
+    }
+
+    func continuesWatching() -> Bool {
+        if state.isRemoved { clearFileLocks() }
+        return current.withLock { state in
+            state.isWatching = state.hasUnfinishedFiles && state.conflict == nil && !state.isRemoved
+            return state.isWatching
+        }
+    }
+
+    /// Adds replicas to follow; returns whether the caller has to start `MountSync.follow`.
+    func startsFollowing(_ replicas: [MountSync.Followed]) -> Bool {
+        current.withLock { state in
+            state.followed.formUnion(replicas)
+            return !replicas.isEmpty && !exchange(&state.isFollowing, with: true)
+        }
+    }
+
+    func continuesFollowing() -> Bool {
+        current.withLock { state in
+            if state.steps.isEmpty { state.followed = [] }
+            state.isFollowing = !state.followed.isEmpty
+            return state.isFollowing
+        }
     }
 
     /// Drops the digests, and the journal unless it has entries.
@@ -154,6 +278,7 @@ final class TrackedMount: Sendable {
             try await other.value
         }
         defer { access.withLock { $0.take() }?.fulfil(()) }
+        current.withLock { $0.accesses += 1 }
         return try await body()
     }
 
@@ -165,8 +290,9 @@ final class TrackedMount: Sendable {
         writer.appendBlock(state.id.utf8.prefix(idBytesMax))
         state.generation.encode(to: &writer)
         writer.append(state.written)
-        writer.append(UInt8(state.hasUnsavedWrites || state.writers > 0 ? 1 : 0))
-        writer.append(UInt8(state.needsRestore ? 1 : 0))
+        writer.append(UInt8(state.hasUnsavedWrites ? 1 : 0))
+        // Uncommitted writes are discarded: their steps run again elsewhere, and would conflict with them.
+        writer.append(UInt8(state.needsRestore || state.writers > 0 ? 1 : 0))
         writer.appendBlock(state.snapshot?.layer.id.bytes ?? [])
         writer.append(UInt8(state.isSecret ? 1 : 0))
         return writer.bytes

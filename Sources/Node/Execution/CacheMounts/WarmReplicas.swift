@@ -88,7 +88,7 @@ extension ClusterMounts {
             guard bytes <= free / Self.freeSpaceDivisor, await !snapshotter.disk.needsSpace(for: bytes) else {
                 continue
             }
-            do { try await replicate(offer) } catch {
+            do { try await replicate(offer, isUrgent: false) } catch {
                 logger.debug(
                     "cannot fetch a warm replica of a cache mount",
                     metadata: ["id": "\(offer.id)", "error": "\(error)"])
@@ -103,7 +103,7 @@ extension ClusterMounts {
         guard await snapshotter.disk.reclaimSpace(forReplicaOf: expectedGrowth(for: offer)) else {
             throw VertexFailure("it is out of disk space")
         }
-        try await replicate(offer)
+        try await replicate(offer, isUrgent: true)
     }
 
     /// Returns the number of bytes by which a directory and its snapshot are expected to grow.
@@ -111,7 +111,7 @@ extension ClusterMounts {
         2 * max(0, offer.bytes - (replicas(of: offer.key).compactMap(\.state.snapshot?.layer.bytes).max() ?? 0))
     }
 
-    private func replicate(_ offer: Offer) async throws {
+    private func replicate(_ offer: Offer, isUrgent: Bool) async throws {
         let key = offer.key
         guard let status = await peers.find(key, generation(of: key), at: [offer.holder]).first?.1 else {
             throw VertexFailure("it cannot reach node \(dialer.name(of: offer.holder))")
@@ -122,7 +122,7 @@ extension ClusterMounts {
         let (directory, release) = try await shelf.lease(key, pendingReset(of: key))
         defer { release() }
         var update = MountSync(mount(of: directory, id: offer.id, in: offer.scope), of: self)
-        update.snapshotter.fetcher = snapshotter.fetcher.forReplication
+        (update.snapshotter.fetcher, update.waits) = (snapshotter.fetcher.forReplication, isUrgent)
         try await update.pull(status.vector, from: offer.holder)
         PersistentDirectory(path: directory.path).recordUse(
             "cached mount \(offer.id) from node \(dialer.name(of: offer.holder))",

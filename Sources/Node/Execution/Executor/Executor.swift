@@ -294,6 +294,10 @@ package struct Executor: Sendable {
         let scope = execution.build.scope
         var lineage = execution.lineage
         if execution.secretUse.isMarked { lineage.markSecret() }
+        for mount in execution.operation.exec.mounts where mount.mountType == .cache && !mount.readonly {
+            let marker = Lineage.marker(ofCacheMount: mount.cacheOpt.id, in: scope)
+            lineage.mark(marker, generation: records.invalidations.table.newest(of: marker, in: scope)?.generation ?? 0)
+        }
         if let run = execution.operation.run(of: key, generation: execution.generation, endedAt: now) {
             lineage[key] = run
             lineage.markOrigin(execution.build, at: now, after: execution.revocationGeneration)

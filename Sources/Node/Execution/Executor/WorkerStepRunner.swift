@@ -164,6 +164,9 @@ package struct WorkerStepRunner: StepRunner {
         context.build?.egress = steps.egressRules(of: execution.build)
         context.ignoresCache = execution.refreshes
         context.secretUse = execution.secretUse
+        context.dependsOnCacheMount = { [lineage = execution.lineage] id, scope in
+            lineage[Lineage.marker(ofCacheMount: id, in: scope)] != nil
+        }
         context.resetMounts = execution.resetMounts
         context.onFailure = execution.failedMounts?.handler
         context.diskLimit = await disk.stepLimit

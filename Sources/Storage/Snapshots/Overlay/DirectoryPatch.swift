@@ -107,12 +107,6 @@ struct DirectoryPatch {
     }
 }
 
-extension LayerEntry {
-    var linkTarget: [UInt8]? {
-        if case .hardlink(let target) = kind { target } else { nil }
-    }
-}
-
 extension SnapshotError {
     /// Whether a call failed because another process has created, removed or replaced something on its path.
     var isOfConcurrentChange: Bool {

@@ -16,6 +16,13 @@ struct FileLocations: Sendable {
         }
     }
 
+    /// Reads up to `size` bytes of the file with a content; nil if there is none.
+    func read(_ content: ChunkedContent, size: Int64) -> [UInt8]? {
+        guard let (root, path) = files[content] else { return nil }
+        guard let file = try? FileDescriptor.directory(root).regularFile(beneath: path) else { return nil }
+        return try? file.readAll(bytesMax: Int(size), name: root)
+    }
+
     mutating func add(_ others: FileLocations) { files.merge(others.files) { _, other in other } }
 }
 

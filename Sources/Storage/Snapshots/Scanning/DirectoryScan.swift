@@ -55,6 +55,12 @@ package struct DirectoryScan: Sendable {
         (manifest, self.paths, digests, self.files, self.inodes) = (last, paths, known, files, inodes)
     }
 
+    /// Returns the content of a small file that the scan has read; nil for other entries.
+    package func content(of entry: LayerEntry) -> [UInt8]? {
+        guard case .file(let size, let content) = entry.kind else { return nil }
+        return size == 0 ? [] : files.read(content, size: size)
+    }
+
     private static func rejectionReason(
         bytesMax: Int64, entriesMax: Int, _ isStopped: @escaping @Sendable () -> Bool
     ) -> (LayerEntry) -> String? {

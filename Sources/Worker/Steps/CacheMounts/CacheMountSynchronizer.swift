@@ -23,6 +23,8 @@ package struct CacheMountUse: Sendable {
     package let secretUse: SecretUse
     /// For the step's scope and its ancestors, the generation of the newest revocation that affects them, or 0.
     package let revocations: [CacheScope: Int64]
+    /// The number of earlier runs of the step whose writes were discarded after a conflict.
+    package let conflicts: Int
 
     /// The key of the mount in the step's scope.
     package var key: String { key(in: scope) }
@@ -37,20 +39,42 @@ package struct CacheMountUse: Sendable {
     }
 }
 
+/// A conflict with a concurrent step on another replica, for which the uncommitted writes to a directory are discarded.
+package struct CacheMountConflict: Error, Hashable, Sendable, CustomStringConvertible {
+    /// The mount's `id`.
+    package let id: String
+    /// A path in the mount at which the writes conflict.
+    package let path: String
+
+    package init(id: String, path: [UInt8]) {
+        (self.id, self.path) = (id, String(decoding: path, as: UTF8.self))
+    }
+
+    package var description: String {
+        "cache mount \(id): the changes at /\(path) conflict with those of a concurrent step on another replica"
+    }
+}
+
 /// A `CacheMountSynchronizer`'s plan for a step, made before the step leases a directory.
 package struct CacheMountPlan: Sendable {
     /// Creates the leased directory with the mount's initial content.
     package typealias Create = @Sendable () async throws -> Void
+    /// Acquires the write lock for a step that is likely to conflict; the returned function releases it, once.
+    package typealias Reserve = @Sendable (CacheMountDirectory) async throws -> @Sendable () -> Void
     /// Updates the leased directory and, unless it throws, registers the step as its user.
+    ///
+    /// It throws `CacheMountConflict` if the step needs another directory.
     package typealias Enter = @Sendable (CacheMountDirectory, _ create: @escaping Create) async throws -> Void
 
     /// Identifies a pending reset on this node; the mount's directories are discarded once for each value.
     let reset: String?
+    let reserve: Reserve?
     let enter: Enter
 
     /// Creates a plan; `reset` is nil if the node's directories are kept.
-    package init(reset: String?, enter: @escaping Enter) {
+    package init(reset: String?, reserve: Reserve?, enter: @escaping Enter) {
         self.reset = reset
+        self.reserve = reserve
         self.enter = enter
     }
 }
@@ -64,6 +88,8 @@ package struct CacheMountStore: Sendable {
     package let directories: [CacheMountDirectory]
     /// Leases the directory that a `shared` step with a key would get; `reset` is as in `CacheMountPlan`.
     package let lease: @Sendable (_ key: String, _ reset: String?) async throws -> Lease
+    /// Gives no further leases of a directory until the current ones have ended.
+    package let close: @Sendable (CacheMountDirectory) -> Void
 }
 
 /// Synchronizes the directories of cache mounts with other nodes.
@@ -76,8 +102,12 @@ package protocol CacheMountSynchronizer: Sendable {
     ///
     /// - Throws: `CancellationError` only.
     func prepare(_ use: CacheMountUse, _ context: OperationContext) async throws -> CacheMountPlan
-    /// Records that a step which entered the directory has ended, with any outcome; called before its lease ends.
-    func leave(_ directory: CacheMountDirectory, _ use: CacheMountUse)
+    /// Starts to commit the writes of a step that entered the directory and has ended, with any outcome.
+    ///
+    /// `ended` is called once: when every later step will see the writes, or with the reason why they were discarded,
+    /// which is a `CacheMountConflict` or a `CancellationError`. The step's lease must last until then.
+    func leave(
+        _ directory: CacheMountDirectory, _ use: CacheMountUse, ended: @escaping @Sendable ((any Error)?) -> Void)
     /// Forgets a directory before its removal begins; must not block.
     func forget(_ directory: CacheMountDirectory)
     /// Removes the snapshots that no longer belong to a directory; blocks its thread.

@@ -7,7 +7,7 @@ internal import Synchronization
 
 /// Manages the persistent directories that steps share by ID (`RUN --mount=type=cache`).
 ///
-/// An ID has one directory, plus further ones for concurrent `private` users. The initial content is part of the key,
+/// An ID has one directory, plus further ones for concurrent `private` users and after a conflict. The initial content is part of the key,
 /// so steps with different initial content never share a directory.
 final class CacheMounts: Sendable {
     /// A directory that a step may use until it releases it.
@@ -26,6 +26,8 @@ final class CacheMounts: Sendable {
     private struct Volume {
         /// Directories in use, by number.
         var uses: [Int: Use] = [:]
+        /// The directories in use that get no further users.
+        var closed: Set<Int> = []
         /// The lowest current directory number; lower numbers were discarded and are never reused.
         var first = 0
         var last = -1
@@ -120,12 +122,25 @@ final class CacheMounts: Sendable {
             }
             switch state.volumes[lease.key]?.uses[lease.index] {
             case .shared(let count) where count > 1: state.volumes[lease.key]?.uses[lease.index] = .shared(count - 1)
-            default: state.volumes[lease.key]?.uses[lease.index] = nil
+            default:
+                state.volumes[lease.key]?.uses[lease.index] = nil
+                state.volumes[lease.key]?.closed.remove(lease.index)
             }
             return (exchange(&state.volumes[lease.key, default: Volume()].waiters, with: []), false)
         }
         for waiter in waiters { waiter.fulfil(()) }
         if isOver { discard(lease.path) }
+    }
+
+    /// Sends further `shared` users to another directory, until the current users of this one have released it.
+    func close(_ directory: CacheMountDirectory) {
+        state.withLock { state in
+            let key = directory.key
+            guard let number = state.volumes[key]?.uses.keys.first(where: { path(key, $0) == directory.path }) else {
+                return
+            }
+            state.volumes[key]?.closed.insert(number)
+        }
     }
 
     /// Atomically creates the leased directory if it is missing; `fill` provides its initial content and owner.
@@ -167,7 +182,7 @@ final class CacheMounts: Sendable {
                 }
                 if volume.uses[number] != nil { mark(path) }
             }
-            volume.uses = [:]
+            (volume.uses, volume.closed) = ([:], [])
             volume.first = volume.last + 1
             let waiters = exchange(&volume.waiters, with: [])
             state.volumes[key] = volume
@@ -209,7 +224,8 @@ final class CacheMounts: Sendable {
     private static func choose(_ volume: Volume, _ sharing: Pb_CacheSharingOpt) -> (Int, Use)? {
         if sharing == .locked { return volume.uses.isEmpty ? (volume.first, .exclusive) : nil }
         // Concurrent `shared` users get the same directory, even if a lower number has become free.
-        for case (let number, .shared(let count)) in volume.uses where sharing == .shared {
+        for case (let number, .shared(let count)) in volume.uses
+        where sharing == .shared && !volume.closed.contains(number) {
             return (number, .shared(count + 1))
         }
         let free = (volume.first...(volume.first + volume.uses.count)).first { volume.uses[$0] == nil }

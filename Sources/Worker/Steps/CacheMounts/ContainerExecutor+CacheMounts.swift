@@ -21,8 +21,8 @@ extension ContainerExecutor {
     struct HeldCache: Sendable {
         let lease: CacheMounts.Lease
         let use: CacheMountUse
-        /// Releases the cluster-wide lock.
-        let unlock: (@Sendable () -> Void)?
+        /// Release the cluster-wide locks.
+        var unlocks: [@Sendable () -> Void]
         /// The position of the step's first mount that uses it.
         let position: Int
         /// Nil without a synchronizer.
@@ -30,6 +30,13 @@ extension ContainerExecutor {
         /// Whether the step is registered with the synchronizer.
         var hasEntered = false
     }
+
+    /// The maximum number of runs of a step whose writes conflict, and of its attempts to get a directory.
+    ///
+    /// The third run holds the write locks of its mounts, and can conflict only during a partition.
+    static let cacheAttemptsMax = 5
+    /// The time for which a failed step, and a cancelled one, waits for the commit of its writes, which then continues.
+    private static let commitTimeouts = (failed: Duration.seconds(30), cancelled: Duration.seconds(5))
 
     package func cacheMounts() -> [CacheMount] {
         caches.existingDirectories().map {
@@ -44,19 +51,30 @@ extension ContainerExecutor {
     package func synchronizeCacheMounts<Synchronizer: CacheMountSynchronizer>(
         by make: (CacheMountStore) -> Synchronizer
     ) -> Synchronizer {
-        let store = CacheMountStore(directories: caches.existingDirectories().map(\.directory)) {
-            [weak caches] key, reset in
-            guard let caches else { throw CancellationError() }
-            let lease = try await caches.acquire(key, .shared, resetFor: reset)
-            return (caches.directory(at: lease.path), { caches.release(lease) })
-        }
+        let store = CacheMountStore(
+            directories: caches.existingDirectories().map(\.directory),
+            lease: { [weak caches] key, reset in
+                guard let caches else { throw CancellationError() }
+                let lease = try await caches.acquire(key, .shared, resetFor: reset)
+                return (caches.directory(at: lease.path), { caches.release(lease) })
+            }, close: { [weak caches] in caches?.close($0) })
         let synchronizer = make(store)
         caches.synchronizer = synchronizer
         return synchronizer
     }
 
-    /// Acquires each of a step's cache mounts once, in key order, which prevents deadlocks.
-    func acquireCaches(_ request: inout Request) async throws {
+    /// Acquires and updates a step's cache mounts; `conflicts` is as in `CacheMountUse`.
+    func acquireCaches(_ request: inout Request, conflicts: Int) async throws {
+        for _ in 1..<Self.cacheAttemptsMax {
+            do { return try await acquireCachesOnce(&request, conflicts: conflicts) } catch is CacheMountConflict {
+                request.heldCaches = []
+            }
+        }
+        try await acquireCachesOnce(&request, conflicts: conflicts)
+    }
+
+    /// Acquires each mount once, in key order, and then their write locks in the same order, which prevents deadlocks.
+    private func acquireCachesOnce(_ request: inout Request, conflicts: Int) async throws {
         var wanted: [Digest: [Int]] = [:]
         for (position, mount) in request.mounts.enumerated() where mount.mountType == .cache {
             guard mount.input < request.inputs.count else {
@@ -82,15 +100,19 @@ extension ContainerExecutor {
                     id: id, rootKey: key, scope: context.scope, writes: mounts.contains { !$0.readonly },
                     hasInitialContent: mounts[0].input >= 0,
                     resetBy: isReset ? context.build?.id.rawValue : nil, sources: sources,
-                    secretUse: context.secretUse, revocations: revocations)
+                    secretUse: context.secretUse, revocations: revocations, conflicts: conflicts)
                 let held = try await acquire(use, sharing, at: positions[0], context)
                 request.heldCaches.append(held)
                 for position in positions { request.caches[position] = held.lease }
             }
+            for (index, held) in request.heldCaches.enumerated() {
+                guard let reserve = held.plan?.reserve else { continue }
+                request.heldCaches[index].unlocks.append(try await reserve(caches.directory(at: held.lease.path)))
+            }
             try await enter(&request)
             try Task.checkCancellation()
         } catch {
-            for held in request.heldCaches { release(held) }
+            for held in request.heldCaches { _ = release(held) }
             throw error
         }
     }
@@ -135,7 +157,7 @@ extension ContainerExecutor {
             let lease = try await WaitNotice.during(notice, context.progress) { _ in
                 try await caches.acquire(use.key, sharing, resetFor: plan == nil ? use.resetBy : plan?.reset)
             }
-            return HeldCache(lease: lease, use: use, unlock: unlock, position: position, plan: plan)
+            return HeldCache(lease: lease, use: use, unlocks: unlock.map { [$0] } ?? [], position: position, plan: plan)
         } catch {
             unlock?()
             throw error
@@ -177,20 +199,56 @@ extension ContainerExecutor {
         }
     }
 
-    /// Releases a step's cache mounts and records each use for `du`.
-    func releaseCaches(of request: Request) {
-        let now = Int64(time(nil))
-        for held in request.heldCaches {
-            let command = request.op.meta.args.joined(separator: " ")
-            PersistentDirectory(path: held.lease.path).recordUse(
-                "cached mount \(request.mounts[held.position].dest) from exec \(command)", at: now)
-            release(held)
+    /// Commits a step's writes, releases its cache mounts and records each use for `du`.
+    ///
+    /// - Throws: `CacheMountConflict` or `CancellationError`, if the writes to a mount may not be kept.
+    func commitCaches(of request: Request) async throws {
+        let commits = releaseCaches(of: request)
+        do {
+            for (held, commit) in zip(request.heldCaches, commits) where commit.outcome == nil {
+                let notice = "waiting to commit the changes to the cache mount \(held.use.id)"
+                _ = try? await WaitNotice.during(notice, request.context.progress) { _ in try await commit.value }
+            }
+            for commit in commits { try await commit.value }
+        } catch let error as CancellationError {
+            await wait(for: commits)
+            throw error
         }
     }
 
-    private func release(_ held: HeldCache) {
-        if held.hasEntered { caches.synchronizer?.leave(caches.directory(at: held.lease.path), held.use) }
-        caches.release(held.lease)
-        held.unlock?()
+    /// Like `commitCaches`, for a step that has failed or was cancelled: no later step relies on its writes.
+    func abandonCaches(of request: Request) async { await wait(for: releaseCaches(of: request)) }
+
+    private func wait(for commits: [Promise<Void>]) async {
+        guard commits.contains(where: { $0.outcome == nil }) else { return }
+        let timeout = Task.isCancelled ? Self.commitTimeouts.cancelled : Self.commitTimeouts.failed
+        // A task of its own, so that a cancelled caller also waits.
+        await Task { _ = try? await withTimeout(timeout) { for commit in commits { try? await commit.value } } }.value
+    }
+
+    private func releaseCaches(of request: Request) -> [Promise<Void>] {
+        let now = Int64(time(nil))
+        return request.heldCaches.map { held in
+            let command = request.op.meta.args.joined(separator: " ")
+            PersistentDirectory(path: held.lease.path).recordUse(
+                "cached mount \(request.mounts[held.position].dest) from exec \(command)", at: now)
+            return release(held)
+        }
+    }
+
+    /// Returns the outcome of the commit, after which the directory and the locks are free.
+    private func release(_ held: HeldCache) -> Promise<Void> {
+        let commit = Promise<Void>()
+        let end: @Sendable ((any Error)?) -> Void = { [caches] error in
+            caches.release(held.lease)
+            for unlock in held.unlocks { unlock() }
+            commit.settle(error.map { .failure($0) } ?? .success(()))
+        }
+        if held.hasEntered, let synchronizer = caches.synchronizer {
+            synchronizer.leave(caches.directory(at: held.lease.path), held.use, ended: end)
+        } else {
+            end(nil)
+        }
+        return commit
     }
 }
