@@ -261,8 +261,8 @@ let package = Package(
         target(
             "ControlAPI", in: "Sources/API",
             [
-                "Authorization", "CacheMap", "CacheMiss", "ClusterModel", "DashboardModel", "FileSync",
-                "GarbageCollection", "GoFormats", "GRPCTransport", "Interfaces", "LLB", "OCI", "Protos",
+                "Authorization", "CacheMap", "CacheMiss", "ClusterModel", "DashboardModel", "DockerfileFrontend",
+                "FileSync", "GarbageCollection", "GoFormats", "GRPCTransport", "Interfaces", "LLB", "OCI", "Protos",
                 "SourcePolicies", "Tasks", "Telemetry", grpcCore, grpcProtobuf, logging, protobuf,
             ]),
         target(

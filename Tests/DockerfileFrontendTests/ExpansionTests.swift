@@ -41,11 +41,11 @@ struct ExpansionTests {
     }
 
     @Test func `errors name the word and the reason`() {
-        #expect(throws: DockerfileError(.invalidInstruction, #"failed to process "${x:?is needed}": x: is needed"#)) {
+        #expect(throws: DockerfileError(.unsetVariable, #"failed to process "${x:?is needed}": x: is needed"#)) {
             try WordExpander.expand("${x:?is needed}", options: .init()) { _ in nil }
         }
         #expect(
-            throws: DockerfileError(.invalidInstruction, #"failed to process "${x?}": x: is not allowed to be unset"#)
+            throws: DockerfileError(.unsetVariable, #"failed to process "${x?}": x: is not allowed to be unset"#)
         ) { try WordExpander.expand("${x?}", options: .init()) { _ in nil } }
     }
 

@@ -134,7 +134,7 @@ struct FrontendTests {
         let error = await #expect(throws: DockerfileError.self) {
             try await run(["dockerfile/Dockerfile": text], ["requestid": request, "frontend.caps": "moon+forward"])
         }
-        #expect(error?.code == .unsupportedFrontend("a.example/b"))
+        #expect(error?.code == .frontendImage("a.example/b", line: "a.example/b"))
     }
 
     @Test func `a filter that names an unknown stage produces a warning`() async throws {

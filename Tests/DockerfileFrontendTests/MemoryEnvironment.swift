@@ -37,6 +37,9 @@ struct MemoryEnvironment: FrontendEnvironment {
         var description: String
     }
 
+    func allowsUnchanged(_ reference: Reference) -> Bool { replacements[reference.description] == nil }
+    func showFrontend(_ text: String) {}
+
     func modificationTime(of source: Pb_SourceOp, logName: String) async throws -> Int64? {
         source.attrs["http.checksum"] == nil ? serverTimes[source.identifier] : nil
     }

@@ -49,9 +49,19 @@ extension EndToEnd {
                     let context = try workspace.context("# syntax=127.0.0.1:1/\(name)\nname: app")
                     // No registry listens there. The test checks only which one is contacted.
                     let errors = try await node.build(context, base: base, ["--call", "outline"]).errors
-                    let expected = isRefused ? "not an allowed gateway source" : "127.0.0.1:1/allowed:latest"
-                    #expect(errors.contains(expected), "\(errors)")
+                    let expected = isRefused ? "not an allowed gateway source" : "the image cannot be loaded"
+                    #expect(errors.contains(expected) && errors.contains("frontend image 127.0.0.1:1/"), "\(errors)")
                 }
+                let floating = "# syntax=docker/dockerfile:1\nFROM base\n"
+                let built = try await node.mustBuild(try workspace.context(floating), base: base).errors
+                #expect(built.contains("using the built-in frontend"), "\(built)")
+                let typo = try await node.build(try workspace.context(floating + "RUNN x"), base: base).errors
+                #expect(typo.contains("did you mean RUN?") && typo.contains("not an allowed gateway"), "\(typo)")
+                // This image has no frontend in it, so the error shows that it was started.
+                let replaced = try await node.build(
+                    try workspace.context("# syntax=127.0.0.1:1/allowed\n"), base: base,
+                    ["--build-context", "127.0.0.1:1/allowed=oci-layout://\(base.directory):latest"])
+                #expect(replaced.errors.contains("exited without a result"), "\(replaced.errors)")
             }
         }
 

@@ -6,8 +6,10 @@ package struct DockerfileBuild {
     /// The supported release of `docker/dockerfile`, as reported to clients and in provenance.
     package static let version = "1.26"
 
-    private let loader: ContextLoader
+    private var loader: ContextLoader
     private let loaded: ContextLoader.Loaded
+    /// Nil if the build names no frontend image.
+    private var selected: SelectedFrontend?
 
     private var options: DockerfileOptions { loader.options }
 
@@ -17,13 +19,28 @@ package struct DockerfileBuild {
     ///   - attributes: `FrontendAttrs` of the request.
     ///   - environment: Reads files and resolves images.
     ///   - inputs: The definitions that `input:NAME` contexts refer to.
+    ///   - image: The frontend image that the client has requested, if any.
     /// - Returns: One unevaluated definition per platform.
-    /// - Throws: `DockerfileError` for errors that the user can fix; otherwise what `environment` throws.
+    /// - Throws: `DockerfileError` for errors that the user can fix, or if a frontend image has to run instead;
+    ///   otherwise what `environment` throws.
     package static func run(
-        attributes: [String: String], environment: any FrontendEnvironment, inputs: [String: Pb_Definition]
+        attributes: [String: String], environment: any FrontendEnvironment, inputs: [String: Pb_Definition],
+        image: String? = nil
     ) async throws -> FrontendOutput {
-        let loader = ContextLoader(options: try DockerfileOptions(attributes), environment: environment, inputs: inputs)
-        return try await DockerfileBuild(loader: loader, loaded: try await loader.load()).run()
+        var selected: SelectedFrontend?
+        if let image {
+            selected = try await SelectedFrontend(
+                image, line: nil, at: [], attributes: attributes, environment: environment)
+        }
+        var build: DockerfileBuild
+        do {
+            let options = try DockerfileOptions(attributes)
+            let loader = ContextLoader(options: options, environment: environment, inputs: inputs)
+            build = DockerfileBuild(loader: loader, loaded: try await loader.load(), selected: selected)
+        } catch let error as DockerfileError {
+            throw selected?.fallback(after: error) ?? error
+        }
+        return try await build.run()
     }
 
     /// Validates the attributes of a request without its Dockerfile.
@@ -34,17 +51,18 @@ package struct DockerfileBuild {
         return nil
     }
 
-    private func run() async throws -> FrontendOutput {
+    private mutating func run() async throws -> FrontendOutput {
         do {
             try await rejectPolicy(beside: loaded.dockerfile)
             // Check this first: another frontend may support subrequests and capabilities that this one lacks.
-            try checkSyntax(loaded.dockerfile.bytes)
+            try await followSyntax()
+            loader.options.allowsDevices = selected?.isLabs ?? true
             try DockerfileOptions.checkCapabilities(options.attributes, includingForwarded: true)
             let request = try Subrequest.of(options)
             return request == .describe ? try Subrequest.description() : try await answer(request)
         } catch var error as DockerfileError {
             error.source = loaded.dockerfile
-            throw error
+            throw selected?.fallback(after: error) ?? error
         }
     }
 
@@ -57,16 +75,20 @@ package struct DockerfileBuild {
         var linter = try linter(coversAllStages: isCheck && options.target.isEmpty)
         do {
             let (output, last) = try await convert(request == nil ? options.platforms : [], &linter)
+            var answer: FrontendOutput
             switch request {
             case .outline:
                 let target = last.stages.plans[last.stages.target]
-                return try Subrequest.outline(
+                answer = try Subrequest.outline(
                     try last.outline(), of: target.name, comments: target.comments, loaded.dockerfile)
+            case .convertLLB: answer = try Subrequest.graph(output.results[0].definition)
             case .lint: return try Subrequest.lint(linter.violations, failure: nil, source: loaded.dockerfile)
             default: return output
             }
+            answer.warnings = output.warnings
+            return answer
         } catch var error as DockerfileError {
-            guard !isCheck else {
+            if isCheck, selected?.fallback(after: error) == nil {
                 return try Subrequest.lint(linter.violations, failure: error, source: loaded.dockerfile)
             }
             error.warnings = linter.violations.map { warning($0) }
@@ -86,20 +108,22 @@ package struct DockerfileBuild {
                 + "`docker buildx build`, or skip the policy with --policy disabled=true")
     }
 
-    private func checkSyntax(_ bytes: [UInt8]) throws(DockerfileError) {
+    /// Selects the frontend that `BUILDKIT_SYNTAX` or the syntax directive names.
+    private mutating func followSyntax() async throws {
         // `cmdline` means that this frontend was selected explicitly.
         guard options.attributes["cmdline"] == nil else { return }
-        let written = SyntaxDirective(in: bytes)
-        let named = options.buildArguments["BUILDKIT_SYNTAX"] ?? written?.value
-        guard let named, let image = named.split(separator: " ").first else { return }
-        let name = (try? Reference(parsing: String(image)))?.name ?? ""
-        guard ["docker.io/docker/dockerfile", "docker.io/docker/dockerfile-upstream"].contains(name) else {
+        let given = options.buildArguments["BUILDKIT_SYNTAX"]
+        let written = given == nil ? SyntaxDirective(in: loaded.dockerfile.bytes) : nil
+        guard let line = given ?? written?.value else { return }
+        let lines = written.map { [LineRange($0.line, $0.line)] } ?? []
+        guard let image = line.split(separator: " ").first else {
             throw DockerfileError(
-                .unsupportedFrontend(named),
-                "the frontend image \(image) can't be used: only the built-in Dockerfile frontend is; "
-                    + "remove the syntax line or name docker/dockerfile",
-                lines: written.map { [LineRange($0.line, $0.line)] } ?? [])
+                .invalidAttribute,
+                "\(given == nil ? "syntax" : "BUILDKIT_SYNTAX") is empty; name an image or remove it",
+                lines: lines)
         }
+        selected = try await SelectedFrontend(
+            String(image), line: line, at: lines, attributes: options.attributes, environment: loader.environment)
     }
 
     private func linter(coversAllStages: Bool) throws(DockerfileError) -> Linter {

@@ -1,3 +1,4 @@
+internal import DockerfileFrontend
 internal import Foundation
 internal import GRPCCore
 internal import GRPCTransport
@@ -18,6 +19,8 @@ struct FrontendImage: Sendable {
     private static let kill: Int32 = 9
 
     let name: String
+    /// Why the image runs; an error in loading it starts with this.
+    let reason: String
     let attributes: [String: String]
     let inputs: [String: Pb_Definition]
     let build: ActiveBuild
@@ -25,22 +28,22 @@ struct FrontendImage: Sendable {
     let runner: FrontendRunner
 
     func run() async throws -> BuildResult {
-        let (source, bytes) = try await resolve()
+        let (definition, bytes) = try await loading { try await resolve() }
         let config = try FrontendImageConfig(bytes)
         if let missing = config.missingCapability(attributes["frontend.caps"], hasInputs: !inputs.isEmpty) {
             var error = BuildError("the frontend image \(name) has no capability \(missing); use a newer one")
             error.missing = .frontendCapability(missing)
             throw error
         }
-        var builder = DefinitionBuilder()
-        let image = builder.add(.source(source), platform: .host)
-        let root = try await handle.load(try builder.definition(of: image))
-        var mount = Pb_Mount()
-        mount.dest = "/"
-        var wanted = ContainerRequest(
-            mounts: [.init(mount, tree: .reference(root))], network: config.isOffline ? .none : .unset)
-        wanted.isFrontend = true
-        let container = try await handle.newContainer(wanted)
+        let container = try await loading {
+            var mount = Pb_Mount()
+            mount.dest = "/"
+            var wanted = ContainerRequest(
+                mounts: [.init(mount, tree: .reference(try await handle.load(definition)))],
+                network: config.isOffline ? .none : .unset)
+            wanted.isFrontend = true
+            return try await handle.newContainer(wanted)
+        }
         do {
             let result = try await serve(
                 container.start(ProcessRequest(meta: try meta(config), descriptors: [0, 1, 2])))
@@ -53,19 +56,48 @@ struct FrontendImage: Sendable {
         }
     }
 
-    /// Resolves the image to its digest and config.
+    private func loading<Value>(_ body: () async throws -> Value) async throws -> Value {
+        do { return try await body() } catch {
+            if error is CancellationError { throw error }
+            var failure = BuildError(wrapping: error)
+            if !failure.isCancelled { failure.message = "\(reason): the image cannot be loaded: \(failure.message)" }
+            throw failure
+        }
+    }
+
+    /// Returns the graph of the image's files, and its config.
     ///
     /// A named context for the image replaces it.
-    private func resolve() async throws -> (Pb_SourceOp, [UInt8]) {
-        let scheme = Pb_SourceOp.registryScheme
-        var wanted = name
-        if let context = attributes["context:\(name)::\(Platform.host)"] ?? attributes["context:" + name] {
-            guard context.hasPrefix(scheme) else {
-                throw BuildError(
-                    "the context \(name)=\(context) cannot replace a frontend image; use docker-image://NAME")
-            }
-            wanted = String(context.dropFirst(scheme.count))
+    private func resolve() async throws -> (Pb_Definition, [UInt8]) {
+        let context = NamedContext.value(of: name, for: .host, in: attributes) ?? "docker-image:" + name
+        let scheme = context.prefix { $0 != ":" }
+        let rest = String(context.dropFirst(scheme.count + 1).trimmingPrefix("//"))
+        let resolved: (source: Pb_SourceOp, config: [UInt8])
+        switch scheme {
+        case "docker-image": resolved = try await resolve(image: rest)
+        case "oci-layout": resolved = try await resolve(layout: rest)
+        case "input":
+            guard let input = inputs[rest] else { throw BuildError("invalid input \(rest) for \(name)") }
+            let config = try NamedContext.config(ofInput: rest, for: .host, in: attributes)
+            return (input, config.isEmpty ? Array("{}".utf8) : config)
+        default:
+            throw BuildError(
+                "the context \(name)=\(context) is not an image; use docker-image://, oci-layout:// or a bake target")
         }
+        var builder = DefinitionBuilder()
+        let image = builder.add(.source(resolved.source), platform: .host)
+        return (try builder.definition(of: image), resolved.config)
+    }
+
+    private func resolve(layout text: String) async throws -> (source: Pb_SourceOp, config: [UInt8]) {
+        let (store, digest) = try NamedContext.layout(text)
+        var source = Pb_SourceOp()
+        source.identifier = "oci-layout://\(try Reference(parsing: name).name)@\(digest)"
+        source.attrs = ["oci.store": store, "oci.session": build.session]
+        return (source, try await handle.resolveSource(SourceQuery(source, platform: .host), policies: []).config)
+    }
+
+    private func resolve(image wanted: String) async throws -> (source: Pb_SourceOp, config: [UInt8]) {
         let query = SourceQuery(Pb_SourceOp(image: try Reference(parsing: wanted)), platform: .host)
         let resolved = try await handle.resolveSource(query, policies: [])
         // A source policy may have replaced the image.

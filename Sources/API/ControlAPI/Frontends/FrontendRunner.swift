@@ -23,7 +23,8 @@ struct FrontendRunner: Sendable {
             return try await Self.located(error.sources) { [attributes] in
                 try await handle.recordingFrontend("gateway.v0", attributes: attributes, inputs: inputs) {
                     try await FrontendImage(
-                        name: image, attributes: attributes, inputs: inputs, build: build, handle: handle, runner: self
+                        name: image, reason: error.message, attributes: attributes, inputs: inputs, build: build,
+                        handle: handle, runner: self
                     ).run()
                 }
             }
@@ -37,10 +38,17 @@ struct FrontendRunner: Sendable {
         do { return try await body() } catch {
             // A frontend's own status has its locations, and a cancellation needs none.
             if error is ReturnedError || error is CancellationError { throw error }
-            var failure = error as? BuildError ?? BuildError((error as? RPCError)?.message ?? "\(error)")
+            var failure = BuildError(wrapping: error)
             if failure.sources.isEmpty { failure.sources = sources }
             throw failure
         }
+    }
+}
+
+extension BuildError {
+    /// Keeps a build error as it is, and takes the message of any other.
+    init(wrapping error: any Error) {
+        self = error as? BuildError ?? BuildError((error as? RPCError)?.message ?? "\(error)")
     }
 }
 

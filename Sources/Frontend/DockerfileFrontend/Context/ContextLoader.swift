@@ -15,7 +15,7 @@ struct ContextLoader {
         var ignoreFileError: DockerfileError?
     }
 
-    let options: DockerfileOptions
+    var options: DockerfileOptions
     let environment: any FrontendEnvironment
     let inputs: [String: Pb_Definition]
 

@@ -16,6 +16,8 @@ struct DockerfileOptions: Sendable {
     var resources: Pb_LinuxResources?
     var network: Pb_NetMode
     var resolveMode: String
+    /// False if the build has selected a frontend without `RUN --device`.
+    var allowsDevices = true
 
     var filename: String { attributes["filename"]?.nonEmpty ?? "Dockerfile" }
     var target: String { attributes["target"] ?? "" }
@@ -74,18 +76,7 @@ struct DockerfileOptions: Sendable {
 
     /// Returns the named context that replaces a stage or image, if any.
     func context(named name: String, _ platform: Platform) -> String? {
-        var names = [name]
-        if let reference = try? Reference(parsing: name), reference.digest == nil {
-            var short = reference
-            if short.tag == "latest" { short.tag = nil }
-            names += [short.familiar, reference.familiar, reference.description]
-        }
-        for name in names {
-            for key in ["context:\(name)::\(platform)", "context:\(name)"] {
-                if let value = attributes[key] { return value }
-            }
-        }
-        return nil
+        NamedContext.value(of: name, for: platform, in: attributes)
     }
 
     /// The proxy variables from the build arguments; nil if none is set.

@@ -29,6 +29,12 @@ package protocol FrontendEnvironment: Sendable {
     func resolveImage(
         _ reference: Reference, platform: Platform, resolveMode: String, logName: String
     ) async throws -> BaseImage
+    /// Applies the source policies to an image without resolving it; returns false if they replace it.
+    ///
+    /// - Throws: if they deny it.
+    func allowsUnchanged(_ reference: Reference) async throws -> Bool
+    /// Shows in the build's progress which frontend runs.
+    func showFrontend(_ text: String) async
     /// Resolves an image in an OCI layout on the client.
     func resolveOCILayout(
         store: String, digest: Digest, platform: Platform, logName: String

@@ -1,4 +1,3 @@
-internal import FoundationEssentials
 internal import LLB
 internal import OCI
 
@@ -170,11 +169,7 @@ extension PlatformConversion {
     private mutating func useLayout(
         _ text: String, name: String, _ platform: Platform, _ label: String, for index: Int
     ) async throws {
-        guard let at = text.lastIndex(of: "@"), let digest = Digest(String(text[text.index(after: at)...])) else {
-            throw DockerfileError(
-                .invalidAttribute, "could not parse oci-layout reference \(text): expected NAME@sha256:…")
-        }
-        let store = String(text[..<at].split(separator: ":").first ?? "")
+        let (store, digest) = try NamedContext.layout(text)
         let (resolved, config) = try await loader.environment.resolveOCILayout(
             store: store, digest: digest, platform: platform, logName: "\(label) load metadata for \(text)")
         _ = try stages.plans[index].readConfig(config, platform: platform)
@@ -182,7 +177,7 @@ extension PlatformConversion {
         var attributes = ["oci.store": store]
         if !loader.environment.sessionID.isEmpty { attributes["oci.session"] = loader.environment.sessionID }
         // Store and digest identify the image. The name is only displayed, and the store's name may be random.
-        let displayText = (try? Reference(parsing: name))?.name ?? String(text[..<at])
+        let displayText = (try? Reference(parsing: name))?.name ?? store
         stages.plans[index].root = draft.builder.addSource(
             "oci-layout://\(displayText)@\(resolved)", attributes, name: "\(label) OCI load from client",
             platform: platform, locations: draft.locations(stages.plans[index].lines))
@@ -207,20 +202,9 @@ extension PlatformConversion {
         stages.plans[index].root = edge
         if source.isLocal { stages.plans[index].localSource = edge }
         if let key = value.cutPrefix("input:") {
-            let config = try Self.inputConfig(options.attributes["input-metadata:" + key], platform: platform)
+            let config = try NamedContext.config(ofInput: key, for: platform, in: options.attributes)
             if !config.isEmpty { _ = try stages.plans[index].readConfig(config, platform: platform) }
         }
-    }
-
-    /// Extracts the image config from the metadata of a frontend input, a JSON object of base64 values.
-    ///
-    /// Returns no bytes if there is none.
-    private static func inputConfig(_ text: String?, platform: Platform) throws(DockerfileError) -> [UInt8] {
-        guard let text, !text.isEmpty else { return [] }
-        guard let map = try? JSONDecoder().decode([String: Data].self, from: Data(text.utf8)) else {
-            throw DockerfileError(.invalidAttribute, "input metadata must be a JSON object of base64 strings")
-        }
-        return [UInt8](map["containerimage.config/\(platform)"] ?? map["containerimage.config"] ?? Data())
     }
 }
 

@@ -7,6 +7,12 @@ extension StageConversion {
     /// Adds the exec op of RUN.
     mutating func convertRun(_ run: Instruction.Run, _ step: StagePlan.Step) throws(DockerfileError) {
         let instruction = step.instruction
+        guard run.devices.isEmpty || options.allowsDevices else {
+            throw DockerfileError(
+                .invalidInstruction,
+                "device feature is only supported in Dockerfile frontend 1.14.0-labs or later; "
+                    + "add -labs to the tag of the frontend")
+        }
         // A command may read anything.
         stages.use("/", of: number)
         var execOp = ExecOpBuilder()

@@ -1,5 +1,8 @@
 internal import FoundationEssentials
 internal import GoFormats
+internal import LLB
+internal import OCI
+internal import SwiftProtobuf
 
 /// The subrequests that a client can send instead of a build.
 ///
@@ -8,9 +11,12 @@ enum Subrequest: String {
     case lint = "frontend.lint"
     case outline = "frontend.outline"
     case targets = "frontend.targets"
+    /// BuildKit's `describe` lists neither this nor `lint`.
+    case convertLLB = "frontend.convertllb"
     case describe = "frontend.subrequests.describe"
 
     private static let version = "1.0.0"
+    private static let convertLLBVersion = "0.1.0"
 
     /// Parses the `requestid` attribute.
     ///
@@ -109,6 +115,34 @@ enum Subrequest: String {
             JSONValue(["warnings": warnings, "sources": [file], "buildError": buildError]), text: text)
         result.metadata["result.statuscode"] = Array((failure != nil || !violations.isEmpty ? "1" : "0").utf8)
         return result
+    }
+
+    /// Lists a definition's operations by digest, in protobuf's JSON form; there is no text form.
+    static func graph(_ definition: Pb_Definition) throws -> FrontendOutput {
+        var operations: [String: JSONValue] = [:]
+        for bytes in definition.def.map({ [UInt8]($0) }) {
+            operations[Digest.of(bytes).description] = try json(Pb_Op(serializedBytes: bytes))
+        }
+        // Go's own encoder writes the metadata: with the names of the proto file, and 64-bit numbers without quotes.
+        var plain = JSONEncodingOptions()
+        plain.preserveProtoFieldNames = true
+        plain.alwaysPrintInt64sAsNumbers = true
+        let graph = JSONValue([
+            "def": JSONValue(sorting: operations),
+            "metadata": JSONValue(sorting: try definition.metadata.mapValues { try json($0, plain) }),
+            "source": try json(definition.source),
+        ])
+        let metadata = ["result.json": graph.indented, "version": Array(convertLLBVersion.utf8)]
+        return FrontendOutput(results: [], isMultiPlatform: false, metadata: metadata, warnings: [])
+    }
+
+    private static func json(
+        _ message: some SwiftProtobuf.Message, _ options: JSONEncodingOptions = JSONEncodingOptions()
+    ) throws -> JSONValue {
+        var options = options
+        options.useDeterministicOrdering = true
+        let bytes: [UInt8] = try message.jsonUTF8Bytes(options: options)
+        return .raw(bytes)
     }
 
     private static func parameter(_ argument: StageOutline.Argument) -> JSONValue {

@@ -10,6 +10,8 @@ package struct DockerfileError: Error, Hashable, CustomStringConvertible {
         case syntax
         /// An instruction parses but cannot be converted.
         case invalidInstruction
+        /// A variable that `${NAME:?}` requires has no value.
+        case unsetVariable
         case stageNotFound
         case invalidAttribute
         case fileNotFound
@@ -20,8 +22,8 @@ package struct DockerfileError: Error, Hashable, CustomStringConvertible {
         /// The request needs a feature that this frontend lacks.
         case unsupportedSubrequest(String)
         case unsupportedCapability(String)
-        /// The file selects another frontend; the value is the image with its arguments.
-        case unsupportedFrontend(String)
+        /// A frontend image has to run instead, and the message says why; `line` is the image with its arguments.
+        case frontendImage(String, line: String?)
     }
 
     package var code: Code

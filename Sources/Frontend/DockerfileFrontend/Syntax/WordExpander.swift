@@ -60,7 +60,7 @@ struct WordExpander {
             return Outcome(
                 text: String(result), words: expander.words, unknown: expander.unknown, used: expander.used)
         } catch {
-            throw DockerfileError(.invalidInstruction, "failed to process \(GoText.quoted(text)): \(error.message)")
+            throw DockerfileError(error.code, "failed to process \(GoText.quoted(text)): \(error.message)")
         }
     }
 
@@ -299,7 +299,7 @@ struct WordExpander {
         case "?":
             guard !isSet else { return (value ?? "").unicodeScalars }
             let reason = value == nil ? "is not allowed to be unset" : "is not allowed to be empty"
-            throw failure("\(name): \(word.isEmpty ? reason : word)")
+            throw DockerfileError(.unsetVariable, "\(name): \(word.isEmpty ? reason : word)")
         default:
             // A doubled operator selects the longest match.
             let isLongest = word.unicodeScalars.first == modifier

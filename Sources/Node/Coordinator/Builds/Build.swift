@@ -267,7 +267,7 @@ final class Build: BuildHandle {
         return policy.proxyNetwork
     }
 
-    private var policy: SourcePolicyEvaluator {
+    var policy: SourcePolicyEvaluator {
         SourcePolicyEvaluator(request: request) { try await self.resolveAdmitted($0, shownBy: nil) }
     }
 
@@ -335,7 +335,8 @@ final class Build: BuildHandle {
     func runFrontend(
         _ name: String, attributes: [String: String], inputs: [String: Pb_Definition]
     ) async throws -> BuildResult {
-        try await recordingFrontend(name, attributes: attributes, inputs: inputs) {
+        // Provenance names the frontend that ran, also if the request names an image that it replaces.
+        try await recordingFrontend(FrontendRun.builtIn, attributes: attributes, inputs: inputs) {
             try await self.untilStopped {
                 try await FrontendRun(build: self).run(name, attributes: attributes, inputs: inputs)
             }

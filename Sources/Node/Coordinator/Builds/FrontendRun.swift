@@ -7,9 +7,9 @@ internal import Synchronization
 
 /// Runs the built-in Dockerfile frontend for a build.
 ///
-/// For any other frontend it throws an error that names the image, which the caller may then run.
+/// If a frontend image is needed instead, it throws an error that names the image and says why. The caller runs it.
 struct FrontendRun: Sendable {
-    private static let builtIn = "dockerfile.v0"
+    static let builtIn = "dockerfile.v0"
 
     let build: Build
 
@@ -17,27 +17,28 @@ struct FrontendRun: Sendable {
         _ name: String, attributes: [String: String], inputs: [String: Pb_Definition]
     ) async throws -> BuildResult {
         await build.progress.showLink()
-        let image = attributes["source"] ?? ""
-        let isBuiltIn = name == Self.builtIn || (name == "gateway.v0" && Self.isDockerfile(image))
-        if name == "gateway.v0", !image.isEmpty { try checkAllowed(image) }
+        let image = name == "gateway.v0" ? attributes["source"].flatMap { $0.isEmpty ? nil : $0 } : nil
+        guard name == Self.builtIn || image != nil else {
+            throw BuildError("frontend \"\(name)\" is not supported; use \(Self.builtIn), or gateway.v0 with a source")
+        }
+        if let refusal = image.flatMap(build.node.frontends.refusal) { throw BuildError(refusal) }
         guard name != Self.builtIn || build.node.frontends.allowsDockerfile else {
             throw BuildError("the frontend \(name) is disabled on this node; see frontend.\"\(name)\" in its settings")
-        }
-        guard isBuiltIn else {
-            var error = BuildError(
-                "frontend \"\(name)\"\(image.isEmpty ? "" : " with source \(image)") is not supported; use \(Self.builtIn)"
-            )
-            if name == "gateway.v0", !image.isEmpty { error.missing = .frontendImage(image, line: nil) }
-            throw error
         }
         let output: FrontendOutput
         let environment = Environment(build: build)
         do {
-            output = try await DockerfileBuild.run(attributes: attributes, environment: environment, inputs: inputs)
+            output = try await DockerfileBuild.run(
+                attributes: attributes, environment: environment, inputs: inputs, image: image)
         } catch let error as DockerfileError {
             for warning in error.warnings { await build.warn(Self.warning(warning)) }
             var failure = Self.buildError(error)
-            if case .frontendImage(let image, _)? = failure.missing { try checkAllowed(image, at: failure.sources) }
+            if case .frontendImage(let needed, _) = error.code {
+                if let refusal = build.node.frontends.refusal(ofImage: needed) {
+                    throw BuildError("\(error.message): \(refusal)", sources: failure.sources)
+                }
+                await environment.showFrontend(error.message)
+            }
             failure.denyMessages = environment.denyMessages
             throw failure
         }
@@ -59,22 +60,12 @@ struct FrontendRun: Sendable {
             targets: Dictionary(output.results.map { ($0.id, $0.scanTargets) }) { first, _ in first })
     }
 
-    private func checkAllowed(_ image: String, at sources: [BuildError.SourceLocation] = []) throws {
-        if let refusal = build.node.frontends.refusal(ofImage: image) { throw BuildError(refusal, sources: sources) }
-    }
-
-    private static func isDockerfile(_ image: String) -> Bool {
-        image.hasPrefix("docker/dockerfile") || image.hasPrefix("docker.io/docker/dockerfile")
-    }
-
     private static func buildError(_ error: DockerfileError) -> BuildError {
         var failure = BuildError(error.message)
         switch error.code {
         case .unsupportedSubrequest(let name): failure.missing = .subrequest(name)
         case .unsupportedCapability(let name): failure.missing = .frontendCapability(name)
-        case .unsupportedFrontend(let line):
-            let image = line.split(separator: " ").first.map(String.init) ?? ""
-            failure.missing = .frontendImage(image, line: line)
+        case .frontendImage(let image, let line): failure.missing = .frontendImage(image, line: line)
         default: break
         }
         if let source = error.source, !error.lines.isEmpty {
@@ -138,6 +129,13 @@ private final class Environment: FrontendEnvironment {
         guard let digest = found.digest else { throw BuildError("\(reference): no digest") }
         return BaseImage(try Reference(parsing: name), digest: digest, config: found.config)
     }
+
+    func allowsUnchanged(_ reference: Reference) async throws -> Bool {
+        let source = Pb_SourceOp(image: reference)
+        return try await build.policy.evaluate(SourceQuery(source, platform: .host), []).identifier == source.identifier
+    }
+
+    func showFrontend(_ text: String) async { try? await build.progress.around("[frontend] " + text) { _ in } }
 
     func resolveOCILayout(
         store: String, digest: Digest, platform: Platform, logName: String

@@ -100,7 +100,9 @@ struct BuildFlags: ParsableArguments {
     @Flag(help: "Shorthand for --call check") var check = false
     @Option(
         name: [.long, .customLong("print")],
-        help: "Call the frontend instead of building (format: check|outline|targets[,format=json][,ignorestatus=true])")
+        help:
+            "Call the frontend instead of building (format: check|outline|targets|convertllb[,format=json][,ignorestatus=true])"
+    )
     var call: String?
     @Option(
         name: .customLong("policy"), help: "Skip Dockerfile.rego with disabled=true; only buildx evaluates policies")

@@ -17,7 +17,9 @@ struct FrontendCall: Hashable {
             default: throw CommandError(usage: "--call \(text): must be NAME[,format=json][,ignorestatus=true]")
             }
         }
-        guard !name.isEmpty else { throw CommandError(usage: "--call \(text): must be check, outline or targets") }
+        guard !name.isEmpty else {
+            throw CommandError(usage: "--call \(text): must be check, outline, targets or convertllb")
+        }
         if name == "build" { return nil }
     }
 

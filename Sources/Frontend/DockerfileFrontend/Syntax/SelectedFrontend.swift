@@ -1,0 +1,68 @@
+internal import OCI
+
+/// A tag of `docker/dockerfile` that a build has selected, and that the built-in frontend runs in place of the image.
+///
+/// Every other image runs as itself, including older releases: they convert the same Dockerfile differently. See
+/// docs/dev/decisions/011-frontend-versions.md.
+struct SelectedFrontend: Sendable {
+    /// Both repositories have the same releases under the same tags.
+    private static let repositories = ["docker.io/docker/dockerfile", "docker.io/docker/dockerfile-upstream"]
+    private static let version = DockerfileBuild.version
+
+    private let image: String
+    private let line: String?
+    /// Whether the tag moves to each new release, which may accept what the built-in frontend rejects.
+    private let isFloating: Bool
+    /// Whether the tag is of the `labs` channel, which adds `RUN --device`.
+    let isLabs: Bool
+
+    /// Throws `frontendImage` unless the built-in frontend may run in place of `image`.
+    ///
+    /// `line` is the text that names the image, and `lines` is where the Dockerfile has it.
+    init(
+        _ image: String, line: String?, at lines: [LineRange], attributes: [String: String],
+        environment: any FrontendEnvironment
+    ) async throws {
+        func runsImage(_ reason: String) -> DockerfileError {
+            DockerfileError(
+                .frontendImage(image, line: line), "using the frontend image \(image)" + reason, lines: lines)
+        }
+        guard let reference = try? Reference(parsing: image), Self.repositories.contains(reference.name) else {
+            throw runsImage("")
+        }
+        let tag = reference.tag ?? ""
+        let release = tag.hasSuffix("-labs") ? String(tag.dropLast("-labs".count)) : tag
+        self.image = image
+        self.line = line
+        isLabs = release != tag || tag == "labs"
+        isFloating = release == "1" || tag == "latest" || tag == "labs"
+        guard reference.digest == nil, isFloating || [Self.version, Self.version + ".0"].contains(release) else {
+            throw runsImage(
+                ", because the built-in frontend serves only the tags 1 and \(Self.version), without a digest")
+        }
+        guard NamedContext.value(of: image, for: .host, in: attributes) == nil else {
+            throw runsImage(", because a named context replaces it")
+        }
+        guard try await environment.allowsUnchanged(reference) else {
+            throw runsImage(", because a source policy replaces it")
+        }
+        await environment.showFrontend("using the built-in frontend \(Self.version) for \(image)")
+    }
+
+    /// Returns the error that has the image run after the built-in frontend has failed; nil if it cannot do better.
+    ///
+    /// New syntax cannot be told from a mistake, so every rejection of the Dockerfile's text counts.
+    func fallback(after error: DockerfileError) -> DockerfileError? {
+        guard isFloating else { return nil }
+        switch error.code {
+        case .syntax, .invalidInstruction, .unsupportedSubrequest, .unsupportedCapability: break
+        default: return nil
+        }
+        var fallback = DockerfileError(
+            .frontendImage(image, line: line),
+            "\(error.message); trying the frontend image \(image), which may be newer than the built-in frontend "
+                + Self.version, lines: error.lines)
+        fallback.source = error.source
+        return fallback
+    }
+}
