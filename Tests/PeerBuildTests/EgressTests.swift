@@ -1,6 +1,7 @@
 internal import ClusterModel
 internal import Files
 internal import Foundation
+internal import Glibc
 internal import HTTP
 internal import Isolation
 internal import OCI
@@ -96,24 +97,89 @@ internal import Testing
         #expect(log.capture.incomplete.map(\.reason) == ["too_many_requests"])
     }
 
-    @Test func `a program without proxy settings reaches only the allowed names`() async throws {
-        let server = try await LoopbackHTTPServer.start { _ in .init(200, body: Array("file".utf8)) }
-        let port = server.host.drop { $0 != ":" }
+    @Test func `the server gets the path as written, if the policy also allows what it means`() async throws {
+        let server = try await LoopbackHTTPServer.start { _ in .init(200) }
+        let origin = "http://\(server.host)"
+        let allowed = ["/ok/a//b/../c", "/ok/./%7Ea/%2e%2e/b?../..", "/ok/@scope%2fname"]
+        let denied = ["/ok/../no", "/no/../ok/a", "/ok//../no", "/ok/%2E%2e/no", "/ok/..%2fno", "/ok/..;/no"]
         try await Self.withDirectory { directory in
-            let reports = Mutex("")
-            // libcurl resolves the subdomains of localhost itself.
-            let filter = try FilteredNetwork(
-                EgressLists([EgressRules(allow: ["a.localhost"])]), limits: HTTPLimits(),
-                environment: HTTPEnvironment([:]), directory: directory
-            ) { text in reports.withLock { $0 += text } }
-            defer { filter.stop() }
-            let output = try await Self.run(
-                "for h in a.localhost b.localhost 192.0.2.1; do busybox wget -Y off -qO- http://$h\(port)/; done",
-                in: filter.namespace)
-            #expect(output == "file")
-            let text = reports.withLock(\.self)
-            #expect(text.contains("b.localhost is blocked") && text.contains("192.0.2.1\(port) is blocked"), "\(text)")
+            let proxy = try RecordingProxy(
+                EgressLists(), limits: HTTPLimits(), environment: HTTPEnvironment([:]),
+                authority: try ProxyAuthority.generate(), directory: directory
+            ) { url in
+                if url == origin + "/ok/old" { return .allow(url: origin + "/ok/new") }
+                return url.hasPrefix(origin + "/ok/") ? .allow(url: url) : .deny(reason: "")
+            }
+            let urls = (allowed + denied + ["/ok/a/../old"]).map { "'\(origin)\($0)'" }.joined(separator: " ")
+            _ = try await Self.run("curl -s --path-as-is --noproxy x \(urls)", in: proxy.namespace)
+            _ = try await BlockingThread.run { proxy.stop() }
+            #expect(server.requests.map(\.target) == allowed + ["/ok/new"])
         }
+        try await server.stop()
+    }
+
+    /// Answers the queries that reach `socket` until `stopped` is raised, and returns their names.
+    ///
+    /// `a.test` has the address 127.0.0.1, and `six.test` has it in an AAAA record only. `two.test` first has an address
+    /// at which nothing listens.
+    private static func serveNames(on socket: FileDescriptor, until stopped: CancellationSignal) -> Set<String> {
+        var (names, buffer) = (Set<String>(), [UInt8](repeating: 0, count: 512))
+        var hasSentDeadAddress = false
+        var requests = [stopped.descriptor, socket.number].map { pollfd(fd: $0, events: Int16(POLLIN), revents: 0) }
+        while poll(&requests, 2, -1) <= 0 || requests[0].revents == 0 {
+            var (client, length) = (sockaddr(), socklen_t(MemoryLayout<sockaddr>.size))
+            let count = recvfrom(socket.number, &buffer, 512, 0, &client, &length)
+            guard let query = DNSQuery(Array(buffer[..<max(0, count)])) else { continue }
+            let isDead = query.kind == .a && query.name == "two.test" && !exchange(&hasSentDeadAddress, with: true)
+            names.insert(query.name)
+            let exists = ["a.test", "two.test", "six.test"].contains(query.name)
+            let hasAddress = exists && query.kind == (query.name == "six.test" ? .aaaa : .a)
+            var response = query.response(
+                exists ? .success : .noSuchName, address: hasAddress ? [127, 0, 0, isDead ? 2 : 1] : nil)
+            if hasAddress, query.kind == .aaaa {
+                let record: [UInt8] = [
+                    28, 0, 1, 0, 0, 1, 0, 0, 16, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 255, 255, 127, 0, 0, 1,
+                ]
+                response = response.dropLast(13) + record
+            }
+            sendto(socket.number, response, response.count, 0, &client, length)
+        }
+        return names
+    }
+
+    @Test func `a program without proxy settings gets real answers, and reaches only the allowed names`() async throws {
+        let server = try await LoopbackHTTPServer.start { _ in .init(200, body: Array("file;".utf8)) }
+        let port = server.host.drop { $0 != ":" }
+        let address = "127.53.\(getpid() >> 8 & 255).\(getpid() & 255)"
+        let (socket, stopped) = (try NetworkSocket.open(address, "53", SOCK_DGRAM, .bind), try CancellationSignal())
+        defer { stopped.raise() }
+        let asked = BlockingThread.begin { Self.serveNames(on: socket, until: stopped) }
+        try await Self.withDirectory { directory in
+            let reports = Mutex<[String]>([])
+            // Nothing listens at the first server.
+            let filter = try FilteredNetwork(
+                EgressLists([EgressRules(allow: ["a.test", "two.test", "six.test", "gone.test"])]),
+                limits: HTTPLimits(),
+                environment: HTTPEnvironment([:]),
+                resolver: ResolvConf("nameserver 127.54.0.1\nnameserver \(address)\n"), relaysLoopback: true,
+                directory: directory
+            ) { text in reports.withLock { $0.append(text) } }
+            let output = try await Self.run(
+                """
+                busybox nslookup -type=SRV _http._tcp.a.test. >/dev/null
+                for h in a.test. gone.test. b.test.; do getent ahostsv4 $h | head -n 1 | cut -d ' ' -f 1; done
+                RES_OPTIONS=use-vc getent ahostsv4 c.test.; echo $?
+                for h in a.test two.test six.test 192.0.2.1; do busybox wget -Y off -qO- http://$h\(port)/; done
+                """, in: filter.namespace)
+            filter.stop()
+            #expect(output == "127.0.0.1\n2\nfile;file;file;")
+            #expect(
+                reports.withLock(\.self).map { $0.split(separator: " ")[3] }
+                    == ["b.test", "c.test", "192.0.2.1" + port])
+        }
+        stopped.raise()
+        let names = try await BlockingThread.run { asked.wait() }
+        #expect(names == ["_http._tcp.a.test", "a.test", "gone.test", "two.test", "six.test"])
         try await server.stop()
     }
 

@@ -58,6 +58,12 @@ enum FuzzTargets {
     /// The decoders of what steps send to the node, and of the egress lists that peers send.
     private static func egress() -> [FuzzTarget] {
         let query: [UInt8] = [0, 7, 1, 0, 0, 1, 0, 0, 0, 0, 0, 0, 1, 97, 2, 98, 99, 0, 0, 1, 0, 1]
+        // A CNAME record with a compressed name, and an A record.
+        let records: [UInt8] = [
+            0xc0, 12, 0, 5, 0, 1, 0, 0, 0, 9, 0, 2, 0xc0, 14, 0xc0, 14, 0, 1, 0, 1, 0, 0, 0, 9, 0, 4, 192, 0, 2, 1,
+        ]
+        var response = query + records
+        (response[2], response[7]) = (0x81, 2)
         let heads = ["a.test:443", "[fd00::1]:80"].map { Array("CONNECT \($0) HTTP/1.1\r\nHost: a\r\n\r\n".utf8) }
         return [
             .crashOnly("CONNECT request of a step", corpus: heads) { bytes in
@@ -65,8 +71,10 @@ enum FuzzTargets {
                 guard HTTPAddress("https://\(authority)/")?.canonical != nil else { throw Refused() }
             },
             .crashOnly("DNS query of a step", corpus: [query]) { bytes in
-                var names = NameTable()
-                guard names.response(to: bytes, allows: { _ in true }) != nil else { throw Refused() }
+                guard DNSQuery(bytes) != nil else { throw Refused() }
+            },
+            .crashOnly("DNS response to a step", corpus: [response]) { bytes in
+                guard DNSQuery(query)?.answer(in: bytes) != nil else { throw Refused() }
             },
             .crashOnly("host pattern", corpus: ["*.a.test", "10.0.0.0/8", "fd00::/8"].map { Array($0.utf8) }) {
                 guard HostPattern(String(decoding: $0, as: UTF8.self)) != nil else { throw Refused() }

@@ -13,7 +13,10 @@ final class GitFilter: Sendable {
     private let report: Report
 
     /// The reason for the latest connection that was blocked or failed.
-    var refusal: String? { report.latest.withLock(\.self) }
+    var refusal: String? {
+        network.reportHeldNames()
+        return report.latest.withLock(\.self)
+    }
 
     /// The caller must stop `network`; `directory` holds temporary scripts.
     init(_ lists: EgressLists, limits: HTTPLimits, directory: String) async throws {
@@ -21,7 +24,8 @@ final class GitFilter: Sendable {
         self.report = report
         network = try await BlockingThread.run {
             try FilteredNetwork(
-                lists, limits: limits, environment: .process, relaysLoopback: true, directory: directory
+                lists, limits: limits, environment: .process, resolver: .ofHost, relaysLoopback: true,
+                directory: directory
             ) {
                 text in report.latest.withLock { $0 = text }
             }

@@ -167,6 +167,8 @@ final class CurlTransfer {
 
     private func setRequest(_ request: HTTPRequest) {
         set(CURLOPT_URL, request.url)
+        // Like Go, leave `.` and `..` to the server, for which they may be part of a name or of a signature.
+        set(CURLOPT_PATH_AS_IS, 1)
         set(CURLOPT_PROTOCOLS_STR, Self.httpScheme)
         if request.acceptsGzip { set(CURLOPT_ACCEPT_ENCODING, "gzip") }
         // Do not wait for "100 Continue": an earlier request has already checked the server.

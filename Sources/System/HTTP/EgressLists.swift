@@ -76,6 +76,9 @@ package struct EgressLists: Sendable, Hashable {
         pairs.append(Pair(allow: allow?.compactMap(HostPattern.init), deny: deny.map { HostPattern($0) ?? .any }))
     }
 
+    /// Whether a deny list has the name, which is in the form of `HostPattern.canonical`.
+    package func denies(name: String) -> Bool { pairs.contains { $0.deny.contains { $0.matches(name, nil) } } }
+
     /// Returns why the host of a URL is blocked, worded to follow "is blocked: "; nil if it is allowed.
     package func refusal(ofHost host: String, _ resolution: Resolution) -> String? {
         guard !isEmpty else { return nil }

@@ -12,12 +12,15 @@ package struct HTTPAddress: Sendable, Hashable {
     package let port: String?
 
     /// Parses `url`, relative to `base` if there is one; nil when it is malformed.
-    package init?(_ url: String, relativeTo base: String? = nil) {
+    ///
+    /// The segments `.` and `..` are resolved, unless `keepsPath` is set.
+    package init?(_ url: String, relativeTo base: String? = nil, keepsPath: Bool = false) {
         guard let handle = curl_url() else { return nil }
         defer { curl_url_cleanup(handle) }
         if let base, curl_url_set(handle, CURLUPART_URL, base, 0) != CURLUE_OK { return nil }
         // Servers put spaces and non-ASCII text into `Location`.
-        let flags = CURLU_NON_SUPPORT_SCHEME | (base == nil ? 0 : CURLU_URLENCODE | CURLU_ALLOW_SPACE)
+        var flags = CURLU_NON_SUPPORT_SCHEME | (base == nil ? 0 : CURLU_URLENCODE | CURLU_ALLOW_SPACE)
+        if keepsPath { flags |= CURLU_PATH_AS_IS }
         guard curl_url_set(handle, CURLUPART_URL, url, UInt32(flags)) == CURLUE_OK else { return nil }
         func part(_ part: CURLUPart) -> String? {
             var text: UnsafeMutablePointer<CChar>?

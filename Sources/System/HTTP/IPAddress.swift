@@ -7,7 +7,8 @@ package struct IPAddress: Sendable, Hashable, CustomStringConvertible {
     /// 4 or 16 bytes in network order.
     private let bytes: [UInt8]
 
-    private init(bytes: [UInt8]) { self.bytes = bytes.starts(with: Self.mappedPrefix) ? bytes.suffix(4) : bytes }
+    /// `bytes` are 4 or 16, in network order.
+    package init(bytes: [UInt8]) { self.bytes = bytes.starts(with: Self.mappedPrefix) ? bytes.suffix(4) : bytes }
 
     /// Parses an address, including the octal, hexadecimal and short forms of inet_aton(3).
     package init?(_ text: String) {

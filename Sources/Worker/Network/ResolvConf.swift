@@ -3,16 +3,23 @@ internal import Glibc
 internal import OCI
 
 /// Edits the contents of `/etc/resolv.conf` for steps (resolv.conf(5)).
-package struct ResolvConf {
+package struct ResolvConf: Sendable {
     private static let path = "/etc/resolv.conf"
 
     let text: String
 
     package init(_ text: String) { self.text = text }
 
-    static var ofHost: ResolvConf { ResolvConf(FileDescriptor.text(at: path) ?? "") }
+    /// The file of this machine.
+    package static var ofHost: ResolvConf { ResolvConf(FileDescriptor.text(at: path) ?? "") }
 
     package var nameServers: [String] { text.lines.compactMap(Self.nameServer) }
+
+    /// The domains of the last `search` or `domain` line.
+    var searchDomains: [String] {
+        let lines = text.lines.map { $0.split(whereSeparator: \.isWhitespace) }
+        return lines.last { $0.first == "search" || $0.first == "domain" }?.dropFirst().map(String.init) ?? []
+    }
 
     /// Returns the file with its name servers, search domains and options replaced by those of `settings`.
     package func overridden(by settings: DNSSettings) -> ResolvConf {

@@ -89,21 +89,21 @@ final class StepContainer {
             sharesPIDNamespace: configuration.sharesPIDNamespace, hasTerminal: hasTerminal)
         try request.devices.apply(to: &specification)
         specification.network = try lease.connection()
-        egress = try StepEgress(request, upstream: specification.network, executor: executor)
+        var resolver = ResolvConf.ofHost.overridden(by: configuration.network.dns)
+        egress = try StepEgress(request, upstream: specification.network, resolver: resolver, executor: executor)
         if let egress {
+            resolver = egress.resolvConf(replacing: resolver)
             specification.network = .confined(egress.namespace)
             specification.mounts += try egress.addTrust(to: root, bundle: bundle)
             specification.process.environment = egress.variables(specification.process.environment)
         }
         let placement = self.placement?.wait()
         try executor.prepareRootless(specification, runtime, cgroup)
-        var resolver = ResolvConf.ofHost.overridden(by: configuration.network.dns)
         // The router's forwarders replace the servers that a step cannot reach.
         if case .own(_, let router) = specification.network {
             resolver = ResolvConf(try resolver.replacingLocalServers(router.nameServer))
         }
-        try RunDirectory.write(
-            Array((egress?.resolvConf ?? resolver.text).utf8), to: "\(bundle)/resolv.conf", mode: 0o644)
+        try RunDirectory.write(Array(resolver.text.utf8), to: "\(bundle)/resolv.conf", mode: 0o644)
         try RunDirectory.write(specification.encoded, to: "\(bundle)/config.json")
         let run = ContainerRun(
             runtime: runtime, sealedRuntime: executor.sealed.copy(of: runtime),

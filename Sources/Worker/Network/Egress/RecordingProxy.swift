@@ -85,16 +85,22 @@ private final class Forwarder: Sendable {
     }
 
     func respond(to request: ProxyServer.Request) -> ProxyServer.Response {
-        guard let url = HTTPAddress(request.url)?.canonical, !request.method.isEmpty,
+        guard let wanted = ProxyTarget(request.url), !request.method.isEmpty,
             request.method.allSatisfy({ $0.isASCII && $0.isUppercase })
         else { return .init(status: 400, text: "the proxy needs a method and an absolute http or https URL") }
+        let url = wanted.url
         var entry = ProxyLog.Entry(method: request.method, url: url, status: 403)
         do {
-            switch try judge.map({ judge in try wait { try await judge(url) } }) ?? .allow(url: url) {
+            switch try decide(wanted) {
             case .deny(let reason): entry.failure = reason
             case .allow(let target):
-                guard let target = HTTPAddress(target)?.canonical, target == url || request.method == "GET" else {
+                guard let converted = ProxyTarget(target), converted.url == url || request.method == "GET" else {
                     entry.failure = "a source policy can convert only a GET request, to an http or https URL"
+                    break
+                }
+                let target = converted.url
+                guard target == url || !converted.leavesDirectory else {
+                    entry.failure = "a source policy has converted the request to a path with `..`"
                     break
                 }
                 entry.url = target
@@ -107,6 +113,19 @@ private final class Forwarder: Sendable {
         }
         log.withLock { [entry] in $0.add(entry) }
         return .init(status: entry.status, text: entry.failure ?? "")
+    }
+
+    /// Asks the policies about a URL and its normalised forms; a denial or a conversion of any of them applies.
+    private func decide(_ target: ProxyTarget) throws -> ProxyDecision {
+        guard let judge else { return .allow(url: target.url) }
+        var converted: String?
+        for form in target.normalForms + (target.normalForms.contains(target.url) ? [] : [target.url]) {
+            switch try wait({ try await judge(form) }) {
+            case .deny(let reason): return .deny(reason: reason)
+            case .allow(let url): if url != form { converted = converted ?? url }
+            }
+        }
+        return .allow(url: converted ?? target.url)
     }
 
     private func send(_ request: ProxyServer.Request, to url: String, isConverted: Bool) throws -> HTTPResponse {

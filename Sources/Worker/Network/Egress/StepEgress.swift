@@ -22,7 +22,10 @@ final class StepEgress {
     private var trust: ProxyTrust?
 
     /// Starts to serve a step; nil if it is unrestricted or has no network.
-    init?(_ request: ContainerExecutor.Request, upstream: NetworkPool.Connection, executor: ContainerExecutor) throws {
+    init?(
+        _ request: ContainerExecutor.Request, upstream: NetworkPool.Connection, resolver: ResolvConf,
+        executor: ContainerExecutor
+    ) throws {
         let (settings, context, mode) = (executor.configuration.network, request.context, request.op.proxyNetwork)
         let lists = EgressLists(context.build?.egress ?? [])
         // A probe of the runtime belongs to no build.
@@ -40,10 +43,10 @@ final class StepEgress {
         log = context.log
         guard isProxied else {
             kind = .filter(
-                try FilteredNetwork(lists, limits: settings.httpLimits, environment: environment, directory: directory)
-                {
-                    context.log(2, Array("peerbuild: \($0)\n".utf8))
-                })
+                try FilteredNetwork(
+                    lists, limits: settings.httpLimits, environment: environment, resolver: resolver,
+                    directory: directory
+                ) { context.log(2, Array("peerbuild: \($0)\n".utf8)) })
             return
         }
         guard let authority = try settings.makeProxyAuthority?() else {
@@ -67,8 +70,13 @@ final class StepEgress {
         }
     }
 
-    /// The contents of the step's `/etc/resolv.conf`; behind the proxy, nothing answers at that address.
-    var resolvConf: String { "nameserver \(certificate == nil ? NameTable.ownAddress : "127.0.0.1")\n" }
+    /// Returns the step's `/etc/resolv.conf`; behind the proxy, nothing answers at its address.
+    func resolvConf(replacing resolver: ResolvConf) -> ResolvConf {
+        guard certificate == nil else { return ResolvConf("nameserver 127.0.0.1\n") }
+        var settings = DNSSettings()
+        settings.nameServers = [FilteredNetwork.ownAddress]
+        return resolver.overridden(by: settings)
+    }
 
     /// Returns the variables of a process of the step.
     func variables(_ own: [String]) -> [String] { certificate == nil ? own : ProxyTrust.variables(replacing: own) }
