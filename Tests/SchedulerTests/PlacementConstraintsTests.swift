@@ -42,6 +42,30 @@ import Testing
         #expect(eligible(wanted, [node(1, Self.arm64, NodeCapabilities(emulators: ["386"])), node(2)]) == ["n2"])
     }
 
+    @Test func `a step for a level of amd64 runs on a node that has it, or else on any amd64 node`() throws {
+        let wanted = PlacementConstraints(platform: Platform("linux/amd64/v3"))
+        let levels = (1...4).map { (level: Int) in node(UInt64(level), Self.amd64, .amd64(level: level)) }
+        let declared = node(5, try #require(Platform("linux/amd64/v3")))
+        #expect(eligible(wanted, levels + [declared, node(6, Self.arm64)]) == ["n3", "n4", "n5"])
+        #expect(eligible(wanted, [levels[1], node(6, Self.arm64)]) == ["n2"])
+        #expect(wanted.explanation(among: [levels[1]])?.contains("n2: has a CPU of level v2") == true)
+    }
+
+    @Test func `a node without 32-bit programs gets no such step`() {
+        let wanted = PlacementConstraints(platform: Platform("linux/arm/v7"))
+        let emulator = node(2, Self.amd64, NodeCapabilities(emulators: ["arm"]))
+        #expect(eligible(wanted, [node(1, Self.arm64, .no32BitPrograms), emulator]) == ["n2"])
+    }
+
+    /// As in BuildKit v0.32, `util/archutil`.
+    @Test func `a node lists its levels, its emulators and its 32-bit platforms`() {
+        func names(_ node: NodeInfo) -> [String] { node.allPlatforms.map { String("\($0)".dropFirst(6)) } }
+        let capabilities = NodeCapabilities(emulators: ["arm64"]).union(.amd64(level: 3))
+        #expect(names(node(1, Self.amd64, capabilities)) == ["amd64", "amd64/v2", "amd64/v3", "arm64", "386"])
+        #expect(names(node(1, Self.amd64, .no32BitPrograms)) == ["amd64"])
+        #expect(names(node(1, Self.arm64)) == ["arm64", "arm/v7", "arm/v6"])
+    }
+
     @Test func `a step runs without a network only if no node has one`() {
         var wanted = PlacementConstraints()
         wanted.needsNetwork = true

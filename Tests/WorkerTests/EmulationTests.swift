@@ -29,4 +29,13 @@ import Testing
         #expect(Emulation.architectures(of: handler("a70d0d0a", mask: nil)).isEmpty)
         #expect(Emulation.architectures(of: "enabled\ninterpreter /usr/bin/jexec\nflags: F\nextension .jar\n").isEmpty)
     }
+
+    @Test func `a level of amd64 needs all its features and those of the lower levels`() {
+        let v2 = "fpu pni ssse3 cx16 sse4_1 sse4_2 popcnt lahf_lm "
+        let v3 = "fma movbe xsave avx f16c abm bmi1 avx2 bmi2 "
+        let v4 = "avx512f avx512dq avx512cd avx512bw avx512vl"
+        let flags = ["fpu pni", v2, v2 + v3, v2 + v3 + v4, v2 + v4, v2 + v3 + "avx512f"]
+        let levels = flags.map { NativePlatforms.level(inCPUInfo: "processor\t: 0\nflags\t\t: \($0)\nbugs\t\t:\n") }
+        #expect(levels == [1, 2, 3, 4, 2, 3])
+    }
 }

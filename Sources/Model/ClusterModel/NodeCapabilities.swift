@@ -20,6 +20,10 @@ package struct NodeCapabilities: OptionSet, Hashable, Sendable {
     package static let egressControl = NodeCapabilities(rawValue: 1 << 24)
     /// The node has the index of saved images, and holds and serves them.
     package static let savedImages = NodeCapabilities(rawValue: 1 << 25)
+    /// The node cannot run the 32-bit programs of its architecture.
+    package static let no32BitPrograms = NodeCapabilities(rawValue: 1 << 29)
+    /// The two highest bits hold `amd64Level`.
+    private static let amd64LevelShift: UInt32 = 30
 
     /// The entitlements that a node's policy controls, in the order of their bits.
     package static let restrictedEntitlements: [Entitlement] = [.networkHost, .securityInsecure]
@@ -47,6 +51,14 @@ package struct NodeCapabilities: OptionSet, Hashable, Sendable {
 
     /// The architectures for which the node has an emulator.
     package var emulators: [String] { members(Self.architectureNames, from: Self.architectureShift) }
+
+    /// The level of amd64 that the node's CPU has, 1 to 4; 1 for other architectures and for release 0.1.0.
+    package var amd64Level: Int { 1 + Int(rawValue >> Self.amd64LevelShift) }
+
+    /// Returns the set of a node with this level of amd64, 1 to 4.
+    package static func amd64(level: Int) -> NodeCapabilities {
+        NodeCapabilities(rawValue: UInt32(level - 1) << amd64LevelShift)
+    }
 
     private func members<Member>(_ all: [Member], from shift: Int) -> [Member] {
         all.indices.filter { rawValue & 1 << UInt32(shift + $0) != 0 }.map { all[$0] }

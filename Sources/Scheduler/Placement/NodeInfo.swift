@@ -49,20 +49,47 @@ package struct NodeInfo: Hashable, Sendable {
 
     /// The platforms that the node runs natively, by declaration or with an emulator; the native one is first.
     package var allPlatforms: [Platform] {
-        (platforms ?? []) + capabilities.emulators.map { Platform(os: "linux", architecture: $0) }
+        var all = platforms ?? []
+        let own = platforms?.first?.architecture ?? ""
+        if own == "amd64" {
+            all += (1...amd64Level).map { Platform(os: "linux", architecture: own, variant: "v\($0)") }
+        }
+        let architectures = capabilities.emulators + [Self.compatible[own]].compactMap { runs32Bit ? $0 : nil }
+        for name in architectures {
+            all.append(Platform(os: "linux", architecture: name))
+            // As in buildkitd's list.
+            if name == "arm" { all.append(Platform(os: "linux", architecture: name, variant: "v6")) }
+        }
+        var seen: Set<Platform> = []
+        return all.filter { seen.insert($0).inserted }
     }
+
+    private var runs32Bit: Bool { !capabilities.contains(.no32BitPrograms) }
+
+    /// The highest level of amd64 that was detected or declared.
+    var amd64Level: Int { (platforms ?? []).map(\.amd64Level).reduce(capabilities.amd64Level, max) }
 
     /// Returns the value of a node label or of one of BuildKit's worker labels.
     func label(_ key: String) -> String? {
         key == Self.workerPrefix + "hostname" ? name : Self.workerLabels[key] ?? labels[key]
     }
 
-    /// Whether the node's CPU runs programs of the platform's architecture.
+    /// Whether the node's CPU runs the platform's programs.
     func runsNatively(_ platform: Platform) -> Bool {
         guard let own = platforms?.first?.architecture else { return true }
-        return own == platform.architecture || Self.compatible[own] == platform.architecture
+        if own == platform.architecture { return platform.variant == nil || platform.amd64Level <= amd64Level }
+        return runs32Bit && Self.compatible[own] == platform.architecture
     }
 
     /// Whether an emulator for the platform's architecture was detected or declared.
-    func emulates(_ platform: Platform) -> Bool { allPlatforms.contains { $0.architecture == platform.architecture } }
+    func emulates(_ platform: Platform) -> Bool {
+        let name = platform.architecture
+        guard name != platforms?.first?.architecture else { return false }
+        return capabilities.emulators.contains(name) || (platforms ?? []).contains { $0.architecture == name }
+    }
+}
+
+extension Platform {
+    /// The level of amd64 that the platform's programs need, 1 to 4; 1 for other architectures.
+    var amd64Level: Int { architecture == "amd64" ? ["v2": 2, "v3": 3, "v4": 4][variant ?? ""] ?? 1 : 1 }
 }

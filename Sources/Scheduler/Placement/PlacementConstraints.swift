@@ -44,7 +44,8 @@ package struct PlacementConstraints: Hashable, Sendable {
     /// Returns the constraints to enforce in a cluster of these nodes.
     ///
     /// A platform or a network that no suitable node has is not required: a single builder would try the step too, and
-    /// many such steps succeed. Emulation is ruled out while a node can take the step natively.
+    /// many such steps succeed. A missing level of amd64 leaves the architecture required.
+    /// Emulation is ruled out while a node can take the step natively.
     package func resolved(among nodes: [NodeInfo]) -> PlacementConstraints {
         guard platform != nil || needsNetwork else { return self }
         // Draining and excluded nodes count: a step must not lose its network because a node is cordoned.
@@ -53,6 +54,7 @@ package struct PlacementConstraints: Hashable, Sendable {
         }
         var resolved = self
         resolved.needsNetwork = false
+        if !isOffered(resolved), platform?.amd64Level != 1 { resolved.platform?.variant = nil }
         if !isOffered(resolved) { resolved.platform = nil }
         resolved.needsNetwork = needsNetwork
         if !isOffered(resolved) { resolved.needsNetwork = false }
@@ -178,6 +180,8 @@ private enum Requirement: Hashable {
         case .label(let label): label.mismatch(at: node)
         // BuildKit's message.
         case .device(let name): "required device \"\(name)\" is not registered"
+        case .platform(let platform) where platform.architecture == node.platforms?.first?.architecture:
+            "has a CPU of level v\(node.amd64Level)"
         case .platform(let platform):
             "is \(node.platforms?.first?.description ?? "another platform") without an emulator for "
                 + platform.architecture

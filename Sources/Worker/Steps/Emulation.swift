@@ -7,8 +7,8 @@ internal import OCI
 package enum Emulation {
     private static let handlers = "/proc/sys/fs/binfmt_misc"
 
-    /// Additional architectures that each host architecture runs natively.
-    private static let compatible = ["amd64": ["386"], "arm64": ["arm"]]
+    /// The 32-bit architecture of each host architecture.
+    private static let compatible = ["amd64": "386", "arm64": "arm"]
 
     /// The start of an ELF executable of each architecture; machine numbers are those of elf.h.
     private static let headers = [
@@ -96,6 +96,7 @@ package enum Emulation {
     private static func runs(_ architecture: String) -> Bool {
         let host = Platform.host.architecture
         let isNative = architecture.isEmpty || architecture == host
-        return isNative || compatible[host]?.contains(architecture) == true || architectures.contains(architecture)
+        let isCompatible = compatible[host] == architecture && NativePlatforms.runs32BitPrograms
+        return isNative || isCompatible || architectures.contains(architecture)
     }
 }

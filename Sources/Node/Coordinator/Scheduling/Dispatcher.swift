@@ -410,7 +410,7 @@ extension Dispatcher {
         _ outcome: SolverEvent, of work: Work, wanted: PlacementConstraints, _ reported: [PeerID: NodeCapabilities]
     ) async -> SolverEvent {
         guard case .failed(_, var failure) = outcome, case .exec = work.vertex.operation.op else { return outcome }
-        let lackedPlatform = wanted.platform?.os == "linux" && work.step.constraints.platform == nil
+        let lackedPlatform = wanted.platform?.os == "linux" && work.step.constraints.platform != wanted.platform
         let lackedNetwork = wanted.needsNetwork && !work.step.constraints.needsNetwork && failure.exitCode != nil
         guard lackedPlatform || lackedNetwork, let reason = await scheduler.explain(wanted, reported: reported) else {
             return outcome

@@ -2,7 +2,7 @@ package import Cluster
 internal import ClusterCache
 package import ClusterModel
 package import Execution
-internal import Gossip
+package import Gossip
 internal import LLB
 internal import OCI
 internal import Scheduler
@@ -152,6 +152,9 @@ package actor SchedulerShell {
         (node.running, node.queued) = (load.running, load.queued)
         return node
     }
+
+    /// The platforms whose steps a member runs, the native one first.
+    package static func platforms(of member: Member) -> [String] { known(member).allPlatforms.map(\.description) }
 
     private static func known(_ member: Member) -> NodeInfo {
         var platforms = member.platforms.compactMap { Platform($0) }

@@ -31,8 +31,7 @@ extension Node: ClusterView {
             view.queued = UInt32(clamping: member.load.queued)
             view.labels = member.labels
             view.labels[ListenerLabel.key] = nil
-            let emulated = member.metadata.capabilities.emulators.map { "\(Platform(os: "linux", architecture: $0))" }
-            view.platforms = member.platforms + emulated.filter { !member.platforms.contains($0) }
+            view.platforms = SchedulerShell.platforms(of: member)
             view.cacheKeys = UInt64(clamping: member.cacheSummary.cacheKeys)
             view.cacheBytes = UInt64(clamping: member.cacheSummary.cacheBytes)
             view.version = member.version

@@ -29,10 +29,12 @@ package final class LocalCapabilities: Sendable {
         self.steps = steps
     }
 
-    /// Detects the emulators and devices of this machine.
+    /// Detects the platforms and devices of this machine.
     package static func detect(_ devices: CDIDeviceCache) -> NodeCapabilities {
         NodeCapabilities(emulators: Emulation.architectures).union(devices.devices.isEmpty ? [] : .devices)
             .union(ContainerExecutor.canControlEgress ? .egressControl : [])
+            .union(.amd64(level: NativePlatforms.amd64Level))
+            .union(NativePlatforms.runs32BitPrograms ? [] : .no32BitPrograms)
     }
 
     /// The entitlements that this node's operator allows.
@@ -74,6 +76,8 @@ package final class LocalCapabilities: Sendable {
     func admits(_ execution: StepRequest, awaitsProbe: Bool) async -> Bool {
         var constraints = execution.constraints
         constraints.excludedNodes = []
+        // A CPU's level never changes, and a coordinator of release 0.1.0 sends it also if no node has it.
+        constraints.platform?.variant = nil
         if case .exec(let exec) = execution.operation.op {
             constraints.entitlements = exec.requiredEntitlements.filter(execution.build.entitlements.contains)
         }
