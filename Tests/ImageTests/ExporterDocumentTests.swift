@@ -228,6 +228,21 @@ import Testing
         #expect(process.terminationStatus == 0)
     }
 
+    /// BuildKit v0.32 passes these to `compress/gzip` and to klauspost's `EncoderLevelFromZstd`.
+    @Test(arguments: [("gzip", -1, 4), ("estargz", -2, 1), ("zstd", 99, 22), ("zstd", -5, 1), ("uncompressed", 99, 0)])
+    func `the levels that BuildKit tolerates are accepted`(name: String, given: Int, level: Int) throws {
+        #expect(
+            try LayerCompression(attributes: ["compression": name, "compression-level": "\(given)"]).level == level)
+    }
+
+    /// BuildKit v0.32, `exporter/containerimage/exptypes/annotations.go`.
+    @Test(arguments: ["annotation.a b", "annotation.", "annotation-Index.a", "annotation[].a", "annotations.a"])
+    func `a malformed annotation is ignored with a warning`(name: String) throws {
+        let annotations = try ImageAnnotations(ExportInput(items: [], attributes: [name: "1"]))
+        #expect(annotations.annotations(.manifest).isEmpty)
+        #expect(ContainerImageExporter().warnings(for: [name: "1"]).count == 1)
+    }
+
     @Test(arguments: [("compression", "nydus"), ("compression-level", "99"), ("compression-level", "x")])
     func `an unknown compression or an invalid level is rejected`(name: String, value: String) {
         #expect(throws: ExportError.self) { try LayerCompression(attributes: [name: value]) }

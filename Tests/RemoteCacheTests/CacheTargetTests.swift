@@ -83,8 +83,6 @@ import Testing
             ("s3", ["bucket": "b"], "region ($AWS_REGION) not set for s3 cache"),
             ("azblob", [:], "azblob are not supported"),
             ("ftp", [:], "unknown cache exporter: \"ftp\""),
-            ("registry", ["ref": "a/b", "mode": "most"], "use min or max"),
-            ("registry", ["ref": "a/b", "ignore-error": "perhaps"], "use true or false"),
             (
                 "registry", ["ref": "a/b", "oci-mediatypes": "false", "image-manifest": "true"],
                 "OCI mediatypes are required"
@@ -96,6 +94,15 @@ import Testing
     ) {
         let error = #expect(throws: (any Error).self) { try exporting(type, attributes) }
         #expect("\(error.map { "\($0)" } ?? "")".contains(message))
+    }
+
+    /// BuildKit v0.32 does the same without a message: `control/control.go`, `cache/remotecache/s3`.
+    @Test(arguments: ["mode", "ignore-error", "use_path_style", "touch_refresh"])
+    func `an invalid value that BuildKit ignores is ignored with a warning`(name: String) throws {
+        var target = try exporting("s3", Self.bucket.merging([name: "MAX"]) { $1 })
+        #expect(target.warnings.map { $0.contains(name + "=MAX") } == [true])
+        target.warnings = []
+        #expect(target == (try exporting("s3", Self.bucket)))
     }
 
     @Test func `import attributes select the backend`() throws {

@@ -48,17 +48,17 @@ package struct CacheTarget: Sendable, Hashable {
     package init(exporting option: CacheOption) throws {
         try self.init(option, isExport: true)
         let attributes = RemoteCacheAttributes(values: option.attributes)
-        if let text = attributes["mode"], !text.isEmpty {
-            guard let mode = Mode(rawValue: text) else {
-                throw CacheOptionError.value(name: "mode", value: text, remedy: "use min or max")
-            }
-            self.mode = mode
-        }
-        ignoresErrors = try attributes.flag("ignore-error") ?? false
+        mode = attributes["mode"].flatMap(Mode.init) ?? .min
+        ignoresErrors = Self.ignoresErrors(option)
         switch backend {
         case .registry, .directory: try readLayout(attributes)
         case .inline, .github, .bucket: break
         }
+    }
+
+    /// Whether a `--cache-to` has `ignore-error`, which also covers its other attributes.
+    package static func ignoresErrors(_ option: CacheOption) -> Bool {
+        (try? RemoteCacheAttributes(values: option.attributes).flag("ignore-error")) ?? false
     }
 
     /// Parses a `--cache-from`.
@@ -87,6 +87,7 @@ package struct CacheTarget: Sendable, Hashable {
         warnings = option.attributes.keys.sorted().filter { !known.contains($0) }.map {
             "attribute \($0) of a cache of type \(option.type) is unknown and has no effect"
         }
+        warnings += attributes.ignoredValues
     }
 
     private mutating func readLayout(_ attributes: RemoteCacheAttributes) throws {

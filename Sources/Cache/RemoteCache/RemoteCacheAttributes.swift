@@ -18,6 +18,20 @@ struct RemoteCacheAttributes {
         return flag
     }
 
+    /// Returns a warning for each of the values that BuildKit replaces with the default if they are invalid.
+    var ignoredValues: [String] {
+        let checks: [(name: String, remedy: String, isValid: (String) -> Bool)] = [
+            ("mode", "min or max", { $0.isEmpty || CacheTarget.Mode(rawValue: $0) != nil }),
+            ("ignore-error", "true or false", { GoBool.parse($0) != nil }),
+            ("use_path_style", "true or false", { GoBool.parse($0) != nil }),
+            ("touch_refresh", "a duration such as 24h", { GoDuration.parse($0) != nil }),
+        ]
+        return checks.compactMap { name, remedy, isValid in
+            guard let text = values[name], !isValid(text) else { return nil }
+            return "cache attribute \(name)=\(text) is invalid and has no effect; use \(remedy)"
+        }
+    }
+
     func positive(_ name: String) throws(CacheOptionError) -> Int? {
         guard let text = values[name] else { return nil }
         guard let number = Int(text), number > 0 else {

@@ -69,7 +69,7 @@ extension Exporter {
     ) -> [String] {
         var warnings = given.keys.sorted().compactMap { name -> String? in
             if attributes.contains(name) || overridesMetadata(name) { return nil }
-            if name.hasPrefix("annotation"), makesImage || besideImage { return nil }
+            if makesImage || besideImage, ImageAnnotations.parts(of: name) != nil { return nil }
             return "option \(name) of exporter \(type) is not supported and has no effect"
         }
         let hasEpoch =

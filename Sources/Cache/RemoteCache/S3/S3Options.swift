@@ -51,8 +51,8 @@ package struct S3Options: Sendable, Hashable {
         blobsPrefix = prefix + (attributes["blobs_prefix"] ?? "blobs/")
         names = (attributes["name"] ?? "buildkit").split(separator: ";", omittingEmptySubsequences: false)
             .map(String.init)
-        refresh = try attributes.duration("touch_refresh") ?? .seconds(24 * 3600)
-        usesPathStyle = try attributes.flag("use_path_style") ?? false
+        refresh = (try? attributes.duration("touch_refresh")) ?? .seconds(24 * 3600)
+        usesPathStyle = (try? attributes.flag("use_path_style")) ?? false
         let token = attributes["session_token"].flatMap { $0.isEmpty ? nil : $0 }
         if let id = attributes["access_key_id"], let secret = attributes["secret_access_key"], id != "", secret != "" {
             keys = Keys(id: id, secret: secret, sessionToken: token)

@@ -54,34 +54,20 @@ struct ImageAnnotations: Sendable {
         }
     }
 
+    /// Splits the name of an annotation; nil for a name of another form, which BuildKit ignores.
+    static func parts(of name: String) -> (type: Substring?, platform: Substring?, key: Substring)? {
+        let form = #/annotation(?:-([a-z\-]+))?(?:\[([A-Za-z0-9_/\-]+)\])?\.([^\t\n\f\r ]+)/#
+        return name.wholeMatch(of: form.matchingSemantics(.unicodeScalar)).map { ($0.1, $0.2, $0.3) }
+    }
+
     private mutating func add(_ name: String, _ value: String) throws(ExportError) {
-        var head = name.dropFirst("annotation".count)
-        guard let dot = Self.keyStart(head) else { return }
-        let key = String(head[head.index(after: dot)...])
-        head = head[..<dot]
-        var platform: String?
-        if let open = head.firstIndex(of: "["), head.last == "]" {
-            let text = String(head[head.index(after: open)...].dropLast())
-            guard let parsed = Platform(text) else {
-                throw .attribute(name, value, "\"\(text)\" is not a valid platform")
-            }
-            platform = parsed.description
-            head = head[..<open]
-        }
-        let kind = head.isEmpty ? "manifest" : String(head.dropFirst())
-        guard head.isEmpty || head.first == "-", let place = Place(rawValue: kind) else {
-            guard head.first == "-" else { return }
+        guard let (type, written, key) = Self.parts(of: name) else { return }
+        guard let place = Place(rawValue: String(type ?? "manifest")) else {
             throw .attribute(
                 name, value, "the annotation type must be manifest, index, manifest-descriptor or index-descriptor")
         }
-        entries.append(Entry(place: place, platform: platform, key: key, value: value))
-    }
-
-    /// Finds the dot before the key, ignoring dots inside the brackets of a platform.
-    private static func keyStart(_ text: Substring) -> Substring.Index? {
-        guard let dot = text.firstIndex(of: "."), let open = text.firstIndex(of: "["), open < dot,
-            let close = text.firstIndex(of: "]")
-        else { return text.firstIndex(of: ".") }
-        return text[close...].firstIndex(of: ".")
+        let platform = written.flatMap { Platform(String($0)) }
+        if let written, platform == nil { throw .attribute(name, value, "\"\(written)\" is not a valid platform") }
+        entries.append(Entry(place: place, platform: platform?.description, key: String(key), value: value))
     }
 }

@@ -103,11 +103,15 @@ extension LayerCompression {
             self.init(algorithm)
             return
         }
-        let range = algorithm == .zstd ? 0...22 : 0...9
-        guard let level = Int(text), range.contains(level) else {
-            throw .attribute(
-                "compression-level", text, "use a number from \(range.lowerBound) to \(range.upperBound)")
+        guard let level = Int(text) else { throw .attribute("compression-level", text, "use a whole number") }
+        switch (algorithm, level) {
+        // BuildKit takes any number for these, and the nearest level that it has.
+        case (.uncompressed, _), (.zstd, _): self.init(algorithm, level: level < 0 ? 1 : min(level, 22))
+        // Go's `DefaultCompression` and `HuffmanOnly`; libdeflate's nearest to the latter is its fastest level.
+        case (_, -1): self.init(algorithm)
+        case (_, -2): self.init(algorithm, level: 1)
+        case (_, 0...9): self.init(algorithm, level: level)
+        default: throw .attribute("compression-level", text, "use a number from 0 to 9")
         }
-        self.init(algorithm, level: level)
     }
 }

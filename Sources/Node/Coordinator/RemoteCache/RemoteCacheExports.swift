@@ -32,7 +32,7 @@ struct RemoteCacheExports: Sendable {
                 try build.cacheBackends.rejectOwnHost(in: destination.target)
                 return destination
             } catch {
-                guard option.attributes["ignore-error"] == "true" else { throw error }
+                guard CacheTarget.ignoresErrors(option) else { throw error }
                 build.progress.warn("ignoring a failed cache export", "the cache will not be exported: \(error)")
                 return nil
             }

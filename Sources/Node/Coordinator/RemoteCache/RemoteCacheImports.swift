@@ -120,6 +120,7 @@ actor RemoteCacheImports {
             let name = option.attributes["ref"] ?? option.attributes["src"] ?? option.type
             let found = try? await progress.around("importing cache manifest from \(name)") { _ in
                 let target = try CacheTarget(importing: option)
+                for warning in target.warnings { progress.warn("checking cache imports", warning) }
                 let reader = try backends.reader(of: target)
                 let access = backends.access(to: reader, of: target, loader: loader)
                 return try await reader.caches().map { Cache(backend: name, reader: reader, access: access, found: $0) }
