@@ -267,7 +267,7 @@ let package = Package(
             ]),
         target(
             "FileSync", in: "Sources/API",
-            ["COpenSSL", "Files", "Interfaces", "PathPatterns", "Protos", "Tasks", deque, protobuf]),
+            ["Files", "Interfaces", "OCI", "PathPatterns", "Protos", "Tasks", "Transfer", deque, protobuf]),
         target(
             "GRPCTransport", in: "Sources/API",
             [
@@ -301,7 +301,7 @@ let package = Package(
             "Fuzz", in: "Tools",
             [
                 "Archive", "ArchiveFixtures", "Authorization", "CacheMap", "Cluster", "ClusterCache", "ClusterKeys",
-                "ClusterModel", "DashboardModel", "GitSource", "Gossip", "History", "HTTP", "HTTPServing",
+                "ClusterModel", "DashboardModel", "Gossip", "History", "HTTP", "HTTPServing",
                 "ImageCatalog", "Interfaces", "OCI", "SavedImages", "Signatures", "Snapshots", "Sodium", "Solver",
                 "Transfer", "Wire", "Worker", protobuf,
             ]),
@@ -358,7 +358,7 @@ let package = Package(
             "EndToEndTests",
             ["Client", "ClusterModel", "Interfaces", "OCI", "Protos", "Provenance", "RegistryFixtures", grpcCore]),
         tests("FilesTests", ["Files", "Rootless"]),
-        tests("FileSyncTests", ["Files", "FileSync", "Interfaces", "Protos", protobuf]),
+        tests("FileSyncTests", ["Files", "FileSync", "Interfaces", "OCI", "Protos", protobuf]),
         tests(
             "GarbageCollectionTests",
             ["Authorization", "CacheMap", "ClusterModel", "GarbageCollection", "GoFormats", "Interfaces", "OCI"]),

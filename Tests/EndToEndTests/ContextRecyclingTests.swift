@@ -30,8 +30,7 @@ extension EndToEnd {
                 try await shell(
                     """
                     rm -rf \(job) && git clone -q \(origin) \(job) && cd \(job) && chmod 6\(number)0 large &&
-                    touch -d @170000000\(number).5 large sub/* Dockerfile .dockerignore &&
-                    git -c core.fileMode=false update-index --refresh && printf no\(number) > edited
+                    touch -d @170000000\(number).5 large sub/* Dockerfile .dockerignore && printf no\(number) > edited
                     """)
                 return job
             }

@@ -55,41 +55,94 @@ extension EndToEnd {
             }
         }
 
-        @Test func `with context-git-index off, a checkout is sent in full and its index is not`() async throws {
+        @Test func `peerbuild build finds changes that keep size and time, and --no-cache sends everything`()
+            async throws
+        {
             try await withWorkspace { workspace in
-                let cluster = try await TestCluster.start(
-                    ["a"], in: workspace, environment: ["PEERBUILD_CONTEXT_GIT_INDEX": "false"])
-                let origin = try await Self.makeRepository(in: workspace)
-                for number in 0..<2 {
-                    let bytes = try await Self.buildCheckout(
-                        number, of: origin, at: try cluster["a"], scope: nil, cluster.base, workspace)
-                    // The index alone has more than 300 bytes.
-                    #expect((Self.largeBytes..<Self.largeBytes + 200).contains(bytes), "job \(number): \(bytes)")
+                let cluster = try await TestCluster.start(["a"], in: workspace)
+                let context = try workspace.context("FROM scratch\nCOPY data /\n", ["data/small": ""])
+                // Files of this size are not among those whose content a node compares for other clients.
+                let (large, data) = (100_000, context + "/data")
+                let edits: [(script: String, flags: [String], bytes: Int)] = [
+                    ("head -c \(large) /dev/urandom > one && head -c \(large) /dev/urandom > two", [], 2 * large),
+                    ("true", [], 0), ("mv two one", [], large), ("printf changed | dd of=one conv=notrunc", [], large),
+                    ("true", ["--no-cache"], large), ("true", ["--no-cache-filter", "stage-0"], large), ("true", [], 0),
+                ]
+                for (number, edit) in edits.enumerated() {
+                    try await workspace.check(["sh", "-c", "cd \(data) && \(edit.script) && touch -d @5.5 *"])
+                    let result = try await Self.build(
+                        context, at: try cluster["a"], cluster.base, workspace, to: "out\(number)", flags: edit.flags)
+                    #expect(try Self.uploaded(result) == edit.bytes, "\(edit)")
+                    try await workspace.check(["diff", "-r", data, "\(workspace.path)/out\(number)"])
                 }
                 #expect(try await cluster.stopAndFindLeftovers(in: workspace) == [])
             }
         }
 
-        @Test func `--no-cache finds an edit that the index hides, even after a build that missed it`() async throws {
+        /// buildkitd 0.32 compares each file's metadata with the previous build of the same directory name.
+        @Test(.enabled(if: buildx != nil, "PEERBUILD_TEST_BUILDX names no docker-buildx"))
+        func `for buildx, a node keeps only files that the last build at any node had too`() async throws {
+            try await withWorkspace { workspace in
+                let cluster = try await TestCluster.start(["a", "b"], in: workspace)
+                let context = try workspace.context("")
+                let environment = ["BUILDX_CONFIG": workspace.path + "/buildx", "DOCKER_CONFIG": workspace.path]
+                func run(_ arguments: [String]) async throws -> Command.Result {
+                    let result = try await workspace.run([try #require(buildx)] + arguments, environment: environment)
+                    try #require(result.status == 0, "\(result.errors)")
+                    return result
+                }
+                for name in ["a", "b"] {
+                    _ = try await run(["create", "--name", name, "--driver", "remote", try cluster[name].address])
+                }
+                try await workspace.check(["sh", "-c", "head -c \(Self.largeBytes) /dev/urandom > \(context)/large"])
+                // The file `edited` is too large for the content check. Only its length shows that it has changed.
+                let builds: [(node: String, text: String, copied: String, flags: [String], sendsLarge: Bool)] = [
+                    ("a", "1", "edited", [], true), ("b", "22", "edited", [], true), ("a", "3", "edited", [], false),
+                    ("a", "44", "edite?", [], false), ("a", "5", "edited", [], false),
+                    ("b", "5", "edited", [], false), ("a", "6", "edited", ["--no-cache"], true),
+                    ("b", "6", "edited", [], false),
+                ]
+                for (number, build) in builds.enumerated() {
+                    let (text, output) = (
+                        String(repeating: "x", count: 20_000) + build.text, "\(workspace.path)/\(number)"
+                    )
+                    try await workspace.check([
+                        "sh", "-c", "cd \(context) && printf \(text) > edited && touch -d @5.5 edited",
+                    ])
+                    try Data("FROM scratch\nCOPY large \(build.copied) /\n".utf8)
+                        .write(to: URL(fileURLWithPath: context + "/Dockerfile"))
+                    let result = try await run(
+                        ["--builder", build.node, "build", "--progress", "rawjson", "-o", output, context] + build.flags
+                    )
+                    #expect(try workspace.text(of: output + "/edited").dropFirst(20_000) == build.text, "\(build)")
+                    #expect(try (Self.uploaded(result) >= Self.largeBytes) == build.sendsLarge, "\(build)")
+                }
+                #expect(try await cluster.stopAndFindLeftovers(in: workspace) == [])
+            }
+        }
+
+        /// buildkitd 0.32 gives these link counts, and has `user.*` attributes in a `tar` output but not in a layer.
+        @Test func `steps see the client's link counts, and its attributes reach no layer`() async throws {
             try await withWorkspace { workspace in
                 let cluster = try await TestCluster.start(["a"], in: workspace)
-                let (a, job) = (try cluster["a"], workspace.path + "/job")
-                let origin = try await Self.makeRepository(in: workspace)
-                _ = try await Self.buildCheckout(0, of: origin, at: a, scope: nil, cluster.base, workspace)
-                let checkout = """
-                    git clone -q \(origin) \(job) && cd \(job) && touch -d @5.5 large && git update-index --refresh &&
-                    printf edited | dd of=large conv=notrunc && touch -d @5.5 large
+                let dockerfile = """
+                    FROM base AS step
+                    COPY d /copied
+                    RUN --mount=target=/ro --mount=target=/rw,rw --mount=source=d/single,target=/file \\
+                        --mount=type=cache,from=files,source=d,target=/cache \\
+                        busybox stat -c %h /file /ro/d/* /rw/d/* /cache/* /copied/* > /counts
+                    FROM scratch
+                    COPY --from=step /counts /copied/single /
                     """
-                try await workspace.check(["sh", "-c", checkout])
-                var uploads: [Bool] = []
-                for (number, flags) in [[], ["--no-cache"], ["--no-cache"]].enumerated() {
-                    let output = "exact\(number)"
-                    let result = try await Self.build(job, at: a, cluster.base, workspace, to: output, flags: flags)
-                    uploads.append(try Self.uploaded(result) >= Self.largeBytes)
-                    guard !flags.isEmpty else { continue }
-                    try await workspace.check(["cmp", job + "/large", "\(workspace.path)/\(output)/large"])
-                }
-                #expect(uploads == [false, true, false])
+                let context = try workspace.context(dockerfile, ["d/single": "1", "d/first": "2"])
+                let script = """
+                    cd \(context)/d && ln first second && setfattr -n user.origin -v private-address single &&
+                    cd \(workspace.path) && \(try TestNode.binary()) build --addr \(try cluster["a"].address) \\
+                        --build-context \(cluster.base.argument) --build-context files=\(context) -o type=tar,dest=files.tar \\
+                        -o type=oci,dest=image.tar,compression=uncompressed \(context) &&
+                    tar xOf files.tar counts | xargs && grep -l private-address files.tar image.tar
+                    """
+                #expect(try await workspace.check(["sh", "-c", script]) == "1 2 2 1 2 2 1 2 2 1 2 2 1\nfiles.tar\n")
                 #expect(try await cluster.stopAndFindLeftovers(in: workspace) == [])
             }
         }
@@ -112,55 +165,13 @@ extension EndToEnd {
             _ workspace: Workspace
         ) async throws -> Int {
             let (job, output) = ("\(workspace.path)/job\(number)", "out\(number)")
-            // A fixed time keeps the large file older than the index.
-            let checkout = """
-                git clone -q \(origin) \(job) && cd \(job) && touch -d @170000000\(number).5 large &&
-                git update-index --refresh && printf no\(number) > edited
-                """
+            let checkout = "git clone -q \(origin) \(job) && printf no\(number) > \(job)/edited"
             try await workspace.check(["sh", "-c", checkout])
             let flags = scope.map { ["--scope", $0] } ?? []
             let result = try await build(job, at: node, base, workspace, to: output, flags: flags)
             let compare = "rm -rf \(job)/.git \(job)/ignored && diff -r \(job) \(workspace.path)/\(output)"
             try await workspace.check(["sh", "-c", compare])
             return try uploaded(result)
-        }
-
-        /// Git 2.39 records a converted file in the index with its own size and time, and the unconverted blob's id.
-        @Test(arguments: [".gitattributes", "\u{e9}/.gitattributes", ".git/info/attributes"])
-        func `a file that Git converts to the same size is not taken from an earlier checkout`(
-            attributes: String
-        ) async throws {
-            try await withWorkspace { workspace in
-                let cluster = try await TestCluster.start(["a"], in: workspace)
-                let origin = try workspace.context(
-                    "FROM scratch\nCOPY . /\n", [".dockerignore": ".git\n**/.gitattributes\n"])
-                // With this many similar files, the sample is unlikely to include the converted one. The names of the
-                // two directories differ only in Unicode normalization.
-                let commit = """
-                    cd \(origin) && git init -q && mkdir \u{e9} e\u{301} && echo '*.txt text' > e\u{301}/.gitattributes &&
-                    echo '200.txt filter=upper' > \(attributes) &&
-                    for n in $(seq 400); do seq -f "line $n %g" 1000 > \u{e9}/$n.txt; done && git add -A &&
-                    git -c user.name=test -c user.email=test@localhost commit -qm first
-                    """
-                try await workspace.check(["sh", "-c", commit])
-                let filter = "-c filter.upper.smudge='tr a-z A-Z' -c filter.upper.clean='tr A-Z a-z'"
-                for (number, options) in ["", filter].enumerated() {
-                    let (job, output) = ("\(workspace.path)/job\(number)", "out\(number)")
-                    let checkout = """
-                        git clone -qn \(options) \(origin) \(job) && cd \(job) &&
-                        cp -r \(origin)/.git/info .git && git reset -q --hard &&
-                        touch -d @170000000\(number).5 \u{e9}/*.txt && git update-index --refresh &&
-                        grep -q \(number == 0 ? "line" : "LINE") \u{e9}/200.txt
-                        """
-                    try await workspace.check(["sh", "-c", checkout])
-                    let result = try await Self.build(job, at: try cluster["a"], cluster.base, workspace, to: output)
-                    let bytes = try Self.uploaded(result)
-                    #expect(number == 0 || bytes < 1 << 20, "\(bytes)")
-                    let compare = "diff -rq -x .git -x .gitattributes \(job) \(workspace.path)/\(output)"
-                    try await workspace.check(["sh", "-c", compare])
-                }
-                #expect(try await cluster.stopAndFindLeftovers(in: workspace) == [])
-            }
         }
 
         /// Runs a build that must succeed, with JSON progress, and exports it to a directory of the workspace.
@@ -192,7 +203,8 @@ extension EndToEnd {
             let statuses = lines.flatMap { line in
                 (try? JSONDecoder().decode(Progress.self, from: Data(line.utf8)))?.statuses ?? []
             }
-            guard let bytes = statuses.filter({ $0.id == "transferring context:" }).map(\.current).max() else {
+            guard let bytes = statuses.filter({ $0.id == "transferring context:" }).map({ $0.current ?? 0 }).max()
+            else {
                 throw HarnessFailure("no progress of the context: \(result.errors)")
             }
             return bytes
@@ -201,9 +213,11 @@ extension EndToEnd {
         private struct Progress: Decodable {
             struct Status: Decodable {
                 var id: String
-                var current: Int
+                var current: Int?
             }
             var statuses: [Status]?
         }
     }
 }
+
+private let buildx = ProcessInfo.processInfo.environment["PEERBUILD_TEST_BUILDX"]

@@ -2,6 +2,7 @@ internal import FileSync
 internal import Files
 internal import Foundation
 internal import Glibc
+internal import OCI
 internal import Protos
 internal import SwiftProtobuf
 internal import Testing
@@ -63,6 +64,99 @@ internal import Testing
         let exchange = try await Exchange.run(sender, DirectoryReceiver(root: target.path))
         #expect(try target.listing() == source.listing())
         #expect(exchange.backward.count(of: .packetReq) == 2)
+    }
+
+    enum Change: CaseIterable {
+        case directoryMode, directoryOwner, directoryTime, directoryAttribute, removedDirectoryAttribute
+        case fileAttribute, removedFileAttribute, linkOwner, linkTarget, device
+
+        /// Changes nothing else, not even a time.
+        func apply(to tree: TestTree) throws {
+            let (directory, file, link, node) = (tree.path + "/a", tree.path + "/a/b", "link", "null")
+            let times = [link, node].compactMap { name in tree.stat(name).map { (name, $0.st_mtim) } }
+            switch self {
+            case .directoryMode: chmod(directory, 0o777)
+            case .directoryOwner: chown(directory, 5, 6)
+            case .directoryTime: utimensat(AT_FDCWD, directory, nil, 0)
+            case .directoryAttribute: try ExtendedAttributes.set("user.k", to: [2], at: directory, shown: "")
+            case .removedDirectoryAttribute: try ExtendedAttributes.remove("user.k", at: directory, shown: "")
+            case .fileAttribute: try ExtendedAttributes.set("user.k", to: [2], at: file, shown: "")
+            case .removedFileAttribute: try ExtendedAttributes.remove("user.k", at: file, shown: "")
+            case .linkOwner: lchown(tree.path + "/" + link, 5, 6)
+            case .linkTarget:
+                unlink(tree.path + "/" + link)
+                tree.symlink(link, to: "a-b")
+            case .device:
+                unlink(tree.path + "/" + node)
+                mknod(tree.path + "/" + node, S_IFCHR | 0o666, 0x105)
+            }
+            for (name, time) in times {
+                utimensat(AT_FDCWD, tree.path + "/" + name, [time, time], AT_SYMLINK_NOFOLLOW)
+            }
+        }
+    }
+
+    @Test(arguments: Change.allCases)
+    func `a change of metadata alone arrives, and counts as a change`(_ change: Change) async throws {
+        let (source, target) = (try Self.torture(), try TestTree())
+        func attributes(_ tree: TestTree) throws -> [[UInt8]?] {
+            try ["/a", "/a/b"].map { try ExtendedAttributes.value(of: "user.k", at: tree.path + $0, shown: $0) }
+        }
+        for name in ["/a", "/a/b"] { try ExtendedAttributes.set("user.k", to: [1], at: source.path + name, shown: "") }
+        let (sender, receiver) = (
+            DirectorySender(root: source.path), DirectoryReceiver(root: target.path, isPrivate: true)
+        )
+        _ = try await Exchange.run(sender, receiver)
+        try change.apply(to: source)
+        for expected in [1, 0] {
+            #expect(try await Exchange.run(sender, receiver).outcome.entries == expected)
+            #expect(try target.listing() == source.listing())
+            #expect(try attributes(target) == attributes(source))
+        }
+    }
+
+    /// BuildKit 0.32 sets a file's owner after its attributes, and Linux then removes the capabilities.
+    @Test func `a context has no file capabilities`() async throws {
+        let (source, target) = (try TestTree(), try TestTree())
+        try source.file("tool", "x")
+        let capability: [UInt8] = [1, 0, 0, 2, 0, 4] + [UInt8](repeating: 0, count: 14)
+        try ExtendedAttributes.set("security.capability", to: capability, at: source.path + "/tool", shown: "")
+        let receiver = DirectoryReceiver(root: target.path, isPrivate: true)
+        for bytes: Int64 in [1, 0] {
+            #expect(try await Exchange.run(DirectorySender(root: source.path), receiver).outcome.bytes == bytes)
+        }
+        #expect(try ExtendedAttributes.value(of: "security.capability", at: target.path + "/tool", shown: "") == nil)
+    }
+
+    @Test func `a stored digest is used until its file is rewritten, even with the same size and time`() async throws {
+        let (source, target, cache) = (try TestTree(), try TestTree(), try TestTree())
+        func write(_ text: String) throws {
+            try source.file("small", text)
+            utimensat(
+                AT_FDCWD, source.path + "/small", [timespec](repeating: .init(tv_sec: 5, tv_nsec: 5), count: 2), 0)
+        }
+        func listed() async throws -> Digest? {
+            let sender = DirectorySender(root: source.path, digests: .listed(cacheDirectory: cache.path))
+            let exchange = try await Exchange.run(sender, DirectoryReceiver(root: target.path, wanted: ["small"]))
+            return exchange.forward.sent.first { $0.stat.path == "small" }.flatMap { Digest(bytes: $0.data) }
+        }
+        try source.file("large", "")
+        truncate(source.path + "/large", 64 << 20)
+        try write("one")
+        // The digest of a file that has just changed is not stored.
+        #expect(try await listed() == Digest.of("one".utf8))
+        #expect(try cache.listing().isEmpty)
+        let settled = try #require(source.stat("small")).st_ctim.tv_sec + 3
+        while time(nil) < settled { try await Task.sleep(for: .milliseconds(100)) }
+        #expect(try await listed() == Digest.of("one".utf8))
+        let name = try #require(try FileManager.default.contentsOfDirectory(atPath: cache.path).first)
+        let store = URL(fileURLWithPath: cache.path + "/" + name)
+        let marker = Digest.of("marker".utf8)
+        try Data([UInt8](Data(contentsOf: store)).replacing(Digest.of("one".utf8).bytes, with: marker.bytes)).write(
+            to: store)
+        #expect(try await listed() == marker)
+        try write("two")
+        #expect(try await listed() == Digest.of("two".utf8))
     }
 
     @Test func `a half-written file is replaced without changing its other hard link`() async throws {

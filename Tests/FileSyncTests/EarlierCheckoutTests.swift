@@ -5,22 +5,17 @@ internal import Protos
 internal import Testing
 
 @Suite struct EarlierCheckoutTests {
-    /// The result of `printf 'hello\n' | git hash-object --stdin`.
-    private static let hello: [UInt8] = [
-        0xce, 0x01, 0x36, 0x25, 0x03, 0x0b, 0xa8, 0xdb, 0xa9, 0x06, 0xf7, 0x56, 0x96, 0x7f, 0x9e, 0x9c, 0xa3, 0x94,
-        0x46, 0x4a,
-    ]
-
-    /// Syncs with an index that gives every file the id of `hello`.
-    private static func sync(_ source: TestTree, _ target: TestTree, _ earlier: TestTree) async throws -> Exchange {
-        let path = earlier.path
-        let receiver = DirectoryReceiver(root: target.path, comparison: .checkedMetadata, isPrivate: true) { files in
-            EarlierCheckout(path: path, blobs: files.map { _ in hello })
-        }
-        return try await Exchange.run(DirectorySender(root: source.path), receiver)
+    private static func sender(_ source: TestTree) -> DirectorySender {
+        DirectorySender(root: source.path, digests: .listed(cacheDirectory: nil))
     }
 
-    @Test func `only content with the listed id is copied, and it gets the client's metadata`() async throws {
+    private static func sync(_ source: TestTree, _ target: TestTree, _ earlier: TestTree) async throws -> Exchange {
+        let checkout = EarlierCheckout(path: earlier.path)
+        let receiver = DirectoryReceiver(root: target.path, isPrivate: true, findCheckout: { _ in checkout })
+        return try await Exchange.run(sender(source), receiver)
+    }
+
+    @Test func `only content with the listed digest is copied, and it gets the client's metadata`() async throws {
         let (source, target, earlier) = (try TestTree(), try TestTree(), try TestTree())
         for tree in [source, earlier] { try tree.directory("sub") }
         for name in ["corrupt", "link", "missing", "replaced", "sub/same"] {
@@ -33,15 +28,16 @@ internal import Testing
         try target.file("replaced", "old")
         let outcome = try await Self.sync(source, target, earlier).outcome
         #expect(try target.listing() == source.listing())
-        #expect(outcome.bytes == 18 && !outcome.isDifferentDirectory)
+        #expect(outcome.bytes == 18)
         #expect(earlier.stat("sub/same")?.st_nlink == 1)
     }
 
-    @Test func `the sample reveals an index that is wrong about a file`() async throws {
-        let (source, target, earlier) = (try TestTree(), try TestTree(), try TestTree())
-        try source.file("file", "jello\n")
-        try earlier.file("file", "hello\n")
-        #expect(try await Self.sync(source, target, earlier).outcome.isDifferentDirectory)
+    @Test func `a sender that lists no digests sends every file`() async throws {
+        let (source, target) = (try TestTree(), try TestTree())
+        try source.file("file", "hello\n")
+        let checkout = EarlierCheckout(path: source.path)
+        let receiver = DirectoryReceiver(root: target.path, isPrivate: true, findCheckout: { _ in checkout })
+        #expect(try await Exchange.run(DirectorySender(root: source.path), receiver).outcome.bytes == 6)
     }
 
     @Test func `a replaced file's other hard links keep their content and mode`() async throws {
@@ -67,10 +63,9 @@ internal import Testing
         }
         try other.file("stale", "hello\n")
         let before = try other.listing().map { $0.split(separator: " ").prefix(4) }
-        let checkout = EarlierCheckout(
-            path: other.path, recycledPath: recycled.path, blobs: links.map { _ in Self.hello })
-        let receiver = DirectoryReceiver(root: target.path, isPrivate: true) { _ in checkout }
-        #expect(try await Exchange.run(DirectorySender(root: source.path), receiver).outcome.bytes == 0)
+        let checkout = EarlierCheckout(path: other.path, recycledPath: recycled.path)
+        let receiver = DirectoryReceiver(root: target.path, isPrivate: true, findCheckout: { _ in checkout })
+        #expect(try await Exchange.run(Self.sender(source), receiver).outcome.bytes == 0)
         #expect(
             links.keys.filter { target.stat($0)?.st_ino == recycled.stat($0)?.st_ino }.sorted() == ["alone", "cached"])
         for name in links.keys { try #require(unlink("\(recycled.path)/\(name)") == 0) }
@@ -81,18 +76,10 @@ internal import Testing
     @Test func `a large file is verified to its last byte`() async throws {
         let (source, target, earlier) = (try TestTree(), try TestTree(), try TestTree())
         let text = String(repeating: "a", count: 1_200_000)
-        // The result of `git hash-object` for that text.
-        let blob: [UInt8] = [
-            0x9f, 0xf0, 0x9b, 0xfd, 0xee, 0x08, 0x55, 0x4e, 0x3e, 0x38, 0xea, 0x9b, 0xf3, 0xd8, 0x25, 0x05, 0x64, 0x3c,
-            0xdf, 0x5c,
-        ]
         for name in ["corrupt", "same"] { try source.file(name, text) }
         try earlier.file("same", text)
         try earlier.file("corrupt", text.dropLast() + "b")
-        let receiver = DirectoryReceiver(root: target.path, isPrivate: true) { [path = earlier.path] _ in
-            EarlierCheckout(path: path, blobs: [blob, blob])
-        }
-        #expect(try await Exchange.run(DirectorySender(root: source.path), receiver).outcome.bytes == 1_200_000)
+        #expect(try await Self.sync(source, target, earlier).outcome.bytes == 1_200_000)
         #expect(["corrupt", "same"].filter { target.text($0) != text }.isEmpty)
     }
 

@@ -63,6 +63,21 @@ import Testing
         }
     }
 
+    /// BuildKit 0.32 revalidates by ETag only.
+    @Test func `a file without an ETag is downloaded again, whatever its time`() async throws {
+        try await Self.withSource { request in
+            request.header("If-Modified-Since") != nil
+                ? LoopbackHTTPServer.Response(304)
+                : LoopbackHTTPServer.Response(
+                    200, headers: [("Last-Modified", "Sun, 06 Nov 1994 08:49:37 GMT")],
+                    body: Array(UUID().uuidString.utf8))
+        } _: { server, _, source in
+            let (url, attributes) = ("http://\(server.host)/file", try HTTPAttributes(attributes: [:]))
+            let first = try await source.resolve(url, attributes: attributes, context: OperationContext())
+            #expect(try await source.resolve(url, attributes: attributes, context: OperationContext()) != first)
+        }
+    }
+
     @Test func `a wrong checksum is rejected, and a cached matching one needs no request`() async throws {
         try await Self.withSource { _ in
             Self.file

@@ -1,6 +1,5 @@
 internal import ClusterModel
 internal import DashboardModel
-internal import GitSource
 internal import History
 internal import Interfaces
 
@@ -11,16 +10,7 @@ extension FuzzTargets {
         var scoped = plain
         scoped.scope = CacheScope("shop/main") ?? .root
         let lines = Array("b/a\t{}\n@shop/main b/b\t{}\n@shop b/c\t\n".utf8)
-        let indexes = [2, 4].map { (version: UInt8) -> [UInt8] in
-            let header: [UInt8] = Array("DIRC".utf8) + [0, 0, 0, version, 0, 0, 0, 2]
-            let name: [UInt8] = version == 4 ? [0, 0, 0, 97, 0] : [0, 1, 97, 0]
-            let entry = [UInt8](repeating: 0x81, count: 60) + name
-            return header + entry + entry
-        }
         return [
-            .crashOnly("Git index", corpus: indexes) {
-                guard GitIndex($0, written: .max) != nil else { throw Refused() }
-            },
             .codec(
                 "history entry", corpus: [plain.encoded(), scoped.encoded()],
                 decode: { try HistoryEntry(decoding: $0) }, encode: { $0.encoded() }),

@@ -146,11 +146,15 @@ extension DirectoryHandle {
         try check(fchmodat(descriptor, name, mode & 0o7777, 0), "chmod", name)
     }
 
+    private static let reservedPrefixes = ["trusted.overlay.", "trusted.peerbuild.", "user.overlay."]
+    /// The attributes that a machine's security modules give to its files.
+    private static let labelPrefixes = ["security.selinux", "security.SMACK64", "security.ima", "security.evm"]
+
     /// Sets extended attributes as far as the file system and the process's privileges allow.
     ///
-    /// Skips `trusted.*`: overlayfs interprets those names, and this tree may become one of its layers.
+    /// Skips the names that overlayfs and the node interpret, because this tree may become a layer.
     private func setExtendedAttributes(_ name: String, _ attributes: [String: [UInt8]]) {
-        for (key, value) in attributes where !key.hasPrefix("trusted.") && !key.hasPrefix("user.overlay.") {
+        for (key, value) in attributes where !Self.reservedPrefixes.contains(where: key.hasPrefix) {
             try? ExtendedAttributes.set(key, to: value, at: processPath(name), shown: name)
         }
     }
@@ -165,6 +169,23 @@ extension DirectoryHandle {
             attributes[key] = try? ExtendedAttributes.value(of: raw, at: path, shown: key)
         }
         return attributes
+    }
+
+    /// Whether an extended attribute of a client's file is part of a build context.
+    ///
+    /// BuildKit 0.32 loses `security.capability`, because it sets the owner afterwards.
+    static func isContextAttribute(_ key: String) -> Bool {
+        key != "security.capability" && !reservedPrefixes.contains(where: key.hasPrefix)
+            && !labelPrefixes.contains(where: key.hasPrefix)
+            && (!key.hasPrefix("system.") || key.hasPrefix("system.posix_acl_"))
+    }
+
+    func contextAttributes(_ name: String) -> [String: [UInt8]] {
+        extendedAttributes(name).filter { Self.isContextAttribute($0.key) }
+    }
+
+    func removeExtendedAttribute(_ key: String, of name: String) throws(SystemError) {
+        try ExtendedAttributes.remove(key, at: processPath(name), shown: SyncPath.join(path, name))
     }
 
     /// Removes an entry recursively.

@@ -1,5 +1,6 @@
 internal import Foundation
 package import Interfaces
+internal import OCI
 package import Protos
 
 /// Receives a directory tree over the fsutil protocol and updates a local directory to match it.
@@ -11,7 +12,7 @@ package struct DirectoryReceiver: Sendable {
 
     /// The method that decides whether an existing file is unchanged.
     package enum Comparison: Sendable {
-        /// Compares type, mode, owner, size, modification time, device and link target.
+        /// Compares type, mode, owner, size, modification time, device, link target and extended attributes.
         case metadata
         /// Also compares the content of some small files; a mismatch sets `isDifferentDirectory`.
         case checkedMetadata
@@ -51,6 +52,7 @@ package struct DirectoryReceiver: Sendable {
     let isMerging: Bool
     let isPrivate: Bool
     let ownership: Ownership
+    let keeps: ListedFile.Check?
     let findCheckout: EarlierCheckout.Search?
     private let wanted: [String]?
 
@@ -58,14 +60,18 @@ package struct DirectoryReceiver: Sendable {
     ///
     /// `merging` keeps unlisted entries and requests every file, as the `local` exporter does. If `wanted` has
     /// patterns, only matching entries are created, and the full list is written to `.fsutil-metadata`. `isPrivate`
-    /// promises that nothing reads the root until a run has succeeded, so new files need no temporary name. With
-    /// `findCheckout`, no content is requested until the list has ended and that search has returned.
+    /// marks a node's copy of a context: nothing reads it until a run has succeeded, so new files need no temporary
+    /// name, and it gets only the extended attributes of a context. A file with unchanged metadata is requested too if
+    /// `keeps` rejects it. With `findCheckout`, no content is requested until the list has ended and that search has
+    /// returned.
     package init(
         root: String, comparison: Comparison = .metadata, merging: Bool = false, ownership: Ownership = .asSent,
-        wanted: [String]? = nil, isPrivate: Bool = false, findCheckout: EarlierCheckout.Search? = nil
+        wanted: [String]? = nil, isPrivate: Bool = false, keeps: ListedFile.Check? = nil,
+        findCheckout: EarlierCheckout.Search? = nil
     ) {
         self.root = root
         self.wanted = wanted
+        self.keeps = keeps
         self.findCheckout = findCheckout
         self.comparison = comparison
         isMerging = merging
@@ -95,7 +101,8 @@ package struct DirectoryReceiver: Sendable {
             switch packet.type {
             case .packetStat where packet.hasStat:
                 let id = try tree.nextID()
-                for entry in try list?.take(packet.stat) ?? [packet.stat] { try tree.add(entry, id) }
+                let digest = Digest(bytes: packet.data)
+                for entry in try list?.take(packet.stat) ?? [packet.stat] { try tree.add(entry, id, digest: digest) }
             case .packetStat: try await tree.endList()
             case .packetData:
                 try packet.data.withUnsafeBytes { try tree.receive($0, for: packet.id) }

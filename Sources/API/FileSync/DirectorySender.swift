@@ -2,8 +2,10 @@ internal import DequeModule
 internal import Files
 internal import Foundation
 internal import Glibc
+internal import OCI
 package import Protos
 internal import Synchronization
+internal import Tasks
 
 /// Sends a directory tree over the fsutil protocol: the list of entries, and the content of requested files.
 package struct DirectorySender: Sendable {
@@ -13,8 +15,18 @@ package struct DirectorySender: Sendable {
     package static let chunkBytes = 32 * 1_024
     /// Entries listed between two rounds of content, so that the list stays ahead.
     private static let entriesPerRound = 32
+    /// The entries whose files are hashed together, unless fewer already have `hashedBytesMax` bytes.
+    private static let hashedEntriesMax = 512
+    private static let hashedBytesMax: Int64 = 1 << 30
 
     package typealias Packet = Fsutil_Types_Packet
+
+    /// Whether the list has the digest of each file's content.
+    package enum Digests: Sendable {
+        case omitted
+        /// With a directory, the digests of a large tree are stored there, so that unchanged files are not read again.
+        case listed(cacheDirectory: String?)
+    }
 
     private let root: String
     private let includes: [String]
@@ -22,6 +34,7 @@ package struct DirectorySender: Sendable {
     private let followPaths: [String]
     private let resetsOwner: Bool
     private let times: [String: Int64]
+    private let digests: Digests
 
     /// Creates a sender for the tree below `root`.
     ///
@@ -31,8 +44,9 @@ package struct DirectorySender: Sendable {
     /// others.
     package init(
         root: String, include: [String] = [], exclude: [String] = [], followPaths: [String] = [],
-        resetsOwner: Bool = false, times: [String: Int64] = [:]
+        resetsOwner: Bool = false, times: [String: Int64] = [:], digests: Digests = .omitted
     ) {
+        self.digests = digests
         self.root = root
         includes = include
         excludes = exclude
@@ -80,12 +94,16 @@ package struct DirectorySender: Sendable {
         let handle = try DirectoryHandle.openRoot(root)
         let filter = try PathFilter(includes: includes, excludes: excludes, follow: followPaths, root: handle)
         var list = EntryList(walk: try TreeWalk(root: handle, filter: filter, resetsOwner: resetsOwner), times: times)
+        if case .listed(let cacheDirectory) = digests {
+            let patterns = [includes, excludes, followPaths]
+            list.hasher = ContentHasher(root: handle, patterns: patterns, cacheDirectory: cacheDirectory)
+        }
         var files: [Content] = []
         var isFinished = false
         var sent: Int64 = 0
         while true {
             try Task.checkCancellation()
-            if !list.isComplete { try await list.send(upTo: Self.entriesPerRound, requests, send) }
+            if !list.isComplete { try await list.sendNext(requests, send) }
             while files.count < Self.concurrentFilesMax, !isFinished, let item = try requests.poll() {
                 take(item, handle, &files, &isFinished)
             }
@@ -124,25 +142,42 @@ package struct DirectorySender: Sendable {
     private struct EntryList {
         var walk: TreeWalk
         let times: [String: Int64]
+        var hasher: ContentHasher?
         var nextID: UInt32 = 0
         var isComplete = false
 
-        mutating func send(
-            upTo count: Int, _ requests: RequestQueue, _ send: (Packet) async throws -> Void
-        ) async throws {
-            for _ in 0..<count {
-                guard var entry = try walk.next() else {
-                    isComplete = true
-                    return try await send(Packet())
+        mutating func sendNext(_ requests: RequestQueue, _ send: (Packet) async throws -> Void) async throws {
+            let entries = try nextEntries()
+            var digests = [Digest?](repeating: nil, count: entries.count)
+            if let hasher {
+                digests = try await BlockingThread.runPooled { [isComplete] in
+                    defer { if isComplete { hasher.save() } }
+                    return hasher.digests(of: entries)
                 }
+            }
+            for (var entry, digest) in zip(entries, digests) {
                 if !times.isEmpty {
                     let first = entry.path.prefix { $0 != "/" }
                     entry.modTime = times[String(first)] ?? times[""] ?? entry.modTime
                 }
                 if entry.mode & GoFileMode.typeBits == 0 { requests.announce(nextID, path: entry.path) }
                 nextID += 1
-                try await send(.entry(entry))
+                try await send(.entry(entry, digest: digest))
             }
+            if isComplete { try await send(Packet()) }
+        }
+
+        private mutating func nextEntries() throws -> [Fsutil_Types_Stat] {
+            var (entries, bytes) = ([Fsutil_Types_Stat](), Int64(0))
+            while entries.count < (hasher == nil ? entriesPerRound : hashedEntriesMax), bytes < hashedBytesMax {
+                guard let entry = try walk.next() else {
+                    isComplete = true
+                    break
+                }
+                entries.append(entry)
+                bytes += min(entry.size, hashedBytesMax)
+            }
+            return entries
         }
     }
 }

@@ -1,6 +1,7 @@
 internal import Files
 internal import Foundation
 internal import Glibc
+internal import OCI
 internal import Protos
 
 /// An error in sending or receiving a tree.
@@ -59,8 +60,9 @@ extension Fsutil_Types_Packet {
         self.data = data
     }
 
-    static func entry(_ stat: Fsutil_Types_Stat) -> Self {
-        var packet = Self()
+    /// The digest travels in a field that fsutil does not use in this type of packet.
+    static func entry(_ stat: Fsutil_Types_Stat, digest: Digest?) -> Self {
+        var packet = Self(.packetStat, data: Data(digest?.bytes ?? []))
         packet.stat = stat
         return packet
     }

@@ -1,6 +1,7 @@
 internal import Files
 internal import Glibc
 internal import Interfaces
+internal import OCI
 internal import Protos
 internal import Tasks
 
@@ -27,6 +28,7 @@ final class ReceivedTree {
 
     private struct Awaited {
         let entry: Fsutil_Types_Stat
+        let listed: ListedFile
         /// Whether no temporary name is needed, because the name is unused and the tree is private during the sync.
         let isWrittenInPlace: Bool
     }
@@ -89,7 +91,11 @@ final class ReceivedTree {
     }
 
     /// Creates the next entry, or queues a request for its content.
-    func add(_ entry: Fsutil_Types_Stat, _ id: UInt32) throws {
+    func add(_ entry: Fsutil_Types_Stat, _ id: UInt32, digest: Digest?) throws {
+        var entry = entry
+        if options.isPrivate, !entry.xattrs.isEmpty {
+            entry.xattrs = entry.xattrs.filter { DirectoryHandle.isContextAttribute($0.key) }
+        }
         if frames.isEmpty { frames.append(Frame(path: "", unlisted: try unlisted(in: root))) }
         let (directory, name) = try enterParent(of: entry)
         lastPath = entry.path
@@ -98,7 +104,7 @@ final class ReceivedTree {
         switch mode & S_IFMT {
         case S_IFDIR: try addDirectory(entry, name, in: directory)
         case S_IFREG where !entry.linkname.isEmpty: links.append(entry)
-        case S_IFREG: try addFile(entry, id, name, in: directory)
+        case S_IFREG: try addFile(entry, id, digest, name, in: directory)
         case S_IFLNK, S_IFCHR, S_IFBLK, S_IFIFO: try addSpecial(entry, name, in: directory)
         default:
             throw FileSyncError.protocolViolation("\(entry.path) has mode \(entry.mode), which has no known file type")
@@ -143,9 +149,15 @@ final class ReceivedTree {
             if found != nil { try directory.removeTree(Array(name.utf8)) }
             try directory.makeDirectory(name)
             outcome.entries += 1
-        } else if let found, geteuid() != 0, found.st_mode & 0o700 != 0o700 {
+        } else if let found {
+            let attributes = directory.contextAttributes(name)
+            if !hasMetadata(of: entry, found) || attributes != Self.contextAttributes(of: entry) {
+                outcome.entries += 1
+            }
+            // The listed ones are set at the end, so that new files do not inherit a default ACL.
+            for key in attributes.keys where options.isPrivate { try directory.removeExtendedAttribute(key, of: name) }
             // Keep it writable until its final mode is set at the end.
-            try directory.setMode(name, found.st_mode | 0o700)
+            if geteuid() != 0, found.st_mode & 0o700 != 0o700 { try directory.setMode(name, found.st_mode | 0o700) }
         }
         let opened = try directory.openDirectory(name)
         frames.append(Frame(path: entry.path, unlisted: isNew ? [] : try unlisted(in: opened), isNew: isNew))
@@ -154,19 +166,22 @@ final class ReceivedTree {
     }
 
     private func addFile(
-        _ entry: Fsutil_Types_Stat, _ id: UInt32, _ name: String, in directory: DirectoryHandle
+        _ entry: Fsutil_Types_Stat, _ id: UInt32, _ digest: Digest?, _ name: String, in directory: DirectoryHandle
     ) throws {
         guard entry.size >= 0 else { throw FileSyncError.protocolViolation("\(entry.path) has \(entry.size) bytes") }
         if options.isMerging { linkTargets.insert(Array(entry.path.utf8)) }
         let found = frames.last?.isNew == true && !options.isMerging ? nil : try directory.stat(name)
+        let listed = ListedFile(path: entry.path, size: entry.size, modified: entry.modTime, digest: digest)
         // Two hard links that the sender lists as separate files must become separate files.
-        if let found, isFirstName(of: found), isUnchanged(entry, found) {
+        if let found, isFirstName(of: found), isUnchanged(entry, found, name, in: directory),
+            options.keeps?(listed) != false
+        {
             check?.recordUnchanged(.init(id: id, path: entry.path, size: entry.size, modified: entry.modTime))
             return
         }
         check?.recordChanged()
         if let found, found.isDirectory { try directory.removeTree(Array(name.utf8)) }
-        let file = Awaited(entry: entry, isWrittenInPlace: found == nil && options.isPrivate)
+        let file = Awaited(entry: entry, listed: listed, isWrittenInPlace: found == nil && options.isPrivate)
         awaited[id] = file
         if options.findCheckout == nil { window.enqueue(id) } else { postponed.append((id, file)) }
         outcome.entries += 1
@@ -180,7 +195,7 @@ final class ReceivedTree {
         let mode = GoFileMode.toStat(entry.mode)
         let isLink = mode & S_IFMT == S_IFLNK
         let found = try directory.stat(name)
-        if let found, isUnchanged(entry, found) {
+        if let found, isUnchanged(entry, found, name, in: directory) {
             guard isLink else { return }
             if try directory.readLink(name) == Array(entry.linkname.utf8) { return }
         }
@@ -256,32 +271,24 @@ final class ReceivedTree {
         while let frame = frames.last { try leave(frame) }
         isListed = true
         let copied = try await copyFromCheckout()
-        // A sample of their own, so that the copies do not thin out that of the unchanged files.
-        var copies = ContentSampler(isKeyless: false)
-        for (id, file) in postponed {
-            if copied.contains(id) {
-                awaited[id] = nil
-                let entry = file.entry
-                copies.recordUnchanged(.init(id: id, path: entry.path, size: entry.size, modified: entry.modTime))
-            } else {
-                window.enqueue(id)
-            }
+        for (id, _) in postponed {
+            if copied.contains(id) { awaited[id] = nil } else { window.enqueue(id) }
         }
         postponed = []
-        verifier = SampleVerifier((check.take()?.chosen ?? []) + copies.chosen, in: root)
+        verifier = SampleVerifier(check.take()?.chosen ?? [], in: root)
     }
 
     /// Copies the postponed files that an earlier checkout has, and returns their ids.
     private func copyFromCheckout() async throws -> Set<UInt32> {
-        let files = postponed.map(\.file.entry).map { ListedFile(path: $0.path, size: $0.size, modified: $0.modTime) }
+        let files = postponed.map(\.file.listed)
         guard !files.isEmpty, let checkout = await options.findCheckout?(files) else { return [] }
-        let copies = zip(postponed, checkout.blobs).compactMap { wanted, blob -> GitBlobCopy? in
-            guard let blob else { return nil }
-            return GitBlobCopy(
-                id: wanted.id, entry: wanted.file.entry, blob: blob, owner: owner(of: wanted.file.entry),
+        let copies = postponed.compactMap { wanted -> CheckoutCopy? in
+            guard let digest = wanted.file.listed.digest else { return nil }
+            return CheckoutCopy(
+                id: wanted.id, entry: wanted.file.entry, digest: digest, owner: owner(of: wanted.file.entry),
                 temporaryName: wanted.file.isWrittenInPlace ? nil : Self.temporaryName())
         }
-        return try await BlockingThread.run { [root] in GitBlobCopy.make(copies, from: checkout, in: root) }
+        return try await BlockingThread.run { [root] in CheckoutCopy.make(copies, from: checkout, in: root) }
     }
 
     /// Creates hard links and sets the metadata of directories, deepest first.
@@ -350,14 +357,23 @@ final class ReceivedTree {
         }
     }
 
-    private func isUnchanged(_ entry: Fsutil_Types_Stat, _ found: Glibc.stat) -> Bool {
+    private func isUnchanged(
+        _ entry: Fsutil_Types_Stat, _ found: Glibc.stat, _ name: String, in directory: DirectoryHandle
+    ) -> Bool {
+        hasMetadata(of: entry, found) && directory.contextAttributes(name) == Self.contextAttributes(of: entry)
+    }
+
+    private static func contextAttributes(of entry: Fsutil_Types_Stat) -> [String: [UInt8]] {
+        entry.xattrs.filter { DirectoryHandle.isContextAttribute($0.key) }.mapValues { Array($0) }
+    }
+
+    private func hasMetadata(of entry: Fsutil_Types_Stat, _ found: Glibc.stat) -> Bool {
         let mode = GoFileMode.toStat(entry.mode)
         let type = mode & S_IFMT
         let (uid, gid) = owner(of: entry)
         guard options.comparison != .none, !options.isMerging, type == found.fileType, uid == found.st_uid,
             gid == found.st_gid, entry.modTime == found.st_mtim.nanoseconds
         else { return false }
-        if check?.isKeyless == true, !entry.xattrs.isEmpty { return false }
         // Linux gives every symbolic link mode 0777, but other systems send other modes.
         if type != S_IFLNK, mode & 0o7777 != found.st_mode & 0o7777 { return false }
         if type == S_IFREG, entry.size != Int64(found.st_size) { return false }

@@ -56,7 +56,7 @@ package struct Coordinator: Sendable {
     /// and running builds' results, nor looks for context replicas.
     package init(
         stores: NodeStores, executing: ExecutionParts, cluster: ClusterShell, jobs: TaskRegistry, platforms: [Platform],
-        hasClusterKey: Bool, replicatesContexts: Bool, readsGitIndex: Bool, placementTimeout: Duration,
+        hasClusterKey: Bool, replicatesContexts: Bool, placementTimeout: Duration,
         provenanceFields: CustomProvenanceFields,
         frontends: FrontendRestrictions, scopes: ScopePolicies,
         logger: Logger
@@ -88,11 +88,9 @@ package struct Coordinator: Sendable {
             dialer: cluster, snapshots: snapshots, fetcher: fetcher, jobs: jobs, logger: logger)
         local = try LocalSources(
             root: stores.root + "/contexts", snapshots: snapshots,
-            contextReplicator: replicatesContexts ? contextReplicator : nil,
-            checkouts: readsGitIndex
-                ? .init(
-                    replicator: contextReplicator, asksPeers: replicatesContexts,
-                    recycle: { [disk] in await disk.recycle($0) }) : nil,
+            cluster: .init(
+                replicator: contextReplicator, usesReplicas: replicatesContexts,
+                recycle: { [disk] in await disk.recycle($0) }),
             integrity: integrity)
         contents = ContentDigests(snapshots: snapshots, integrity: integrity, dialer: cluster)
         metadata = SourceMetadata(

@@ -99,7 +99,6 @@ package final class Node: Sendable {
             stores: root.stores, executing: executing, cluster: peers.cluster, jobs: jobs,
             platforms: settings.worker.platforms, hasClusterKey: hasClusterKey,
             replicatesContexts: settings.cluster.replicatesContexts,
-            readsGitIndex: settings.cluster.readsGitIndex,
             placementTimeout: settings.cluster.placementTimeout,
             provenanceFields: try ProvenanceFieldFiles.read(settings.provenanceDirectory),
             frontends: settings.frontends, scopes: settings.scopes,

@@ -4,6 +4,13 @@ internal import Foundation
 internal import Glibc
 package import OCI
 
+/// The extended attributes that the archive of a layer contains.
+package enum PackedAttributes: Sendable {
+    case all
+    /// Only `security.capability`, as in the layers that BuildKit 0.32 writes with containerd's `archive` package.
+    case capabilities
+}
+
 /// Maps between layers and blobs, so that nothing is pulled, unpacked or compressed twice.
 ///
 /// Each entry is a small file that is replaced atomically; losing one costs only time. Its layer or blob may have been
@@ -50,14 +57,17 @@ package final class LayerBlobIndex: Sendable {
     }
 
     /// Returns the blob of a layer with this compression and, if given, with timestamps clamped to `epoch`.
-    package func packed(_ layer: Digest, _ compression: LayerCompression, epoch: Int64? = nil) -> Packed? {
-        read(Self.name(layer, compression, epoch))
+    package func packed(
+        _ layer: Digest, _ compression: LayerCompression, epoch: Int64?, attributes: PackedAttributes
+    ) -> Packed? {
+        read(Self.name(layer, compression, epoch, attributes))
     }
 
     package func record(
-        _ packed: Packed, for layer: Digest, _ compression: LayerCompression, epoch: Int64? = nil
+        _ packed: Packed, for layer: Digest, _ compression: LayerCompression, epoch: Int64?,
+        attributes: PackedAttributes
     ) throws {
-        try write(packed, to: Self.name(layer, compression, epoch))
+        try write(packed, to: Self.name(layer, compression, epoch, attributes))
     }
 
     /// Removes the entries of layers that no longer exist.
@@ -73,8 +83,10 @@ package final class LayerBlobIndex: Sendable {
         }
     }
 
-    private static func name(_ layer: Digest, _ compression: LayerCompression, _ epoch: Int64?) -> String {
-        let name = "packed/\(layer.hex)-\(compression.algorithm.rawValue)-\(compression.level)"
+    private static func name(
+        _ layer: Digest, _ compression: LayerCompression, _ epoch: Int64?, _ attributes: PackedAttributes
+    ) -> String {
+        let name = "packed/\(layer.hex)-\(compression.algorithm.rawValue)-\(compression.level)-\(attributes)"
         return epoch.map { "\(name)-until-\($0)" } ?? name
     }
 

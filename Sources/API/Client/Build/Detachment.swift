@@ -59,7 +59,10 @@ package final class Detachment: Sendable {
                 var stat = packet.stat
                 // Changes to excluded files also change the time and size of their directory.
                 if stat.mode & Self.directoryMode != 0 { (stat.modTime, stat.size) = (0, 0) }
-                return list.withLock { $0.combine(stat) }
+                return list.withLock { hasher in
+                    hasher.combine(stat)
+                    hasher.combine(packet.data)
+                }
             }
             let hash = list.withLock { $0.finalize() }
             let first = lists.withLock { lists in

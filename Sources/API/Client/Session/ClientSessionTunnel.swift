@@ -41,7 +41,7 @@ struct ClientSessionTunnel: Sendable {
         if !request.directories.isEmpty {
             add(
                 DirectoryService(directories: request.directories, detachment: request.detachment),
-                ["/moby.filesync.v1.FileSync/DiffCopy"])
+                ["/moby.filesync.v1.FileSync/DiffCopy", DirectoryRequest.digestsMethod])
         }
         for (index, exporter) in request.exporters.enumerated() where exporter.target == .dockerEngine {
             engines[index] = DockerEngine(context: exporter.attributes["context"])

@@ -1,6 +1,7 @@
 internal import FileSync
 internal import GRPCCore
 internal import GoFormats
+internal import Interfaces
 internal import Protos
 
 /// Lets the node read the build's local sources (`FileSync.DiffCopy`).
@@ -18,8 +19,11 @@ struct DirectoryService: Moby_Filesync_V1_FileSync.ServiceProtocol {
             throw RPCError(code: .notFound, message: "no access allowed to dir \"\(name)\"")
         }
         let patterns = ["include-patterns", "exclude-patterns", "followpaths"].map(metadata.values)
+        // A detached build compares the digests, too, with those of its first transfer.
+        let listsDigests = detachment != nil || !metadata.values(DirectoryRequest.digestsHeader).isEmpty
         let sender = DirectorySender(
-            root: directory, include: patterns[0], exclude: patterns[1], followPaths: patterns[2], resetsOwner: true)
+            root: directory, include: patterns[0], exclude: patterns[1], followPaths: patterns[2], resetsOwner: true,
+            digests: listsDigests ? .listed(cacheDirectory: ClientCache.path(of: "digests")) : .omitted)
         let check = detachment?.check(of: directory, request: [[name]] + patterns)
         return StreamingServerResponse { writer in
             do {

@@ -112,12 +112,7 @@ final class DockerEngine: Sendable {
         return ((try? output.wholeText()) ?? "").split(separator: "\n").map(String.init)
     }
 
-    private static var recordFile: URL? {
-        let environment = ProcessInfo.processInfo.environment
-        let caches = [environment["XDG_CACHE_HOME"], environment["HOME"].map { $0 + "/.cache" }]
-        return caches.compactMap { $0 }.first { $0.hasPrefix("/") }
-            .map { URL(fileURLWithPath: $0 + "/peerbuild/loaded-images.json") }
-    }
+    private static var recordFile: URL? { ClientCache.path(of: "loaded-images.json").map { URL(fileURLWithPath: $0) } }
 
     private static func records() -> [LoadedImage] {
         recordFile.flatMap { try? JSONDecoder().decode([LoadedImage].self, from: Data(contentsOf: $0)) } ?? []

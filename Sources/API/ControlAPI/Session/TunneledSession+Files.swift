@@ -17,11 +17,15 @@ extension TunneledSession {
         _ request: DirectoryRequest, into directory: String, progress: @escaping @Sendable (Int64) -> Void
     ) async throws -> DirectoryChanges {
         guard serves("/moby.filesync.v1.FileSync/DiffCopy") else { throw SessionError("no local sources enabled") }
-        let comparison: DirectoryReceiver.Comparison = sharedKey.isEmpty ? .untrustedMetadata : .checkedMetadata
+        let comparison: DirectoryReceiver.Comparison =
+            switch request.comparison {
+            case .none: .none
+            case .metadata where serves(DirectoryRequest.digestsMethod): .metadata
+            case .metadata: sharedKey.isEmpty ? .untrustedMetadata : .checkedMetadata
+            }
         let receiver = DirectoryReceiver(
-            root: directory, comparison: request.comparison == .none ? .none : comparison,
-            wanted: request.contentPatterns, isPrivate: true,
-            findCheckout: request.comparison == .none ? nil : request.findCheckout)
+            root: directory, comparison: comparison, wanted: request.contentPatterns, isPrivate: true,
+            keeps: request.keeps, findCheckout: request.comparison == .none ? nil : request.findCheckout)
         let timedOut = SessionError.timedOut("the directory \(request.name)", after: Self.filesTimeout)
         let outcome = try await translatingErrors {
             try await withIdleTimeout(Self.filesTimeout, orThrow: timedOut) { [transport] recordActivity in
@@ -184,6 +188,10 @@ enum SyncMetadata {
         add(request.includePatterns, as: "include-patterns", to: &metadata)
         add(request.excludePatterns, as: "exclude-patterns", to: &metadata)
         add(request.followPaths, as: "followpaths", to: &metadata)
+        // Other clients ignore the header. A transfer of metadata must not make the client read every file.
+        if request.comparison == .metadata, request.contentPatterns == nil {
+            metadata.addString("1", forKey: DirectoryRequest.digestsHeader)
+        }
         return metadata
     }
 

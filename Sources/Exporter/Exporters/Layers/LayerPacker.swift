@@ -41,14 +41,16 @@ struct LayerPacker: Sendable {
                 descriptor: normalized(blob), diffID: diffID, origins: BlobOrigin.all(of: blob),
                 created: try created(layer))
         }
+        // BuildKit converts the archive of a pulled layer, which keeps its attributes.
+        let attributes: PackedAttributes = layer.blob == nil ? .capabilities : .all
         var made: LayerBlobIndex.Packed
-        if let known = loader.index.packed(layer.id, compression, epoch: epoch),
+        if let known = loader.index.packed(layer.id, compression, epoch: epoch, attributes: attributes),
             loader.content.contains(known.blob.digest)
         {
             made = known
         } else {
-            made = try await BlockingThread.run { try archive(layer.id, epoch) }
-            try loader.index.record(made, for: layer.id, compression, epoch: epoch)
+            made = try await BlockingThread.run { try archive(layer.id, epoch, attributes) }
+            try loader.index.record(made, for: layer.id, compression, epoch: epoch, attributes: attributes)
         }
         made.blob = normalized(made.blob)
         if let epoch {
@@ -61,7 +63,9 @@ struct LayerPacker: Sendable {
         !isForced || LayerCompression.algorithm(of: blob) == compression.algorithm
     }
 
-    private func archive(_ layer: Digest, _ epoch: Int64?) throws -> LayerBlobIndex.Packed {
+    private func archive(
+        _ layer: Digest, _ epoch: Int64?, _ attributes: PackedAttributes
+    ) throws -> LayerBlobIndex.Packed {
         let writer = try loader.content.ingest()
         defer { writer.abort() }
         let archives = LayerArchives(of: loader.snapshots)
@@ -70,7 +74,8 @@ struct LayerPacker: Sendable {
         var sections: [GzipSectionIndex.Section] = []
         if compression.algorithm == .estargz {
             let estargz = EStargzWriter(level: compression.level) { try writer.write($0) }
-            _ = try archives.exportTar(layer, latest: epoch, to: estargz.write, headerWritten: estargz.begin)
+            _ = try archives.exportTar(
+                layer, latest: epoch, attributes: attributes, to: estargz.write, headerWritten: estargz.begin)
             let result = try estargz.finish()
             diffID = result.diffID
             annotations = result.annotations
@@ -79,7 +84,8 @@ struct LayerPacker: Sendable {
                 loader.index.sections.compressed($0, in: loader.content)
             }
             diffID = try archives.exportTar(
-                layer, latest: epoch, to: { bytes in try compressor.write(bytes) { try writer.write($0) } },
+                layer, latest: epoch, attributes: attributes,
+                to: { bytes in try compressor.write(bytes) { try writer.write($0) } },
                 headerWritten: { compressor.begin($0) })
             try compressor.finish { try writer.write($0) }
             sections = compressor.sections

@@ -1,3 +1,5 @@
+package import OCI
+
 /// A request for a client's directory, or part of it.
 package struct DirectoryRequest: Sendable {
     /// Name of the local source, such as `context`.
@@ -11,14 +13,19 @@ package struct DirectoryRequest: Sendable {
     /// If set, only matching entries are transferred; the others are only listed, in the file `.fsutil-metadata`.
     package var contentPatterns: [String]?
     package var comparison: Comparison
-    /// Whether files may come from an earlier checkout, if the node allows that.
-    package var usesGitIndex = true
+    /// If set, it decides whether a regular file with unchanged metadata stays.
+    package var keeps: ListedFile.Check?
     /// If set, it is asked once for another source of the changed files, before the client sends any.
     package var findCheckout: EarlierCheckout.Search?
 
+    /// The pseudo-method by which a session announces that it lists the digest of each file on request.
+    package static let digestsMethod = "/peerbuild.v1.FileSync/ContentDigests"
+    /// The header of that request.
+    package static let digestsHeader = "peerbuild-content-digests"
+
     /// The method by which an entry is recognised as unchanged.
     package enum Comparison: Sendable, Hashable {
-        /// By type, mode, owner, size, mtime, device and link name.
+        /// By type, mode, owner, size, mtime, device, link name and extended attributes.
         case metadata
         /// No comparison: everything is sent.
         case none
@@ -38,12 +45,17 @@ package struct DirectoryRequest: Sendable {
 
 /// A regular file as a client lists it.
 package struct ListedFile: Sendable, Hashable {
+    package typealias Check = @Sendable (ListedFile) -> Bool
+
     package let path: String
     package let size: Int64
     /// Unix nanoseconds.
     package let modified: Int64
+    /// The digest of its content as in a layer's manifest; only PeerBuild's client lists one.
+    package let digest: Digest?
 
-    package init(path: String, size: Int64, modified: Int64) {
+    package init(path: String, size: Int64, modified: Int64, digest: Digest?) {
+        self.digest = digest
         self.path = path
         self.size = size
         self.modified = modified
@@ -51,6 +63,8 @@ package struct ListedFile: Sendable, Hashable {
 }
 
 /// Directories of the node that may have the content of some of a client's files, at the same paths.
+///
+/// A file is used only if its content has the digest that the client lists.
 package struct EarlierCheckout: Sendable {
     package typealias Search = @Sendable ([ListedFile]) async -> EarlierCheckout?
 
@@ -58,13 +72,10 @@ package struct EarlierCheckout: Sendable {
     package let path: String?
     /// A directory that is tried first, and whose files may be reused with new metadata if nothing else links to them.
     package let recycledPath: String?
-    /// For each file of the search, the Git blob id that its content must have; nil if the client must send it.
-    package let blobs: [[UInt8]?]
 
-    package init(path: String?, recycledPath: String? = nil, blobs: [[UInt8]?]) {
+    package init(path: String?, recycledPath: String? = nil) {
         self.recycledPath = recycledPath
         self.path = path
-        self.blobs = blobs
     }
 }
 

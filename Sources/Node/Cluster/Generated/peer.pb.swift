@@ -2211,51 +2211,80 @@ package nonisolated struct Peerbuild_Peer_V1_ReconcileRequest: Sendable {
 }
 
 /// Service "directories": finds or replicates a build context.
-package nonisolated struct Peerbuild_Peer_V1_ContextRequest: Sendable {
+package nonisolated struct Peerbuild_Peer_V1_ContextRequest: @unchecked Sendable {
   // SwiftProtobuf.Message conformance is added in an extension below. See the
   // `Message` and `Message+*Additions` files in the SwiftProtobuf library for
   // methods supported on all messages.
 
   /// Identifies the client's directory.
-  package var directory: Data = Data()
+  package var directory: Data {
+    get {_storage._directory}
+    set {_uniqueStorage()._directory = newValue}
+  }
 
   /// If set, the peer pulls this layer from the caller after it has responded.
   package var replicate: Peerbuild_Peer_V1_Layer {
-    get {_replicate ?? Peerbuild_Peer_V1_Layer()}
-    set {_replicate = newValue}
+    get {_storage._replicate ?? Peerbuild_Peer_V1_Layer()}
+    set {_uniqueStorage()._replicate = newValue}
   }
   /// Returns true if `replicate` has been explicitly set.
-  package var hasReplicate: Bool {self._replicate != nil}
+  package var hasReplicate: Bool {_storage._replicate != nil}
   /// Clears the value of `replicate`. Subsequent reads from it will return its default value.
-  package mutating func clearReplicate() {self._replicate = nil}
+  package mutating func clearReplicate() {_uniqueStorage()._replicate = nil}
+
+  /// If set, the caller has just received this layer from the client.
+  package var synced: Peerbuild_Peer_V1_Layer {
+    get {_storage._synced ?? Peerbuild_Peer_V1_Layer()}
+    set {_uniqueStorage()._synced = newValue}
+  }
+  /// Returns true if `synced` has been explicitly set.
+  package var hasSynced: Bool {_storage._synced != nil}
+  /// Clears the value of `synced`. Subsequent reads from it will return its default value.
+  package mutating func clearSynced() {_uniqueStorage()._synced = nil}
 
   package var unknownFields = SwiftProtobuf.UnknownStorage()
 
   package init() {}
 
-  fileprivate var _replicate: Peerbuild_Peer_V1_Layer? = nil
+  fileprivate var _storage = _StorageClass.defaultInstance
 }
 
-package nonisolated struct Peerbuild_Peer_V1_ContextResponse: Sendable {
+package nonisolated struct Peerbuild_Peer_V1_ContextResponse: @unchecked Sendable {
   // SwiftProtobuf.Message conformance is added in an extension below. See the
   // `Message` and `Message+*Additions` files in the SwiftProtobuf library for
   // methods supported on all messages.
 
   /// Absent if the peer has no replica.
   package var replica: Peerbuild_Peer_V1_Layer {
-    get {_replica ?? Peerbuild_Peer_V1_Layer()}
-    set {_replica = newValue}
+    get {_storage._replica ?? Peerbuild_Peer_V1_Layer()}
+    set {_uniqueStorage()._replica = newValue}
   }
   /// Returns true if `replica` has been explicitly set.
-  package var hasReplica: Bool {self._replica != nil}
+  package var hasReplica: Bool {_storage._replica != nil}
   /// Clears the value of `replica`. Subsequent reads from it will return its default value.
-  package mutating func clearReplica() {self._replica = nil}
+  package mutating func clearReplica() {_uniqueStorage()._replica = nil}
+
+  /// The layer that a node last reported for the directory; absent if the peer knows of none.
+  package var synced: Peerbuild_Peer_V1_Layer {
+    get {_storage._synced ?? Peerbuild_Peer_V1_Layer()}
+    set {_uniqueStorage()._synced = newValue}
+  }
+  /// Returns true if `synced` has been explicitly set.
+  package var hasSynced: Bool {_storage._synced != nil}
+  /// Clears the value of `synced`. Subsequent reads from it will return its default value.
+  package mutating func clearSynced() {_uniqueStorage()._synced = nil}
+
+  /// That node.
+  package var holder: UInt64 {
+    get {_storage._holder}
+    set {_uniqueStorage()._holder = newValue}
+  }
 
   package var unknownFields = SwiftProtobuf.UnknownStorage()
 
   package init() {}
 
-  fileprivate var _replica: Peerbuild_Peer_V1_Layer? = nil
+  fileprivate var _storage = _StorageClass.defaultInstance
 }
 
 /// Service "live": dashboard data.
@@ -7147,38 +7176,83 @@ nonisolated extension Peerbuild_Peer_V1_ReconcileRequest: SwiftProtobuf.Message,
 
 nonisolated extension Peerbuild_Peer_V1_ContextRequest: SwiftProtobuf.Message, SwiftProtobuf._MessageImplementationBase, SwiftProtobuf._ProtoNameProviding {
   package static let protoMessageName: String = _protobuf_package + ".ContextRequest"
-  package static let _protobuf_nameMap = SwiftProtobuf._NameMap(bytecode: "\0\u{1}directory\0\u{1}replicate\0")
+  package static let _protobuf_nameMap = SwiftProtobuf._NameMap(bytecode: "\0\u{1}directory\0\u{1}replicate\0\u{1}synced\0")
+
+  fileprivate class _StorageClass {
+    var _directory: Data = Data()
+    var _replicate: Peerbuild_Peer_V1_Layer? = nil
+    var _synced: Peerbuild_Peer_V1_Layer? = nil
+
+      // This property is used as the initial default value for new instances of the type.
+      // The type itself is protecting the reference to its storage via CoW semantics.
+      // This will force a copy to be made of this reference when the first mutation occurs;
+      // hence, it is safe to mark this as `nonisolated(unsafe)`.
+      static nonisolated(unsafe) let defaultInstance = _StorageClass()
+
+    private init() {}
+
+    init(copying source: _StorageClass) {
+      _directory = source._directory
+      _replicate = source._replicate
+      _synced = source._synced
+    }
+  }
+
+  fileprivate mutating func _uniqueStorage() -> _StorageClass {
+    if !isKnownUniquelyReferenced(&_storage) {
+      _storage = _StorageClass(copying: _storage)
+    }
+    return _storage
+  }
 
   package mutating func decodeMessage<D: SwiftProtobuf.Decoder>(decoder: inout D) throws {
-    while let fieldNumber = try decoder.nextFieldNumber() {
-      // The use of inline closures is to circumvent an issue where the compiler
-      // allocates stack space for every case branch when no optimizations are
-      // enabled. https://github.com/apple/swift-protobuf/issues/1034
-      switch fieldNumber {
-      case 1: try { try decoder.decodeSingularBytesField(value: &self.directory) }()
-      case 2: try { try decoder.decodeSingularMessageField(value: &self._replicate) }()
-      default: break
+    _ = _uniqueStorage()
+    try withExtendedLifetime(_storage) { (_storage: _StorageClass) in
+      while let fieldNumber = try decoder.nextFieldNumber() {
+        // The use of inline closures is to circumvent an issue where the compiler
+        // allocates stack space for every case branch when no optimizations are
+        // enabled. https://github.com/apple/swift-protobuf/issues/1034
+        switch fieldNumber {
+        case 1: try { try decoder.decodeSingularBytesField(value: &_storage._directory) }()
+        case 2: try { try decoder.decodeSingularMessageField(value: &_storage._replicate) }()
+        case 3: try { try decoder.decodeSingularMessageField(value: &_storage._synced) }()
+        default: break
+        }
       }
     }
   }
 
   package func traverse<V: SwiftProtobuf.Visitor>(visitor: inout V) throws {
-    // The use of inline closures is to circumvent an issue where the compiler
-    // allocates stack space for every if/case branch local when no optimizations
-    // are enabled. https://github.com/apple/swift-protobuf/issues/1034 and
-    // https://github.com/apple/swift-protobuf/issues/1182
-    if !self.directory.isEmpty {
-      try visitor.visitSingularBytesField(value: self.directory, fieldNumber: 1)
+    try withExtendedLifetime(_storage) { (_storage: _StorageClass) in
+      // The use of inline closures is to circumvent an issue where the compiler
+      // allocates stack space for every if/case branch local when no optimizations
+      // are enabled. https://github.com/apple/swift-protobuf/issues/1034 and
+      // https://github.com/apple/swift-protobuf/issues/1182
+      if !_storage._directory.isEmpty {
+        try visitor.visitSingularBytesField(value: _storage._directory, fieldNumber: 1)
+      }
+      try { if let v = _storage._replicate {
+        try visitor.visitSingularMessageField(value: v, fieldNumber: 2)
+      } }()
+      try { if let v = _storage._synced {
+        try visitor.visitSingularMessageField(value: v, fieldNumber: 3)
+      } }()
     }
-    try { if let v = self._replicate {
-      try visitor.visitSingularMessageField(value: v, fieldNumber: 2)
-    } }()
     try unknownFields.traverse(visitor: &visitor)
   }
 
   package static func ==(lhs: Peerbuild_Peer_V1_ContextRequest, rhs: Peerbuild_Peer_V1_ContextRequest) -> Bool {
-    if lhs.directory != rhs.directory {return false}
-    if lhs._replicate != rhs._replicate {return false}
+    if lhs._storage !== rhs._storage {
+      let storagesAreEqual: Bool = withExtendedLifetime((lhs._storage, rhs._storage)) { (_args: (_StorageClass, _StorageClass)) in
+        let _storage = _args.0
+        let rhs_storage = _args.1
+        if _storage._directory != rhs_storage._directory {return false}
+        if _storage._replicate != rhs_storage._replicate {return false}
+        if _storage._synced != rhs_storage._synced {return false}
+        return true
+      }
+      if !storagesAreEqual {return false}
+    }
     if lhs.unknownFields != rhs.unknownFields {return false}
     return true
   }
@@ -7186,33 +7260,83 @@ nonisolated extension Peerbuild_Peer_V1_ContextRequest: SwiftProtobuf.Message, S
 
 nonisolated extension Peerbuild_Peer_V1_ContextResponse: SwiftProtobuf.Message, SwiftProtobuf._MessageImplementationBase, SwiftProtobuf._ProtoNameProviding {
   package static let protoMessageName: String = _protobuf_package + ".ContextResponse"
-  package static let _protobuf_nameMap = SwiftProtobuf._NameMap(bytecode: "\0\u{1}replica\0")
+  package static let _protobuf_nameMap = SwiftProtobuf._NameMap(bytecode: "\0\u{1}replica\0\u{1}synced\0\u{1}holder\0")
+
+  fileprivate class _StorageClass {
+    var _replica: Peerbuild_Peer_V1_Layer? = nil
+    var _synced: Peerbuild_Peer_V1_Layer? = nil
+    var _holder: UInt64 = 0
+
+      // This property is used as the initial default value for new instances of the type.
+      // The type itself is protecting the reference to its storage via CoW semantics.
+      // This will force a copy to be made of this reference when the first mutation occurs;
+      // hence, it is safe to mark this as `nonisolated(unsafe)`.
+      static nonisolated(unsafe) let defaultInstance = _StorageClass()
+
+    private init() {}
+
+    init(copying source: _StorageClass) {
+      _replica = source._replica
+      _synced = source._synced
+      _holder = source._holder
+    }
+  }
+
+  fileprivate mutating func _uniqueStorage() -> _StorageClass {
+    if !isKnownUniquelyReferenced(&_storage) {
+      _storage = _StorageClass(copying: _storage)
+    }
+    return _storage
+  }
 
   package mutating func decodeMessage<D: SwiftProtobuf.Decoder>(decoder: inout D) throws {
-    while let fieldNumber = try decoder.nextFieldNumber() {
-      // The use of inline closures is to circumvent an issue where the compiler
-      // allocates stack space for every case branch when no optimizations are
-      // enabled. https://github.com/apple/swift-protobuf/issues/1034
-      switch fieldNumber {
-      case 1: try { try decoder.decodeSingularMessageField(value: &self._replica) }()
-      default: break
+    _ = _uniqueStorage()
+    try withExtendedLifetime(_storage) { (_storage: _StorageClass) in
+      while let fieldNumber = try decoder.nextFieldNumber() {
+        // The use of inline closures is to circumvent an issue where the compiler
+        // allocates stack space for every case branch when no optimizations are
+        // enabled. https://github.com/apple/swift-protobuf/issues/1034
+        switch fieldNumber {
+        case 1: try { try decoder.decodeSingularMessageField(value: &_storage._replica) }()
+        case 2: try { try decoder.decodeSingularMessageField(value: &_storage._synced) }()
+        case 3: try { try decoder.decodeSingularFixed64Field(value: &_storage._holder) }()
+        default: break
+        }
       }
     }
   }
 
   package func traverse<V: SwiftProtobuf.Visitor>(visitor: inout V) throws {
-    // The use of inline closures is to circumvent an issue where the compiler
-    // allocates stack space for every if/case branch local when no optimizations
-    // are enabled. https://github.com/apple/swift-protobuf/issues/1034 and
-    // https://github.com/apple/swift-protobuf/issues/1182
-    try { if let v = self._replica {
-      try visitor.visitSingularMessageField(value: v, fieldNumber: 1)
-    } }()
+    try withExtendedLifetime(_storage) { (_storage: _StorageClass) in
+      // The use of inline closures is to circumvent an issue where the compiler
+      // allocates stack space for every if/case branch local when no optimizations
+      // are enabled. https://github.com/apple/swift-protobuf/issues/1034 and
+      // https://github.com/apple/swift-protobuf/issues/1182
+      try { if let v = _storage._replica {
+        try visitor.visitSingularMessageField(value: v, fieldNumber: 1)
+      } }()
+      try { if let v = _storage._synced {
+        try visitor.visitSingularMessageField(value: v, fieldNumber: 2)
+      } }()
+      if _storage._holder != 0 {
+        try visitor.visitSingularFixed64Field(value: _storage._holder, fieldNumber: 3)
+      }
+    }
     try unknownFields.traverse(visitor: &visitor)
   }
 
   package static func ==(lhs: Peerbuild_Peer_V1_ContextResponse, rhs: Peerbuild_Peer_V1_ContextResponse) -> Bool {
-    if lhs._replica != rhs._replica {return false}
+    if lhs._storage !== rhs._storage {
+      let storagesAreEqual: Bool = withExtendedLifetime((lhs._storage, rhs._storage)) { (_args: (_StorageClass, _StorageClass)) in
+        let _storage = _args.0
+        let rhs_storage = _args.1
+        if _storage._replica != rhs_storage._replica {return false}
+        if _storage._synced != rhs_storage._synced {return false}
+        if _storage._holder != rhs_storage._holder {return false}
+        return true
+      }
+      if !storagesAreEqual {return false}
+    }
     if lhs.unknownFields != rhs.unknownFields {return false}
     return true
   }

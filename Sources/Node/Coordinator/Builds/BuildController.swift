@@ -118,7 +118,8 @@ package final class BuildController: BuildBackend {
                 identity: identity, session: request.session, progress: build.progress,
                 findSession: request.findSession, imports: imports.map { [$0] } ?? [],
                 debugSnapshots: build.debugSnapshots, proxy: build.proxy,
-                antiAffinity: StepAntiAffinity(options: request.attributes), limits: limits, traits: request.client,
+                antiAffinity: StepAntiAffinity(options: request.attributes),
+                ignoresCache: request.attributes["no-cache"] == "", limits: limits, traits: request.client,
                 link: build.link,
                 checkpoints: request.client.hasOtherNodes
                     ? coordinator.makeCheckpointReplicator(request.reference) : nil,

@@ -1,7 +1,6 @@
 internal import Files
 internal import Glibc
 internal import OCI
-internal import Transfer
 
 /// The directory of a cached build context, with the layer against which its files are verified.
 ///
@@ -29,33 +28,13 @@ struct CachedContext {
     }
 
     /// Deletes files, so that the client sends them again.
-    func remove(_ files: [LayerEntry]) throws {
+    func remove(_ files: [[UInt8]]) throws {
         let root = try FileDescriptor.open(path, O_RDONLY | O_DIRECTORY)
-        for file in files where unlinkat(root.number, file.path.map { CChar(bitPattern: $0) } + [0], 0) != 0 {
-            throw SystemError("unlinkat", path + file.displayPath, code: errno)
+        for file in files where unlinkat(root.number, file.map { CChar(bitPattern: $0) } + [0], 0) != 0 {
+            // A repeated sync may have removed it.
+            guard errno != ENOENT else { continue }
+            throw SystemError("unlinkat", path + "/" + String(decoding: file, as: UTF8.self), code: errno)
         }
-    }
-
-    /// The files of `new` whose content differs from `old` although size and time are equal, with their hard links.
-    static func suspects(in new: LayerManifest, since old: LayerManifest) -> [LayerEntry] {
-        var suspects: [LayerEntry] = []
-        var paths: Set<[UInt8]> = []
-        var index = 0
-        for entry in new.entries {
-            if case .hardlink(let target) = entry.kind, paths.contains(target) { suspects.append(entry) }
-            guard case .file(let size, let content) = entry.kind else { continue }
-            while index < old.entries.count, old.entries[index].path != entry.path,
-                old.entries[index].path.lexicographicallyPrecedes(entry.path)
-            {
-                index += 1
-            }
-            guard index < old.entries.count, case .file(size, let before) = old.entries[index].kind, before != content,
-                old.entries[index].path == entry.path, old.entries[index].modified == entry.modified
-            else { continue }
-            suspects.append(entry)
-            paths.insert(entry.path)
-        }
-        return suspects
     }
 }
 

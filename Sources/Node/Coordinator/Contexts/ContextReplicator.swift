@@ -15,13 +15,17 @@ internal import SwiftProtobuf
 internal import Synchronization
 internal import Tasks
 internal import Telemetry
+internal import Transfer
 
 /// Replicates build contexts to other nodes, so that after a failover the client sends only what has changed.
 ///
-/// Replicas are an optimisation. Without one, the client sends the whole directory.
+/// Replicas are an optimisation. Without one, the client sends the whole directory. The node that rendezvous hashing
+/// selects for a source also knows which layer its last sync gave, and at which node.
 package final class ContextReplicator: Sendable {
     /// The most replicas that a node tracks; the least recently offered one is dropped first.
     static let entriesMax = 512
+    /// The most sources whose last sync a node knows; the oldest is dropped first.
+    static let syncsMax = 4_096
     /// A larger context is not replicated, because that would cost more than it is likely to save.
     static let replicaBytesMax: Int64 = 4 << 30
     /// A replica may use at most the free disk space divided by this.
@@ -46,8 +50,11 @@ package final class ContextReplicator: Sendable {
         var sequence: UInt64
     }
 
+    private typealias Sync = (layer: LayerDescriptor, holder: PeerID)
+
     private struct State {
         var entries: [Digest: Entry] = [:]
+        var syncs: [Digest: (sync: Sync, sequence: UInt64)] = [:]
         var lastSequence: UInt64 = 0
         var pulls = 0
     }
@@ -114,8 +121,8 @@ package final class ContextReplicator: Sendable {
             try await WaitNotice.during(reason, progress) { _ in
                 try await fetch(layer, from: holder, in: held, timeout: Self.restoreTimeout)
             }
-            HardLinkTree.make(of: snapshots.contentPath(of: layer.id), in: path)
-            snapshots.invalidateDiskUsage(of: layer.id)
+            // A running step may have mounted the layer, and would see new hard links.
+            try await BlockingThread.run { [snapshots] in try snapshots.copy(layer.id, into: path) }
             return layer.id
         } catch {
             // The client will send everything.
@@ -191,6 +198,58 @@ package final class ContextReplicator: Sendable {
         return response.hasReplica ? try PeerMessage.layer(response.replica) : nil
     }
 
+    // MARK: The last sync of a source
+
+    /// Returns the manifest of the source's last sync at any node, which may be the `known` one; nil if it is unknown.
+    func lastSync(of source: Digest, in scope: CacheScope, known: LayerManifest) async -> LayerManifest? {
+        guard let (layer, holder) = try? await exchangeSync(nil, of: source, in: scope) else { return nil }
+        if layer.id == known.id { return known }
+        if snapshots.contains(layer.id) || holder == dialer.selfID {
+            return try? await BlockingThread.runPooled { [snapshots] in try snapshots.manifest(of: layer.id) }
+        }
+        return try? await withTimeout(Self.checkoutTimeout) { [fetcher] in
+            try await fetcher.manifest(of: layer, from: [holder])
+        }
+    }
+
+    /// Reports a sync in the background.
+    func recordSync(_ layer: LayerDescriptor, of source: Digest, in scope: CacheScope) {
+        guard owner(of: source, in: scope) != dialer.selfID else { return record((layer, dialer.selfID), of: source) }
+        jobs.start(for: .current) { [self] in _ = try? await exchangeSync(layer, of: source, in: scope) }
+    }
+
+    private func owner(of source: Digest, in scope: CacheScope) -> PeerID {
+        RendezvousHash.ranked([dialer.selfID] + dialer.livePeers(for: scope).map(\.id), for: source)[0]
+    }
+
+    /// Asks the source's owner for the last sync, and tells it of a new one, if any.
+    private func exchangeSync(_ layer: LayerDescriptor?, of source: Digest, in scope: CacheScope) async throws -> Sync?
+    {
+        let owner = owner(of: source, in: scope)
+        guard owner != dialer.selfID else {
+            if let layer { record((layer, owner), of: source) }
+            return state.withLock { $0.syncs[source]?.sync }
+        }
+        let request = Peerbuild_Peer_V1_ContextRequest.with {
+            $0.directory = Data(source.bytes)
+            if let layer { $0.synced = PeerMessage.layer(layer) }
+        }
+        let response: Peerbuild_Peer_V1_ContextResponse = try await dialer.call(
+            .directories, at: owner, request, timeout: Self.responseTimeout)
+        return response.hasSynced ? (try PeerMessage.layer(response.synced), PeerID(rawValue: response.holder)) : nil
+    }
+
+    private func record(_ sync: Sync, of source: Digest) {
+        state.withLock { state in
+            state.lastSequence += 1
+            state.syncs[source] = (sync, state.lastSequence)
+            guard state.syncs.count > Self.syncsMax else { return }
+            if let oldest = state.syncs.min(by: { $0.value.sequence < $1.value.sequence }) {
+                state.syncs[oldest.key] = nil
+            }
+        }
+    }
+
     // MARK: Replica side
 
     /// This node's replica of a directory, if it has one.
@@ -198,12 +257,16 @@ package final class ContextReplicator: Sendable {
         state.withLock { $0.entries[directory]?.layer }.flatMap { snapshots.contains($0.id) ? $0 : nil }
     }
 
-    /// Responds with this node's replica, and pulls the one that the peer offers, if any.
+    /// Responds with this node's replica and the last sync, and pulls the replica that the peer offers, if any.
     package func serve(_ stream: any PeerStream, from peer: PeerID) async throws {
         let request = try await stream.receive(Peerbuild_Peer_V1_ContextRequest.self)
         let directory = try PeerMessage.digest(request.directory)
         var response = Peerbuild_Peer_V1_ContextResponse()
         if let layer = replica(of: directory) { response.replica = PeerMessage.layer(layer) }
+        if request.hasSynced { record((try PeerMessage.layer(request.synced), peer), of: directory) }
+        if let sync = state.withLock({ $0.syncs[directory]?.sync }) {
+            (response.synced, response.holder) = (PeerMessage.layer(sync.layer), sync.holder.rawValue)
+        }
         // The coordinator does not wait for the pull.
         try await stream.send(response)
         await stream.finish()

@@ -26,10 +26,11 @@ package actor LocalSources {
     /// The name prefix of directories that a later process does not reuse.
     private static let temporaryPrefix = "passing-"
 
-    /// The source of earlier checkouts of Git repositories.
-    struct Checkouts {
+    /// The parts of a node that relate its contexts to those of other nodes and of earlier builds.
+    struct Cluster {
         let replicator: ContextReplicator
-        let asksPeers: Bool
+        /// Whether contexts are replicated to other nodes, and pulled from them.
+        let usesReplicas: Bool
         let recycle: RecycledLayer.Provider
     }
 
@@ -42,10 +43,8 @@ package actor LocalSources {
 
     private let root: String
     private let snapshots: SnapshotStore
-    /// Nil if contexts are not replicated.
-    private let contextReplicator: ContextReplicator?
-    /// Nil if the node does not read `.git/index`.
-    private let checkouts: Checkouts?
+    /// Nil outside a node.
+    private let cluster: Cluster?
     /// Receives reports of corrupt files; nil outside a node.
     private let integrity: StoreIntegrity?
     private var directories: [String: Entry] = [:]
@@ -53,14 +52,10 @@ package actor LocalSources {
     /// The last search for each checkout, until it has unlocked it.
     private var checkoutLocks: [Digest: Promise<Void>] = [:]
 
-    init(
-        root: String, snapshots: SnapshotStore, contextReplicator: ContextReplicator? = nil,
-        checkouts: Checkouts? = nil, integrity: StoreIntegrity? = nil
-    ) throws {
-        self.checkouts = checkouts
+    init(root: String, snapshots: SnapshotStore, cluster: Cluster? = nil, integrity: StoreIntegrity? = nil) throws {
+        self.cluster = cluster
         self.integrity = integrity
         self.root = root
-        self.contextReplicator = contextReplicator
         self.snapshots = snapshots
         try FileManager.default.createDirectory(atPath: root, withIntermediateDirectories: true)
         // Directories of earlier runs are reused.
@@ -78,7 +73,7 @@ package actor LocalSources {
     /// The cached directory is shared only within a client's shared key. Clients without one, such as `buildctl`, share
     /// large directories with each other; their sync also samples file content, because two directories may have equal
     /// metadata and still differ. A client that imitates metadata can thus read or plant files, so a scope never uses
-    /// the directory of another one, not even of an ancestor.
+    /// the directory of another one, not even of an ancestor. `KeptFiles` decides which files need not be sent.
     ///
     /// Each set of patterns has its own cached directory, so that builds with different patterns can run concurrently.
     /// A new one starts from the most recently used directory of the same source, so that after a changed `COPY` or
@@ -89,14 +84,15 @@ package actor LocalSources {
         waits: @escaping OperationContext.Progress = { _ in },
         progress: @escaping @Sendable (Int64) -> Void
     ) async throws -> LayerChain {
-        // The usual directory may have files from an earlier checkout, which a comparison of metadata would keep.
-        let variant = request.usesGitIndex || checkouts == nil ? [] : ["without index"]
-        let source = scope.storageKey(Self.digest([request.name, hint, session.sharedKey] + variant)).hex
+        // Clients that list digests do not depend on the order of syncs, so they do not report theirs.
+        let variant = session.serves(DirectoryRequest.digestsMethod) ? ["digests"] : []
+        let source = scope.storageKey(Self.digest([request.name, hint, session.sharedKey] + variant))
         var patterns = [request.includePatterns, request.excludePatterns, request.followPaths]
         if let whole = request.contentPatterns { patterns.append(["listed"] + whole) }
-        let name = source + "-" + Self.digest(patterns.map { $0.joined(separator: "\n") }).hex
+        let name = source.hex + "-" + Self.digest(patterns.map { $0.joined(separator: "\n") }).hex
         guard !session.sharedKey.isEmpty else {
-            return try await keylessTree(request, name: name, session: session, scope: scope, progress: progress)
+            return try await keylessTree(
+                request, name: name, of: source, session: session, scope: scope, progress: progress)
         }
         await lock(name)
         let directory = root + "/" + name
@@ -104,19 +100,21 @@ package actor LocalSources {
         let isNew = !FileManager.default.fileExists(atPath: directory)
         try FileManager.default.createDirectory(atPath: directory, withIntermediateDirectories: true)
         let replicaName = Digest.of(Array(name.utf8))
+        let replicator = cluster.flatMap { $0.usesReplicas ? $0.replicator : nil }
         if isNew, request.comparison == .metadata {
             let baseline: Digest?
-            if let seed = lastIdle(of: source) {
+            if let seed = lastIdle(of: source.hex) {
                 baseline = CachedContext(path: root + "/" + seed).baseline
                 HardLinkTree.make(of: root + "/" + seed, in: directory)
                 TreeDiskUsage.invalidate(root + "/" + seed)
             } else {
-                baseline = await contextReplicator?.restore(replicaName, into: directory, waits)
+                baseline = await replicator?.restore(replicaName, into: directory, waits)
             }
             if let baseline { try CachedContext(path: directory).setBaseline(baseline) }
         }
-        let layer = try await receive(request, into: name, session: session, scope: scope, progress: progress)
-        contextReplicator?.replicate(layer, of: replicaName, in: scope, while: session)
+        let layer = try await receive(
+            request, into: name, of: source, session: session, scope: scope, progress: progress)
+        replicator?.replicate(layer, of: replicaName, in: scope, while: session)
         return LayerChain([layer])
     }
 
@@ -124,7 +122,8 @@ package actor LocalSources {
     ///
     /// Files that may be corrupt are transferred again.
     private func receive(
-        _ request: DirectoryRequest, into name: String, session: any ClientSession, scope: CacheScope,
+        _ request: DirectoryRequest, into name: String, of source: Digest, session: any ClientSession,
+        scope: CacheScope,
         progress: @escaping @Sendable (Int64) -> Void
     ) async throws -> LayerDescriptor {
         let context = CachedContext(path: root + "/" + name)
@@ -138,30 +137,27 @@ package actor LocalSources {
         }
         PersistentDirectory(path: context.path).setScope(path: scope.path)
         if old == nil { directories[name]?.imported = nil }
-        let search = (request.usesGitIndex ? checkouts : nil).map {
+        let (listsDigests, compares) = (session.serves(DirectoryRequest.digestsMethod), request.comparison == .metadata)
+        var last = old
+        if !listsDigests, compares, let old, let cluster {
+            last = await cluster.replicator.lastSync(of: source, in: scope, known: old)
+        }
+        let kept = KeptFiles(of: old, by: listsDigests ? .digest : .lastSync(last))
+        let search = (listsDigests && compares ? cluster : nil).map {
             CheckoutSearch(
-                for: request, session: session, scope: scope, checkouts: $0, snapshots: snapshots,
-                scratch: root + "/" + Self.temporaryPrefix + UUID().uuidString,
-                cache: .init(owner: self, name: name, baseline: old))
+                for: request, scope: scope, cluster: $0, snapshots: snapshots,
+                cache: .init(owner: self, name: name, baseline: old, kept: kept))
         }
         defer { search?.release() }
-        var searching = request
-        if let search {
-            searching.findCheckout = { files in
-                let found = await search.find(files)
-                if search.indexBytes > 0 { progress(search.indexBytes) }
-                return found
-            }
-        }
-        var layer = try await sync(searching, into: name, session: session, search: search) {
-            progress($0 + (search?.indexBytes ?? 0))
-        }
-        search?.record(layer)
-        guard layer.id != old?.id else { return layer }
-        if let old, request.comparison == .metadata {
+        var checked = request
+        checked.keeps = { kept.keeps($0) }
+        var searching = checked
+        if let search { searching.findCheckout = { await search.find($0) } }
+        var layer = try await sync(searching, into: name, session: session, search: search, progress: progress)
+        if let old, layer.id != old.id {
             let suspects = try await BlockingThread.run { [snapshots, id = layer.id] in
                 // The caller notices a missing or corrupt layer and retries.
-                let suspects = CachedContext.suspects(in: (try? snapshots.manifest(of: id)) ?? old, since: old)
+                let suspects = kept.suspects(in: (try? snapshots.manifest(of: id)) ?? old)
                 try context.remove(suspects)
                 return suspects
             }
@@ -169,14 +165,16 @@ package actor LocalSources {
                 // The old layer shares the files, unless the client has replaced them.
                 try await integrity?.verify([old.id])
                 let doubted = layer.id
-                layer = try await sync(request, into: name, session: session, progress: progress)
+                layer = try await sync(checked, into: name, session: session, progress: progress)
                 if layer.id != doubted {
-                    integrity?.recordCorruption(
-                        .context, "\(context.path)\(first.displayPath) differed from the client's file")
+                    let path = context.path + "/" + String(decoding: first, as: UTF8.self)
+                    integrity?.recordCorruption(.context, "\(path) differed from the client's file")
                 }
             }
         }
-        try context.setBaseline(layer.id)
+        search?.record(layer)
+        if layer.id != old?.id { try context.setBaseline(layer.id) }
+        if !listsDigests { cluster?.replicator.recordSync(layer, of: source, in: scope) }
         return layer
     }
 
@@ -188,6 +186,8 @@ package actor LocalSources {
         let directory = root + "/" + name
         // After a failure the directory no longer matches the layer.
         let last = directories[name]?.imported.take()
+        // A new file may get the inode number, size and time of one that this sync removes.
+        if let last { try await BlockingThread.runPooled { last.digests.waitUntilSettled() } }
         let writes = try snapshots.beginWrites()
         let changes = try await session.receiveDirectory(request, into: directory) { bytes in
             writes.reach(bytes)
@@ -210,7 +210,8 @@ package actor LocalSources {
     ///
     /// Of a small directory, only the layer is kept.
     private func keylessTree(
-        _ request: DirectoryRequest, name shared: String, session: any ClientSession, scope: CacheScope,
+        _ request: DirectoryRequest, name shared: String, of source: Digest, session: any ClientSession,
+        scope: CacheScope,
         progress: @escaping @Sendable (Int64) -> Void
     ) async throws -> LayerChain {
         let free = (0..<Self.keylessMax).map { "\(Self.temporaryPrefix)\(shared)-\($0)" }
@@ -229,11 +230,10 @@ package actor LocalSources {
             }
         }
         try FileManager.default.createDirectory(atPath: directory, withIntermediateDirectories: true)
-        let layer = try await receive(request, into: name, session: session, scope: scope, progress: progress)
+        let layer = try await receive(
+            request, into: name, of: source, session: session, scope: scope, progress: progress)
         if free != nil, let entries = try? snapshots.manifest(of: layer.id).entries {
-            let isLarge = entries.count >= Self.keylessEntriesMin || layer.bytes >= Self.keylessBytesMin
-            // A sync never removes extended attributes.
-            stays = isLarge && entries.allSatisfy(\.attributes.isEmpty)
+            stays = entries.count >= Self.keylessEntriesMin || layer.bytes >= Self.keylessBytesMin
         }
         return LayerChain([layer])
     }
@@ -306,7 +306,7 @@ package actor LocalSources {
         let areUnused = others.allSatisfy {
             evictsDirectories && !$0.isInUse && $0.directory.usage?.uses == 1 && $0.directory.scopePath == scope
         }
-        guard areUnused, let recycled = await checkouts?.recycle(layer) else { return nil }
+        guard areUnused, let recycled = await cluster?.recycle(layer) else { return nil }
         for other in others { _ = await remove(other.name) }
         return recycled
     }

@@ -23,6 +23,8 @@ extension SolverShell {
         var antiAffinity = StepAntiAffinity()
         /// Ids of the cache mounts of its steps that ignore the cache: as in BuildKit, they are reset for all its steps.
         var resetMounts: Set<String> = []
+        /// Whether the build has `--no-cache` for all stages.
+        var ignoresCache = false
         var limits = BuildLimits()
         /// Identifies the build in logs and traces.
         var scope = BuildScope.current

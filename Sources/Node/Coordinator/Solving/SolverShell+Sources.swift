@@ -22,7 +22,7 @@ extension SolverShell {
             let reader = SourceClients(
                 owner: try await owner(of: vertex, id: id, client), clients: session(of: id),
                 sessions: sessions(of: id), held: held, scope: client.identity.scope, isDryRun: dryRun != nil,
-                ignoresCache: solver.hasUncachedConsumer(id))
+                ignoresCache: client.ignoresCache || vertex.metadata.ignoreCache || solver.hasUncachedConsumer(id))
             let identity = try await sources.serving(client.identity).identify(vertex, for: reader) {
                 broadcaster.status($0)
             }

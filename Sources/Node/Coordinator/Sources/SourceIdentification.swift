@@ -112,12 +112,11 @@ struct SourceIdentification: SourceResolver {
             includePatterns: try Self.list(attributes["local.includepattern"]),
             excludePatterns: try Self.list(attributes["local.excludepatterns"]),
             followPaths: try Self.list(attributes["local.followpaths"]),
-            comparison: attributes["local.differ"] == "none" ? .none : .metadata)
+            comparison: attributes["local.differ"] == "none" || reader.ignoresCache ? .none : .metadata)
         request.contentPatterns = try Self.contentPatterns(attributes)
-        request.usesGitIndex = !reader.ignoresCache
         let label = "transferring \(name):"
         let received = Mutex<Int64>(0)
-        let hint = attributes["local.sharedkeyhint"] ?? name
+        let hint = attributes["local.sharedkeyhint"] ?? ""
         let chain = try await pinnedSnapshot(for: reader, progress) { [request] in
             try await local.tree(request, hint: hint, session: session, scope: scope, waits: progress) { bytes in
                 received.withLock { $0 = bytes }
@@ -372,7 +371,7 @@ package struct SourceClients: Sendable {
     var scope: CacheScope
     /// Whether the source must get no cache record.
     var isDryRun = false
-    /// Whether a step reads the source with `--no-cache`.
+    /// Whether the build, the source or a step that reads it ignores the cache.
     var ignoresCache = false
 }
 

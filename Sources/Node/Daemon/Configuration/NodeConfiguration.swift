@@ -227,7 +227,6 @@ package struct NodeConfiguration: Sendable {
         package var placementTimeout = Duration.zero
         package var drainTimeout = Duration.seconds(60)
         package var replicatesContexts = true
-        package var readsGitIndex = true
         package var packetLimit = GossipConfiguration().packetLimit
         package var mapBudget = 64_000
         package var transferRateLimit: Int?
@@ -271,10 +270,6 @@ package struct NodeConfiguration: Sendable {
                 \.cluster.replicatesContexts, .boolean, .variable("PEERBUILD_CONTEXT_COPIES"),
                 key: "cluster.context-copies",
                 help: "Replicate the contexts and results of running builds to another node, for failover"),
-            Setting(
-                \.cluster.readsGitIndex, .boolean, .variable("PEERBUILD_CONTEXT_GIT_INDEX"),
-                key: "cluster.context-git-index",
-                help: "Read .git/index of a build context, so that a fresh checkout is not sent again"),
             // From one member record with a probe to a jumbo frame without headers.
             Setting(
                 \.cluster.packetLimit, .size(min: 512, max: 8_900), .flag("packet-limit"), key: "cluster.packet-limit",

@@ -230,11 +230,8 @@ package final class HTTPSource: Sendable {
         _ request: HTTPRequest, known: HTTPSourceCache.Entry?, context: OperationContext
     ) async throws -> HTTPSourceCache.Entry {
         var request = request
-        if let etag = known?.etag {
-            request.set("If-None-Match", etag)
-        } else if let time = known?.lastModified {
-            request.set("If-Modified-Since", time)
-        }
+        // BuildKit does not send `If-Modified-Since`, which misses a file that is replaced by an older one.
+        if let etag = known?.etag { request.set("If-None-Match", etag) }
         request.transfersBlob = true
         var backoff = Backoff(limits)
         let (text, notice) = ("retrying " + request.url, request.waiting)

@@ -3,7 +3,7 @@ internal import Files
 internal import OCI
 internal import Transfer
 
-/// Derives snapshots from local layers without copying files: merges, diffs, and stacks that overlayfs accepts.
+/// Derives snapshots from local layers: merges, diffs, and stacks that overlayfs accepts.
 package struct DerivedSnapshots: Sendable {
     private let store: SnapshotStore
 
@@ -27,7 +27,7 @@ package struct DerivedSnapshots: Sendable {
         return LayerChain(flat)
     }
 
-    /// Combines adjacent layers that only add files, using hard links; the result has the same effect on any tree.
+    /// Combines adjacent layers that only add files; the result has the same effect on any tree.
     ///
     /// Layers of pulled images are not combined, because they keep their original blobs.
     private func flattened(_ layers: [LayerDescriptor]) throws -> [LayerDescriptor] {
@@ -112,6 +112,8 @@ package struct DerivedSnapshots: Sendable {
     }
 
     /// Creates a layer whose files all exist in other local layers.
+    ///
+    /// They are copied, because steps would see hard links in both layers.
     func build(_ entries: [LayerEntry], from origin: (LayerEntry) -> TreeDiff.Origin?) throws -> LayerDescriptor {
         let manifest = try layerManifest(entries)
         guard !store.contains(manifest.id) else { return manifest.layerDescriptor }
@@ -119,18 +121,16 @@ package struct DerivedSnapshots: Sendable {
         defer { staging.remove() }
         var builder = try LayerMaterializer(manifest, at: staging.layer.contentPath)
         try builder.makeDirectories()
-        var linked: Set<[UInt8]> = []
-        var origins: Set<Digest> = []
         for entry in manifest.entries {
-            guard case .file(let size, _) = entry.kind, let origin = origin(entry) else { continue }
+            guard case .file(let size, let content) = entry.kind, let origin = origin(entry) else { continue }
             let source = try FileDescriptor.directory(store.contentPath(of: origin.layer))
-            // Sharing the inode is safe: committed files never change, and they have the entry's metadata.
-            guard try builder.linkOrCopy(source.entry(beneath: origin.path), size: size, as: entry) else { continue }
-            linked.insert(entry.path)
-            origins.insert(origin.layer)
+            let target = try builder.makeFile(entry)
+            try FileContent.copy(from: source.entry(beneath: origin.path).open(), to: target, size: size, entry.path)
+            guard try FileContent.chunked(target, size: size, entry.path) == content else {
+                throw SnapshotError.corruptLayer(origin.layer, "\(display(origin.path)) does not match its digest")
+            }
         }
-        for origin in origins { TreeDiskUsage.invalidate(store.directory(of: origin).path) }
-        try builder.finish { linked.contains(manifest.entries[$0].path) }
+        try builder.finish()
         try store.seal(staging.layer, as: manifest, staging.writes)
         return manifest.layerDescriptor
     }

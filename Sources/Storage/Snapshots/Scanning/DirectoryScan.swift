@@ -51,6 +51,7 @@ package struct DirectoryScan: Sendable {
             guard manifest != last else { break }
             last = manifest
         }
+        if spool == nil { known.waitUntilSettled() }
         guard let last else { preconditionFailure("\(path) was not scanned") }
         (manifest, self.paths, digests, self.files, self.inodes) = (last, paths, known, files, inodes)
     }

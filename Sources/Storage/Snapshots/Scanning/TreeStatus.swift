@@ -5,7 +5,8 @@ internal import Transfer
 
 /// The inode, size and times of every name below a directory, from which later changes are found without opening files.
 ///
-/// Like `FileDigests`, it relies on the kernel to advance a file's ctime at every change.
+/// Like `FileDigests`, it relies on the kernel to advance a file's ctime at every change. Its creation therefore ends
+/// only when the clock has passed the newest ctime.
 package struct TreeStatus: Sendable {
     /// The part of a tree that has to be scanned again.
     package struct Changes: Sendable {
@@ -77,6 +78,7 @@ package struct TreeStatus: Sendable {
             }
         }
         (directories, count) = found.withLock { ($0.directories, $0.count) }
+        FileDigests.Stamp.waitUntilSettled(directories.values.lazy.flatMap { $0.items.lazy.map(\.stamp) })
     }
 
     private static func list(

@@ -1,7 +1,7 @@
 package import ClusterModel
 internal import Files
 internal import Glibc
-internal import OCI
+package import OCI
 internal import Synchronization
 internal import Transfer
 
@@ -9,8 +9,8 @@ extension SnapshotStore {
     /// Creates a layer from a directory whose files are only ever replaced, never modified in place.
     ///
     /// Files on the same file system are hard-linked instead of copied. Sockets and the root's own metadata are
-    /// omitted. The layer has an explicit default root, so its id differs from that of a layer that copies its files:
-    /// steps would otherwise see files with two links, which programs such as gzip reject.
+    /// omitted. The layer has an explicit default root, so its id differs from that of a layer that copies its files,
+    /// and `copyIfShared` recognises it: steps must not see files with two links, which programs such as gzip reject.
     ///
     /// With the `digests` of an earlier import as `previous`, unchanged files are not read. `filter` selects the paths;
     /// excluded directories are not entered. A caller that has just written the files passes the `writes` that it began
@@ -63,6 +63,46 @@ extension SnapshotStore {
         }
         if isCopied { digests.add(scanner.digests) }
         return DirectoryImport(layer: descriptor, digests: digests, filesRead: scanner.filesRead)
+    }
+
+    /// Fills an empty directory with copies of a pinned layer's files.
+    package func copy(_ layer: Digest, into path: String) throws {
+        try copy(manifest(of: layer), of: layer, into: path)
+    }
+
+    private func copy(_ part: LayerManifest, of layer: Digest, into path: String) throws {
+        var files = FileLocations()
+        files.add(part, at: contentPath(of: layer))
+        try TreeCopy(manifest: part, files: files, isStopped: { false }).make(in: path)
+    }
+
+    /// Copies an imported layer to `path` if its files have hard links elsewhere; returns whether it did.
+    ///
+    /// The copy may lack everything outside `selector`, a path in the layer; an empty one selects all.
+    func copyIfShared(_ layer: Digest, selector: [UInt8], to path: String) throws -> Bool {
+        var part = try manifest(of: layer)
+        guard part.entries.first == Self.defaultRoot else { return false }
+        var links: [[UInt8]: Int] = [:]
+        for target in part.entries.lazy.compactMap(\.linkTarget) { links[target, default: 0] += 1 }
+        switch part.entry(at: selector)?.kind {
+        case .file where links.isEmpty, .directory where links.isEmpty && !selector.isEmpty:
+            let slash = [UInt8(ascii: "/")]
+            let below = selector + slash
+            part = try layerManifest(
+                part.entries.filter {
+                    $0.path.isEmpty || $0.path.starts(with: below) || below.starts(with: $0.path + slash)
+                })
+        default: break
+        }
+        var finder = EntryFinder(try FileDescriptor.directory(contentPath(of: layer)))
+        let isShared = try part.entries.contains { entry in
+            guard case .file = entry.kind else { return false }
+            return try Int(finder.entry(at: entry.path).status().st_nlink) > 1 + links[entry.path, default: 0]
+        }
+        guard isShared else { return false }
+        try makeDirectory(path)
+        try copy(part, of: layer, into: path)
+        return true
     }
 
     /// The number of adjacent entries that one thread links; threads contend only within a directory.

@@ -6,12 +6,12 @@ internal import Transfer
 extension SnapshotStore {
     /// Mounts a writable snapshot on top of `chain`.
     ///
-    /// End it with `commit` or `discard`.
+    /// End it with `commit` or `discard`. A snapshot for a step names the path that the step sees as `mounted`, with
+    /// the effect that `view` describes.
     ///
     /// - Throws: `SnapshotError` if a layer is missing, the disk is full or the mount fails.
-    package func prepare(over chain: LayerChain) throws -> ActiveSnapshot {
+    package func prepare(over chain: LayerChain, mounted: [UInt8]? = nil) throws -> ActiveSnapshot {
         let stack = try DerivedSnapshots(in: self).stackable(chain)
-        let layers = Self.directories(stack)
         let pinned = chain.layers.map(\.id) + stack
         try pin(pinned)
         let relative = "work/\(nextNumber())"
@@ -21,6 +21,7 @@ extension SnapshotStore {
             let (rootEntry, writes) = (try rootEntry(of: chain), try beginWrites())
             try makeDirectory(directory)
             for name in ["layer", "layer/fs", "work", "merged"] { try makeDirectory(directory + "/" + name) }
+            let layers = try directories(of: stack, mounted: mounted, in: relative)
             try LayerMaterializer.setMetadata(ofRoot: directory + "/layer/fs", to: rootEntry)
             if layers.isEmpty {
                 // overlayfs requires a lower directory, and scratch has none.
@@ -61,10 +62,12 @@ extension SnapshotStore {
 
     /// Returns a read-only snapshot of `chain`.
     ///
+    /// A snapshot for a step names the path that the step sees as `mounted`; an empty one is the root. The files there
+    /// then have no hard links outside the snapshot, and other paths may be missing.
+    ///
     /// - Throws: `SnapshotError` if a layer is missing, the disk is full or the mount fails.
-    package func view(of chain: LayerChain) throws -> ViewSnapshot {
+    package func view(of chain: LayerChain, mounted: [UInt8]? = nil) throws -> ViewSnapshot {
         let stack = try DerivedSnapshots(in: self).stackable(chain)
-        var layers = Self.directories(stack)
         let pinned = chain.layers.map(\.id) + stack
         try pin(pinned)
         let relative = "work/\(nextNumber())"
@@ -74,10 +77,17 @@ extension SnapshotStore {
             let rootEntry = try rootEntry(of: chain)
             let top = try stack.last.map { try manifest(of: $0) }
             let needsRoot = top.map { $0.entries.first?.path.isEmpty != true && rootEntry != Self.defaultRoot } ?? true
-            if layers.count == 1, !needsRoot, let top, top.deletions.isEmpty, !Self.hasEscapedAttributes(top) {
-                return ViewSnapshot(path: root + "/" + layers[0], chain: chain) { [self] in unpin(pinned) }
+            let isPlain =
+                stack.count == 1 && !needsRoot
+                && top.map { $0.deletions.isEmpty && !Self.hasEscapedAttributes($0) } == true
+            if isPlain, mounted == nil {
+                return ViewSnapshot(path: contentPath(of: stack[0]), chain: chain) { [self] in unpin(pinned) }
             }
             try makeDirectory(directory)
+            var layers = try directories(of: stack, mounted: mounted, in: relative)
+            if isPlain {
+                return ViewSnapshot(path: root + "/" + layers[0], chain: chain) { [self] in release(directory, pinned) }
+            }
             for name in ["empty", "merged"] { try makeDirectory(directory + "/" + name) }
             try LayerMaterializer.setMetadata(ofRoot: directory + "/empty", to: rootEntry)
             if !layers.isEmpty {
@@ -113,7 +123,19 @@ extension SnapshotStore {
     }
 
     /// Returns the layers' directories relative to `root`, uppermost first.
-    private static func directories(_ layers: [Digest]) -> [String] { layers.reversed().map { "layers/\($0.hex)/fs" } }
+    ///
+    /// With `mounted`, a context that shares its files is replaced by a copy in the snapshot's `directory`.
+    private func directories(of layers: [Digest], mounted: [UInt8]?, in directory: String) throws -> [String] {
+        try layers.enumerated().reversed().map { position, layer in
+            let copy = "\(directory)/copy\(position)"
+            // Another layer may have a symbolic link on the path.
+            let selector = layers.count == 1 ? mounted : mounted.map { _ in [] }
+            guard let selector, try copyIfShared(layer, selector: selector, to: root + "/" + copy) else {
+                return "layers/\(layer.hex)/fs"
+            }
+            return copy
+        }
+    }
 
     /// Turns the changes in `work` into a durable layer, and ends the snapshot.
     ///

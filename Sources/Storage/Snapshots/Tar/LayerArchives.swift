@@ -119,12 +119,13 @@ package struct LayerArchives: Sendable {
     /// Writes a layer as an uncompressed OCI layer archive.
     ///
     /// A layer produces the same bytes on every node. `latest`, in Unix seconds, clamps the file times. `headerWritten`
-    /// is called between each entry's header and its content.
+    /// is called between each entry's header and its content. `attributes` selects extended attributes.
     ///
     /// - Returns: the diff id, which is the digest of all bytes written.
     /// - Throws: the errors of `sink`; `SnapshotError`, with `.corruptLayer` before any damaged byte is written.
     package func exportTar(
-        _ layer: Digest, latest: Int64? = nil, to sink: (UnsafeRawBufferPointer) throws -> Void,
+        _ layer: Digest, latest: Int64? = nil, attributes: PackedAttributes = .all,
+        to sink: (UnsafeRawBufferPointer) throws -> Void,
         headerWritten: (TarEntry) -> Void = { _ in }
     ) throws -> Digest {
         try store.pin([layer])
@@ -138,6 +139,9 @@ package struct LayerArchives: Sendable {
         }
         for var entry in ArchiveListing.order(of: manifest) {
             if let latest { entry.modified = min(entry.modified, FileTime(seconds: latest)) }
+            if attributes == .capabilities {
+                entry.attributes.removeAll { !$0.name.elementsEqual("security.capability".utf8) }
+            }
             for member in ArchiveListing.members(of: entry) {
                 try TarWriter.header(member).withUnsafeBytes { try write($0) }
                 headerWritten(member)

@@ -1,17 +1,16 @@
-internal import COpenSSL
 internal import Dispatch
 internal import Files
 internal import Glibc
 internal import Interfaces
+internal import OCI
 internal import Protos
 internal import Synchronization
 
-/// A file that is copied from an earlier checkout instead of being requested, if the content has the expected blob id.
+/// A file that is copied from an earlier checkout instead of being requested, if the content has the listed digest.
 ///
-/// The id is computed from the bytes at every use, so neither a forged index nor a corrupt file can plant content. A
-/// file of a recycled checkout is not copied, but gets the new metadata.
-struct GitBlobCopy: Sendable {
-    private static let pieceBytes: Int64 = 1 << 20
+/// The digest is computed from the bytes at every use, so a corrupt file is never taken. A file of a recycled checkout
+/// is not copied, but gets the new metadata.
+struct CheckoutCopy: Sendable {
     /// The number of adjacent files that one thread copies; threads contend only within a directory.
     private static let runFiles = 256
 
@@ -30,13 +29,14 @@ struct GitBlobCopy: Sendable {
 
     let id: UInt32
     let entry: Fsutil_Types_Stat
-    let blob: [UInt8]
+    let digest: Digest
     let owner: (uid: uid_t, gid: gid_t)
     /// The name under which the file is written; nil to write it in place.
     let temporaryName: String?
 
     /// Makes the copies on all CPUs, and returns the ids of those that succeeded.
-    static func make(_ copies: [GitBlobCopy], from checkout: EarlierCheckout, in root: DirectoryHandle) -> Set<UInt32> {
+    static func make(_ copies: [CheckoutCopy], from checkout: EarlierCheckout, in root: DirectoryHandle) -> Set<UInt32>
+    {
         let open = { (path: String?) in path.flatMap { try? Tree(DirectoryHandle.openRoot($0)) } }
         let trees = (recycled: open(checkout.recycledPath), kept: open(checkout.path))
         let copied = Mutex(Set<UInt32>())
@@ -65,7 +65,7 @@ struct GitBlobCopy: Sendable {
 
     private func make(from earlier: inout Tree?, isRecycled: Bool, in tree: inout Tree) throws -> Bool {
         let (parent, name) = SyncPath.split(entry.path)
-        guard let (file, status, source) = try open(in: &earlier), try blobID(of: file.descriptor) == blob
+        guard let (file, status, source) = try open(in: &earlier), try file.contentDigest(size: entry.size) == digest
         else { return false }
         let directory = try tree.directory(parent)
         // The link counts prove that no layer or other context would see the new metadata.
@@ -85,20 +85,5 @@ struct GitBlobCopy: Sendable {
             throw error
         }
         return true
-    }
-
-    private func blobID(of file: FileDescriptor) throws -> [UInt8] {
-        var hasher = SHA_CTX()
-        SHA1_Init(&hasher)
-        let header = Array("blob \(entry.size)\u{0}".utf8)
-        SHA1_Update(&hasher, header, header.count)
-        for offset in stride(from: 0, to: entry.size, by: Int(Self.pieceBytes)) {
-            let piece = try file.bytes(
-                at: offset, count: Int(min(Self.pieceBytes, entry.size - offset)), name: entry.path)
-            SHA1_Update(&hasher, piece, piece.count)
-        }
-        var digest = [UInt8](repeating: 0, count: Int(SHA_DIGEST_LENGTH))
-        SHA1_Final(&digest, &hasher)
-        return digest
     }
 }

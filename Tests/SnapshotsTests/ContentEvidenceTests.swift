@@ -1,0 +1,109 @@
+internal import Archive
+internal import ClusterModel
+internal import ContentStore
+internal import Files
+internal import Glibc
+internal import OCI
+internal import Testing
+internal import Transfer
+
+@testable internal import Snapshots
+
+/// Size and modification time never stand for content, and the hard links that save space stay hidden from steps.
+@Suite struct ContentEvidenceTests {
+    /// Rewrites a file in place and restores its time, fast enough to stay within one tick of the kernel's clock.
+    private static func rewrite(_ path: String, with byte: UInt8) throws {
+        let file = try FileDescriptor.open(path, O_WRONLY | O_CREAT, mode: 0o644)
+        try file.writeAll([byte], name: path)
+        let time = timespec(tv_sec: 1_000, tv_nsec: 5)
+        try #require(futimens(file.number, [time, time]) == 0)
+    }
+
+    private static func digest(of name: String, in manifest: LayerManifest) -> Digest? {
+        if case .file(_, let content) = manifest.entry(at: Array(name.utf8))?.kind { content.digest } else { nil }
+    }
+
+    @Test func `a status finds a rewrite that follows it at once`() throws {
+        let store = try TestStore()
+        let path = store.root + "/mount"
+        shell("mkdir \(path)")
+        var old: TreeStatus?
+        for byte in UInt8(1)...20 {
+            try Self.rewrite(path + "/file", with: byte)
+            let new = try TreeStatus(of: path, after: old, bytesMax: 100, entriesMax: 100) { false }
+            if let old {
+                #expect(new.changes(since: old, pathsMax: 100)?.paths.map(display).sorted() == ["/", "/file"])
+            }
+            old = new
+        }
+    }
+
+    @Test(arguments: [false, true])
+    func `a scan finds a rewrite that follows the last one at once`(hasWriters: Bool) throws {
+        let store = try TestStore()
+        let path = store.root + "/mount"
+        shell("mkdir \(path); cd \(store.root); mkdir $(seq 20)")
+        var known = FileDigests()
+        for byte in UInt8(1)...20 {
+            try Self.rewrite(path + "/file", with: byte)
+            let scan = try DirectoryScan(of: path, known: known, spool: hasWriters ? "\(store.root)/\(byte)" : nil) {
+                false
+            }
+            #expect(Self.digest(of: "file", in: scan.manifest) == Digest.of([byte]))
+            known = scan.digests
+        }
+    }
+
+    @Test func `a commit finds a rewrite that keeps size and time`() throws {
+        let store = try TestStore()
+        let lower = try store.layer("printf a > file; touch -d @1000.5 file")
+        let upper = try store.layer(over: lower, "printf b > file; touch -d @1000.5 file")
+        let manifest = try store.snapshots.manifest(of: #require(upper.layers.last).id)
+        #expect(Self.digest(of: "file", in: manifest) == Digest.of("b".utf8))
+    }
+
+    @Test(arguments: ["", "ln d/a d/twin"])
+    func `a mounted context has the link counts of the client's directory`(linking: String) throws {
+        let store = try TestStore()
+        let context = store.root + "/context"
+        shell(
+            "mkdir -p \(context)/d/e; cd \(context); echo 1 > d/a; echo 2 > d/e/b; echo 3 > d-c; ln -s d l; \(linking)")
+        func listing(_ path: String) -> String { output("find -H \(path) -type f -printf '%P %n %s %T@\\n' | sort") }
+        let selectors = ["", "d", "d/a", "d/e/b", "l", "l/e"]
+        let expected = selectors.map { listing(context + "/" + $0) }
+        let chain = LayerChain([try store.snapshots.importDirectory(context).layer])
+        for (selector, files) in zip(selectors, expected) {
+            let view = try store.snapshots.view(of: chain, mounted: Array(selector.utf8))
+            let work = try store.snapshots.prepare(over: chain, mounted: Array(selector.utf8))
+            for root in [view.path, work.path] { #expect(listing(root + "/" + selector) == files, "\(selector)") }
+            view.release()
+            store.snapshots.discard(work)
+        }
+        #expect(output("ls \(store.snapshots.root)/work").isEmpty)
+    }
+
+    @Test func `a derived layer shares no file with its origin`() throws {
+        let store = try TestStore()
+        let (lower, upper) = (try store.layer("echo 1 > old"), try store.layer("echo 2 > new"))
+        for chain in [try DerivedSnapshots(in: store.snapshots).diff(lower: lower, upper: upper), upper] {
+            let view = try store.snapshots.view(of: chain, mounted: [])
+            #expect(output("stat -c %h \(view.path)/new") == "1\n")
+        }
+    }
+
+    /// BuildKit 0.32 writes `security.capability` to its layers, and no other attribute.
+    @Test(arguments: [PackedAttributes.all, .capabilities])
+    func `an archive has the selected extended attributes`(attributes: PackedAttributes) throws {
+        let store = try TestStore()
+        let chain = try store.layer(
+            """
+            mkdir d; echo 1 > d/f; setfattr -n user.note -v 1 d d/f; setfattr -n trusted.note -v 1 d/f
+            setfattr -n security.capability -v 0x0100000200040000000000000000000000000000 d/f
+            """)
+        var names: Set<String> = []
+        _ = try LayerArchives(of: store.snapshots).exportTar(
+            chain.layers[0].id, attributes: attributes, to: { _ in },
+            headerWritten: { names.formUnion($0.attributes.map { String(decoding: $0.name, as: UTF8.self) }) })
+        #expect(names.sorted() == ["security.capability"] + (attributes == .all ? ["trusted.note", "user.note"] : []))
+    }
+}
