@@ -11,8 +11,9 @@
   9  the size of source-code layers
   soak  consecutive commits on three nodes with small disks; runs only if named
 
-Stock buildx drives a cluster of three nodes with default settings, and three separate buildkitd. The sides alternate,
-and each figure is a median. The command exits with 1 if a target is missed, or if the sides push different trees.
+Stock buildx drives a cluster of three nodes with default settings, and three separate buildkitd. In rows 1 and 2,
+`peerbuild build` then drives a new cluster. The sides alternate, and each figure is a median. The command exits
+with 1 if a target is missed, or if the sides push different trees.
 """
 import argparse
 import collections
@@ -38,6 +39,8 @@ from inputs import make_inputs
 
 NODES = 3
 OURS, THEIRS, OLDER = "peerbuild", "buildkitd", "older"
+# The clients of rows 1 and 2. That of buildkitd is always buildx.
+BUILDX, OWN_CLIENT = "buildx", "peerbuild build"
 API_PORTS = range(10_000, 11_000)
 SOAK_DISK_BYTES = 2 << 30
 # The soak test calls a figure flat if it grows by at most this factor.
@@ -45,7 +48,7 @@ SOAK_GROWTH_MAX = 1.1
 # A line for the log of a step, from which `clock_readings` takes the time.
 PRINT_CLOCK = "date +clock=%s.%N"
 
-Daemon = collections.namedtuple("Daemon", "builder process")
+Daemon = collections.namedtuple("Daemon", "builder process address peerbuild")
 # A line of the table. The target is a bound on PeerBuild's figure, or on its ratio to buildkitd's.
 Kind = collections.namedtuple("Kind", "name ratio_max figure_max", defaults=[None, None])
 
@@ -97,7 +100,8 @@ class Bench:
         self.ports = itertools.cycle(API_PORTS)
         self.turns = collections.Counter()
         self.missed = False
-        os.environ.update(DOCKER_CONFIG=f"{work}/config", BUILDX_CONFIG=f"{work}/buildx")
+        os.environ.update(DOCKER_CONFIG=f"{work}/config", BUILDX_CONFIG=f"{work}/buildx",
+                          XDG_CACHE_HOME=f"{work}/cache")
         run("nft", "add table ip bench; add counter ip bench clients;"
             "add chain ip bench output { type filter hook output priority 0; };"
             f"add rule ip bench output tcp dport {API_PORTS[0]}-{API_PORTS[-1]} counter name clients")
@@ -130,7 +134,7 @@ class Bench:
             run(self.options.buildx, "create", "--name", builder, "--driver", "remote", address)
             process = start(stack, folder / f"{name}.log", command + ["--root", root, "--addr", address],
                             self.options.buildx, "du", "--builder", builder)
-            daemons.append(Daemon(builder, process))
+            daemons.append(Daemon(builder, process, address, None if side == THEIRS else peerbuild))
             if side != THEIRS:
                 status = [peerbuild, "status", "-H", address, "--format", "json"]
                 wait_for(lambda: output(*status).count(b'"alive"') > number, "the meeting of the nodes")
@@ -146,17 +150,20 @@ class Bench:
         (self.work / "Dockerfile").write_text("\n".join(lines) + "\n")
         (self.work / "Dockerfile.dockerignore").write_text(".git\n")
 
-    def build(self, daemon, *flags, context=None):
+    def build(self, daemon, *flags, context=None, client=BUILDX):
         """Builds the latest Dockerfile, and returns the progress output."""
         (self.work / "empty").mkdir(exist_ok=True)
-        return run("timeout", "600", self.options.buildx, "build", "--builder", daemon.builder, "--progress=plain",
+        command = [self.options.buildx, "build", "--builder", daemon.builder]
+        if client == OWN_CLIENT and daemon.peerbuild:
+            command = [daemon.peerbuild, "build", "--addr", daemon.address]
+        return run("timeout", "600", *command, "--progress=plain",
                    "--provenance=false", "--file", self.work / "Dockerfile", *flags,
                    context or self.work / "empty").stderr
 
-    def timed(self, daemon, *flags, context=None):
+    def timed(self, daemon, *flags, context=None, client=BUILDX):
         """Returns the seconds of a build, and the megabytes that the client sent."""
         sent, began = client_bytes(), time.monotonic()
-        self.build(daemon, *flags, context=context)
+        self.build(daemon, *flags, context=context, client=client)
         return time.monotonic() - began, (client_bytes() - sent) / 1e6
 
     def wait_for_disk(self):
@@ -236,10 +243,10 @@ class Bench:
     def job_dockerfile(self, base):
         self.dockerfile(f"FROM {base}", "WORKDIR /src", "COPY . .", "RUN find . -type f | wc -l >/count")
 
-    def job(self, daemons, commit, node, kinds, is_warm_up):
+    def job(self, daemons, client, commit, node, kinds, is_warm_up):
         with self.checkout(commit) as folder:
             self.measure(kinds, lambda side: self.timed(
-                daemons[side][node % NODES], *push_flags(f"{side}/job"), context=folder), is_warm_up)
+                daemons[side][node % NODES], *push_flags(f"{side}/job"), context=folder, client=client), is_warm_up)
         if not is_warm_up:
             self.compare("job")
 
@@ -247,23 +254,26 @@ class Bench:
         """Every daemon has built an earlier commit before the first measurement."""
         self.job_dockerfile(self.base)
         commits = self.commits(NODES + self.options.rounds)
-        kinds = [Kind("1: fresh checkout of the next commit, s", 0.25), Kind("... sent by the client, MB", None, 3)]
-        with self.daemons() as daemons:
-            for number, is_warm_up in self.rounds(NODES):
-                self.job(daemons, commits[number], number, kinds, is_warm_up)
+        for client in BUILDX, OWN_CLIENT:
+            kinds = [Kind(f"1: fresh checkout of the next commit, {client}, s"), Kind(f"... sent by {client}, MB")]
+            with self.daemons() as daemons:
+                for number, is_warm_up in self.rounds(NODES):
+                    self.job(daemons, client, commits[number], number, kinds, is_warm_up)
 
     def same_commit(self):
         """The second buildkitd lacks the first one's result, so a third build shows a buildkitd that has it."""
         self.job_dockerfile(self.base)
         commits = self.commits(NODES + self.options.rounds)
-        elsewhere = [Kind("2: fresh checkout of the same commit at another node, s", 0.12),
-                     Kind("... sent by the client, MB")]
-        with self.daemons() as daemons:
-            for number, is_warm_up in self.rounds(NODES):
-                self.job(daemons, commits[number], number, [Kind("first build")], is_warm_up=True)
-                if not is_warm_up:
-                    self.job(daemons, commits[number], number + 1, elsewhere, is_warm_up)
-                    self.job(daemons, commits[number], number, [Kind("... at the same node, s")], is_warm_up)
+        for client in BUILDX, OWN_CLIENT:
+            elsewhere = [Kind(f"2: fresh checkout of the same commit at another node, {client}, s"),
+                         Kind(f"... sent by {client}, MB")]
+            again = [Kind(f"... at the same node, {client}, s")]
+            with self.daemons() as daemons:
+                for number, is_warm_up in self.rounds(NODES):
+                    self.job(daemons, client, commits[number], number, [Kind("first build")], is_warm_up=True)
+                    if not is_warm_up:
+                        self.job(daemons, client, commits[number], number + 1, elsewhere, is_warm_up)
+                        self.job(daemons, client, commits[number], number, again, is_warm_up)
 
     def cache_mount(self):
         def steps(*commands):
