@@ -186,6 +186,20 @@ internal import Worker
         }
     }
 
+    /// BuildKit 0.32 copies each match by itself (`docopy` in solver/llbsolver/file/backend.go).
+    @Test func `the matches of a wildcard share no hard links, so one may replace a file of another`() async throws {
+        let files = try Files()
+        defer { files.close() }
+        let input = try files.tree(
+            """
+            mkdir a b; echo first > a/replaced; echo the second > b/replaced; ln a/replaced b/survivor
+            echo both > a/same; ln a/same b/same; echo pair > b/x; ln b/x b/y
+            """)
+        let result = try await files.run([Self.copy("/*", "/")], [.scratch, input])
+        #expect(try files.look(result, "cat replaced survivor same") == "the second\nfirst\nboth\n")
+        #expect(try files.look(result, "stat -c %h replaced survivor same x y") == "1\n1\n1\n2\n2\n")
+    }
+
     @Test func `symbolic links cannot escape the source or the destination`() async throws {
         let files = try Files()
         defer { files.close() }

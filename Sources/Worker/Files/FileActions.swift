@@ -103,7 +103,7 @@ struct FileActions {
             }
             let isDirectory = status.isDirectory
             let target = try prepareTarget(action, name: path, isDirectory: isDirectory, owner: owner, made: &made)
-            // Several sources may share target directories and hard links.
+            // Several sources may share target directories.
             try copier.copy(
                 source, location, to: tree, target, overwritesMetadata: false,
                 listing: paths.count == 1 ? listing : nil)

@@ -95,7 +95,9 @@ struct TreeCopier {
     private let options: Options
     private let writes: PendingWrites?
     private let quota: WriteQuota?
-    /// The first copy of each file with several hard links.
+    /// The first copy of each file with several hard links, during one `copy`.
+    ///
+    /// As in BuildKit 0.32, the matches of a wildcard share no links: a later match may replace that first copy.
     private var links: [Inode: (directory: [CChar], name: [CChar])] = [:]
     /// The target directory of the most recent such file, and its path.
     private var lastDirectory: (directory: FileDescriptor, path: [CChar])?
@@ -136,7 +138,7 @@ struct TreeCopier {
             source, DirectoryEntry(target, in: to), relative: "", overwritesMetadata: overwritesMetadata,
             isFree: false, depth: 0)
         try finishWaiting()
-        lastDirectory = nil
+        (links, lastDirectory) = ([:], nil)
     }
 
     /// Copies an entry; `isFree` means that this copy created the target's parent, so the name cannot exist.
