@@ -173,6 +173,25 @@ internal import Worker
         #expect(try files.look(excluded, "find . | sort") == ".\n./a\n./a/1.go\n./c\n")
     }
 
+    /// BuildKit 0.32 gives such a directory the source's mode, without `--chmod`, and only if it copies something into it
+    /// (`createParentDirs` in fsutil's copy package).
+    @Test func `patterns leave the owner of an existing directory that they do not select`() async throws {
+        let files = try Files()
+        defer { files.close() }
+        let base = try files.tree("mkdir -m 700 parent idle; chown 5:6 parent idle; ln -s idle link; echo kept > file")
+        let input = try files.tree(
+            """
+            mkdir -m 751 parent idle link file new; mkdir parent/deep idle/deep
+            touch parent/deep/a.go idle/deep/b.txt link/c.txt file/d.txt new/e.go
+            """)
+        let copy = Self.copy("/", "/") { ($0.includePatterns, $0.mode) = (["**/*.go"], 0o775) }
+        let result = try await files.run([copy], [base, input])
+        #expect(try files.look(result, "stat -c '%a %u:%g' parent idle new") == "751 5:6\n700 5:6\n775 0:0\n")
+        #expect(
+            try files.look(result, "readlink link; cat file; ls idle parent/deep/*")
+                == "idle\nkept\nparent/deep/a.go\n\nidle:\n")
+    }
+
     @Test func `a missing source fails with its path`() async throws {
         let files = try Files()
         defer { files.close() }

@@ -70,9 +70,16 @@ struct TreeCopier {
     /// A directory whose entries have all been copied or queued.
     private struct Listed {
         let entry: Entry
-        /// Whether the directory was created only in case the filter selects something below it.
-        let isRemovedIfEmpty: Bool
-        let takesMetadata: Bool
+        let metadata: DirectoryMetadata
+    }
+
+    /// What a target directory takes from its source, as in BuildKit 0.32.
+    private enum DirectoryMetadata {
+        case all
+        /// For an existing directory into which the copy starts.
+        case time
+        /// For an existing directory that the filter does not select, but that leads to a selected entry.
+        case mode
     }
 
     private static let depthMax = 4096
@@ -105,6 +112,8 @@ struct TreeCopier {
     private var waiting: [Entry] = []
     /// Directories whose metadata is set after the queued files are copied, children first.
     private var listed: [Listed] = []
+    /// The results of `leadsToSelection` during one `copy`, by source path.
+    private var searched: [[UInt8]: Bool] = [:]
 
     /// Creates a copier that reports the bytes it writes to `writes`.
     init(_ options: Options, writes: PendingWrites? = nil, quota: WriteQuota? = nil) {
@@ -138,7 +147,7 @@ struct TreeCopier {
             source, DirectoryEntry(target, in: to), relative: "", overwritesMetadata: overwritesMetadata,
             isFree: false, depth: 0)
         try finishWaiting()
-        (links, lastDirectory) = ([:], nil)
+        (links, lastDirectory, searched) = ([:], nil, [:])
     }
 
     /// Copies an entry; `isFree` means that this copy created the target's parent, so the name cannot exist.
@@ -147,8 +156,7 @@ struct TreeCopier {
         depth: Int
     ) throws {
         guard let status = source.status else { throw OperationError.notFound(path: source.shown) }
-        // Skip whiteouts.
-        if status.fileType == S_IFCHR, status.st_rdev == 0 { return }
+        if Self.isWhiteout(status) { return }
         let entry = Entry(source: source, target: target, status: status)
         guard !status.isDirectory else {
             return try copyDirectory(entry, relative, overwritesMetadata, isFree: isFree, depth)
@@ -189,15 +197,12 @@ struct TreeCopier {
         _ entry: Entry, _ relative: String, _ overwritesMetadata: Bool, isFree: Bool, _ depth: Int
     ) throws {
         let (source, target) = (entry.source, entry.target)
-        guard depth < Self.depthMax else {
-            throw OperationError.unsupported("\(source.shown): more than \(Self.depthMax) levels deep")
-        }
-        if !relative.isEmpty, options.filter?.entersDirectory(relative) == false { return }
-        let flags = O_RDONLY | O_DIRECTORY | O_NOFOLLOW
-        let inside = try source.directory.open(entry: source.name, flags, shown: source.shown)
+        let isSelected = relative.isEmpty || isWanted(relative)
+        guard try isSelected || leadsToSelection(source, relative, depth) else { return }
+        let inside = try open(source, depth: depth)
         let isNew = try isFree || clear(target, isDirectory: true)
         if isNew { try SystemError.check(mkdirat(target.directory.number, target.name, 0o700), "mkdir", target.shown) }
-        let result = try target.directory.open(entry: target.name, flags, shown: target.shown)
+        let result = try open(target, depth: depth)
         let names = isNew && defers(entry) ? [] : try DirectoryListing.names(in: inside, shown: source.shown)
         for name in names {
             let text = String(decoding: name, as: UTF8.self)
@@ -207,11 +212,33 @@ struct TreeCopier {
                 depth: depth + 1)
         }
         listed.append(
-            Listed(
-                entry: entry, isRemovedIfEmpty: isNew && !relative.isEmpty && !isWanted(relative),
-                takesMetadata: isNew || overwritesMetadata))
+            Listed(entry: entry, metadata: isNew ? .all : !isSelected ? .mode : overwritesMetadata ? .all : .time))
         if listed.count >= Self.waitingDirectoriesMax { try finishWaiting() }
     }
+
+    private func open(_ entry: DirectoryEntry, depth: Int) throws -> FileDescriptor {
+        guard depth < Self.depthMax else {
+            throw OperationError.unsupported("\(entry.shown): more than \(Self.depthMax) levels deep")
+        }
+        return try entry.directory.open(entry: entry.name, O_RDONLY | O_DIRECTORY | O_NOFOLLOW, shown: entry.shown)
+    }
+
+    /// Returns whether the filter selects something below a directory; if not, the copy must not touch its target.
+    private mutating func leadsToSelection(_ source: DirectoryEntry, _ relative: String, _ depth: Int) throws -> Bool {
+        guard options.filter?.entersDirectory(relative) != false else { return false }
+        if let known = searched[source.path] { return known }
+        let inside = try open(source, depth: depth)
+        let leads = try DirectoryListing.names(in: inside, shown: source.shown).contains { name in
+            let child = DirectoryEntry(name, in: inside, of: source)
+            let path = relative + "/" + String(decoding: name, as: UTF8.self)
+            guard let status = child.status, !Self.isWhiteout(status) else { return false }
+            return try isWanted(path) || (status.isDirectory && leadsToSelection(child, path, depth + 1))
+        }
+        searched[source.path] = leads
+        return leads
+    }
+
+    private static func isWhiteout(_ status: stat) -> Bool { status.fileType == S_IFCHR && status.st_rdev == 0 }
 
     /// Leaves the contents of a new directory to the commit if possible; returns whether it did.
     private mutating func defers(_ entry: Entry) -> Bool {
@@ -223,15 +250,11 @@ struct TreeCopier {
     }
 
     private func finish(_ directory: Listed) throws {
-        let target = directory.entry.target
-        if directory.isRemovedIfEmpty, unlinkat(target.directory.number, target.name, Int32(AT_REMOVEDIR)) == 0 {
-            return
-        }
-        guard !directory.takesMetadata else { return try copyMetadata(directory.entry) }
-        // An existing directory keeps its metadata, except for the modification time.
+        guard directory.metadata != .all else { return try copyMetadata(directory.entry) }
+        let (target, status) = (directory.entry.target, directory.entry.status)
         try RootedTree.setMetadata(
-            target.directory, target.name, owner: nil, mode: nil, time: options.time ?? directory.entry.status.st_mtim,
-            shown: target.shown)
+            target.directory, target.name, owner: nil, mode: directory.metadata == .mode ? status.st_mode : nil,
+            time: options.time ?? status.st_mtim, shown: target.shown)
     }
 
     /// Returns whether the filter selects the entry itself.
