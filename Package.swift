@@ -356,7 +356,10 @@ let package = Package(
         tests("DockerfileFrontendTests", ["DockerfileFrontend", "LLB", "OCI"], exclude: ["Golden"]),
         tests(
             "EndToEndTests",
-            ["Client", "ClusterModel", "Interfaces", "OCI", "Protos", "Provenance", "RegistryFixtures", grpcCore]),
+            [
+                "Archive", "Client", "ClusterModel", "Files", "Interfaces", "OCI", "Protos", "Provenance",
+                "RegistryFixtures", "Transfer", grpcCore,
+            ]),
         tests("FilesTests", ["Files", "Rootless"]),
         tests("FileSyncTests", ["Files", "FileSync", "Interfaces", "OCI", "Protos", protobuf]),
         tests(

@@ -34,15 +34,8 @@ struct BuilderUnderTest: Sendable {
                 more: ["--network-mode", "host", "--http", "off"])
             return try Self(workspace, registry, base, cluster.nodes.map(\.address), isCluster: true)
         }
-        let socket = workspace.path + "/buildkitd.sock"
-        let daemon = try workspace.start(
-            [
-                buildkitd, "--root", workspace.path + "/buildkitd", "--addr", "unix://" + socket, "--config",
-                try workspace.write("", to: "buildkitd.toml"), "--containerd-worker=false", "--oci-worker-net=host",
-                "--otel-socket-path", workspace.path + "/otel.sock",
-            ], as: "buildkitd")
-        try await eventually("buildkitd listens", state: { daemon.errors }) { daemon.errors.contains("running server") }
-        let addresses = Array(repeating: "unix://" + socket, count: History.nodeCount)
+        let address = try await workspace.startBuildkitd(buildkitd)
+        let addresses = Array(repeating: address, count: History.nodeCount)
         return try Self(workspace, registry, base, addresses, isCluster: false)
     }
 

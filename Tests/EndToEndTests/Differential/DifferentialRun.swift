@@ -22,26 +22,19 @@ final class DifferentialRun: Sendable {
         var shrinkTimeout = Duration.seconds(90)
 
         init(environment: [String: String]) throws {
-            func value<Value>(_ name: String, _ parse: (String) -> Value?) throws -> Value? {
-                guard let text = environment["PEERBUILD_DIFFERENTIAL_" + name], !text.isEmpty else { return nil }
-                guard let value = parse(text) else {
-                    throw HarnessFailure("invalid \(name.lowercased()) '\(text)'; see scripts/soak differential --help")
-                }
-                return value
-            }
-            func count(_ text: String) -> Int? { Int(text).flatMap { $0 > 0 ? $0 : nil } }
+            let settings = TestSettings(environment: environment, scenario: "differential")
             func parseFeatures(_ text: String) -> Set<HistoryGenerator.Feature>? {
                 let features = text.split(separator: ",").map { HistoryGenerator.Feature(rawValue: String($0)) }
                 return features.contains(nil) ? nil : Set(features.compactMap(\.self))
             }
-            firstSeed = try value("SEED") { UInt64($0) } ?? firstSeed
-            histories = try value("HISTORIES", count)
-            features = try value("FEATURES", parseFeatures) ?? features
-            jobs = try value("JOBS", count) ?? jobs
-            buildkitd = try value("BUILDKITD") { FileManager.default.isExecutableFile(atPath: $0) ? $0 : nil }
+            firstSeed = try settings.value("SEED") { UInt64($0) } ?? firstSeed
+            histories = try settings.count("HISTORIES")
+            features = try settings.value("FEATURES", parseFeatures) ?? features
+            jobs = try settings.count("JOBS") ?? jobs
+            buildkitd = try settings.executable("BUILDKITD")
             if buildkitd != nil { features.remove(.scopes) }
-            violationsMax = try value("VIOLATIONS", count) ?? violationsMax
-            shrinkTimeout = try value("SHRINK") { Int($0).map { .seconds($0) } } ?? shrinkTimeout
+            violationsMax = try settings.count("VIOLATIONS") ?? violationsMax
+            shrinkTimeout = try settings.value("SHRINK") { Int($0).map { .seconds($0) } } ?? shrinkTimeout
         }
     }
 

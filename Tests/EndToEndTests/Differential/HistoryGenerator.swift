@@ -4,7 +4,7 @@ internal import ClusterModel
 ///
 /// Each history uses a random subset of the features, so that some histories exercise one feature heavily and others
 /// combine them.
-struct HistoryGenerator {
+struct HistoryGenerator: SeededGenerator {
     enum Feature: String, CaseIterable, Sendable {
         case remoteCache = "remote-cache"
         case mounts
@@ -12,7 +12,7 @@ struct HistoryGenerator {
         case concurrency, failures, prune, scopes
     }
 
-    private var random: SplitMix64
+    var random: SplitMix64
     private var features: Set<Feature> = []
     private var history = History(stages: [], rounds: [])
     private var instructionCount = 0
@@ -36,18 +36,9 @@ struct HistoryGenerator {
 
     private init(random: SplitMix64) { self.random = random }
 
-    // The standard library does not promise that its algorithms stay the same, and seeds in bug reports must.
-    private mutating func number(_ range: ClosedRange<Int>) -> Int {
-        range.lowerBound + Int(random.next() % UInt64(range.count))
-    }
-
-    private mutating func chance(_ percent: Int) -> Bool { number(0...99) < percent }
-
     private mutating func chance(_ percent: Int, of feature: Feature) -> Bool {
         features.contains(feature) && chance(percent)
     }
-
-    private mutating func pick<Element>(_ elements: [Element]) -> Element { elements[number(0...elements.count - 1)] }
 
     private mutating func anyNode() -> Int { number(0...History.nodeCount - 1) }
 

@@ -52,7 +52,8 @@ final class TestCluster: Sendable {
         }
     }
 
-    private func waitUntilComplete() async throws {
+    /// Waits until all nodes see each other.
+    func waitUntilComplete() async throws {
         let names = Set(nodes.map(\.name))
         for node in nodes {
             try await eventually("\(node.name) sees all of \(names.sorted())", state: { node.log }) {

@@ -76,6 +76,21 @@ final class Workspace: @unchecked Sendable {  // Used by one test, which runs it
         return result.output
     }
 
+    /// Starts a buildkitd whose steps use the host's network, and returns its address.
+    ///
+    /// It collects Go's garbage less often, which leaves more CPU time to the test.
+    func startBuildkitd(_ executable: String, as name: String = "buildkitd") async throws -> String {
+        let address = "unix://\(path)/\(name).sock"
+        let daemon = try start(
+            [
+                executable, "--root", "\(path)/\(name)", "--addr", address, "--config",
+                try write("", to: name + ".toml"), "--containerd-worker=false", "--oci-worker-net=host",
+                "--otel-socket-path", "\(path)/\(name)-otel.sock",
+            ], environment: ["GOGC": "400"], as: name)
+        try await eventually("buildkitd listens", state: { daemon.errors }) { daemon.errors.contains("running server") }
+        return address
+    }
+
     // MARK: Kernel resources
 
     func addNamespace(_ name: String) async throws {
