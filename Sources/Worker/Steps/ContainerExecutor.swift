@@ -103,20 +103,9 @@ package final class ContainerExecutor: Sendable {
         while true {
             let request = try await resolveRequest(
                 op, resources: resources, inputs: inputs, context: context, share: share, conflicts: conflicts)
-            let outputs: [LayerChain?]
-            do { outputs = try await execute(request, platform: platform) } catch {
-                await abandonCaches(of: request)
-                throw error
-            }
-            guard !request.heldCaches.isEmpty else { return outputs }
-            // Garbage collection may run while the commit waits for a lock.
-            let layers = outputs.flatMap { $0?.layers.map(\.id) ?? [] }
-            let isPinned = (try? snapshots.pin(layers)) != nil
-            defer { if isPinned { snapshots.unpin(layers) } }
-            do {
-                try await commitCaches(of: request)
-                return outputs
-            } catch let conflict as CacheMountConflict {
+            do { return try await executeAndCommit(request, platform: platform) } catch let conflict
+                as CacheMountConflict
+            {
                 conflicts += 1
                 guard conflicts < Self.cacheAttemptsMax else {
                     throw OperationError.invalid(
@@ -126,6 +115,22 @@ package final class ContainerExecutor: Sendable {
                 context.log(2, Array("peerbuild: \(conflict); running this step again\n".utf8))
             }
         }
+    }
+
+    private func executeAndCommit(_ request: Request, platform: Pb_Platform?) async throws -> [LayerChain?] {
+        let outputs: [LayerChain?]
+        do { outputs = try await execute(request, platform: platform) } catch {
+            // The command may have failed because its mount no longer had a consistent state.
+            if let conflict = await abandonCaches(of: request), case OperationError.exit = error { throw conflict }
+            throw error
+        }
+        guard !request.heldCaches.isEmpty else { return outputs }
+        // Garbage collection may run while the commit waits for a lock.
+        let layers = outputs.flatMap { $0?.layers.map(\.id) ?? [] }
+        let isPinned = (try? snapshots.pin(layers)) != nil
+        defer { if isPinned { snapshots.unpin(layers) } }
+        try await commitCaches(of: request)
+        return outputs
     }
 
     private func execute(_ request: Request, platform: Pb_Platform?) async throws -> [LayerChain?] {

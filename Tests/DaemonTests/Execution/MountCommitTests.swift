@@ -149,6 +149,31 @@ struct MountCommitTests {
         }
     }
 
+    @Test func `a step that waits for a lock gets it even if its earlier writes conflict with the holder's`()
+        async throws
+    {
+        try await Mounts.with(2) { cluster in
+            try await Mounts.run("echo 0 > index", at: 0, cluster)
+            let shown = Mounts.Output()
+            try await withThrowingTaskGroup(of: Void.self) { group in
+                try await Mounts.during(
+                    "busybox mkdir lock", then: "echo 1 >> index; busybox rmdir lock", at: 0, cluster
+                ) {
+                    try await Mounts.run("echo > neighbour", at: 0, cluster)
+                    let script = """
+                        echo > ticket; echo queued; until busybox mkdir lock 2>/dev/null; do sleep 0.02; done
+                        echo 2 >> index; busybox rmdir lock
+                        """
+                    group.addTask { try await Mounts.run(script, at: 1, cluster, shown: shown) }
+                    try await TestCluster.wait("the step waits") { shown.text.contains("queued") }
+                }
+                try await group.waitForAll()
+            }
+            #expect(shown.text.contains(Self.again))
+            #expect(try await Mounts.run("cat index", at: 0, cluster) == "0\n1\n2\n")
+        }
+    }
+
     @Test func `another node does not see half of what a running step does under a file lock`() async throws {
         try await Mounts.with(2) { cluster in
             try install(["/usr/bin/flock"], in: cluster)

@@ -323,14 +323,17 @@ struct MountSnapshotter: Sendable {
         }
         stored = layer.id
         guard held.hold([layer.id]) else { throw SnapshotError.unknownLayer(layer.id) }
-        mount.change { $0.needsRestore = $0.snapshot != nil && $0.writers == 0 && !$0.hasUnsavedWrites }
+        let isDiscarded = state.conflict != nil
+        mount.change {
+            $0.needsRestore = isDiscarded || ($0.snapshot != nil && $0.writers == 0 && !$0.hasUnsavedWrites)
+        }
         let digests = try await Self.runCancellable { isStopped in
             try mount.directory.update {
                 try snapshots.patch($0, from: old, to: layer.id, staging: $1, isStopped: isStopped)
             }
         }
         mount.change {
-            ($0.snapshot, $0.needsRestore) = (TrackedMount.Snapshot(layer: layer, vector: merged.vector), false)
+            ($0.snapshot, $0.needsRestore) = (TrackedMount.Snapshot(layer: layer, vector: merged.vector), isDiscarded)
             $0.digests.add(digests)
             $0.sources.merge(merged.sources)
         }

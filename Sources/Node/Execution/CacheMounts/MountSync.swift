@@ -174,7 +174,8 @@ struct MountSync: Sendable {
         }
         try await mount.withExclusiveAccess {
             guard !mount.state.vector.covers(snapshot.vector) else { return }
-            try await restoreIfNeeded()
+            // Steps whose writes are discarded still have to end, and may be waiting for a lock's removal.
+            if waits || mount.state.conflict == nil { try await restoreIfNeeded() }
             await snapshotter.flushJournal(of: mount)
             if mount.directory.exists, !mount.state.isRecorded { try await mounts.saveLocked(mount) }
             if snapshot.vector.isSecret {
@@ -199,7 +200,9 @@ struct MountSync: Sendable {
             return try await snapshotter.merge(other, into: mount, own: own, winner: keepsOwn ? own : other.replica)
         }
         var current: MountReplica?
-        if !mount.state.steps.isEmpty, !incoming.isEmpty { current = try await checkRunningSteps(against: incoming) }
+        if !mount.state.steps.isEmpty, !incoming.isEmpty, mount.state.conflict == nil {
+            current = try await checkRunningSteps(against: incoming)
+        }
         try await snapshotter.merge(other, into: mount, own: own, current: current)
         guard current != nil else { return }
         mount.change { for index in $0.steps.indices { $0.steps[index].noteMerge(of: incoming) } }

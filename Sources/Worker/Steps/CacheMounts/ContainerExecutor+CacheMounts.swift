@@ -217,7 +217,15 @@ extension ContainerExecutor {
     }
 
     /// Like `commitCaches`, for a step that has failed or was cancelled: no later step relies on its writes.
-    func abandonCaches(of request: Request) async { await wait(for: releaseCaches(of: request)) }
+    ///
+    /// Returns the conflict for which they were discarded, if any.
+    @discardableResult
+    func abandonCaches(of request: Request) async -> CacheMountConflict? {
+        let commits = releaseCaches(of: request)
+        await wait(for: commits)
+        for case .failure(let conflict as CacheMountConflict)? in commits.map(\.outcome) { return conflict }
+        return nil
+    }
 
     private func wait(for commits: [Promise<Void>]) async {
         guard commits.contains(where: { $0.outcome == nil }) else { return }
