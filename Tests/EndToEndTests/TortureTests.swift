@@ -18,7 +18,8 @@ extension EndToEnd {
                 let cluster = try await TestCluster.start(["a", "b"], in: workspace, namespaces: true)
                 let (a, b) = (try cluster["a"], try cluster["b"])
                 let contexts = ["--build-context", "torture=oci-layout://\(image):latest"]
-                // Add another layer with a step on top of the imported image.
+                // Add another layer with a step on top of the imported image. It changes no directory that has an
+                // extended attribute, which the export would drop, as that of BuildKit 0.32 does.
                 let step = "RUN [\"/bin/busybox\", \"sh\", \"-c\", \"echo step > /step; rm /d/hard3\"]"
                 let context = try workspace.context("FROM torture\n\(step)\n")
                 try await Self.build(a, context, cluster.base, contexts)
@@ -106,7 +107,7 @@ extension EndToEnd {
             mknod null c 1 3; mknod disk b 8 17; mkfifo fifo; : > empty
             echo hard > h/hard0; for i in $(seq 1 9); do ln h/hard0 "d/hard$i"; done; mv d/hard9 d/e/f/hard9
             echo owned > owned; chown 70000:70001 owned; chmod 6755 owned; chmod 1777 'sp ace'; chown 70000 h; chmod 000 empty
-            setfattr -n user.test -v value owned; setfattr -n trusted.x -v 0x0001ff owned; setfattr -n user.d -v 1 d
+            setfattr -n user.test -v value owned; setfattr -n trusted.x -v 0x0001ff owned; setfattr -n user.d -v 1 d/e
             setfattr -n security.capability -v 0x0100000200040000000000000000000000000000 h/hard0
             truncate -s "$sparse" sparse; printf mid | dd of=sparse bs=1 seek=$((sparse / 2)) conv=notrunc status=none; printf end >> sparse
             truncate -s 1M hole; head -c 3000000 /dev/urandom > random; cp random copy
