@@ -86,7 +86,7 @@ final class Workspace: @unchecked Sendable {  // Used by one test, which runs it
                 executable, "--root", "\(path)/\(name)", "--addr", address, "--config",
                 try write("", to: name + ".toml"), "--containerd-worker=false", "--oci-worker-net=host",
                 "--otel-socket-path", "\(path)/\(name)-otel.sock",
-            ], environment: ["GOGC": "400"], as: name)
+            ], environment: ["GOGC": "400", "TMPDIR": path], as: name)
         try await eventually("buildkitd listens", state: { daemon.errors }) { daemon.errors.contains("running server") }
         return address
     }
