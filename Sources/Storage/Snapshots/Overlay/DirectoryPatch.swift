@@ -52,12 +52,14 @@ struct DirectoryPatch {
                 LayerMaterializer.setMetadata(of: entry, on: root.directory(beneath: entry.path), isNew: false))
         }
         var digests = FileDigests()
-        for entry in staged + touched {
+        // Not the touched files: a step may have changed one and kept its size and time.
+        for entry in staged {
             guard case .file(_, let content) = entry.kind, let found = try? status(of: entry.path),
                 Self.matches(found, entry)
             else { continue }
             digests[FileDigests.Stamp(found)] = content
         }
+        digests.waitUntilSettled()
         return digests
     }
 
