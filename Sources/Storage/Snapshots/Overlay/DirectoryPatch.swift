@@ -41,10 +41,17 @@ struct DirectoryPatch {
     /// Applies the patch from a directory that has the `staged` entries; returns the digests of the files written.
     func apply(from staging: String) throws(SnapshotError) -> FileDigests {
         let removed = old.entries.filter { new.entry(at: $0.path)?.isDirectory != $0.isDirectory }
-        for entry in removed.reversed() where !entry.path.isEmpty { try ignoringConflicts(remove(entry)) }
+        for entry in removed.reversed() where isReplaced(entry.path) { try ignoringConflicts(remove(entry)) }
+        // A step may be waiting for a file to appear, or for a lock to disappear. So files arrive in the order in which
+        // they were written, and deletions follow them.
         let source = try FileDescriptor.directory(staging)
-        for entry in staged where !entry.path.isEmpty { try ignoringConflicts(move(entry, from: source)) }
+        for entry in staged.sorted(by: { $0.modified < $1.modified }) where !entry.path.isEmpty {
+            try ignoringConflicts(move(entry, from: source))
+        }
         for entry in touched { try ignoringConflicts(touch(entry)) }
+        for entry in removed.reversed() where !entry.path.isEmpty && !isReplaced(entry.path) {
+            try ignoringConflicts(remove(entry))
+        }
         // Last, because the changes above set the times of directories.
         let parents = removed.compactMap { new.entry(at: LayerEntry.parent(of: $0.path)) }
         for entry in Set(staged + parents) where entry.isDirectory {
@@ -61,6 +68,13 @@ struct DirectoryPatch {
         }
         digests.waitUntilSettled()
         return digests
+    }
+
+    /// Whether a path that `new` lacks is in the way of an entry of another type, at or above it.
+    private func isReplaced(_ path: [UInt8]) -> Bool {
+        guard !path.isEmpty else { return false }
+        guard let entry = new.entry(at: path) else { return isReplaced(LayerEntry.parent(of: path)) }
+        return entry.isDirectory != old.entry(at: path)?.isDirectory
     }
 
     private func remove(_ entry: LayerEntry) throws(SnapshotError) {
