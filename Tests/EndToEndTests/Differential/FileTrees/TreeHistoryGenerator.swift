@@ -10,7 +10,7 @@ struct TreeHistoryGenerator: SeededGenerator {
     ]
     /// Two names differ only in their Unicode normalization.
     private static let smallFiles = [
-        "README.md", "main.c", "src/a.c", "src/b.c", "src/lib/a.c", "src/lib/deep/c.md", "docs/guide.md",
+        "README.md", "main.c", "src/a.c", "src/b.c", "src/lib/a.c", "src/lib/deep/c.md", "docs/guide+faq.md",
         "docs/old/a.c", "'docs/two words'", #"docs/caf$(printf '\303\251')"#, #"docs/cafe$(printf '\314\201')"#,
     ]
     private static let files = smallFiles + ["config/key", "config/key.production"]
