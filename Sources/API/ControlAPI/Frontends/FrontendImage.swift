@@ -60,7 +60,13 @@ struct FrontendImage: Sendable {
         do { return try await body() } catch {
             if error is CancellationError { throw error }
             var failure = BuildError(wrapping: error)
-            if !failure.isCancelled { failure.message = "\(reason): the image cannot be loaded: \(failure.message)" }
+            guard !failure.isCancelled else { throw failure }
+            failure.message = "\(reason): the image cannot be loaded: \(failure.message)"
+            if (try? Reference(parsing: name))?.name == "docker.io/docker/dockerfile" {
+                failure.message +=
+                    "; to use only the built-in frontend, pass --build-arg BUILDKIT_SYNTAX=docker/dockerfile:"
+                    + DockerfileBuild.version
+            }
             throw failure
         }
     }
