@@ -96,6 +96,9 @@ import Transfer
             "a deleted tree and a new file in it", ["t/a": "a", "t/u/b": "b"], ["t/a": nil, "t/u/b": nil],
             ["t/u/c": "c"]),
         Case("a file and a directory", [:], ["p": "a"], ["p/q": "b"]),
+        Case(
+            "one file and two successors", ["index.0": "a"], ["index.0": nil, "index.a": "b"],
+            ["index.0": nil, "index.b": "c"]),
         Case("equal increments of a number", ["n": "1"], ["n": "2"], ["n": "2"]),
         Case("a lock directory and a change beside it", ["data": "a"], ["lock/": ""], ["data": "b"]),
         Case(

@@ -66,6 +66,7 @@ package struct MountReplica: Sendable {
                     || records.values.contains { $0.entry.map(Self.isCacheEntry) ?? false })
             guard isContentAddressed == true else { return false }
             if CacheEntryName.isScratch(file.path) { return true }
+            if case .symlink = file.kind { return true }
             guard case .file(...CacheEntryName.counterBytesMax, _) = file.kind else { return false }
             return read(file).map(CacheEntryName.isCounter) ?? false
         }
@@ -84,6 +85,8 @@ package struct MountReplica: Sendable {
             if entry.isDirectory {
                 // An empty directory may be a lock. Others matter only through their content.
                 if old?.entry?.isDirectory != true, !tree.hasChildren(entry.path) { extent = .path }
+            } else if case .symlink = entry.kind {
+                if !isIndependent(entry) { extent = old?.entry == nil ? .path : .directory }
             } else if case .file(let size, let content) = entry.linkTarget.flatMap({ tree.entry(at: $0) })?.kind
                 ?? entry.kind, !isIndependent(entry)
             {

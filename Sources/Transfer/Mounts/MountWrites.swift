@@ -95,13 +95,14 @@ package struct MountWrites: Sendable {
             .min { $0.lexicographicallyPrecedes($1) }
     }
 
-    /// Omits what both sides have added or deleted alike.
+    /// Omits what both sides have added alike.
     ///
-    /// Equal rewrites stay: two increments of one number give the same content.
+    /// Equal rewrites stay: two increments of one number give the same content. So do equal deletions: both sides
+    /// may have replaced the file with one of another name.
     private func differing(from other: MountWrites) -> [[UInt8]: Write] {
         writes.filter { path, write in
             guard let theirs = other.writes[path] else { return true }
-            return write.kind != theirs.kind || max(write.extent, theirs.extent) == .directory
+            return write.kind == nil || write.kind != theirs.kind || max(write.extent, theirs.extent) == .directory
         }
     }
 

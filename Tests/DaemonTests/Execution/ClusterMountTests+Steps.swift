@@ -56,17 +56,23 @@ extension ClusterMountTests {
     }
 
     /// Runs a step at a node; returns its output, and adds its progress to `shown`.
+    ///
+    /// `other` is the id of a second mount, at `/tmp`.
     @discardableResult
     static func run(
         _ script: String, at number: Int, _ cluster: TestCluster, id: String = "/c",
         sharing: Pb_CacheSharingOpt = .shared, withoutCache build: String? = nil, from: String? = nil,
-        shown: Output = Output()
+        other: String? = nil, shown: Output = Output()
     ) async throws -> String {
         let node = cluster.nodes[number]
         let root = LayerChain([try node.stores.snapshots.importDirectory(cluster.context).layer])
         var op = step(script, id: id, sharing: sharing)
         op.mounts[0].output = -1
         if let from { (op.mounts[1].input, op.mounts[1].selector) = (0, from) }
+        if let other {
+            op.mounts.append(op.mounts[1])
+            (op.mounts[2].dest, op.mounts[2].cacheOpt.id) = ("/tmp", other)
+        }
         let output = Output()
         var context = OperationContext(
             log: { _, bytes in for to in [output, shown] { to.add(String(decoding: bytes, as: UTF8.self)) } },

@@ -335,6 +335,7 @@ struct ClusterMountTests {
         var status = MountStatus(generation: MountGeneration().reset(by: 7, unixMilliseconds: 8))
         status.failure = .init(reason: "too large", isPermanent: true)
         (status.hasUnfinishedFiles, status.conflictingCommands) = (true, [1, .max])
+        status.partialPaths = [[97, 47, 98]]
         let snapshot = TrackedMount.Snapshot(
             layer: LayerDescriptor(id: .of([2]), bytes: 3), vector: status.vector, isLocked: true)
         for message: MountMessage in [

@@ -110,6 +110,59 @@ struct MountCommitTests {
         }
     }
 
+    @Test func `a step that has repointed a symbolic link conflicts with another one`() async throws {
+        try await Mounts.with(2) { cluster in
+            try await Mounts.run("echo 0 > v0; busybox ln -s v0 current", at: 0, cluster)
+            func next(_ name: String) -> String {
+                "(cat current; echo \(name)) > \(name); busybox ln -sfn \(name) current"
+            }
+            try await Mounts.during(next("a"), at: 0, cluster) { try await Mounts.run(next("b"), at: 1, cluster) }
+            #expect(try await Mounts.run("cat current", at: 1, cluster) == "0\nb\na\n")
+        }
+    }
+
+    @Test(arguments: [("/c", "/d"), ("/d", "/c")])
+    func `a conflict in one mount discards the step's writes to its other mounts`(
+        data: String, marker: String
+    )
+        async throws
+    {
+        try await Mounts.with(2) { cluster in
+            try await Mounts.run("echo 0 > index", at: 0, cluster, id: data)
+            let script = """
+                [ -e /tmp/fetched ] || { echo 1 >> index; echo > /tmp/fetched; echo begun; }
+                while [ -e /tmp/fetched ] && [ ! -e go ] && ! busybox grep -q 2 index; do sleep 0.02; done
+                """
+            let shown = Mounts.Output()
+            async let log = Mounts.run(script, at: 0, cluster, id: data, other: marker, shown: shown)
+            try await TestCluster.wait("the step runs") { shown.text.contains("begun") }
+            try await Mounts.run("echo 2 >> index", at: 1, cluster, id: data)
+            let mount = try #require(cluster.nodes[0].executing.mounts.all.first { $0.state.id == data })
+            try Data().write(to: URL(fileURLWithPath: mount.directory.path + "/go"))
+            _ = try await log
+            #expect(try await Mounts.run("cat index", at: 1, cluster, id: data) == "0\n2\n1\n")
+        }
+    }
+
+    @Test func `a step whose first writes a neighbour has committed does not lose to a later rewrite`() async throws {
+        try await Mounts.with(2) { cluster in
+            try await Mounts.run("echo 0 > index", at: 0, cluster)
+            let shown = Mounts.Output()
+            try await withThrowingTaskGroup(of: Void.self) { group in
+                let unpack = "busybox mkdir package && echo > package/one"
+                let log = try await Mounts.during(unpack, then: "echo > package/two", at: 0, cluster) {
+                    try await Mounts.run("echo > neighbour", at: 0, cluster)
+                    group.addTask { try await Mounts.run("echo 1 >> index", at: 1, cluster, shown: shown) }
+                    try await TestCluster.wait("the rewrite waits") { shown.text.contains("waiting to commit") }
+                }
+                #expect(log.isEmpty)
+                try await group.waitForAll()
+            }
+            #expect(
+                try await Mounts.run("cat index; echo package/*", at: 1, cluster) == "0\n1\npackage/one package/two\n")
+        }
+    }
+
     @Test func `a conflict repeats the neighbours too, whose released locks stay released`() async throws {
         try await Mounts.with(2) { cluster in
             try await Mounts.run("busybox mkdir a b; echo 0 > a/index", at: 0, cluster)

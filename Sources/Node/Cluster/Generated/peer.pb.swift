@@ -2686,6 +2686,9 @@ package nonisolated struct Peerbuild_Peer_V1_MountMessage: Sendable {
     /// The hashes of the commands whose writes have conflicted recently.
     package var conflictingCommands: [UInt64] = []
 
+    /// Committed paths that a step which is still running has written.
+    package var partialPaths: [Data] = []
+
     package var unknownFields = SwiftProtobuf.UnknownStorage()
 
     package init() {}
@@ -7999,7 +8002,7 @@ nonisolated extension Peerbuild_Peer_V1_MountMessage: SwiftProtobuf.Message, Swi
 
 nonisolated extension Peerbuild_Peer_V1_MountMessage.Status: SwiftProtobuf.Message, SwiftProtobuf._MessageImplementationBase, SwiftProtobuf._ProtoNameProviding {
   package static let protoMessageName: String = Peerbuild_Peer_V1_MountMessage.protoMessageName + ".Status"
-  package static let _protobuf_nameMap = SwiftProtobuf._NameMap(bytecode: "\0\u{1}generation\0\u{1}vector\0\u{1}failure\0\u{1}permanent\0\u{1}unfinished\0\u{3}conflicting_commands\0")
+  package static let _protobuf_nameMap = SwiftProtobuf._NameMap(bytecode: "\0\u{1}generation\0\u{1}vector\0\u{1}failure\0\u{1}permanent\0\u{1}unfinished\0\u{3}conflicting_commands\0\u{3}partial_paths\0")
 
   package mutating func decodeMessage<D: SwiftProtobuf.Decoder>(decoder: inout D) throws {
     while let fieldNumber = try decoder.nextFieldNumber() {
@@ -8013,6 +8016,7 @@ nonisolated extension Peerbuild_Peer_V1_MountMessage.Status: SwiftProtobuf.Messa
       case 4: try { try decoder.decodeSingularBoolField(value: &self.permanent) }()
       case 5: try { try decoder.decodeSingularBoolField(value: &self.unfinished) }()
       case 6: try { try decoder.decodeRepeatedFixed64Field(value: &self.conflictingCommands) }()
+      case 7: try { try decoder.decodeRepeatedBytesField(value: &self.partialPaths) }()
       default: break
       }
     }
@@ -8037,6 +8041,9 @@ nonisolated extension Peerbuild_Peer_V1_MountMessage.Status: SwiftProtobuf.Messa
     if !self.conflictingCommands.isEmpty {
       try visitor.visitPackedFixed64Field(value: self.conflictingCommands, fieldNumber: 6)
     }
+    if !self.partialPaths.isEmpty {
+      try visitor.visitRepeatedBytesField(value: self.partialPaths, fieldNumber: 7)
+    }
     try unknownFields.traverse(visitor: &visitor)
   }
 
@@ -8047,6 +8054,7 @@ nonisolated extension Peerbuild_Peer_V1_MountMessage.Status: SwiftProtobuf.Messa
     if lhs.permanent != rhs.permanent {return false}
     if lhs.unfinished != rhs.unfinished {return false}
     if lhs.conflictingCommands != rhs.conflictingCommands {return false}
+    if lhs.partialPaths != rhs.partialPaths {return false}
     if lhs.unknownFields != rhs.unknownFields {return false}
     return true
   }

@@ -151,7 +151,8 @@ package final class ClusterMounts: CacheMountSynchronizer {
             // A commit that is not saved yet may be the one that finishes them.
             hasUnfinishedFiles: state.contains { $0.hasUnfinishedFiles || ($0.hasUnsavedWrites && $0.failure == nil) },
             conflictingCommands: Set(
-                table.withLock { $0.conflicts }.filter { $0.key == key && $0.expiry > .now }.map(\.command)))
+                table.withLock { $0.conflicts }.filter { $0.key == key && $0.expiry > .now }.map(\.command)),
+            partialPaths: Array(state.flatMap(\.partial).prefix(MountStatus.partialPathsMax)))
     }
 
     /// Returns this node's newest snapshot with writes that `vector` lacks.
@@ -218,9 +219,9 @@ package final class ClusterMounts: CacheMountSynchronizer {
         let hasConflicted = (statuses.compactMap(\.1) + [status(of: use.key)]).contains {
             $0.conflictingCommands.contains(use.sources.command)
         }
-        // A step whose writes were discarded for those of a neighbour gets one more run without the lock.
-        let reserves = !members.isEmpty && use.writes && (hasConflicted || use.conflicts > 1)
+        let reserved = Promise<Void>()
         let reserve: CacheMountPlan.Reserve = { [self] directory in
+            reserved.fulfil(())
             let mount = mount(of: directory, id: use.id, in: use.scope)
             // The steps of one build may wait for each other.
             let hasSibling = mount.state.steps.contains { $0.build == context.build?.id }
@@ -229,8 +230,12 @@ package final class ClusterMounts: CacheMountSynchronizer {
                 try await acquireWriteLock(of: mount, joinsLate: hasSibling)
             }
         }
-        return CacheMountPlan(reset: pendingReset(of: use.key), reserve: reserves ? reserve : nil) {
-            [self] directory, create in
+        // A step whose writes were discarded for those of a neighbour gets one more run without the lock.
+        return CacheMountPlan(
+            reset: pendingReset(of: use.key), expectsConflict: use.writes && (hasConflicted || use.conflicts > 1),
+            reserve: !members.isEmpty && use.writes ? reserve : nil
+        ) { [self] directory, create in
+            let reserves = reserved.outcome != nil
             let entry = MountPreparation(
                 mounts: self, mount: mount(of: directory, id: use.id, in: use.scope), use: use, context: context,
                 ancestors: ancestors, holdsWriteLock: reserves)
@@ -241,26 +246,45 @@ package final class ClusterMounts: CacheMountSynchronizer {
         }
     }
 
-    package func leave(
-        _ directory: CacheMountDirectory, _ use: CacheMountUse, ended: @escaping @Sendable ((any Error)?) -> Void
-    ) {
-        guard let mount = table.withLock({ $0.mounts[directory] }) else { return ended(nil) }
+    package func leave(_ exits: [CacheMountExit]) {
+        let lost = Promise<CacheMountConflict>()
+        let commits = exits.compactMap { exit in
+            leave(exit) { error in
+                if let conflict = error as? CacheMountConflict { lost.fulfil(conflict) }
+                exit.ended(error)
+            }
+        }
+        guard !commits.isEmpty else { return }
+        jobs.start { [self] in
+            await MountCommit.run(commits, lost: lost)
+            for commit in commits where isExchanged(commit.mount.state.id) { offerWarmReplicas(of: commit.mount) }
+        }
+    }
+
+    /// Marks a step as ended; returns its commit, or nil if it needs none and is finished.
+    private func leave(_ exit: CacheMountExit, ended: @escaping @Sendable ((any Error)?) -> Void) -> MountCommit? {
+        let use = exit.use
+        guard let mount = table.withLock({ $0.mounts[exit.directory] }) else {
+            ended(nil)
+            return nil
+        }
         mount.change { state in
             if let index = state.steps.firstIndex(where: { $0.matches(use) }) { state.steps[index].ended = ended }
             if use.writes { state.written = UnixTime.milliseconds }
         }
         let state = mount.state
         let steps = state.steps.filter { $0.matches(use) }
-        guard use.writes else { return mount.finish(steps, with: nil) }
-        // Without peers, a snapshot is taken only when a descendant scope needs one.
-        guard isExchanged(use.id) || state.conflict != nil || state.hasUnfinishedFiles else {
-            return mount.commit(steps)
+        if !use.writes {
+            mount.finish(steps, with: nil)
+        } else if !isExchanged(use.id), state.conflict == nil, !state.hasUnfinishedFiles {
+            // Without peers, a snapshot is taken only when a descendant scope needs one.
+            mount.commit(steps)
+        } else if jobs.isStopped {
+            mount.finish(steps, with: CancellationError())
+        } else {
+            return MountCommit(mounts: self, mount: mount)
         }
-        guard !jobs.isStopped else { return mount.finish(steps, with: CancellationError()) }
-        jobs.start { [self] in
-            await MountCommit(mounts: self, mount: mount).run()
-            if isExchanged(use.id) { offerWarmReplicas(of: mount) }
-        }
+        return nil
     }
 
     /// Releases the directory's snapshot, including one that is being taken.

@@ -49,5 +49,14 @@ enum FilesInUse {
         return paths.filter { !$0.isEmpty && root.status(of: $0.cString) == nil }
     }
 
+    /// Returns those of `paths` in a directory that last changed before a Unix time in nanoseconds.
+    static func changed(before time: Int64, among paths: [[UInt8]], in directory: String) -> [[UInt8]] {
+        guard let root = try? FileDescriptor.open(directory, O_RDONLY | O_DIRECTORY) else { return [] }
+        return paths.filter { path in
+            guard let changed = root.status(of: path.cString)?.st_ctim else { return false }
+            return Int64(changed.tv_sec) * 1_000_000_000 + Int64(changed.tv_nsec) < time
+        }
+    }
+
     private static func inode(of status: stat) -> SIMD2<UInt64> { [UInt64(status.st_dev), UInt64(status.st_ino)] }
 }

@@ -104,6 +104,9 @@ struct MountClient: Sendable {
 
 /// The state of a cache mount on one node, across all its directories.
 struct MountStatus: Hashable, Sendable {
+    /// The maximum number of `partialPaths`, which keeps a status below 256 KiB.
+    static let partialPathsMax = 48
+
     var generation: MountGeneration
     /// The writes that its snapshots contain.
     var vector = VersionVector()
@@ -113,6 +116,8 @@ struct MountStatus: Hashable, Sendable {
     var hasUnfinishedFiles = false
     /// The hashes of the commands whose writes have conflicted there recently.
     var conflictingCommands: Set<UInt64> = []
+    /// Committed paths that a running step has written; it cannot run again without finding them.
+    var partialPaths: [[UInt8]] = []
 }
 
 /// A message of the `mounts` peer service.
@@ -153,6 +158,7 @@ enum MountMessage: Hashable, Sendable {
             message.status.failure = Self.cut(status.failure?.reason ?? "")
             message.status.permanent = status.failure?.isPermanent == true
             message.status.unfinished = status.hasUnfinishedFiles
+            message.status.partialPaths = status.partialPaths.map { Data($0) }
             message.status.conflictingCommands = status.conflictingCommands.sorted()
         case .open(let generation, let vector):
             (message.open.generation, message.open.vector) = (generation, Self.data(vector.encode))
@@ -187,6 +193,7 @@ enum MountMessage: Hashable, Sendable {
             (status.hasUnfinishedFiles, status.conflictingCommands) = (
                 message.unfinished, Set(message.conflictingCommands)
             )
+            status.partialPaths = message.partialPaths.prefix(MountStatus.partialPathsMax).map { [UInt8]($0) }
             if !message.failure.isEmpty {
                 status.failure = .init(reason: cut(message.failure), isPermanent: message.permanent)
             }

@@ -22,23 +22,100 @@ struct MountCommit: Sendable {
     let mounts: ClusterMounts
     let mount: TrackedMount
 
+    /// The other replicas of the mount.
+    private struct Others: Sendable {
+        /// Those with writes that the directory lacks.
+        var replicas: [MountReplica] = []
+        /// The paths of the first part of a running step's writes, which are committed already.
+        var partial: [[UInt8]] = []
+    }
+
+    private enum Verdict {
+        /// The writes are committed or discarded.
+        case decided
+        case valid(MountDraft)
+        /// They could conflict with the rest of the writes of a step whose first part can no longer be discarded.
+        case premature(MountDraft)
+    }
+
     /// Commits the writes of the steps that have ended, or discards them, and tells those steps.
     ///
-    /// With `evenIfRunning`, it also commits if no step has ended.
-    func run(evenIfRunning: Bool = false) async {
-        do {
-            let first = try await mount.withExclusiveAccess { () -> MountDraft? in
-                guard let draft = try await scan(evenIfRunning) else { return nil }
-                guard !draft.mayConflict || !mounts.isExchanged(mount.state.id) else { return draft }
-                try await accept(draft)
-                return nil
-            }
-            if let first { try await validate(first, evenIfRunning) }
-        } catch {
-            // A failed snapshot is in the mount's state. A node that stops discards what it has not committed.
-            if Task.isCancelled { mount.finish(mount.state.steps.filter(\.hasEnded), with: CancellationError()) }
+    /// `commits` are for all mounts of a step, in the order of their locks: a step that runs again must not find its
+    /// writes in some of them. `lost` gets the first conflict of that step. With `evenIfRunning`, the writes are also
+    /// committed if no step has ended.
+    static func run(
+        _ commits: [MountCommit], lost: Promise<CacheMountConflict> = Promise(), evenIfRunning: Bool = false
+    ) async {
+        let drafts = await commits.concurrentMap { try? await $0.begin(evenIfRunning) }
+        var pending = zip(commits, drafts).compactMap { commit, draft in draft.map { (commit: commit, draft: $0) } }
+        let deadline = ContinuousClock.now + MountSync.fileLockTimeout
+        while (try? await decide(&pending, lost, evenIfRunning, waits: .now < deadline && !evenIfRunning)) == false {
+            guard (try? await Task.sleep(for: watchInterval)) != nil else { break }
         }
-        await mounts.cleanUpInBackground()
+        for commit in commits {
+            // A failed snapshot is in the mount's state. A node that stops discards what it has not committed.
+            let mount = commit.mount
+            if Task.isCancelled { mount.finish(mount.state.steps.filter(\.hasEnded), with: CancellationError()) }
+            await commit.mounts.cleanUpInBackground()
+        }
+    }
+
+    /// Commits writes that cannot conflict, and returns the others.
+    private func begin(_ evenIfRunning: Bool) async throws -> MountDraft? {
+        try await mount.withExclusiveAccess {
+            guard let draft = try await scan(evenIfRunning) else { return nil }
+            guard !draft.mayConflict || !mounts.isExchanged(mount.state.id) else { return draft }
+            try await accept(draft)
+            return nil
+        }
+    }
+
+    /// Commits all drafts or none, under their write locks; returns false if that has to wait for a running step.
+    ///
+    /// - Throws: `CancellationError`.
+    private static func decide(
+        _ pending: inout [(commit: MountCommit, draft: MountDraft)], _ lost: Promise<CacheMountConflict>,
+        _ evenIfRunning: Bool, waits: Bool
+    ) async throws -> Bool {
+        var releases: [@Sendable () -> Void] = []
+        defer { for release in releases { release() } }
+        for (commit, _) in pending where lost.outcome == nil {
+            let (unlock, once) = (
+                try await commit.mounts.acquireWriteLock(of: commit.mount, joinsLate: true), Promise<Void>()
+            )
+            releases.append { if once.fulfil(()) { unlock() } }
+        }
+        // The last mount is committed with its check, and the others afterwards.
+        var checked: [(index: Int, others: Others)] = []
+        for index in pending.indices where lost.outcome == nil {
+            let (commit, draft) = pending[index]
+            var others = try await commit.findOthers()
+            if !waits { others.partial = [] }
+            let release = index == pending.count - 1 ? releases[index] : nil
+            switch try? await commit.validate(draft, against: others, evenIfRunning, thenAccept: release) {
+            case .premature(let draft):
+                pending[index].draft = draft
+                return false
+            case .valid(let draft):
+                pending[index].draft = draft
+                checked.append((index, Others(replicas: others.replicas)))
+            case .decided, nil: break
+            }
+        }
+        for (index, others) in checked where lost.outcome == nil {
+            let (commit, draft) = pending[index]
+            _ = try? await commit.validate(draft, against: others, evenIfRunning, thenAccept: releases[index])
+        }
+        guard case .success(let conflict) = lost.outcome else { return true }
+        for (commit, draft) in pending {
+            try await commit.mount.withExclusiveAccess {
+                let ended = commit.mount.state.steps.filter { step in
+                    step.hasEnded && draft.steps.contains { $0.matches(step.use) }
+                }
+                if !ended.isEmpty, await !commit.discard(conflict) { commit.mount.commit(ended) }
+            }
+        }
+        return true
     }
 
     /// Returns the uncommitted writes; nil if the steps that have ended are finished without a check.
@@ -65,38 +142,38 @@ struct MountCommit: Sendable {
         }
     }
 
-    private func validate(_ first: MountDraft, _ evenIfRunning: Bool) async throws {
-        let unlock = try await mounts.acquireWriteLock(of: mount, joinsLate: true)
-        // Other commits wait for the decision, not for the snapshot.
-        let decided = Promise<Void>()
-        let release: @Sendable () -> Void = { if decided.fulfil(()) { unlock() } }
-        defer { release() }
-        let others = try await concurrentReplicas()
+    /// Checks a draft, and discards it if it conflicts; the caller holds the write lock.
+    ///
+    /// With `release`, a valid draft is accepted. Other commits then wait for the decision, not for the snapshot.
+    private func validate(
+        _ first: MountDraft, against others: Others, _ evenIfRunning: Bool, thenAccept release: (@Sendable () -> Void)?
+    ) async throws -> Verdict {
         try await mount.withExclusiveAccess {
             guard var draft = mount.state.accesses == first.access + 1 ? first : try await scan(evenIfRunning) else {
-                return
+                return .decided
             }
-            let merged = draft.steps.flatMap(\.merged)
-            guard !others.isEmpty || !merged.isEmpty || draft.steps.contains(where: \.holdsWriteLock) else {
-                return try await accept(draft, then: release)
-            }
+            draft.access = mount.state.accesses
+            let (merged, holders) = (draft.steps.flatMap(\.merged), draft.steps.filter(\.holdsWriteLock))
+            let needsCheck = !others.replicas.isEmpty || !others.partial.isEmpty || !merged.isEmpty || !holders.isEmpty
             // If the snapshot is corrupt, storing the draft fails too and repairs it.
-            if let applied = try? await mounts.snapshotter.apply(draft, to: mount) {
+            if needsCheck, let applied = try? await mounts.snapshotter.apply(draft, to: mount) {
                 draft.applied = applied
-                let path = try await BlockingThread.run { applied.conflict(with: others, mergedMeanwhile: merged) }
-                if let path, await discard(conflictAt: path) { return }
-                if applied.writes.hasRewrites {
-                    mounts.noteConflicts(of: draft.steps.filter(\.holdsWriteLock), in: mount)
+                let path = try await BlockingThread.run {
+                    applied.conflict(with: others.replicas, mergedMeanwhile: merged)
                 }
+                if let path, await discard(CacheMountConflict(id: mount.state.id, path: path)) { return .decided }
+                // Two directories with such steps would wait for each other.
+                if mount.state.partial.isEmpty, applied.rewritesAbove(others.partial) { return .premature(draft) }
+                if applied.writes.hasRewrites { mounts.noteConflicts(of: holders, in: mount) }
             }
+            guard let release else { return .valid(draft) }
             try await accept(draft, then: release)
+            return .decided
         }
     }
 
-    /// Returns the replicas of this and other nodes that have writes which the directory lacks.
-    ///
-    /// Those that cannot be read are left to the check at the next merge.
-    private func concurrentReplicas() async throws -> [MountReplica] {
+    /// Asks this and all other nodes; replicas that cannot be read are left to the check at the next merge.
+    private func findOthers() async throws -> Others {
         let (key, generation) = (mount.directory.key, mount.state.generation)
         let statuses = await mounts.peers.find(key, mounts.generation(of: key), at: mounts.dialer.livePeers.map(\.id))
         for other in mounts.replicas(of: key) where other !== mount { await mounts.save(other) }
@@ -117,7 +194,7 @@ struct MountCommit: Sendable {
             }
         }
         try Task.checkCancellation()
-        return replicas
+        return Others(replicas: replicas, partial: holders.flatMap(\.status.partialPaths))
     }
 
     /// Commits a draft, and then stores it; later requests for the snapshot wait for that.
@@ -133,14 +210,13 @@ struct MountCommit: Sendable {
     /// Discards the uncommitted writes: the directory is restored once its steps have ended, and they run again.
     ///
     /// Returns false if the committed writes cannot be saved. The caller must have exclusive access to the mount.
-    func discard(conflictAt path: [UInt8]) async -> Bool {
+    func discard(_ conflict: CacheMountConflict) async -> Bool {
         await mounts.snapshotter.flushJournal(of: mount)
         let state = mount.state
         guard state.isRecorded, !state.hasUnsavedWrites else { return false }
-        let conflict = CacheMountConflict(id: state.id, path: path)
         mounts.logger.info(
             "concurrent steps conflict in a cache mount; those of this replica run again",
-            metadata: ["id": "\(state.id)", "path": "/\(conflict.path)"])
+            metadata: ["id": "\(conflict.id)", "path": "/\(conflict.path)"])
         mounts.shelf.close(mount.directory)
         mount.change { ($0.conflict, $0.needsRestore, $0.journal) = (conflict, true, nil) }
         mount.clearFileLocks()
@@ -166,7 +242,7 @@ struct MountCommit: Sendable {
                 }
                 return FilesInUse.locked.isDisjoint(with: locks.inodes)
             }
-            if hasAdvanced == true { await run(evenIfRunning: true) }
+            if hasAdvanced == true { await Self.run([self], evenIfRunning: true) }
             interval = min(max(Self.watchInterval, (.now - start) * 10), MountSync.followIntervalMax)
         }
     }
@@ -185,6 +261,15 @@ struct MountDraft: Sendable {
         /// The paths that the last scan added, if steps were still running.
         var added: [[UInt8]] = []
 
+        /// Whether it rewrites a file in a directory that contains one of `paths`.
+        func rewritesAbove(_ paths: [[UInt8]]) -> Bool {
+            let directories = Set(writes.replacedPaths.filter { replica[$0] != nil }.map(LayerEntry.parent))
+            return paths.contains { path in
+                sequence(first: path) { $0.isEmpty ? nil : LayerEntry.parent(of: $0) }.contains(
+                    where: directories.contains)
+            }
+        }
+
         /// Returns a path at which it conflicts with other replicas, or with what was merged while its steps ran.
         func conflict(with others: [MountReplica], mergedMeanwhile merged: [MountWrites]) -> [UInt8]? {
             for other in others {
@@ -199,7 +284,7 @@ struct MountDraft: Sendable {
     /// The steps that had ended before the scan.
     let steps: [TrackedMount.Step]
     /// The number of the exclusive access in which it was made; it is outdated after another one.
-    let access: Int
+    var access: Int
     /// The number of commits that it contains.
     var ended: Int
     /// The mount's journal with this entry; nil if the writes need a snapshot.

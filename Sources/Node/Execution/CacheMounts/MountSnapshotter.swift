@@ -100,11 +100,20 @@ struct MountSnapshotter: Sendable {
         defer { held.release() }
         let applied = try await apply(draft, to: mount)
         let (previous, state) = (mount.snapshot(pinnedIn: held), mount.state)
+        let began = draft.steps.map(\.beganUnixNanoseconds).min() ?? .max
+        let candidates =
+            draft.entry.hasWriters ? applied.added + applied.writes.replacedPaths : []
+        let partial = try await BlockingThread.runPooled {
+            FilesInUse.changed(before: began, among: candidates, in: mount.directory.path)
+        }
         // Before the snapshot can be requested, so that whoever merges it also waits for the rest.
         mount.change { state in
             for index in state.steps.indices where state.steps[index].use.writes {
                 let remaining = state.steps[index].unfinished.filter { applied.replica[$0] != nil }
                 state.steps[index].unfinished = remaining.union(applied.added)
+                guard state.steps[index].beganUnixNanoseconds < began else { continue }
+                let kept = state.steps[index].partial.union(partial).filter { applied.replica[$0] != nil }
+                state.steps[index].partial = Set(kept.prefix(MountStatus.partialPathsMax))
             }
         }
         let snapshot = try await Self.runCancellable { isStopped in

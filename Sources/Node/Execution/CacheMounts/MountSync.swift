@@ -227,10 +227,8 @@ struct MountSync: Sendable {
     /// Returns only if the merge can continue despite a conflict, because no step writes to the directory.
     private func discardRunningSteps(conflictAt path: [UInt8]) async throws {
         if isFromAncestor, replacedScopes.isEmpty { throw Diverged(path: path) }
-        guard mount.state.writers > 0, await MountCommit(mounts: mounts, mount: mount).discard(conflictAt: path) else {
-            return
-        }
-        throw CacheMountConflict(id: mount.state.id, path: path)
+        let conflict = CacheMountConflict(id: mount.state.id, path: path)
+        if mount.state.writers > 0, await MountCommit(mounts: mounts, mount: mount).discard(conflict) { throw conflict }
     }
 
     /// Makes the steps that wrote to the mount run again in later builds, because committed writes are about to be lost.

@@ -42,10 +42,13 @@ final class TrackedMount: Sendable {
         let build: BuildID?
         let holdsWriteLock: Bool
         let began = ContinuousClock.now
+        let beganUnixNanoseconds = UnixTime.now()
         /// The writes of other replicas that were merged while it ran; it may have read the earlier files.
         private(set) var merged: [MountWrites] = []
         /// The new paths of the snapshots that were taken while it ran.
         var unfinished: Set<[UInt8]> = []
+        /// Some committed paths that it or another running step must have written, because no step that had ended could.
+        var partial: Set<[UInt8]> = []
         /// Receives the outcome of the commit; nil while the step runs.
         var ended: (@Sendable ((any Error)?) -> Void)?
 
@@ -119,6 +122,7 @@ final class TrackedMount: Sendable {
         var runningWriters: Int { steps.count { $0.use.writes && !$0.hasEnded } }
         /// The paths of the snapshot that a step may have yet to finish or remove.
         var unfinished: Set<[UInt8]> { steps.reduce(into: []) { $0.formUnion($1.unfinished) } }
+        var partial: Set<[UInt8]> { conflict == nil ? steps.reduce(into: []) { $0.formUnion($1.partial) } : [] }
         var hasUnfinishedFiles: Bool { fileLocks != nil || steps.contains { !$0.unfinished.isEmpty } }
         /// Whether the snapshot and the journal have all committed writes.
         var isRecorded: Bool { snapshot != nil && max(saved, journal?.ended ?? 0) >= ended }

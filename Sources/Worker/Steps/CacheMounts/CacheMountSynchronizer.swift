@@ -68,15 +68,29 @@ package struct CacheMountPlan: Sendable {
 
     /// Identifies a pending reset on this node; the mount's directories are discarded once for each value.
     let reset: String?
+    /// Whether the step has to reserve its mounts: all of them, so that its commit never waits for another lock.
+    let expectsConflict: Bool
     let reserve: Reserve?
     let enter: Enter
 
     /// Creates a plan; `reset` is nil if the node's directories are kept.
-    package init(reset: String?, reserve: Reserve?, enter: @escaping Enter) {
+    package init(reset: String?, expectsConflict: Bool, reserve: Reserve?, enter: @escaping Enter) {
         self.reset = reset
+        self.expectsConflict = expectsConflict
         self.reserve = reserve
         self.enter = enter
     }
+}
+
+/// The end of a step's use of a directory.
+package struct CacheMountExit: Sendable {
+    package let directory: CacheMountDirectory
+    package let use: CacheMountUse
+    /// Ends the lease; it is called once.
+    ///
+    /// The argument is nil when every later step will see the writes. Otherwise it is the reason why they were
+    /// discarded: a `CacheMountConflict` or a `CancellationError`.
+    package let ended: @Sendable ((any Error)?) -> Void
 }
 
 /// Gives a `CacheMountSynchronizer` access to the directories of cache mounts.
@@ -102,12 +116,10 @@ package protocol CacheMountSynchronizer: Sendable {
     ///
     /// - Throws: `CancellationError` only.
     func prepare(_ use: CacheMountUse, _ context: OperationContext) async throws -> CacheMountPlan
-    /// Starts to commit the writes of a step that entered the directory and has ended, with any outcome.
+    /// Starts to commit the writes of a step that has ended, with any outcome, to the directories that it entered.
     ///
-    /// `ended` is called once: when every later step will see the writes, or with the reason why they were discarded,
-    /// which is a `CacheMountConflict` or a `CancellationError`. The step's lease must last until then.
-    func leave(
-        _ directory: CacheMountDirectory, _ use: CacheMountUse, ended: @escaping @Sendable ((any Error)?) -> Void)
+    /// They are in the order in which their locks are acquired.
+    func leave(_ exits: [CacheMountExit])
     /// Forgets a directory before its removal begins; must not block.
     func forget(_ directory: CacheMountDirectory)
     /// Removes the snapshots that no longer belong to a directory; blocks its thread.

@@ -105,14 +105,15 @@ extension ContainerExecutor {
                 request.heldCaches.append(held)
                 for position in positions { request.caches[position] = held.lease }
             }
-            for (index, held) in request.heldCaches.enumerated() {
+            let expectsConflict = request.heldCaches.contains { $0.plan?.expectsConflict == true }
+            for (index, held) in request.heldCaches.enumerated() where expectsConflict {
                 guard let reserve = held.plan?.reserve else { continue }
                 request.heldCaches[index].unlocks.append(try await reserve(caches.directory(at: held.lease.path)))
             }
             try await enter(&request)
             try Task.checkCancellation()
         } catch {
-            for held in request.heldCaches { _ = release(held) }
+            _ = release(request.heldCaches)
             throw error
         }
     }
@@ -236,27 +237,28 @@ extension ContainerExecutor {
 
     private func releaseCaches(of request: Request) -> [Promise<Void>] {
         let now = Int64(time(nil))
-        return request.heldCaches.map { held in
+        for held in request.heldCaches {
             let command = request.op.meta.args.joined(separator: " ")
             PersistentDirectory(path: held.lease.path).recordUse(
                 "cached mount \(request.mounts[held.position].dest) from exec \(command)", at: now)
-            return release(held)
         }
+        return release(request.heldCaches)
     }
 
-    /// Returns the outcome of the commit, after which the directory and the locks are free.
-    private func release(_ held: HeldCache) -> Promise<Void> {
-        let commit = Promise<Void>()
-        let end: @Sendable ((any Error)?) -> Void = { [caches] error in
-            caches.release(held.lease)
-            for unlock in held.unlocks { unlock() }
-            commit.settle(error.map { .failure($0) } ?? .success(()))
+    /// Returns the outcome of each commit, after which its directory and its locks are free.
+    private func release(_ mounts: [HeldCache]) -> [Promise<Void>] {
+        let (commits, synchronizer) = (mounts.map { _ in Promise<Void>() }, caches.synchronizer)
+        var exits: [CacheMountExit] = []
+        for (held, commit) in zip(mounts, commits) {
+            let exit = CacheMountExit(directory: caches.directory(at: held.lease.path), use: held.use) {
+                [caches] error in
+                caches.release(held.lease)
+                for unlock in held.unlocks { unlock() }
+                commit.settle(error.map { .failure($0) } ?? .success(()))
+            }
+            if held.hasEntered, synchronizer != nil { exits.append(exit) } else { exit.ended(nil) }
         }
-        if held.hasEntered, let synchronizer = caches.synchronizer {
-            synchronizer.leave(caches.directory(at: held.lease.path), held.use, ended: end)
-        } else {
-            end(nil)
-        }
-        return commit
+        synchronizer?.leave(exits)
+        return commits
     }
 }
