@@ -99,7 +99,8 @@ struct TreeDockerfileGenerator: SeededGenerator {
         case 0: "rm -r \(path)"
         case 1: "rm -r \(path) && mkdir \(path) && echo new >\(path)/a.c"
         case 2: "mv \(path) moved"
-        case 3: "ln \(file) linked"
+        // buildkitd 0.32 omits an unchanged file from the layer, so a new link to one becomes a separate file.
+        case 3: "ln \(file) linked && echo more >>linked"
         case 4: "chmod 710 \(path)"
         case 5: "chown -h 3:4 \(path)"
         default: "test -f \(file) && echo more >>\(file)"

@@ -128,9 +128,13 @@ struct TreeHistoryCheck {
     private mutating func compare(_ outcome: Outcome, with expected: Outcome, _ item: Case, start: Int64, name: String)
     {
         var lines: [String] = []
+        let text = history.dockerfiles[item.build.dockerfile].text
+        let excludesBesideLink = text.contains("--exclude") && !text.contains(" current ")
         switch (outcome, expected) {
         case (.failure, .failure): result.failedBuilds += 1
         case (.failure(let log), .image): lines = ["[failure] only the oracle succeeds: \(log)"]
+        // buildkitd 0.32 fails `COPY --exclude` of a directory with a symbolic link whose target is missing.
+        case (.image, .failure(let log)) where log.contains(#""/current": not found"#) && excludesBesideLink: break
         case (.image, .failure(let log)): lines = ["[failure] only the oracle fails: \(log)"]
         case (.image(let image), .image(let expected)):
             lines = TreeListing.differences(

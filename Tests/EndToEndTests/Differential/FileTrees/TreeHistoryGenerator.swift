@@ -66,7 +66,8 @@ struct TreeHistoryGenerator: SeededGenerator {
         commands += [
             "mkdir -p developer/app && cd developer/app && git init -q --template= -b main",
             "mkdir -p config docs/old src/lib/deep && : >docs/empty && ln -s src/lib current",
-            "for f in \(Self.smallFiles.joined(separator: " ")); do echo \(text()) $((n += 1)) >\"$f\"; done",
+            // Files of one name differ in size: buildkitd 0.32 omits a copy over a file of equal size and time.
+            "for f in \(Self.smallFiles.joined(separator: " ")); do echo \(text()) $((n += 1)) ${f%/*} >\"$f\"; done",
             // Too large for `ContentSampler`, whose comparison with the client's files would hide a wrong guess.
             "for f in key key.production; do yes \(text()) $f | head -c 20000 >config/$f; done",
             ignoring(""),
