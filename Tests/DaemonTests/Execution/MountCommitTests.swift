@@ -29,8 +29,9 @@ struct MountCommitTests {
         try #require(copy.terminationStatus == 0)
     }
 
-    /// SQLite 3.40 leaves its write-ahead log behind if the last connection is not closed. The other step then changes
-    /// only the database, so no path is written by both.
+    /// SQLite 3.40 leaves its write-ahead log behind if the last connection is not closed.
+    ///
+    /// The other step then changes only the database, so no path is written by both.
     @Test(arguments: [("wal", true), ("wal", false), ("delete", false), ("delete", true)])
     func `a SQLite database keeps the rows of concurrent steps on two nodes`(mode: String, isNew: Bool) async throws {
         try await Mounts.with(2) { cluster in

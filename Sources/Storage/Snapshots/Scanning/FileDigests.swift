@@ -31,7 +31,8 @@ package struct FileDigests: Sendable {
             let horizon = now().0 + 1
             let ends = stamps.lazy.map { ($0.changed[0], $0.changed[1] == 0 ? 999_999_999 : $0.changed[1]) }
             guard let last = ends.filter({ $0.0 <= horizon }).max(by: <) else { return }
-            while now() <= last, now().0 >= horizon - 1 { usleep(500) }
+            var interval = timespec(tv_sec: 0, tv_nsec: 500_000)
+            while now() <= last, now().0 >= horizon - 1 { nanosleep(&interval, nil) }
         }
     }
 
