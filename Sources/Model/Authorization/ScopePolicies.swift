@@ -25,6 +25,8 @@ package struct ScopePolicy: Sendable, Hashable {
     package var savedImageQuota: Int64?
     /// The longest time for which its saved images are kept.
     package var savedImageTTL: Duration?
+    /// Whether it runs the code of strangers; nil leaves that to its name.
+    package var isUntrusted: Bool?
 
     package init() {}
 }
@@ -50,6 +52,9 @@ package struct ScopePattern: Sendable, Hashable, CustomStringConvertible {
 
 /// All `[scope."PATTERN"]` tables of a node.
 package struct ScopePolicies: Sendable, Hashable {
+    /// The starts of the names that logins give to untrusted scopes.
+    package static let untrustedPrefixes = ["pr-", "run-", "guest-"]
+
     package var tables: [ScopePattern: ScopePolicy] = [:]
 
     package init() {}
@@ -57,6 +62,22 @@ package struct ScopePolicies: Sendable, Hashable {
     /// Returns the tables that match exactly this scope, ordered by their patterns.
     package func matching(_ scope: CacheScope) -> [ScopePolicy] {
         tables.filter { $0.key.matches(scope) }.sorted { $0.key.description < $1.key.description }.map(\.value)
+    }
+
+    /// Whether the builds of a scope get the strict defaults for the code of strangers.
+    package func isUntrusted(_ scope: CacheScope) -> Bool { untrustedAncestor(of: scope) != nil }
+
+    /// Returns the outermost untrusted scope that contains `scope`, which may be `scope` itself; nil if there is none.
+    ///
+    /// Logins give pull requests, untrusted jobs and guests a scope with a reserved name. The mark is therefore part of
+    /// the path, and reaches nodes that do not have the login rules. A table can override it, but not for a descendant.
+    package func untrustedAncestor(of scope: CacheScope) -> CacheScope? {
+        scope.readable.dropLast().last { ancestor in
+            let marks = matching(ancestor).compactMap(\.isUntrusted)
+            guard marks.isEmpty else { return marks.contains(true) }
+            return ancestor.components.count > 1
+                && Self.untrustedPrefixes.contains { ancestor.components.last?.starts(with: $0) == true }
+        }
     }
 
     /// Whether the builds of a scope may use the node's own credentials; descendants do not inherit the permission.
