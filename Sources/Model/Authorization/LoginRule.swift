@@ -32,6 +32,8 @@ package struct LoginRule: Sendable, Hashable {
     package var role = Role.build
     /// A scope in which a name can be `{CLAIM}`; `/` is the root.
     package var scope = ""
+    /// Whether all its jobs get an untrusted child scope, as pull requests always do.
+    package var isUntrusted = false
 
     package init() {}
 
@@ -58,11 +60,12 @@ package struct LoginRule: Sendable, Hashable {
             claims.allSatisfy({ claim in job.claims[claim.key].map { matchesWildcard(claim.value, $0) } ?? false }),
             let names = names(substituting: { job.claims[$0].flatMap { $0.isEmpty ? nil : Self.scopeName($0) } })
         else { return nil }
-        let path = (names + [job.childScope].compactMap(\.self)).joined(separator: "/")
+        let child = job.childScope ?? (isUntrusted ? "run-untrusted" : nil)
+        let path = (names + [child].compactMap(\.self)).joined(separator: "/")
         guard let scope = CacheScope(path) else {
             throw .denied("the scope \(path.prefix(300)) must be \(CacheScope.syntax); use a shorter branch name")
         }
-        return ClientIdentity(name: job.name, role: job.childScope == nil ? role : min(role, .build), scope: scope)
+        return ClientIdentity(name: job.name, role: child == nil ? role : min(role, .build), scope: scope)
     }
 
     /// Returns the names of the scope; nil if a claim has no value.

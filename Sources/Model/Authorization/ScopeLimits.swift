@@ -7,9 +7,12 @@ package struct ScopeLimits: Sendable, Hashable {
 
     private var scope = CacheScope.root
     /// Nil allows all.
-    private var entitlements: Set<Entitlement>?
-    private var priorityMax = BuildPriority.high
-    private var stepTimeout: Duration?
+    package private(set) var entitlements: Set<Entitlement>?
+    package private(set) var priorityMax = BuildPriority.high
+    package private(set) var stepTimeout: Duration?
+    package private(set) var buildTimeout: Duration?
+    /// Whether the node connects to its own loopback addresses for its builds.
+    package private(set) var allowsLoopback = true
     /// Conditions on the labels of the nodes that run its programs, each `KEY=VALUE` or `KEY!=VALUE`.
     package private(set) var constraints: [String] = []
     /// The slot limits of the scope and its ancestors.
@@ -24,7 +27,7 @@ package struct ScopeLimits: Sendable, Hashable {
         self.scope = scope
         let tables = policies.applying(to: scope)
         // A grant is not inherited, or a pull request would get the privileges of its target branch.
-        let hasGrant = tables.contains { $0.scope == scope && $0.policy.entitlements != nil }
+        let hasGrant = policies.granting(to: scope).contains { $0.entitlements != nil }
         entitlements = scope.isRoot || hasGrant ? nil : []
         for (limited, policy) in tables {
             if let listed = policy.entitlements { entitlements = entitlements?.intersection(listed) ?? listed }
@@ -33,6 +36,8 @@ package struct ScopeLimits: Sendable, Hashable {
         }
         priorityMax = tables.compactMap(\.policy.priorityMax).min() ?? .high
         stepTimeout = tables.compactMap(\.policy.stepTimeout).min()
+        buildTimeout = tables.compactMap(\.policy.buildTimeout).min()
+        allowsLoopback = !tables.contains { $0.policy.allowsLoopback == false }
         let expiries = tables.compactMap(\.policy.expiresAfter)
         if expiries.isEmpty {
             expiresAfter = scope.components.count > 1 ? Self.defaultExpiry : nil

@@ -15,6 +15,9 @@ package struct ScopePolicy: Sendable, Hashable {
     package var entitlements: Set<Entitlement>?
     package var priorityMax: BuildPriority?
     package var stepTimeout: Duration?
+    package var buildTimeout: Duration?
+    /// Whether the node connects to its own loopback addresses for the scope's builds; nil leaves that to other tables.
+    package var allowsLoopback: Bool?
     /// The most concurrent `RUN` steps of the scope and its descendants in the whole cluster.
     package var slots: Int?
     /// The most cache of the scope and its descendants on each node.
@@ -36,18 +39,19 @@ package struct ScopePolicy: Sendable, Hashable {
 /// A name that ends in `*` matches every name with that prefix. `/` is the root.
 package struct ScopePattern: Sendable, Hashable, CustomStringConvertible {
     package let description: String
-    private let names: [Substring]
+    package let names: [String]
 
     package init?(_ text: String) {
         description = text
-        names = text == "/" ? [] : text.split(separator: "/", omittingEmptySubsequences: false)
+        names = text == "/" ? [] : text.split(separator: "/", omittingEmptySubsequences: false).map(String.init)
         let example = names.map { $0.last == "*" ? $0.dropLast() + "x" : $0 }.joined(separator: "/")
         guard !text.isEmpty, CacheScope(example) != nil else { return nil }
     }
 
-    package func matches(_ scope: CacheScope) -> Bool {
-        names.elementsEqual(scope.components) { $0.last == "*" ? $1.starts(with: $0.dropLast()) : $0 == $1 }
-    }
+    package func matches(_ scope: CacheScope) -> Bool { covers(scope.components) }
+
+    /// Whether it matches these names of a scope, or every scope that these names of a pattern match.
+    func covers(_ others: some Sequence<String>) -> Bool { names.elementsEqual(others, by: matchesWildcard) }
 }
 
 /// All `[scope."PATTERN"]` tables of a node.
@@ -72,17 +76,30 @@ package struct ScopePolicies: Sendable, Hashable {
     /// Logins give pull requests, untrusted jobs and guests a scope with a reserved name. The mark is therefore part of
     /// the path, and reaches nodes that do not have the login rules. A table can override it, but not for a descendant.
     package func untrustedAncestor(of scope: CacheScope) -> CacheScope? {
-        scope.readable.dropLast().last { ancestor in
-            let marks = matching(ancestor).compactMap(\.isUntrusted)
-            guard marks.isEmpty else { return marks.contains(true) }
-            return ancestor.components.count > 1
-                && Self.untrustedPrefixes.contains { ancestor.components.last?.starts(with: $0) == true }
-        }
+        scope.readable.last { isMarked($0.components[...]) }
+    }
+
+    /// Whether the last of these names makes a scope untrusted; for a pattern's names, every scope that they match.
+    private func isMarked(_ names: ArraySlice<String>) -> Bool {
+        func isReserved(_ name: String?) -> Bool { Self.untrustedPrefixes.contains { name?.starts(with: $0) == true } }
+        guard !names.isEmpty else { return false }
+        let marking = tables.filter { $0.value.isUntrusted != nil && $0.key.covers(names) }
+        if marking.contains(where: { $0.value.isUntrusted == true }) { return true }
+        return isReserved(names.last) && !marking.contains { isReserved($0.key.names.last) }
+    }
+
+    /// Returns those of the tables for exactly this scope that may give it more than its defaults.
+    ///
+    /// For an untrusted scope, they are the tables that match only untrusted scopes: `shop/*/pr-*`, but not `shop/*/*`.
+    /// The names below the untrusted ancestor do not count, because a client chooses them by narrowing its scope.
+    package func granting(to scope: CacheScope) -> [ScopePolicy] {
+        guard let depth = untrustedAncestor(of: scope)?.components.count else { return matching(scope) }
+        return tables.filter { $0.key.matches(scope) && isMarked($0.key.names.prefix(depth)) }.map(\.value)
     }
 
     /// Whether the builds of a scope may use the node's own credentials; descendants do not inherit the permission.
     package func allowsNodeCredentials(in scope: CacheScope) -> Bool {
-        scope.isRoot || matching(scope).contains(where: \.usesNodeCredentials)
+        scope.isRoot || granting(to: scope).contains(where: \.usesNodeCredentials)
     }
 
     /// Whether the descendants of `scope` may read what its steps made with a secret or an SSH agent.
@@ -97,8 +114,32 @@ package struct ScopePolicies: Sendable, Hashable {
 
     /// Returns the tables that match a scope or one of its ancestors, each with the scope that it matches, root first.
     ///
-    /// A restriction must hold for all of them, because a client could otherwise escape it by narrowing its scope.
+    /// A restriction must hold for all of them, because a client could otherwise escape it by narrowing its scope. The
+    /// defaults of an untrusted scope count as one more table.
     package func applying(to scope: CacheScope) -> [(scope: CacheScope, policy: ScopePolicy)] {
-        scope.readable.reversed().flatMap { ancestor in matching(ancestor).map { (ancestor, $0) } }
+        let untrusted = untrustedAncestor(of: scope)
+        return scope.readable.reversed().flatMap { ancestor in
+            (matching(ancestor) + (ancestor == untrusted ? [defaults(ofUntrusted: ancestor)] : [])).map {
+                (ancestor, $0)
+            }
+        }
+    }
+
+    /// Returns the defaults of an outermost untrusted scope, without those that a table for it replaces.
+    private func defaults(ofUntrusted scope: CacheScope) -> ScopePolicy {
+        let own = granting(to: scope)
+        var policy = ScopePolicy()
+        func set<Value>(_ key: WritableKeyPath<ScopePolicy, Value?>, _ value: Value) {
+            if own.allSatisfy({ $0[keyPath: key] == nil }) { policy[keyPath: key] = value }
+        }
+        // Hosted CI systems end a job after one to six hours.
+        set(\.stepTimeout, .seconds(3_600))
+        set(\.buildTimeout, .seconds(2 * 3_600))
+        // Long enough for a weekend.
+        set(\.expiresAfter, .seconds(72 * 3_600))
+        set(\.savedImageTTL, .seconds(72 * 3_600))
+        set(\.priorityMax, .normal)
+        set(\.allowsLoopback, false)
+        return policy
     }
 }

@@ -190,6 +190,9 @@ package struct NodeConfiguration: Sendable {
             \.scope, .string(), .file, key: "scope", help: "Scope of the client, in which a name can be {CLAIM}",
             default: "required"),
         Setting(
+            \.isUntrusted, .boolean, .file, key: "untrusted",
+            help: "Put every job into an untrusted child scope, not only pull requests"),
+        Setting(
             \.issuer.keysURL, .optional(.secureURL), .file, key: "jwks-url", help: "URL of the issuer's keys",
             default: "from the issuer's discovery document"),
         Setting(
@@ -525,11 +528,18 @@ package struct NodeConfiguration: Sendable {
     /// The keys of a `[scope."PATTERN"]` table.
     package static let scopeSettings: [Setting<ScopePolicy>] = [
         Setting(
+            \.isUntrusted, .optional(.boolean), .file, key: "untrusted",
+            help: "Give the scope and its descendants the strict defaults for the code of strangers",
+            default: "true for names that start with pr-, run- or guest-"),
+        Setting(
+            \.allowsLoopback, .optional(.boolean), .file, key: "allow-loopback",
+            help: "Let builds reach the node's loopback addresses", default: "false if untrusted"),
+        Setting(
             \.egress.allow, .optional(hostPatterns), .file, key: "egress-allow",
-            help: "The only hosts that steps, ADD and git sources may reach", default: "all hosts"),
+            help: "The only hosts that builds may reach, including registries and remote caches", default: "all hosts"),
         Setting(
             \.egress.deny, hostPatterns, .file, key: "egress-deny",
-            help: "Hosts that steps, ADD and git sources must not reach"),
+            help: "Hosts that builds must not reach, including registries and remote caches"),
         Setting(
             \.cacheTTL, .duration(), .file, key: "cache-ttl",
             help: "Run a step again if its cached result is older than this, or 0 for no limit"),
@@ -545,10 +555,13 @@ package struct NodeConfiguration: Sendable {
             default: "none; all for the root scope"),
         Setting(
             \.priorityMax, .optional(.priority), .file, key: "max-priority",
-            help: "Highest priority of the scope's builds", default: "high"),
+            help: "Highest priority of the scope's builds", default: "high; normal if untrusted"),
         Setting(
             \.stepTimeout, .optional(.duration(min: .seconds(1))), .file, key: "step-timeout",
-            help: "Time after which a step of the scope is killed", default: "the node's"),
+            help: "Time after which a step of the scope is killed", default: "the node's; 1h if untrusted"),
+        Setting(
+            \.buildTimeout, .optional(.duration(min: .seconds(1))), .file, key: "build-timeout",
+            help: "Time after which a build of the scope fails", default: "no limit; 2h if untrusted"),
         Setting(
             \.slots, .optional(.integer(1...65_536)), .file, key: "slots",
             help: "Steps that the scope and its descendants run at once in the whole cluster", default: "no limit"),
@@ -558,13 +571,14 @@ package struct NodeConfiguration: Sendable {
         Setting(
             \.expiresAfter, .optional(.duration()), .file, key: "expire-after",
             help: "Time without use after which the scope's cache is removed; 0 is never",
-            default: "336h; never for a top-level scope"),
+            default: "336h; never for a top-level scope; 72h if untrusted"),
         Setting(
             \.savedImageQuota, .optional(.size()), .file, key: "saved-image-quota",
             help: "Total size of the saved images of the scope and its descendants", default: "the cluster's"),
         Setting(
             \.savedImageTTL, .optional(savedImageTTL), .file, key: "saved-image-ttl",
-            help: "Time after which the scope's saved images expire, if shorter than the node's", default: "the node's"),
+            help: "Time after which the scope's saved images expire, if shorter than the node's",
+            default: "the node's; 72h if untrusted"),
         Setting(
             \.sharesSecretResults, .boolean, .file, key: "share-secret-results",
             help: "Let child scopes read the results and cache mounts of steps that used a secret or an SSH agent"),
