@@ -107,7 +107,7 @@ let package = Package(
         target("UVLoop", in: "Sources/System", ["CLinux", "CUV"]),
 
         // Values and formats.
-        target("Authorization", in: "Sources/Model", ["ClusterModel", "GoFormats"]),
+        target("Authorization", in: "Sources/Model", ["Admission", "ClusterModel", "GoFormats"]),
         target("ClusterModel", in: "Sources/Model", ["OCI"], settings: core),
         target("GoFormats", in: "Sources/Model", ["CRE2"], settings: core),
         target(
@@ -323,7 +323,7 @@ let package = Package(
             ]),
 
         // Tests.
-        tests("AdmissionTests", ["Admission"]),
+        tests("AdmissionTests", ["Admission", "ClusterModel"]),
         target("ArchiveFixtures", in: "Tests", ["Archive", "CDeflate", "CZstd", "Snapshots", "Transfer"]),
         tests("ArchiveTests", ["Archive", "ArchiveFixtures", "ClusterModel", "OCI", "Transfer"]),
         tests("AuthorizationTests", ["Authorization", "ClusterModel"]),
