@@ -31,7 +31,7 @@ struct PeerBuildCommand: AsyncParsableCommand {
                 subcommands: [
                     NodeCommand.self, StatusCommand.self, TopCommand.self, DrainCommand.self, CordonCommand.self,
                     UncordonCommand.self, LeaveCommand.self, KeygenCommand.self, KeysCommand.self, CertCommand.self,
-                    LoginCommand.self,
+                    LoginCommand.self, WhoAmICommand.self,
                 ]),
             CommandGroup(
                 name: "Cache",

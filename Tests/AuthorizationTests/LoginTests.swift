@@ -61,12 +61,119 @@ import Testing
         }
     }
 
+    private func githubJob(_ event: String, _ ref: String, _ rule: LoginRule) throws -> ClientIdentity? {
+        try rule.identity(for: [
+            "repository": "acme/shop", "event_name": event, "ref": ref, "base_ref": "main", "run_id": "9", "tag": "v0",
+        ])
+    }
+
+    @Test func `an untrusted job can be revoked alone, and with its repository`() throws {
+        var untrusted = rule(.github, ["repository": "acme/shop"])
+        let jobs = [
+            ("push", "refs/heads/main"), ("pull_request", "refs/pull/7/merge"), ("pull_request", "refs/pull/70/merge"),
+            ("issue_comment", "refs/heads/main"),
+        ]
+        var clients = try jobs.map { try #require(try githubJob($0.0, $0.1, untrusted)) }
+        untrusted.isUntrusted = true
+        clients.append(try #require(try githubJob("push", "refs/heads/main", untrusted)))
+        #expect(
+            clients.map(\.name) == ["", "#pr-7", "#pr-70", "#run-9", "#run-untrusted"].map { "github:acme/shop" + $0 })
+
+        let table = [
+            "github:acme/shop#pr-7": [1], "github:acme/shop#pr-*": [1, 2], "github:acme/shop#*": [1, 2, 3, 4],
+            "github:acme/shop": [0, 1, 2, 3, 4], "github:acme/*": [0, 1, 2, 3, 4], "github:acme/sho": [],
+        ]
+        for (pattern, expected) in table {
+            var list = RevocationList()
+            _ = list.set(pattern, isRevoked: true, at: 1)
+            #expect(clients.indices.filter { list.revokes(clients[$0].name) } == expected, "\(pattern)")
+            #expect(clients.indices.filter { clients[$0].isMatched(by: pattern) } == expected, "\(pattern)")
+            let tokens = try clients.map {
+                try PullToken(for: $0, scope: $0.scope, repositories: [], seconds: 9, at: 0)
+            }
+            #expect(tokens.indices.filter { list.revokes(tokens[$0].identity.name) } == expected, "\(pattern)")
+        }
+    }
+
+    @Test func `no rule gives a tag the scope of a branch`() throws {
+        let releases = rule(.github, ["repository": "acme/shop", "tag": "v*"], scope: "shop/main")
+        let release = try githubJob("release", "refs/tags/v1.2", releases)
+        #expect(release?.scope.path == "shop/main/tag-v1.2" && release?.name == "github:acme/shop#tag-v1.2")
+        #expect(try githubJob("push", "refs/heads/v1.2", releases) == nil)
+        #expect(try githubJob("create", "refs/tags/v1.2", releases)?.scope.path == "shop/main/run-9")
+
+        let token = [
+            "project_path": "acme/shop", "pipeline_source": "push", "pipeline_id": "9", "ref": "main",
+            "ref_type": "tag",
+        ]
+        for scope in ["shop/main", "shop/{ref}", "shop/{tag}"] {
+            let tag = try rule(.gitlab, ["project_path": "acme/shop", "ref": "main"], scope: scope).identity(for: token)
+            #expect(tag?.scope.path == "shop/main/tag-main" && tag?.role == .build)
+        }
+    }
+
+    private func generic(_ change: (inout LoginRule) -> Void = { _ in }) -> LoginRule {
+        var rule = rule(.oidc, [:], scope: "shop/{user}")
+        (rule.owner, rule.isUntrusted) = (["realm.roles": "shop"], false)
+        change(&rule)
+        return rule
+    }
+
+    private func identity(_ claims: String, _ rule: LoginRule) throws -> ClientIdentity? {
+        let token = try TokenClaims(
+            header: Array(#"{"alg":"RS256"}"#.utf8), payload: Array(#"{"iss":"i","exp":9,"sub":"s",\#(claims)}"#.utf8))
+        return try rule.identity(for: token.values, arrays: token.arrays)
+    }
+
+    @Test func `a generic rule must name its owner, and say which jobs are untrusted`() {
+        #expect(generic().problem == nil)
+        #expect(generic { $0.owner = ["sub": "https://ci/job/shop/*"] }.problem == nil)
+        #expect(generic { ($0.isUntrusted, $0.scope) = (nil, "shop/pr-{id}") }.problem == nil)
+        let refused: [(inout LoginRule) -> Void] = [
+            { ($0.claims, $0.owner) = ($0.owner, [:]) }, { $0.owner = ["groups": "*"] },
+            { $0.owner = ["groups": "/*"] },
+            { $0.owner = ["groups": "shop*"] }, { $0.owner = ["sub": "https://*"] },
+            { $0.owner = ["aud": "peerbuild"] },
+            { $0.owner = ["email_verified": "true"] }, { $0.isUntrusted = nil }, { $0.name = "" }, { $0.name = "{a" },
+            { $0.name = "a#{b}" }, { $0.scope = "shop/x-{user}" }, { $0.issuer.url = "https://gitlab.com" },
+            { ($0.issuer.url, $0.owner) = ("https://agent.buildkite.com", ["pipeline_slug": "shop"]) },
+            { ($0.provider, $0.claims) = (.github, ["repository_id": "1"]) },
+        ]
+        for (index, change) in refused.enumerated() { #expect(generic(change).problem != nil, "\(index)") }
+    }
+
+    @Test func `a generic rule reads nested claims and arrays`() throws {
+        let table: [(claims: String, scope: String?)] = [
+            (#""user":"ann","realm":{"roles":["a","shop"]}"#, "shop/ann"),
+            (#""user":7,"realm":{"roles":"shop"}"#, "shop/7"),
+            (#""user":"pr-1","realm":{"roles":["shop"]}"#, "shop/_70r-1"),
+            (#""user":"ann","realm":{"roles":["shop2",["shop"],{"shop":"shop"}]}"#, nil),
+            (#""user":"ann","realm":{"roles":[]}"#, nil), (#""user":"ann","roles":["shop"]"#, nil),
+            (#""user":["ann"],"realm":{"roles":["shop"]}"#, nil),
+            (#""user":"ann","realm":{"roles":["a"]},"realm.roles":"shop""#, nil),
+            (#""realm.roles":"shop","user":"ann","realm":{"roles":["a"]}"#, nil),
+        ]
+        for (claims, scope) in table { #expect(try identity(claims, generic())?.scope.path == scope, "\(claims)") }
+    }
+
+    @Test func `a claim cannot give a generic login the name of another client`() throws {
+        let rule = generic { ($0.name, $0.scope) = ("ci/{user}", "shop/main/pr-{id}") }
+        let client = try identity(#""user":"a#b*\n~","id":"x/y","realm":{"roles":["shop"]}"#, rule)
+        #expect(client?.name == "oidc:ci/a~23b~2a~0a~7e#pr-x_2fy" && client?.role == .build)
+        #expect(try identity(#""user":"ann","realm":{"roles":["shop"]}"#, generic())?.name == "oidc:s")
+        #expect(throws: LoginError.self) {
+            try identity(#""user":"\#(String(repeating: "a", count: 300))","id":1,"realm":{"roles":["shop"]}"#, rule)
+        }
+    }
+
     @Test func `values of claims neither nest nor collide`() {
-        let values = ["a/b", "a_2fb", "a_b", "a-b", "A-b", "..", ".", "é", "pr-7", "_70r-7", "run-1", "guests"]
+        let values = [
+            "a/b", "a_2fb", "a_b", "a-b", "A-b", "..", ".", "é", "pr-7", "_70r-7", "run-1", "guests", "tag-1",
+        ]
         let names = values.map(LoginRule.scopeName)
         #expect(Set(names).count == values.count)
         #expect(names.allSatisfy { CacheScope($0)?.components.count == 1 })
-        #expect(Set(names).isDisjoint(with: ["pr-7", "run-1", "guests"]))
+        #expect(Set(names).isDisjoint(with: ["pr-7", "run-1", "guests", "tag-1"]))
     }
 
     @Test func `the scope in an external certificate can only narrow the mapped one`() throws {

@@ -68,6 +68,21 @@ import Testing
         #expect(AccessRules.role(forPath: "/live/unlisted") == nil)
     }
 
+    @Test func `the role metrics reads totals and nothing else`() throws {
+        var mapping = RoleMapping()
+        mapping.metrics = [try #require(CertificatePattern("CN=monitor"))]
+        let client = mapping.identity(
+            of: ClientCertificate(
+                fields: [.commonName: ["monitor"]], expiry: 100, isFromClusterCA: false, hasServerKey: false))
+        let paths = AccessRules.readPaths.union(AccessRules.metricsPaths).union(["/v2/", "/app.js"])
+        let allowed = paths.filter { client.denial(of: $0, needing: AccessRules.role(forPath: $0), at: 0) == nil }
+        #expect(allowed == ["/metrics", "/api/v1/load"])
+        let methods = ["WhoAmI", "Status", "IssuePullToken"].filter {
+            client.denial(of: $0, needing: AccessRules.role(forMethod: "peerbuild.v1.Cluster/" + $0), at: 0) == nil
+        }
+        #expect(methods == ["WhoAmI"])
+    }
+
     @Test func `malformed patterns are rejected`() {
         for text in ["", "CN", "CN=", "=a", "cn=a", "L=Paris"] { #expect(CertificatePattern(text) == nil) }
     }

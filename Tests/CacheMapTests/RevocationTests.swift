@@ -51,6 +51,18 @@ import Testing
         #expect(revoked { $0.since = 200 } == [false, true, true, false])
     }
 
+    @Test func `the results of a pull request are selected by its own identity and by its repository's`() throws {
+        let results = try ["github:a/b", "github:a/b#pr-7", "github:a/b#pr-70", "github:a/bc#pr-7"].map {
+            try Self.step(by: $0, client: $0, in: "shop", at: 100)
+        }
+        func revoked(_ name: String) -> [Bool] {
+            let table = Self.table { $0.producer = .identity(name) }
+            return results.map { !table.isValid($0) }
+        }
+        #expect(revoked("github:a/b#pr-7") == [false, true, false, false])
+        #expect(revoked("github:a/b") == [true, true, true, false])
+    }
+
     @Test func `a step that knew the revocation is valid, even with a slow clock`() throws {
         let table = Self.table { $0.producer = .identity("ci") }
         #expect(table.isValid(try Self.step(by: "m", client: "ci", in: "", at: 5, after: table.revocationGeneration)))

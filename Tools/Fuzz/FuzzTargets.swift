@@ -134,7 +134,7 @@ enum FuzzTargets {
         let payload = """
             {"iss":"i","aud":["a"],"exp":9,"nbf":1,"repository":"a/b","event_name":"pull_request","run_id":"1",\
             "ref":"refs/pull/7/merge","base_ref":"a/b","project_path":"a/b","pipeline_id":1,"ref_type":"branch",\
-            "pipeline_source":"merge_request_event","user_id":"1","sub":"system:serviceaccount:a:b"}
+            "pipeline_source":"merge_request_event","user_id":"1","realm":{"roles":["a",1]},"sub":"system:serviceaccount:a:b"}
             """
         let owners = [TokenProvider.github: "repository", .gitlab: "project_path", .kubernetes: "sub"]
         return [

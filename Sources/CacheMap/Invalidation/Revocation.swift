@@ -90,11 +90,14 @@ extension Lineage {
     /// `revocation` is `InvalidationTable.revocationGeneration` from before the step read anything. The steps of a
     /// build that end in the same second share a marker, and all builds share those of their scopes.
     package mutating func markOrigin(_ build: BuildIdentity, at time: Int64, after revocation: Int64) {
-        let words = [
-            Revocation.originTag, Revocation.hash(.build(build.id.rawValue)), Revocation.hash(.identity(build.client)),
-            UInt64(clamping: time / 1_000_000_000),
-        ]
-        mark(CacheKey(words: words), generation: revocation)
+        // A pull request's results are also selected by the identity of its repository.
+        for client in [build.client, BuildIdentity.owner(ofJob: build.client)].compactMap(\.self) {
+            let words = [
+                Revocation.originTag, Revocation.hash(.build(build.id.rawValue)), Revocation.hash(.identity(client)),
+                UInt64(clamping: time / 1_000_000_000),
+            ]
+            mark(CacheKey(words: words), generation: revocation)
+        }
         for scope in build.scope.readable where !scope.isRoot {
             mark(Revocation.marker(ofScope: Revocation.hash(scope)), generation: revocation)
         }

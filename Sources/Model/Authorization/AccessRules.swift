@@ -30,6 +30,7 @@ package enum AccessRules {
         ],
         "peerbuild.v1.Images": [.read: ["List", "Inspect"], .build: ["Remove", "Push"]],
         "peerbuild.v1.Cluster": [
+            .noAccess: ["WhoAmI"],
             .read: ["Status", "Explain", "DiskUsage", "IssuePullToken"],
             .build: ["Diagnose"],
             .admin: ["Drain", "DrainFully", "Leave", "Keys", "RevokeIdentity", "Prune"],
@@ -53,9 +54,11 @@ package enum AccessRules {
     ///
     /// Their responses reveal nothing about builds.
     package static let openPaths: Set<String> = ["/livez", "/readyz", loginPath]
+    /// The paths with totals, which show no build.
+    package static let metricsPaths: Set<String> = ["/metrics", "/api/v1/load"]
     /// The other paths, except for static files.
     package static let readPaths: Set<String> = [
-        "/", "/metrics", "/api/v1/load", "/live/events", "/live/builds", "/live/build", "/live/why", "/live/log",
+        "/", "/live/events", "/live/builds", "/live/build", "/live/why", "/live/log",
         "/live/images",
     ]
     /// The extensions of the dashboard's static files.
@@ -79,6 +82,7 @@ package enum AccessRules {
     /// Returns the role that an HTTP path needs.
     package static func role(forPath path: String) -> Role? {
         if openPaths.contains(path) { return .noAccess }
+        if metricsPaths.contains(path) { return .metrics }
         if isRegistryPath(path) { return pull }
         return readPaths.contains(path) || assetExtensions.contains { path.hasSuffix($0) } ? .read : nil
     }

@@ -33,7 +33,7 @@ package struct ClientIdentity: Sendable, Hashable {
 
     /// Whether revoking `pattern`, a name with an optional trailing `*`, would apply to this client.
     package func isMatched(by pattern: String) -> Bool {
-        self != .unauthenticatedAdmin && matchesWildcard(pattern, name)
+        self != .unauthenticatedAdmin && isIdentity(name, revokedBy: pattern)
     }
 
     /// The name in records and provenance; empty if it was not verified.

@@ -27,26 +27,36 @@ package struct LoginRule: Sendable, Hashable {
 
     package var provider: TokenProvider?
     package var issuer = Issuer()
-    /// The values that claims must have; a trailing `*` matches any text.
+    /// The values that claims must have; a trailing `*` matches any text, and an array needs one such element.
     package var claims: [String: String] = [:]
+    /// Like `claims`, with values that strangers cannot get; only for `oidc`, whose claims have no known meaning.
+    package var owner: [String: String] = [:]
+    /// The identity's name after `oidc:`, in which `{CLAIM}` stands for a value; nil is `{sub}`.
+    package var name: String?
     package var role = Role.build
-    /// A scope in which a name can be `{CLAIM}`; `/` is the root.
+    /// A scope in which a name can be `{CLAIM}`, also after one of the `childPrefixes`; `/` is the root.
     package var scope = ""
-    /// Whether all its jobs get an untrusted child scope, as pull requests always do.
-    package var isUntrusted = false
+    /// Whether all its jobs get an untrusted child scope, as pull requests always do; nil if the rule does not say.
+    package var isUntrusted: Bool?
+
+    /// The starts of the names of scopes that belong to one pull request, run, guest or tag.
+    package static let childPrefixes = ScopePolicies.untrustedPrefixes + ["tag-"]
 
     package init() {}
 
     /// Why the rule cannot be used, worded to follow its name; nil if it can.
     package var problem: String? {
         guard let provider, !issuer.url.isEmpty, !scope.isEmpty else { return "needs provider, issuer and scope" }
-        guard role != .noAccess else { return "needs the role read, build or admin" }
-        guard claims.values.allSatisfy({ !$0.isEmpty && !$0.dropLast().contains("*") }) else {
+        guard role != .noAccess else { return "needs the role metrics, read, build or admin" }
+        guard conditions.allSatisfy({ !$0.value.isEmpty && !$0.value.dropLast().contains("*") }) else {
             return "has a claim that is empty, or has a * that is not at its end"
         }
-        guard names(substituting: { _ in "x" }).flatMap({ CacheScope($0.joined(separator: "/")) }) != nil else {
-            return "has the scope \"\(scope)\", which must be \(CacheScope.syntax); a whole name can be {CLAIM}"
+        guard let names = scopeNames(substituting: { _ in "x" }), CacheScope(names.joined(separator: "/")) != nil else {
+            return "has the scope \"\(scope)\", which must be \(CacheScope.syntax); a name can be {CLAIM}, "
+                + "pr-{CLAIM}, run-{CLAIM} or tag-{CLAIM}"
         }
+        if provider == .oidc { return genericProblem(hasChild: names.contains(where: Self.isChild)) }
+        guard owner.isEmpty, name == nil else { return "has owner or name, which only the provider oidc uses" }
         guard claims.contains(where: { provider.limitsOwner(claim: $0.key, pattern: $0.value) }) else {
             return "would admit strangers, because every user of \(issuer.url) can get a token; "
                 + "add \(provider.ownerClaimExample) to its claims"
@@ -54,39 +64,113 @@ package struct LoginRule: Sendable, Hashable {
         return nil
     }
 
-    /// Returns the identity for the claims of a verified token of this rule's issuer; nil if the rule does not match.
-    package func identity(for token: [String: String]) throws(LoginError) -> ClientIdentity? {
-        guard problem == nil, let job = provider?.job(token),
-            claims.allSatisfy({ claim in job.claims[claim.key].map { matchesWildcard(claim.value, $0) } ?? false }),
-            let names = names(substituting: { job.claims[$0].flatMap { $0.isEmpty ? nil : Self.scopeName($0) } })
-        else { return nil }
-        let child = job.childScope ?? (isUntrusted ? "run-untrusted" : nil)
-        let path = (names + [child].compactMap(\.self)).joined(separator: "/")
-        guard let scope = CacheScope(path) else {
-            throw .denied("the scope \(path.prefix(300)) must be \(CacheScope.syntax); use a shorter branch name")
+    private func genericProblem(hasChild: Bool) -> String? {
+        if let known = TokenProvider.publicIssuers[issuer.url] {
+            return "would not recognize the pull requests of \(issuer.url); use the provider \(known.rawValue)"
         }
-        return ClientIdentity(name: job.name, role: child == nil ? role : min(role, .build), scope: scope)
+        let owning = issuer.url == TokenProvider.buildkiteIssuer ? TokenProvider.buildkiteOwnerClaims : nil
+        let limitsOwner = owner.contains { claim, pattern in
+            owning?.contains(claim) != false && TokenProvider.oidc.limitsOwner(claim: claim, pattern: pattern)
+        }
+        guard limitsOwner else {
+            return "could admit everyone who gets a token from \(issuer.url); "
+                + "add \(owning.map { "an exact " + $0[0] } ?? TokenProvider.oidc.ownerClaimExample) to its owner"
+        }
+        guard let example = identityName(substituting: { _ in "x" }), example.utf8.allSatisfy(Self.isPlainInName) else {
+            return "has the name \"\(name ?? "")\", which must consist of {CLAIM}, letters, digits or any of -_.@/:+|"
+        }
+        guard hasChild || isUntrusted != nil else {
+            return "must say whether its jobs can run the code of strangers; set untrusted to true or false, or end "
+                + "its scope with pr-{CLAIM}"
+        }
+        return nil
     }
 
+    private var conditions: [(key: String, value: String)] { Array(claims) + Array(owner) }
+
+    /// Returns the identity for the claims of a verified token of this rule's issuer; nil if the rule does not match.
+    ///
+    /// A job with a scope of its own also gets a name of its own, so that it can be revoked alone.
+    package func identity(
+        for token: [String: String], arrays: [String: [String]] = [:]
+    ) throws(LoginError) -> ClientIdentity? {
+        guard problem == nil, let job = provider?.job(token) else { return nil }
+        let isMatch = conditions.allSatisfy { claim, pattern in
+            let values = job.claims[claim].map { [$0] } ?? (provider == .oidc ? arrays[claim] : nil) ?? []
+            return values.contains { matchesWildcard(pattern, $0) }
+        }
+        func value(_ claim: String) -> String? { job.claims[claim].flatMap { $0.isEmpty ? nil : $0 } }
+        guard isMatch, var names = scopeNames(substituting: value),
+            let rest = provider == .oidc ? identityName(substituting: { value($0).map(Self.namePart) }) : ""
+        else { return nil }
+        if let child = job.childScope { names.append(child) }
+        if isUntrusted == true,
+            !names.contains(where: { ScopePolicies.untrustedPrefixes.contains(where: $0.hasPrefix) })
+        {
+            names.append("run-untrusted")
+        }
+        let path = names.joined(separator: "/")
+        guard let scope = CacheScope(path) else {
+            throw .denied("the scope \(path.prefix(300)) must be \(CacheScope.syntax); use a shorter branch or tag")
+        }
+        let child = names.drop { !Self.isChild($0) }.joined(separator: "/")
+        let full = job.name + rest + (child.isEmpty ? "" : "\(BuildIdentity.jobSeparator)\(child)")
+        guard job.name.utf8.count + rest.utf8.count <= RevocationList.nameBytesMax else {
+            throw .denied(
+                "the name \(ClientIdentity.escaped(full)) has more than \(RevocationList.nameBytesMax) bytes; "
+                    + "have an administrator use a shorter claim in the rule's name")
+        }
+        return ClientIdentity(name: full, role: child.isEmpty ? role : min(role, .build), scope: scope)
+    }
+
+    private static func isChild(_ name: String) -> Bool { childPrefixes.contains(where: name.hasPrefix) }
+
     /// Returns the names of the scope; nil if a claim has no value.
-    private func names(substituting value: (String) -> String?) -> [String]? {
+    private func scopeNames(substituting value: (String) -> String?) -> [String]? {
         let names = scope == "/" ? [] : scope.split(separator: "/", omittingEmptySubsequences: false)
-        let values = names.compactMap {
-            $0.hasPrefix("{") && $0.hasSuffix("}") ? value(String($0.dropFirst().dropLast())) : String($0)
+        let values = names.compactMap { name -> String? in
+            // After another text, a value could give the name that a branch has under another rule.
+            let prefix = Self.childPrefixes.first(where: name.hasPrefix) ?? ""
+            let rest = name.dropFirst(prefix.count)
+            guard rest.hasPrefix("{"), rest.hasSuffix("}") else { return String(name) }
+            return value(String(rest.dropFirst().dropLast())).map { prefix + Self.scopeName($0) }
         }
         return values.count == names.count ? values : nil
     }
 
+    /// Returns `name` with the values of its claims; nil if a claim has none, or if the name is empty or malformed.
+    private func identityName(substituting value: (String) -> String?) -> String? {
+        let parts = (name ?? "{sub}").split(separator: "{", omittingEmptySubsequences: false)
+        var text = String(parts[0])
+        for part in parts.dropFirst() {
+            guard let end = part.firstIndex(of: "}"), let claim = value(String(part[..<end])) else { return nil }
+            text += claim + part[end...].dropFirst()
+        }
+        return text.isEmpty ? nil : text
+    }
+
+    private static func isPlainInName(_ byte: UInt8) -> Bool { isAlphanumeric(byte) || "-_.@/:+|".utf8.contains(byte) }
+
+    private static func isAlphanumeric(_ byte: UInt8) -> Bool {
+        let character = Character(Unicode.Scalar(byte))
+        return byte < 0x80 && (character.isLetter || character.isNumber)
+    }
+
+    /// Encodes a claim's value for a name, with `~XX` for each byte that the audit log or a revocation treats specially.
+    private static func namePart(_ value: String) -> String {
+        value.utf8.map { isPlainInName($0) ? String(Unicode.Scalar($0)) : "~" + hex($0) }.joined()
+    }
+
+    private static func hex(_ byte: UInt8) -> String { (byte < 16 ? "0" : "") + String(byte, radix: 16) }
+
     /// Encodes a claim's value as one name of a scope, with `_XX` for each byte that is not allowed.
     ///
-    /// Different values give different names, and none gives the name of a pull request, a run or a guest.
+    /// Different values give different names, and none gives the name of a pull request, a run, a tag or a guest.
     static func scopeName(_ value: String) -> String {
-        let isReserved = ["pr-", "run-", "guest", "."].contains { value.utf8.starts(with: $0.utf8) }
+        let isReserved = (childPrefixes + ["guest", "."]).contains { value.utf8.starts(with: $0.utf8) }
         return value.utf8.enumerated().map { index, byte in
-            let character = Character(Unicode.Scalar(byte))
-            let isPlain = byte < 0x80 && (character.isLetter || character.isNumber || "-.".contains(character))
-            return isPlain && !(isReserved && index == 0)
-                ? String(character) : (byte < 16 ? "_0" : "_") + String(byte, radix: 16)
+            let isPlain = isAlphanumeric(byte) || "-.".utf8.contains(byte)
+            return isPlain && !(isReserved && index == 0) ? String(Unicode.Scalar(byte)) : "_" + hex(byte)
         }.joined()
     }
 }
@@ -95,6 +179,11 @@ package struct LoginRule: Sendable, Hashable {
 func matchesWildcard(_ pattern: String, _ text: String) -> Bool {
     pattern.utf8.last == UInt8(ascii: "*")
         ? text.utf8.starts(with: pattern.utf8.dropLast()) : text.utf8.elementsEqual(pattern.utf8)
+}
+
+/// Whether revoking `pattern` applies to an identity: it matches its name, or that of the job's repository.
+func isIdentity(_ name: String, revokedBy pattern: String) -> Bool {
+    matchesWildcard(pattern, name) || BuildIdentity.owner(ofJob: name) == pattern
 }
 
 /// Why a login failed.

@@ -27,7 +27,9 @@ package struct RevocationList: Sendable, Hashable, Codable {
 
     package init() {}
 
-    package func revokes(_ name: String) -> Bool { entries.contains { $0.isRevoked && matchesWildcard($0.name, name) } }
+    package func revokes(_ name: String) -> Bool {
+        entries.contains { $0.isRevoked && isIdentity(name, revokedBy: $0.name) }
+    }
 
     /// Revokes or restores a name at a Unix time; returns false if there is no room for another name.
     package mutating func set(_ name: String, isRevoked: Bool, at now: UInt32) -> Bool {

@@ -1,6 +1,8 @@
 /// What a client may do; each role includes the ones before it.
 package enum Role: String, Sendable, CaseIterable, Comparable {
     case noAccess = "none"
+    /// Only `/metrics` and the cluster's load, for monitoring and autoscaling.
+    case metrics
     case read
     case build
     case admin

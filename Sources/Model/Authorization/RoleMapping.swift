@@ -5,6 +5,7 @@ package struct RoleMapping: Sendable, Hashable {
     package var admin: [CertificatePattern] = []
     package var build: [CertificatePattern] = []
     package var read: [CertificatePattern] = []
+    package var metrics: [CertificatePattern] = []
     /// The role of a certificate that no pattern matches.
     package var defaultRole = Role.build
     /// The first rule that matches applies; without one, a certificate has the root scope.
@@ -38,7 +39,9 @@ package struct RoleMapping: Sendable, Hashable {
 
     /// Returns the highest role that has a matching pattern.
     private func mappedRole(of certificate: ClientCertificate) -> Role {
-        let rules: [(role: Role, patterns: [CertificatePattern])] = [(.admin, admin), (.build, build), (.read, read)]
+        let rules: [(role: Role, patterns: [CertificatePattern])] = [
+            (.admin, admin), (.build, build), (.read, read), (.metrics, metrics),
+        ]
         return rules.first { $0.patterns.contains { $0.matches(certificate) } }?.role ?? defaultRole
     }
 }

@@ -5,12 +5,16 @@ package struct TokenClaims: Sendable {
     /// The accepted signature algorithms, with the type of key that each needs.
     private static let keyTypes = ["RS256": "RSA", "ES256": "EC"]
     private static let clockSkewSeconds: Int64 = 60
+    /// Each member repeats the name of its object, so long names would multiply the size of a token.
+    private static let nameBytesMax = 256
 
     package let keyID: String
     package let keyType: String
     package let issuer: String
-    /// The top-level claims that are strings, integers or Booleans.
-    package let values: [String: String]
+    /// The claims that are strings, integers or Booleans; dots join the names of a nested one.
+    package private(set) var values: [String: String] = [:]
+    /// The claims that are arrays, with their elements of those types.
+    package private(set) var arrays: [String: [String]] = [:]
     private let audiences: [String]
     private let expiry: Int64
     private let start: Int64
@@ -26,15 +30,24 @@ package struct TokenClaims: Sendable {
         (self.keyType, self.issuer, self.expiry, self.start) = (keyType, issuer, expiry, start)
         keyID = header["kid"]?.string ?? ""
         audiences = payload["aud"].map { ($0.elements ?? [$0]).compactMap(\.string) } ?? []
-        var values: [String: String] = [:]
-        for member in payload.members {
-            switch member.value {
-            case .string(let text): values[member.name] = text
-            case .integer, .boolean: values[member.name] = member.value.text
-            default: values[member.name] = nil
-            }
+        var seen: Set<String> = []
+        var pending = payload.members
+        while let claim = pending.popLast() {
+            guard claim.name.utf8.count <= Self.nameBytesMax else { continue }
+            pending += claim.value.members.map { .init(claim.name + "." + $0.name, $0.value) }
+            // A name that two claims have, such as "a.b" and b in a, has no value.
+            let isFirst = seen.insert(claim.name).inserted
+            values[claim.name] = isFirst ? Self.text(of: claim.value) : nil
+            arrays[claim.name] = isFirst ? claim.value.elements?.compactMap(Self.text) : nil
         }
-        self.values = values
+    }
+
+    private static func text(of value: JSONValue) -> String? {
+        switch value {
+        case .string(let text): text
+        case .integer, .boolean: value.text
+        default: nil
+        }
     }
 
     /// Checks that the token is meant for the audience and valid at a Unix time.

@@ -3,15 +3,28 @@ package enum TokenProvider: String, Sendable, CaseIterable {
     case github
     case gitlab
     case kubernetes
+    /// Any other issuer, whose claims the rule maps.
+    case oidc
 
     /// What a token says about the job that presents it.
     struct Job {
+        /// For `oidc`, only the start of the name.
         var name: String
-        /// The token's claims, and the derived ones: `branch`, or `namespace` and `serviceaccount`.
+        /// The token's claims, and the derived ones: `branch` and `tag`, or `namespace` and `serviceaccount`.
         var claims: [String: String]
-        /// The name of the job's own scope below the rule's, if the job may run code or input of strangers.
+        /// The name of the job's own scope below the rule's, if it builds a tag or may run code of strangers.
         var childScope: String?
     }
+
+    /// The issuers that everyone can get tokens from, and that have a provider of their own.
+    static let publicIssuers = ["https://token.actions.githubusercontent.com": github, "https://gitlab.com": gitlab]
+    /// All organizations of Buildkite share one issuer, and can choose all other claims.
+    static let buildkiteIssuer = "https://agent.buildkite.com"
+    static let buildkiteOwnerClaims = ["organization_id", "organization_slug", "pipeline_id"]
+    /// The claims that describe a token or a login, which are the same for every user or which the client chooses.
+    private static let impersonalClaims = [
+        "iss", "aud", "typ", "ver", "scope", "scp", "acr", "amr", "nonce", "email_verified",
+    ]
 
     /// The events that need write access to the repository; any other one, also a future one, is untrusted.
     private static let githubEvents = ["push", "schedule", "workflow_dispatch", "repository_dispatch", "release"]
@@ -26,7 +39,8 @@ package enum TokenProvider: String, Sendable, CaseIterable {
             guard let repository = token["repository"], let event = token["event_name"], let run = token["run_id"]
             else { return nil }
             claims["branch"] = Self.text(after: "refs/heads/", in: token["ref"])
-            var child = Self.githubEvents.contains(event) ? nil : "run-" + LoginRule.scopeName(run)
+            claims["tag"] = Self.text(after: "refs/tags/", in: token["ref"])
+            var child = Self.githubEvents.contains(event) ? Self.tagScope(claims) : "run-" + LoginRule.scopeName(run)
             if event == "pull_request", let rest = Self.text(after: "refs/pull/", in: token["ref"]) {
                 child = "pr-" + LoginRule.scopeName(String(rest.prefix { $0 != "/" }))
                 claims["branch"] = token["base_ref"]
@@ -37,7 +51,9 @@ package enum TokenProvider: String, Sendable, CaseIterable {
                 let pipeline = token["pipeline_id"]
             else { return nil }
             claims["branch"] = token["ref_type"] == "branch" ? token["ref"] : nil
-            var child = Self.gitlabSources.contains(source) ? nil : "run-" + LoginRule.scopeName(pipeline)
+            claims["tag"] = token["ref_type"] == "tag" ? token["ref"] : nil
+            var child =
+                Self.gitlabSources.contains(source) ? Self.tagScope(claims) : "run-" + LoginRule.scopeName(pipeline)
             // The token does not have the number of the merge request, and forks can have branches of the same name.
             if source == "merge_request_event", let user = token["user_id"], let ref = token["ref"] {
                 child = "pr-" + LoginRule.scopeName(user + "-" + ref)
@@ -49,7 +65,13 @@ package enum TokenProvider: String, Sendable, CaseIterable {
             guard parts.count == 2 else { return nil }
             (claims["namespace"], claims["serviceaccount"]) = (parts[0], parts[1])
             return Job(name: "kubernetes:" + account, claims: claims)
+        case .oidc: return Job(name: "oidc:", claims: claims)
         }
+    }
+
+    /// Whatever the rule, a tag gets a scope of its own, because branch protection does not apply to tags.
+    private static func tagScope(_ claims: [String: String]) -> String? {
+        claims["tag"].map { "tag-" + LoginRule.scopeName($0) }
     }
 
     /// Whether a claim's pattern matches only tokens of one owner.
@@ -61,6 +83,8 @@ package enum TokenProvider: String, Sendable, CaseIterable {
             isExact
         case (.github, "repository"), (.gitlab, "project_path"), (.gitlab, "namespace_path"):
             isExact || pattern.contains("/")
+        case (.oidc, _) where !Self.impersonalClaims.contains(claim):
+            isExact || (pattern.hasSuffix("/*") && !pattern.hasSuffix("//*") && pattern != "/*")
         default: false
         }
     }
@@ -70,6 +94,7 @@ package enum TokenProvider: String, Sendable, CaseIterable {
         case .github: "an exact repository_id or repository_owner_id"
         case .gitlab: "an exact project_id or namespace_id"
         case .kubernetes: "an exact namespace"
+        case .oidc: "a claim that only your users or jobs have, with an exact value or a path that ends in /*,"
         }
     }
 

@@ -24,6 +24,14 @@ package struct BuildIdentity: Hashable, Sendable {
         self.priority = priority
         self.entitlements = entitlements
     }
+
+    /// Precedes the pull request, run or tag in a client's name, as in `github:acme/shop#pr-7`.
+    package static let jobSeparator: Unicode.Scalar = "#"
+
+    /// Returns the identity that a job's name belongs to, such as its repository's; nil for any other name.
+    package static func owner(ofJob client: String) -> String? {
+        client.unicodeScalars.firstIndex(of: jobSeparator).map { String(client.unicodeScalars[..<$0]) }
+    }
 }
 
 /// The reference that a client chose for its build (`SolveRequest.Ref`).

@@ -55,7 +55,7 @@ struct CertCommand: ParsableCommand {
 
         @Option(help: "Name of the client, for errors and the audit log")
         var name: String
-        @Option(help: "Role of the client: read, build or admin")
+        @Option(help: "Role of the client: metrics, read, build or admin")
         var role: String
         @Option(help: "Cache scope of the client, such as shop/main (default: the root scope)")
         var scope: String?
@@ -66,13 +66,13 @@ struct CertCommand: ParsableCommand {
         @OptionGroup var authority: AuthorityFlags
         @Option(
             help: ArgumentHelp(
-                "Address in the printed command (default: port 1234 of the nodes' first DNS name)",
+                "Address in the printed command (default: port 1234 of the nodes' first host)",
                 valueName: "address"))
         var addr: String?
 
         func run() throws {
             guard let granted = Role(rawValue: role), granted != .noAccess else {
-                throw CommandError(usage: "--role: \"\(role)\" must be read, build or admin")
+                throw CommandError(usage: "--role: \"\(role)\" must be metrics, read, build or admin")
             }
             guard (1...64).contains(name.count), name.allSatisfy(CertCommand.isPlain) else {
                 throw CommandError(usage: "--name: \"\(name)\" must be 1 to 64 letters, digits or any of -_.@/:")
@@ -90,8 +90,15 @@ struct CertCommand: ParsableCommand {
                     "warning: an administrator manages the whole cluster; --scope only limits where it builds. "
                         + "For a team, use --role build.")
             }
-            let hosts = CertificateAuthority.dnsNames(in: authority.nodeDirectory + "/cert.pem")
-            let address = addr ?? "tcp://\(hosts.first { !$0.hasPrefix("*") } ?? "HOST"):1234"
+            // buildx cannot use a client that only reads metrics.
+            guard granted >= .read else { return }
+            let hosts = CertificateAuthority.names(in: authority.nodeDirectory + "/cert.pem").hosts
+            let host = hosts.first { !$0.hasPrefix("*") }.map { $0.contains(":") ? "[\($0)]" : $0 }
+            if addr == nil, host == nil {
+                Terminal.printError(
+                    "warning: found no host in \(authority.nodeDirectory)/cert.pem; replace HOST below, or use --addr")
+            }
+            let address = addr ?? "tcp://\(host ?? "HOST"):1234"
             Terminal.printResult(CertCommand.buildxCommand(directory: out, address: address))
         }
     }
@@ -127,13 +134,23 @@ struct CertCommand: ParsableCommand {
         }
     }
 
-    /// Returns the command that creates a buildx builder with the client files in a directory.
+    /// Returns the command that creates and selects a buildx builder with the client files in a directory.
+    ///
+    /// Each identity has its own builder. With `--node`, buildx updates one that exists instead of failing.
     static func buildxCommand(directory: String, address: String) -> String {
-        let options = [("cacert", "ca"), ("cert", "cert"), ("key", "key")].map { option, file in
-            option + "=" + quoted(path(of: file, in: directory))
+        let client = CertificateAuthority.names(in: path(of: "cert", in: directory)).common ?? "client"
+        let allowed = client.lowercased().map {
+            $0.isASCII && ($0.isLetter || $0.isNumber || "_.".contains($0)) ? $0 : "-"
         }
-        return "docker buildx create --name peerbuild --driver remote --driver-opt " + options.joined(separator: ",")
-            + " " + quoted(address)
+        // The name becomes that of a file.
+        let name = "peerbuild-" + String(allowed.suffix(200))
+        let options = [("cacert", "ca"), ("cert", "cert"), ("key", "key")].map { option, file in
+            let field = option + "=" + path(of: file, in: directory)
+            // buildx reads the options as a line of CSV.
+            return field.contains(where: ",\"".contains) ? "\"" + field.replacing("\"", with: "\"\"") + "\"" : field
+        }
+        return "docker buildx create --use --name \(name) --node \(name) --driver remote --driver-opt "
+            + quoted(options.joined(separator: ",")) + " " + quoted(address)
     }
 
     struct AuthorityFlags: ParsableArguments {
@@ -200,6 +217,7 @@ struct CertCommand: ParsableCommand {
 
     /// Quotes a word for a POSIX shell, if necessary.
     private static func quoted(_ text: String) -> String {
-        text.allSatisfy(isPlain) ? text : "'" + text.replacingOccurrences(of: "'", with: #"'\''"#) + "'"
+        text.allSatisfy { isPlain($0) || "=,".contains($0) }
+            ? text : "'" + text.replacingOccurrences(of: "'", with: #"'\''"#) + "'"
     }
 }

@@ -10,7 +10,7 @@ struct LoginCommand: AsyncParsableCommand {
     static let configuration = CommandConfiguration(
         commandName: "login", abstract: "Exchange a CI job's OIDC token for a client certificate",
         discussion: """
-            Without --token-file, the token is $\(tokenVariable) (GitLab CI), is requested from GitHub Actions, or is \
+            Without --token-file, the token is $\(tokenVariable), is requested from GitHub Actions, or is \
             read from \(kubernetesTokenPath) (Kubernetes). Prints the `docker buildx create` command that uses the \
             certificate.
             """)

@@ -162,6 +162,19 @@ struct ClusterService: Peerbuild_V1_Cluster.SimpleServiceProtocol {
         }
     }
 
+    func whoAmI(
+        request: Peerbuild_V1_WhoAmIRequest, context: ServerContext
+    ) async throws -> Peerbuild_V1_WhoAmIResponse {
+        let client = try context.client
+        let policy = cluster.policy(of: client.scope)
+        return .with {
+            ($0.name, $0.role, $0.scope) = (client.name, client.role.rawValue, client.scope.description)
+            if client.expiry != .max { $0.expires = Int64(client.expiry) }
+            $0.untrusted = policy.isUntrusted
+            if client.role >= .build { $0.limits = policy.limits }
+        }
+    }
+
     /// Runs `body` and reports its errors with `code`; cancellations and `RPCError`s pass unchanged.
     private static func failing<Value>(with code: RPCError.Code, _ body: () async throws -> Value) async throws -> Value
     {

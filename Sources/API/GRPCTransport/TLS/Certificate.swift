@@ -57,6 +57,24 @@ final class Certificate {
         return fields
     }
 
+    /// The IP addresses among the subject alternative names.
+    var addresses: [String] {
+        guard let names = OpaquePointer(X509_get_ext_d2i(pointer, NID_subject_alt_name, nil, nil)) else { return [] }
+        defer { GENERAL_NAMES_free(names) }
+        return (0..<max(0, OPENSSL_sk_num(names))).compactMap { index in
+            var type: Int32 = -1
+            let name = OPENSSL_sk_value(names, index)?.assumingMemoryBound(to: GENERAL_NAME.self)
+            guard let value = GENERAL_NAME_get0_value(name, &type), type == GEN_IPADD else { return nil }
+            let bytes = value.assumingMemoryBound(to: ASN1_STRING.self)
+            guard let family = [4: AF_INET, 16: AF_INET6][ASN1_STRING_length(bytes)] else { return nil }
+            var text = [CChar](repeating: 0, count: Int(INET6_ADDRSTRLEN))
+            guard inet_ntop(family, ASN1_STRING_get0_data(bytes), &text, socklen_t(INET6_ADDRSTRLEN)) != nil else {
+                return nil
+            }
+            return String(decoding: text.prefix { $0 != 0 }.map { UInt8(truncatingIfNeeded: $0) }, as: UTF8.self)
+        }
+    }
+
     /// Converts the whole string, so that a NUL in it cannot hide the rest.
     private static func text(_ string: UnsafeMutablePointer<ASN1_STRING>?) -> String {
         var bytes: UnsafeMutablePointer<UInt8>?

@@ -115,10 +115,12 @@ package struct CertificateAuthority {
         }
     }
 
-    /// Returns the DNS names of the certificate in a PEM file; none if it cannot be read.
-    package static func dnsNames(in path: String) -> [String] {
+    /// Returns the common name, and the DNS names and then the IP addresses, of the certificate in a PEM file.
+    package static func names(in path: String) -> (common: String?, hosts: [String]) {
         defer { ERR_clear_error() }
-        return Certificate.read(path)?.fields[.dns] ?? []
+        guard let certificate = Certificate.read(path) else { return (nil, []) }
+        let fields = certificate.fields
+        return (fields[.commonName]?.first, fields[.dns, default: []] + certificate.addresses)
     }
 
     /// Returns the CA's own certificate and key.

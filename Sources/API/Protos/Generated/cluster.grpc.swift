@@ -139,6 +139,19 @@ package enum Peerbuild_V1_Cluster: Sendable {
                 type: .unary
             )
         }
+        /// Namespace for "WhoAmI" metadata.
+        package enum WhoAmI: Sendable {
+            /// Request type for "WhoAmI".
+            package typealias Input = Peerbuild_V1_WhoAmIRequest
+            /// Response type for "WhoAmI".
+            package typealias Output = Peerbuild_V1_WhoAmIResponse
+            /// Descriptor for "WhoAmI".
+            package static let descriptor = GRPCCore.MethodDescriptor(
+                service: GRPCCore.ServiceDescriptor(fullyQualifiedService: "peerbuild.v1.Cluster"),
+                method: "WhoAmI",
+                type: .unary
+            )
+        }
         /// Namespace for "DiskUsage" metadata.
         package enum DiskUsage: Sendable {
             /// Request type for "DiskUsage".
@@ -176,6 +189,7 @@ package enum Peerbuild_V1_Cluster: Sendable {
             Keys.descriptor,
             RevokeIdentity.descriptor,
             IssuePullToken.descriptor,
+            WhoAmI.descriptor,
             DiskUsage.descriptor,
             Prune.descriptor
         ]
@@ -353,6 +367,24 @@ extension Peerbuild_V1_Cluster {
             request: GRPCCore.StreamingServerRequest<Peerbuild_V1_IssuePullTokenRequest>,
             context: GRPCCore.ServerContext
         ) async throws -> GRPCCore.StreamingServerResponse<Peerbuild_V1_IssuePullTokenResponse>
+
+        /// Handle the "WhoAmI" method.
+        ///
+        /// > Source IDL Documentation:
+        /// >
+        /// > Describes the calling client.
+        ///
+        /// - Parameters:
+        ///   - request: A streaming request of `Peerbuild_V1_WhoAmIRequest` messages.
+        ///   - context: Context providing information about the RPC.
+        /// - Throws: Any error which occurred during the processing of the request. Thrown errors
+        ///     of type `RPCError` are mapped to appropriate statuses. All other errors are converted
+        ///     to an internal error.
+        /// - Returns: A streaming response of `Peerbuild_V1_WhoAmIResponse` messages.
+        func whoAmI(
+            request: GRPCCore.StreamingServerRequest<Peerbuild_V1_WhoAmIRequest>,
+            context: GRPCCore.ServerContext
+        ) async throws -> GRPCCore.StreamingServerResponse<Peerbuild_V1_WhoAmIResponse>
 
         /// Handle the "DiskUsage" method.
         ///
@@ -549,6 +581,24 @@ extension Peerbuild_V1_Cluster {
             context: GRPCCore.ServerContext
         ) async throws -> GRPCCore.ServerResponse<Peerbuild_V1_IssuePullTokenResponse>
 
+        /// Handle the "WhoAmI" method.
+        ///
+        /// > Source IDL Documentation:
+        /// >
+        /// > Describes the calling client.
+        ///
+        /// - Parameters:
+        ///   - request: A request containing a single `Peerbuild_V1_WhoAmIRequest` message.
+        ///   - context: Context providing information about the RPC.
+        /// - Throws: Any error which occurred during the processing of the request. Thrown errors
+        ///     of type `RPCError` are mapped to appropriate statuses. All other errors are converted
+        ///     to an internal error.
+        /// - Returns: A response containing a single `Peerbuild_V1_WhoAmIResponse` message.
+        func whoAmI(
+            request: GRPCCore.ServerRequest<Peerbuild_V1_WhoAmIRequest>,
+            context: GRPCCore.ServerContext
+        ) async throws -> GRPCCore.ServerResponse<Peerbuild_V1_WhoAmIResponse>
+
         /// Handle the "DiskUsage" method.
         ///
         /// > Source IDL Documentation:
@@ -743,6 +793,24 @@ extension Peerbuild_V1_Cluster {
             context: GRPCCore.ServerContext
         ) async throws -> Peerbuild_V1_IssuePullTokenResponse
 
+        /// Handle the "WhoAmI" method.
+        ///
+        /// > Source IDL Documentation:
+        /// >
+        /// > Describes the calling client.
+        ///
+        /// - Parameters:
+        ///   - request: A `Peerbuild_V1_WhoAmIRequest` message.
+        ///   - context: Context providing information about the RPC.
+        /// - Throws: Any error which occurred during the processing of the request. Thrown errors
+        ///     of type `RPCError` are mapped to appropriate statuses. All other errors are converted
+        ///     to an internal error.
+        /// - Returns: A `Peerbuild_V1_WhoAmIResponse` to respond with.
+        func whoAmI(
+            request: Peerbuild_V1_WhoAmIRequest,
+            context: GRPCCore.ServerContext
+        ) async throws -> Peerbuild_V1_WhoAmIResponse
+
         /// Handle the "DiskUsage" method.
         ///
         /// > Source IDL Documentation:
@@ -887,6 +955,17 @@ extension Peerbuild_V1_Cluster.StreamingServiceProtocol {
             }
         )
         router.registerHandler(
+            forMethod: Peerbuild_V1_Cluster.Method.WhoAmI.descriptor,
+            deserializer: GRPCProtobuf.ProtobufDeserializer<Peerbuild_V1_WhoAmIRequest>(),
+            serializer: GRPCProtobuf.ProtobufSerializer<Peerbuild_V1_WhoAmIResponse>(),
+            handler: { request, context in
+                try await self.whoAmI(
+                    request: request,
+                    context: context
+                )
+            }
+        )
+        router.registerHandler(
             forMethod: Peerbuild_V1_Cluster.Method.DiskUsage.descriptor,
             deserializer: GRPCProtobuf.ProtobufDeserializer<Peerbuild_V1_ClusterUsageRequest>(),
             serializer: GRPCProtobuf.ProtobufSerializer<Peerbuild_V1_NodeUsage>(),
@@ -1007,6 +1086,17 @@ extension Peerbuild_V1_Cluster.ServiceProtocol {
         context: GRPCCore.ServerContext
     ) async throws -> GRPCCore.StreamingServerResponse<Peerbuild_V1_IssuePullTokenResponse> {
         let response = try await self.issuePullToken(
+            request: GRPCCore.ServerRequest(stream: request),
+            context: context
+        )
+        return GRPCCore.StreamingServerResponse(single: response)
+    }
+
+    package func whoAmI(
+        request: GRPCCore.StreamingServerRequest<Peerbuild_V1_WhoAmIRequest>,
+        context: GRPCCore.ServerContext
+    ) async throws -> GRPCCore.StreamingServerResponse<Peerbuild_V1_WhoAmIResponse> {
+        let response = try await self.whoAmI(
             request: GRPCCore.ServerRequest(stream: request),
             context: context
         )
@@ -1153,6 +1243,19 @@ extension Peerbuild_V1_Cluster.SimpleServiceProtocol {
     ) async throws -> GRPCCore.ServerResponse<Peerbuild_V1_IssuePullTokenResponse> {
         return GRPCCore.ServerResponse<Peerbuild_V1_IssuePullTokenResponse>(
             message: try await self.issuePullToken(
+                request: request.message,
+                context: context
+            ),
+            metadata: [:]
+        )
+    }
+
+    package func whoAmI(
+        request: GRPCCore.ServerRequest<Peerbuild_V1_WhoAmIRequest>,
+        context: GRPCCore.ServerContext
+    ) async throws -> GRPCCore.ServerResponse<Peerbuild_V1_WhoAmIResponse> {
+        return GRPCCore.ServerResponse<Peerbuild_V1_WhoAmIResponse>(
+            message: try await self.whoAmI(
                 request: request.message,
                 context: context
             ),
@@ -1397,6 +1500,29 @@ extension Peerbuild_V1_Cluster {
             deserializer: some GRPCCore.MessageDeserializer<Peerbuild_V1_IssuePullTokenResponse>,
             options: GRPCCore.CallOptions,
             onResponse handleResponse: @Sendable @escaping (GRPCCore.ClientResponse<Peerbuild_V1_IssuePullTokenResponse>) async throws -> Result
+        ) async throws -> Result where Result: Sendable
+
+        /// Call the "WhoAmI" method.
+        ///
+        /// > Source IDL Documentation:
+        /// >
+        /// > Describes the calling client.
+        ///
+        /// - Parameters:
+        ///   - request: A request containing a single `Peerbuild_V1_WhoAmIRequest` message.
+        ///   - serializer: A serializer for `Peerbuild_V1_WhoAmIRequest` messages.
+        ///   - deserializer: A deserializer for `Peerbuild_V1_WhoAmIResponse` messages.
+        ///   - options: Options to apply to this RPC.
+        ///   - handleResponse: A closure which handles the response and returns its result to
+        ///       the caller. Returning from the closure will cancel the RPC if it hasn't
+        ///       already finished.
+        /// - Returns: The result of `handleResponse`.
+        func whoAmI<Result>(
+            request: GRPCCore.ClientRequest<Peerbuild_V1_WhoAmIRequest>,
+            serializer: some GRPCCore.MessageSerializer<Peerbuild_V1_WhoAmIRequest>,
+            deserializer: some GRPCCore.MessageDeserializer<Peerbuild_V1_WhoAmIResponse>,
+            options: GRPCCore.CallOptions,
+            onResponse handleResponse: @Sendable @escaping (GRPCCore.ClientResponse<Peerbuild_V1_WhoAmIResponse>) async throws -> Result
         ) async throws -> Result where Result: Sendable
 
         /// Call the "DiskUsage" method.
@@ -1754,6 +1880,40 @@ extension Peerbuild_V1_Cluster {
             )
         }
 
+        /// Call the "WhoAmI" method.
+        ///
+        /// > Source IDL Documentation:
+        /// >
+        /// > Describes the calling client.
+        ///
+        /// - Parameters:
+        ///   - request: A request containing a single `Peerbuild_V1_WhoAmIRequest` message.
+        ///   - serializer: A serializer for `Peerbuild_V1_WhoAmIRequest` messages.
+        ///   - deserializer: A deserializer for `Peerbuild_V1_WhoAmIResponse` messages.
+        ///   - options: Options to apply to this RPC.
+        ///   - handleResponse: A closure which handles the response and returns its result to
+        ///       the caller. Returning from the closure will cancel the RPC if it hasn't
+        ///       already finished.
+        /// - Returns: The result of `handleResponse`.
+        package func whoAmI<Result>(
+            request: GRPCCore.ClientRequest<Peerbuild_V1_WhoAmIRequest>,
+            serializer: some GRPCCore.MessageSerializer<Peerbuild_V1_WhoAmIRequest>,
+            deserializer: some GRPCCore.MessageDeserializer<Peerbuild_V1_WhoAmIResponse>,
+            options: GRPCCore.CallOptions = .defaults,
+            onResponse handleResponse: @Sendable @escaping (GRPCCore.ClientResponse<Peerbuild_V1_WhoAmIResponse>) async throws -> Result = { response in
+                try response.message
+            }
+        ) async throws -> Result where Result: Sendable {
+            try await self.client.unary(
+                request: request,
+                descriptor: Peerbuild_V1_Cluster.Method.WhoAmI.descriptor,
+                serializer: serializer,
+                deserializer: deserializer,
+                options: options,
+                onResponse: handleResponse
+            )
+        }
+
         /// Call the "DiskUsage" method.
         ///
         /// > Source IDL Documentation:
@@ -2065,6 +2225,35 @@ extension Peerbuild_V1_Cluster.ClientProtocol {
             request: request,
             serializer: GRPCProtobuf.ProtobufSerializer<Peerbuild_V1_IssuePullTokenRequest>(),
             deserializer: GRPCProtobuf.ProtobufDeserializer<Peerbuild_V1_IssuePullTokenResponse>(),
+            options: options,
+            onResponse: handleResponse
+        )
+    }
+
+    /// Call the "WhoAmI" method.
+    ///
+    /// > Source IDL Documentation:
+    /// >
+    /// > Describes the calling client.
+    ///
+    /// - Parameters:
+    ///   - request: A request containing a single `Peerbuild_V1_WhoAmIRequest` message.
+    ///   - options: Options to apply to this RPC.
+    ///   - handleResponse: A closure which handles the response and returns its result to
+    ///       the caller. Returning from the closure will cancel the RPC if it hasn't
+    ///       already finished.
+    /// - Returns: The result of `handleResponse`.
+    package func whoAmI<Result>(
+        request: GRPCCore.ClientRequest<Peerbuild_V1_WhoAmIRequest>,
+        options: GRPCCore.CallOptions = .defaults,
+        onResponse handleResponse: @Sendable @escaping (GRPCCore.ClientResponse<Peerbuild_V1_WhoAmIResponse>) async throws -> Result = { response in
+            try response.message
+        }
+    ) async throws -> Result where Result: Sendable {
+        try await self.whoAmI(
+            request: request,
+            serializer: GRPCProtobuf.ProtobufSerializer<Peerbuild_V1_WhoAmIRequest>(),
+            deserializer: GRPCProtobuf.ProtobufDeserializer<Peerbuild_V1_WhoAmIResponse>(),
             options: options,
             onResponse: handleResponse
         )
@@ -2405,6 +2594,39 @@ extension Peerbuild_V1_Cluster.ClientProtocol {
             metadata: metadata
         )
         return try await self.issuePullToken(
+            request: request,
+            options: options,
+            onResponse: handleResponse
+        )
+    }
+
+    /// Call the "WhoAmI" method.
+    ///
+    /// > Source IDL Documentation:
+    /// >
+    /// > Describes the calling client.
+    ///
+    /// - Parameters:
+    ///   - message: request message to send.
+    ///   - metadata: Additional metadata to send, defaults to empty.
+    ///   - options: Options to apply to this RPC, defaults to `.defaults`.
+    ///   - handleResponse: A closure which handles the response and returns its result to
+    ///       the caller. Returning from the closure will cancel the RPC if it hasn't
+    ///       already finished.
+    /// - Returns: The result of `handleResponse`.
+    package func whoAmI<Result>(
+        _ message: Peerbuild_V1_WhoAmIRequest,
+        metadata: GRPCCore.Metadata = [:],
+        options: GRPCCore.CallOptions = .defaults,
+        onResponse handleResponse: @Sendable @escaping (GRPCCore.ClientResponse<Peerbuild_V1_WhoAmIResponse>) async throws -> Result = { response in
+            try response.message
+        }
+    ) async throws -> Result where Result: Sendable {
+        let request = GRPCCore.ClientRequest<Peerbuild_V1_WhoAmIRequest>(
+            message: message,
+            metadata: metadata
+        )
+        return try await self.whoAmI(
             request: request,
             options: options,
             onResponse: handleResponse

@@ -10,6 +10,8 @@ package protocol ClusterView: Sendable {
     func counters() async -> NodeCounters
     /// Returns what a cache scope and its descendants have used on all live nodes.
     func scopes(within scope: CacheScope) async -> [ScopeView]
+    /// Returns what this node's configuration means for the builds of a scope.
+    func policy(of scope: CacheScope) -> (isUntrusted: Bool, limits: [LimitView])
     func gossip(for viewer: BuildViewer) async -> GossipView
     func links() async -> LinksView
     /// Changes the cluster keys on all live members, and returns the key ring once all have the change.
@@ -65,6 +67,7 @@ package typealias SeedView = Peerbuild_V1_Seed
 package typealias KeyView = Peerbuild_V1_Key
 package typealias BuildView = Peerbuild_V1_RunningBuild
 package typealias ScopeView = Peerbuild_V1_ScopeStatus
+package typealias LimitView = Peerbuild_V1_Limit
 package typealias NodeCounters = Peerbuild_V1_Counters
 
 extension MemberView {

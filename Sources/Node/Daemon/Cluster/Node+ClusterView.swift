@@ -96,6 +96,10 @@ extension Node: ClusterView {
         return await ScopeUsageService(counters: usage, dialer: peers.cluster).total(within: scope)
     }
 
+    package func policy(of scope: CacheScope) -> (isUntrusted: Bool, limits: [LimitView]) {
+        (settings.scopes.isUntrusted(scope), settings.limits(of: scope))
+    }
+
     package func gossip(for viewer: BuildViewer = .unrestricted) async -> GossipView {
         let (cluster, digests, keys) = (peers.cluster, peers.digests, peers.keys)
         var view = GossipView()

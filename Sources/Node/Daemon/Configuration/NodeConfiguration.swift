@@ -156,8 +156,11 @@ package struct NodeConfiguration: Sendable {
             \.roles.read, .list(.certificatePattern), .flag("role-read"), key: "roles.read",
             help: "Give the read role to certificates of an external CA that match this pattern"),
         Setting(
+            \.roles.metrics, .list(.certificatePattern), .flag("role-metrics"), key: "roles.metrics",
+            help: "Give the metrics role to certificates of an external CA that match this pattern"),
+        Setting(
             \.roles.defaultRole, .defaultRole, .flag("default-role"), key: "roles.default",
-            help: "Role of certificates of an external CA that match no pattern: build, read or none"),
+            help: "Role of certificates of an external CA that match no pattern: build, read, metrics or none"),
         Setting(
             \.roles.scopes, .list(.scopeRule), .flag("role-scope"), key: "roles.scopes",
             help: "Give a cache scope to certificates of an external CA that match a pattern, as in shop/main:OU=shop"),
@@ -181,17 +184,24 @@ package struct NodeConfiguration: Sendable {
     package static let loginRuleSettings: [Setting<LoginRule>] = [
         Setting(
             \.provider, .optional(.choice("provider")), .file, key: "provider",
-            help: "System that issues the tokens: github, gitlab or kubernetes"),
+            help: "System that issues the tokens: github, gitlab, kubernetes, or oidc for any other"),
         Setting(\.issuer.url, .secureURL, .file, key: "issuer", help: "The tokens' iss claim", default: "required"),
         Setting(
             \.claims, .labels, .file, key: "claims", help: "Values that claims must have; a trailing * is a wildcard"),
-        Setting(\.role, .choice("role"), .file, key: "role", help: "Role of the client: read, build or admin"),
+        Setting(
+            \.owner, .labels, .file, key: "owner", help: "Like claims, with a value that strangers cannot get",
+            default: "required for the provider oidc"),
+        Setting(
+            \.name, .optional(.string()), .file, key: "name",
+            help: "Name of the identity after oidc:, in which {CLAIM} stands for a value", default: "{sub}"),
+        Setting(\.role, .choice("role"), .file, key: "role", help: "Role of the client: metrics, read, build or admin"),
         Setting(
             \.scope, .string(), .file, key: "scope", help: "Scope of the client, in which a name can be {CLAIM}",
             default: "required"),
         Setting(
-            \.isUntrusted, .boolean, .file, key: "untrusted",
-            help: "Put every job into an untrusted child scope, not only pull requests"),
+            \.isUntrusted, .optional(.boolean), .file, key: "untrusted",
+            help: "Put every job into an untrusted child scope, not only pull requests",
+            default: "false; required for the provider oidc"),
         Setting(
             \.issuer.keysURL, .optional(.secureURL), .file, key: "jwks-url", help: "URL of the issuer's keys",
             default: "from the issuer's discovery document"),

@@ -224,7 +224,7 @@ extension SettingType<CacheScope> {
 extension SettingType<Role> {
     static var defaultRole: Self {
         .scalar(
-            "role", "one of build, read, none", format: { $0.rawValue },
+            "role", "one of build, read, metrics, none", format: { $0.rawValue },
             parse: { Role(rawValue: $0).flatMap { $0 == .admin ? nil : $0 } })
     }
 }

@@ -28,6 +28,7 @@ final class LoginService: Sendable {
     /// The claims that the audit log records.
     private static let auditedClaims = [
         "iss", "sub", "ref", "event_name", "actor", "run_id", "pipeline_source", "user_login", "job_id",
+        "build_number", "preferred_username",
     ]
 
     private let settings: LoginSettings
@@ -156,11 +157,11 @@ final class LoginService: Sendable {
             }
             guard verified[rule.issuer] == true else {
                 // A later rule must not apply only because the keys of this one are missing.
-                if let failure, try rule.identity(for: token.values) != nil { throw failure }
+                if let failure, try rule.identity(for: token.values, arrays: token.arrays) != nil { throw failure }
                 continue
             }
             for claim in Self.auditedClaims { details[claim] = token.values[claim].map(ClientIdentity.escaped) }
-            if let identity = try rule.identity(for: token.values) { return identity }
+            if let identity = try rule.identity(for: token.values, arrays: token.arrays) { return identity }
         }
         if let failure { throw failure }
         guard verified.values.contains(true) else { throw .denied("no key of \(token.issuer) has signed the token") }
