@@ -44,9 +44,11 @@ import Testing
         let client = HTTPClient(environment: HTTPEnvironment([:]))
         await (try await client.send(HTTPRequest(url: named))).discard()
         for (url, deny) in [("http://\(origin.host)/", ["localhost"]), (named, ["127.0.0.0/8", "::1"])] {
-            var request = HTTPRequest(url: url)
-            request.egressLists.add(allow: nil, deny: deny)
-            let error = await #expect(throws: HTTPError.self) { _ = try await client.send(request) }
+            var limits = HTTPLimits()
+            limits.egressLists.add(allow: nil, deny: deny)
+            let error = await #expect(throws: HTTPError.self) {
+                _ = try await client.with(limits).send(HTTPRequest(url: url))
+            }
             #expect(error?.description.contains("egress-deny") == true)
         }
         #expect(target.requests.count == 1)

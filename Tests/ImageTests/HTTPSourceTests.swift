@@ -1,8 +1,11 @@
 import ClusterModel
 import ContentStore
 import Foundation
+import HTTP
 import Interfaces
+import Logging
 import OCI
+import Registry
 import RegistryFixtures
 import Snapshots
 import Synchronization
@@ -18,8 +21,10 @@ import Testing
     ) async throws {
         let server = try await LoopbackHTTPServer.start(answer)
         try await ImageFixture.with { node in
+            let registry = RegistryClient(configuration: RegistryConfiguration(), logger: Logger(label: "test"))
             let source = try HTTPSource(
-                content: node.content, snapshots: node.snapshots, cacheDirectory: node.directory + "/http")
+                content: node.content, snapshots: node.snapshots, cacheDirectory: node.directory + "/http",
+                limits: registry.limits(for:))
             do {
                 try await body(server, node, source)
             } catch {

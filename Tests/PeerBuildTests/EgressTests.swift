@@ -44,7 +44,7 @@ internal import Testing
             let authority = try ProxyAuthority.generate()
             try Data(authority.certificate.utf8).write(to: URL(filePath: directory + "/ca"))
             let proxy = try RecordingProxy(
-                EgressLists(), limits: HTTPLimits(), environment: HTTPEnvironment([:]), authority: authority,
+                limits: HTTPLimits(), environment: HTTPEnvironment([:]), authority: authority,
                 directory: directory
             ) { ["https://files.test/a", url].contains($0) ? .allow(url: url) : .deny(reason: "no") }
             let output = try await Self.run(
@@ -66,7 +66,7 @@ internal import Testing
         let url = "http://\(server.host)/file"
         try await Self.withDirectory { directory in
             let proxy = try RecordingProxy(
-                EgressLists(), limits: HTTPLimits(), environment: HTTPEnvironment([:]),
+                limits: HTTPLimits(), environment: HTTPEnvironment([:]),
                 authority: try ProxyAuthority.generate(), directory: directory
             ) { $0 == url ? .allow(url: url) : .deny(reason: "no") }
             let output = try await Self.run(
@@ -82,7 +82,7 @@ internal import Testing
         let server = try await LoopbackHTTPServer.start { _ in .init(304) }
         try await Self.withDirectory { directory in
             let proxy = try RecordingProxy(
-                EgressLists(), limits: HTTPLimits(), environment: HTTPEnvironment([:]),
+                limits: HTTPLimits(), environment: HTTPEnvironment([:]),
                 authority: try ProxyAuthority.generate(), directory: directory, judge: nil)
             let output = try await Self.run("curl -si --noproxy x http://\(server.host)/", in: proxy.namespace)
             _ = try await BlockingThread.run { proxy.stop() }
@@ -104,7 +104,7 @@ internal import Testing
         let denied = ["/ok/../no", "/no/../ok/a", "/ok//../no", "/ok/%2E%2e/no", "/ok/..%2fno", "/ok/..;/no"]
         try await Self.withDirectory { directory in
             let proxy = try RecordingProxy(
-                EgressLists(), limits: HTTPLimits(), environment: HTTPEnvironment([:]),
+                limits: HTTPLimits(), environment: HTTPEnvironment([:]),
                 authority: try ProxyAuthority.generate(), directory: directory
             ) { url in
                 if url == origin + "/ok/old" { return .allow(url: origin + "/ok/new") }
@@ -156,11 +156,11 @@ internal import Testing
         let asked = BlockingThread.begin { Self.serveNames(on: socket, until: stopped) }
         try await Self.withDirectory { directory in
             let reports = Mutex<[String]>([])
+            var limits = HTTPLimits()
+            limits.egressLists.add(allow: ["a.test", "two.test", "six.test", "gone.test"], deny: [])
             // Nothing listens at the first server.
             let filter = try FilteredNetwork(
-                EgressLists([EgressRules(allow: ["a.test", "two.test", "six.test", "gone.test"])]),
-                limits: HTTPLimits(),
-                environment: HTTPEnvironment([:]),
+                limits: limits, environment: HTTPEnvironment([:]),
                 resolver: ResolvConf("nameserver 127.54.0.1\nnameserver \(address)\n"), relaysLoopback: true,
                 directory: directory
             ) { text in reports.withLock { $0.append(text) } }

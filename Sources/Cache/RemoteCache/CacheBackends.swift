@@ -13,13 +13,16 @@ package struct CacheBackends: Sendable {
     private let registry: RegistryClient
     private let session: (any StepSession)?
     private let scope: CacheScope
+    private let egress: [EgressRules]
     private let savedImages: SavedImageClient?
 
     package init(
-        registry: RegistryClient, session: (any StepSession)?, scope: CacheScope, savedImages: SavedImageClient? = nil
+        registry: RegistryClient, session: (any StepSession)?, scope: CacheScope, egress: [EgressRules] = [],
+        savedImages: SavedImageClient? = nil
     ) {
         self.savedImages = savedImages
         self.scope = scope
+        self.egress = egress
         self.registry = registry
         self.session = session
     }
@@ -54,7 +57,7 @@ package struct CacheBackends: Sendable {
                 return Descriptor(mediaType: MediaType.ociIndex, digest: manifest, size: size)
             }
         case .inline: throw CacheOptionError.unknownType("inline", isExport: false)
-        case .github(let backend): return try GitHubCache(backend, limits: registry.limits)
+        case .github(let backend): return try GitHubCache(backend, limits: limits)
         case .bucket(let backend): return try bucket(backend)
         }
     }
@@ -77,14 +80,17 @@ package struct CacheBackends: Sendable {
             RegistryCacheWriter(repository: repository(reference, isInsecure), layout: target.layout)
         case .directory(let path, _): DirectoryCacheWriter(store: try directory(path), layout: target.layout)
         case .inline: nil
-        case .github(let backend): try GitHubCache(backend, limits: registry.limits)
+        case .github(let backend): try GitHubCache(backend, limits: limits)
         case .bucket(let backend): try bucket(backend)
         }
     }
 
+    private var limits: HTTPLimits { registry.limits(in: scope, egress: egress) }
+
     private func repository(_ reference: Reference, _ isInsecure: Bool) -> Repository {
         registry.repository(
-            of: reference, credentials: SessionCredentials(session, scope: scope), isInsecure: isInsecure)
+            of: reference, credentials: SessionCredentials(session, scope: scope, egress: egress),
+            isInsecure: isInsecure)
     }
 
     private func bucket(_ backend: S3Options) throws -> S3Cache {
@@ -93,7 +99,7 @@ package struct CacheBackends: Sendable {
                 "the s3 cache has no credentials, and the scope \(scope) may not use the node's",
                 remedy: "add access_key_id and secret_access_key, or set node-credentials = true for the scope")
         }
-        return S3Cache(backend, limits: registry.limits)
+        return S3Cache(backend, limits: limits)
     }
 
     private func directory(_ path: String) throws -> any SessionContentStore {

@@ -7,7 +7,7 @@ package protocol ExportHost: Sendable {
     var savedImages: SavedImageClient { get }
 
     func imageWriter(
-        for session: (any StepSession)?, in scope: CacheScope, progress: @escaping OperationContext.Progress
+        for session: (any StepSession)?, of build: BuildIdentity, progress: @escaping OperationContext.Progress
     ) -> ImageWriter
     func filesystemWriter(progress: @escaping OperationContext.Progress) -> FilesystemWriter
 
@@ -41,7 +41,7 @@ package struct ExportContext: Sendable {
         self.progress = progress
     }
 
-    func imageWriter() -> ImageWriter { host.imageWriter(for: session, in: build.scope, progress: progress) }
+    func imageWriter() -> ImageWriter { host.imageWriter(for: session, of: build, progress: progress) }
 
     /// The session that receives files and directories.
     func client() throws(BuildError) -> any ClientSession {

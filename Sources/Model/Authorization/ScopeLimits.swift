@@ -15,6 +15,8 @@ package struct ScopeLimits: Sendable, Hashable {
     package private(set) var allowsLoopback = true
     /// Conditions on the labels of the nodes that run its programs, each `KEY=VALUE` or `KEY!=VALUE`.
     package private(set) var constraints: [String] = []
+    /// Those of `constraints` that hold for all work of its builds, because sources need the client's credentials.
+    package private(set) var sourceConstraints: [String] = []
     /// The slot limits of the scope and its ancestors.
     package private(set) var slots: [CacheScope: Int] = [:]
     /// The time without use after which its cache is removed; nil for never.
@@ -29,6 +31,12 @@ package struct ScopeLimits: Sendable, Hashable {
         // A grant is not inherited, or a pull request would get the privileges of its target branch.
         let hasGrant = policies.granting(to: scope).contains { $0.entitlements != nil }
         entitlements = scope.isRoot || hasGrant ? nil : []
+        if let label = policies.untrustedNodes {
+            if !policies.isUntrusted(scope) {
+                sourceConstraints = [label.replacing("=", with: "!=", maxReplacements: 1)]
+            }
+            constraints = sourceConstraints.isEmpty ? [label] : sourceConstraints
+        }
         for (limited, policy) in tables {
             if let listed = policy.entitlements { entitlements = entitlements?.intersection(listed) ?? listed }
             if let count = policy.slots { slots[limited] = min(count, slots[limited] ?? count) }
@@ -37,7 +45,7 @@ package struct ScopeLimits: Sendable, Hashable {
         priorityMax = tables.compactMap(\.policy.priorityMax).min() ?? .high
         stepTimeout = tables.compactMap(\.policy.stepTimeout).min()
         buildTimeout = tables.compactMap(\.policy.buildTimeout).min()
-        allowsLoopback = !tables.contains { $0.policy.allowsLoopback == false }
+        allowsLoopback = tables.map(\.policy.egress).allowLoopback
         let expiries = tables.compactMap(\.policy.expiresAfter)
         if expiries.isEmpty {
             expiresAfter = scope.components.count > 1 ? Self.defaultExpiry : nil

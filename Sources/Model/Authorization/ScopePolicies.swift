@@ -16,8 +16,6 @@ package struct ScopePolicy: Sendable, Hashable {
     package var priorityMax: BuildPriority?
     package var stepTimeout: Duration?
     package var buildTimeout: Duration?
-    /// Whether the node connects to its own loopback addresses for the scope's builds; nil leaves that to other tables.
-    package var allowsLoopback: Bool?
     /// The most concurrent `RUN` steps of the scope and its descendants in the whole cluster.
     package var slots: Int?
     /// The most cache of the scope and its descendants on each node.
@@ -60,6 +58,8 @@ package struct ScopePolicies: Sendable, Hashable {
     package static let untrustedPrefixes = ["pr-", "run-", "guest-"]
 
     package var tables: [ScopePattern: ScopePolicy] = [:]
+    /// The label, as `KEY=VALUE`, of the nodes that run the programs of untrusted scopes and of no others.
+    package var untrustedNodes: String?
 
     package init() {}
 
@@ -107,9 +107,9 @@ package struct ScopePolicies: Sendable, Hashable {
         tables.contains { $0.value.sharesSecretResults && $0.key.matches(scope) }
     }
 
-    /// Returns the egress lists that a build in this scope must pass.
+    /// Returns the egress rules that a build in this scope must pass.
     package func egressRules(of scope: CacheScope) -> [EgressRules] {
-        applying(to: scope).map(\.policy.egress).filter { $0 != EgressRules() }
+        applying(to: scope).map(\.policy.egress).filter { $0.hasLists || $0.allowsLoopback == false }
     }
 
     /// Returns the tables that match a scope or one of its ancestors, each with the scope that it matches, root first.
@@ -139,7 +139,7 @@ package struct ScopePolicies: Sendable, Hashable {
         set(\.expiresAfter, .seconds(72 * 3_600))
         set(\.savedImageTTL, .seconds(72 * 3_600))
         set(\.priorityMax, .normal)
-        set(\.allowsLoopback, false)
+        set(\.egress.allowsLoopback, false)
         return policy
     }
 }

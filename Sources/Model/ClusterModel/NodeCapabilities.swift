@@ -20,6 +20,10 @@ package struct NodeCapabilities: OptionSet, Hashable, Sendable {
     package static let egressControl = NodeCapabilities(rawValue: 1 << 24)
     /// The node has the index of saved images, and holds and serves them.
     package static let savedImages = NodeCapabilities(rawValue: 1 << 25)
+    /// Steps on the node share its network or its processes.
+    package static let noStepIsolation = NodeCapabilities(rawValue: 1 << 27)
+    /// The node is reserved for untrusted builds, and gets no credentials for the pulls and pushes of other nodes.
+    package static let untrusted = NodeCapabilities(rawValue: 1 << 28)
     /// The node cannot run the 32-bit programs of its architecture.
     package static let no32BitPrograms = NodeCapabilities(rawValue: 1 << 29)
     /// The two highest bits hold `amd64Level`.

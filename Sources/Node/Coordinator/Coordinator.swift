@@ -83,7 +83,7 @@ package struct Coordinator: Sendable {
         let layouts = OCILayoutSource(loader: executing.loader)
         downloads = try HTTPSource(
             content: blobs, snapshots: snapshots, cacheDirectory: stores.root + "/downloads",
-            limits: executing.exports.runner.registry.limits)
+            limits: executing.exports.runner.registry.limits(for:))
         contextReplicator = ContextReplicator(
             dialer: cluster, snapshots: snapshots, fetcher: fetcher, jobs: jobs, logger: logger)
         local = try LocalSources(

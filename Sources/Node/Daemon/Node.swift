@@ -39,6 +39,7 @@ package final class Node: Sendable {
     let root: NodeRoot
     let peers: ClusterComponents
     let registry: RegistryClient
+    let memberPorts = MemberPorts()
     let steps: ContainerExecutor
     let executing: ExecutionParts
     let coordinator: Coordinator
@@ -73,15 +74,17 @@ package final class Node: Sendable {
         peers = try await ClusterComponents(settings, root: root, jobs: jobs, logger: logger)
 
         let hasClusterKey = root.ring.hasClusterKey
-        // Sources, exporters and remote caches all take their limits from the registry client.
+        // Steps, sources, exporters and remote caches all take their limits from the registry client.
         var limits = settings.httpLimits
         limits.egress = EgressPolicy(
             allowsMetadata: settings.worker.allowsCloudMetadata,
             ownPorts: Self.ownPorts(settings, boundPort: peers.boundPort))
         var registries = RegistryConfiguration(hosts: settings.registries, limits: limits)
         registries.allowsNodeCredentials = { [scopes = settings.scopes] in scopes.allowsNodeCredentials(in: $0) }
+        registries.egressRules = { [scopes = settings.scopes] in scopes.egressRules(of: $0) }
+        registries.memberPorts = memberPorts
         registry = RegistryClient(configuration: registries, logger: logger)
-        steps = try Self.stepExecutor(settings, root.stores, limits, logger)
+        steps = try Self.stepExecutor(settings, root.stores, registry, logger)
         var mounts = settings.mounts
         mounts.scopes = settings.scopes
         executing = try ExecutionParts(
@@ -137,7 +140,7 @@ package final class Node: Sendable {
     }
 
     private static func stepExecutor(
-        _ settings: NodeConfiguration, _ stores: NodeStores, _ limits: HTTPLimits, _ logger: Logger
+        _ settings: NodeConfiguration, _ stores: NodeStores, _ registry: RegistryClient, _ logger: Logger
     ) throws -> ContainerExecutor {
         var configuration = ContainerExecutorConfiguration(root: stores.root)
         configuration.runtimePath = settings.worker.runtimePath
@@ -150,10 +153,9 @@ package final class Node: Sendable {
         }
         configuration.network.notice = { logger.warning("\($0)") }
         configuration.network.dns = settings.dns
-        configuration.network.httpLimits = limits
+        configuration.network.httpLimits = registry.limits(for:)
         configuration.network.requiresProxy = settings.worker.requiresProxyNetwork
         configuration.network.makeProxyAuthority = settings.process.makeProxyAuthority
-        configuration.network.egressRules = { [scopes = settings.scopes] in scopes.egressRules(of: $0) }
         configuration.sharesPIDNamespace = settings.worker.sharesPIDNamespace && ContainerExecutor.isRootless
         if settings.worker.sharesPIDNamespace, !ContainerExecutor.isRootless {
             logger.warning("--no-process-sandbox has no effect on a node that runs as root")

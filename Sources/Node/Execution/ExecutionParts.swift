@@ -83,7 +83,7 @@ package struct ExecutionParts: Sendable {
             logger: logger)
         images = RegistryImageSource(registry: registry, loader: loader, resolutions: resolutions, sharing: sharing)
         repositories = try GitSource(
-            snapshots: snapshots, directory: stores.root + "/git", limits: registry.limits,
+            snapshots: snapshots, directory: stores.root + "/git", limits: registry.limits(for:),
             blobPath: { blobs.path(of: $0) }, forwardAgent: { try await ForwardedAgent.withSocket($0, of: $1, $2) })
         exports = PeerExportService(
             runner: ExportRunner(

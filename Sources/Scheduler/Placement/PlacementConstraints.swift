@@ -23,6 +23,8 @@ package struct PlacementConstraints: Hashable, Sendable {
     package var needsNetwork = false
     /// Whether the node has to enforce egress lists, or run the recording proxy.
     package var needsEgressControl = false
+    /// Whether the node has to give steps a network and processes of their own.
+    package var needsIsolation = false
     /// Whether the node has to support cache scopes.
     package var needsScopes = false
     /// The coordinator, if no other node may run the vertex.
@@ -142,6 +144,7 @@ package struct PlacementConstraints: Hashable, Sendable {
         if needsNetwork, node.capabilities.contains(.noStepNetwork) { unmet.append(.network) }
         if needsScopes, !node.capabilities.contains(.scopes) { unmet.append(.scopes) }
         if needsEgressControl, !node.capabilities.contains(.egressControl) { unmet.append(.egressControl) }
+        if needsIsolation, node.capabilities.contains(.noStepIsolation) { unmet.append(.isolation) }
         if node.slots == 0, !allowsZeroSlots { unmet.append(.slot) }
         return unmet
     }
@@ -156,6 +159,7 @@ private enum Requirement: Hashable {
     case platform(Platform)
     case network
     case egressControl
+    case isolation
     case scopes
     case slot
 
@@ -168,6 +172,7 @@ private enum Requirement: Hashable {
         case .platform(let platform): "the platform \(platform)"
         case .network: "a network"
         case .egressControl: "egress control"
+        case .isolation: "isolation from the node"
         case .scopes: "support for cache scopes"
         case .slot: "a slot"
         }
@@ -187,6 +192,7 @@ private enum Requirement: Hashable {
                 + platform.architecture
         case .network: "gives steps no network"
         case .egressControl: "has no recording proxy and no egress lists"
+        case .isolation: "shares its network or processes with steps"
         case .scopes: "is too old for cache scopes"
         case .slot: "only coordinates (--slots 0)"
         }
@@ -202,6 +208,7 @@ private enum Requirement: Hashable {
         case .network: "see the warnings of `peerbuild status` on those nodes, or build with --network none"
         case .scopes: "upgrade the nodes"
         case .egressControl: "upgrade the nodes, and install iproute2 and nftables on them"
+        case .isolation: "add a node without --network-mode host and --no-process-sandbox for untrusted builds"
         case .slot: "add a node with slots, or let steps wait for one with --placement-timeout"
         }
     }

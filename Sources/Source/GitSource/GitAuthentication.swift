@@ -21,7 +21,6 @@ struct GitAuthentication: Sendable {
     /// The path of the bundle that replaces the remote, if any.
     let bundlePath: String?
     let limits: HTTPLimits
-    let lists: EgressLists
 
     /// Runs `body` with an authenticated git; the known hosts file is written to `directory`.
     func use<Value: Sendable>(
@@ -37,7 +36,7 @@ struct GitAuthentication: Sendable {
             return try await body(program)
         }
         // Names are checked where they are resolved, which also covers redirects and submodules.
-        let filter = lists.isEmpty ? nil : try await GitFilter(lists, limits: limits, directory: directory)
+        let filter = GitFilter.isNeeded(for: limits) ? try await GitFilter(limits, directory: directory) : nil
         defer { filter?.network.stop() }
         program.filter = filter
         // Behind a proxy, git's connections do not show the destination.

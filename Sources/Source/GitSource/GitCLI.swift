@@ -157,8 +157,9 @@ struct GitCLI: Sendable {
         }
         return { address in
             guard let address else {
-                if !egress.allowsMetadata { report(Self.unchecked("call process_vm_readv")) }
-                return egress.allowsMetadata
+                let isAllowed = egress.allowsMetadata && egress.allowsLoopback
+                if !isAllowed { report(Self.unchecked("call process_vm_readv")) }
+                return isAllowed
             }
             guard let refusal = egress.refusal(ofSocketAddress: address) else { return true }
             report(refusal)

@@ -27,7 +27,7 @@ package final class GitSource: Sendable {
     /// The bare repositories that are cached between builds.
     package let store: RepositoryStore
     private let forwardAgent: SSHAgentForwarder
-    private let limits: HTTPLimits
+    private let limits: @Sendable (BuildIdentity?) -> HTTPLimits
     /// Returns the path of a bundle's blob.
     private let blobPath: @Sendable (Digest) -> String
     /// Resolved refs, which stay fixed for the rest of a session.
@@ -41,7 +41,8 @@ package final class GitSource: Sendable {
 
     /// Creates a source that caches repositories in `directory`, which is created if necessary.
     package init(
-        snapshots: SnapshotStore, directory: String, limits: HTTPLimits = HTTPLimits(),
+        snapshots: SnapshotStore, directory: String,
+        limits: @escaping @Sendable (BuildIdentity?) -> HTTPLimits = { _ in HTTPLimits() },
         blobPath: @escaping @Sendable (Digest) -> String, forwardAgent: @escaping SSHAgentForwarder
     ) throws {
         self.snapshots = snapshots
@@ -241,8 +242,7 @@ package final class GitSource: Sendable {
     private func userInfo(_ request: GitRequest, _ context: OperationContext) -> GitAuthentication {
         GitAuthentication(
             request: request, session: context.session, forwardAgent: forwardAgent,
-            bundlePath: request.bundle.map { blobPath($0.digest) }, limits: limits,
-            lists: EgressLists(context.build?.egress ?? []))
+            bundlePath: request.bundle.map { blobPath($0.digest) }, limits: limits(context.build))
     }
 }
 

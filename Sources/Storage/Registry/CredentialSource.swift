@@ -13,11 +13,14 @@ package protocol CredentialSource: Sendable {
     var session: (any AnyObject & Sendable)? { get }
     /// The scope of the build, which decides whether the node adds its own credentials.
     var scope: CacheScope { get }
+    /// The egress rules of the build's coordinator, which apply in addition to this node's rules for `scope`.
+    var egress: [EgressRules] { get }
 }
 
 extension CredentialSource {
     package var session: (any AnyObject & Sendable)? { nil }
     package var scope: CacheScope { .root }
+    package var egress: [EgressRules] { [] }
 
     /// Provides no tokens.
     package func token(for request: RegistryTokenRequest) async throws -> RegistryToken? { nil }
@@ -72,6 +75,7 @@ package final class RecordingCredentials: CredentialSource {
 
     package var session: (any AnyObject & Sendable)? { base.session }
     package var scope: CacheScope { base.scope }
+    package var egress: [EgressRules] { base.egress }
 
     /// The hashes of all credentials that were returned; empty after anonymous access.
     package var credentialHashes: Set<CredentialsHash> { used.withLock(\.self) }

@@ -17,8 +17,29 @@ package final class RegistryClient: Sendable {
         client = HTTPClient(limits: configuration.limits)
     }
 
-    /// The node's timeouts and retries, which remote caches and downloads share.
-    package var limits: HTTPLimits { configuration.limits }
+    /// Returns the timeouts and egress restrictions of all connections that the node opens for a build.
+    ///
+    /// Registries, remote caches, downloads, Git and the recording proxy have no other source of limits. `brought` has
+    /// the rules of the build's coordinator, to which this node adds its own.
+    package func limits(in scope: CacheScope, egress brought: [EgressRules]) -> HTTPLimits {
+        let rules = brought + egressRules(of: scope).filter { !brought.contains($0) }
+        var limits = configuration.limits
+        for rule in rules where rule.hasLists { limits.egressLists.add(allow: rule.allow, deny: rule.deny) }
+        if !rules.allowLoopback {
+            limits.egress = limits.egress ?? EgressPolicy()
+            limits.egress?.allowsLoopback = false
+        }
+        if !scope.isRoot { limits.egress?.memberPorts = configuration.memberPorts }
+        return limits
+    }
+
+    /// Returns the limits of a build; without one, those of the root scope.
+    @Sendable package func limits(for build: BuildIdentity?) -> HTTPLimits {
+        limits(in: build?.scope ?? .root, egress: build?.egress ?? [])
+    }
+
+    /// Returns this node's egress rules for a scope.
+    package func egressRules(of scope: CacheScope) -> [EgressRules] { configuration.egressRules(scope) }
 
     /// Whether the builds of a scope may use the node's own credentials for registries and remote caches.
     package func allowsNodeCredentials(in scope: CacheScope) -> Bool { configuration.allowsNodeCredentials(scope) }
@@ -31,9 +52,11 @@ package final class RegistryClient: Sendable {
         of reference: Reference, credentials: any CredentialSource, isInsecure: Bool = false,
         waiting: (@Sendable (_ text: String, _ isOver: Bool) -> Void)? = nil
     ) -> Repository {
-        let transport = HTTPTransport(
-            client: client, waiting: waiting, mayUseKeyPairs: allowsNodeCredentials(in: credentials.scope))
         var configuration = configuration
+        configuration.limits = limits(in: credentials.scope, egress: credentials.egress)
+        let transport = HTTPTransport(
+            client: client.with(configuration.limits), waiting: waiting,
+            mayUseKeyPairs: allowsNodeCredentials(in: credentials.scope))
         if isInsecure {
             configuration.hosts[reference.host, default: RegistryHostConfiguration()].insecure = true
             configuration.hosts[reference.host]?.http = true

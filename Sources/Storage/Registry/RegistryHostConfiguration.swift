@@ -48,6 +48,10 @@ package struct RegistryConfiguration: Sendable {
     package var limits: HTTPLimits
     /// Whether the builds of a scope may use the node's own credentials, such as the client certificates in `hosts`.
     package var allowsNodeCredentials: @Sendable (CacheScope) -> Bool = { $0.isRoot }
+    /// Returns the node's egress rules for a scope.
+    package var egressRules: @Sendable (CacheScope) -> [EgressRules] = { _ in [] }
+    /// The ports that builds in a scope must not reach.
+    package var memberPorts: MemberPorts?
 
     package init(hosts: [String: RegistryHostConfiguration] = [:], limits: HTTPLimits = HTTPLimits()) {
         self.hosts = hosts

@@ -119,6 +119,17 @@ package final class Repository: Sendable {
     /// The hosts to pull from: mirrors, then the registry itself.
     package var hosts: [String] { pullEndpoints.map(\.host) }
 
+    /// Whether the build's egress rules allow one of `hosts`, as far as that is known without a connection.
+    package var mayConnect: Bool {
+        !isDenied && pullEndpoints.contains { configuration.limits.mayConnect(to: $0.origin) }
+    }
+
+    /// Whether `egress-deny` has the name in the reference, which also covers its mirrors and Docker Hub's API host.
+    private var isDenied: Bool {
+        HostPattern.canonical(name: String(reference.host.prefix { $0 != ":" }))
+            .map(configuration.limits.egressLists.denies) ?? false
+    }
+
     /// Whether requests may present the node's client certificates.
     package var mayUseNodeCredentials: Bool { transport.mayUseKeyPairs }
     /// Whether a request has done so.
@@ -203,6 +214,9 @@ package final class Repository: Sendable {
 
     /// Sends a request and follows redirects; each host on the way gets only the credentials for that host.
     func send(_ request: HTTPRequest, to target: RequestTarget) async throws -> HTTPResponse {
+        guard !isDenied else {
+            throw target.invalid("\(reference.host) is blocked: it is in egress-deny of the build's scope")
+        }
         var (request, current) = (request, target)
         request.followsRedirects = false
         for redirects in 0...HTTPLimits.redirectsMax {

@@ -21,8 +21,7 @@ final class CurlTransfer {
 
     init(_ transfer: HTTPTransfer, limits: HTTPLimits, environment: HTTPEnvironment) throws(HTTPError) {
         guard let url = HTTPAddress(transfer.request.url) else { throw HTTPError(.request, "the URL is malformed") }
-        check = try DestinationCheck(
-            url, policy: limits.egress, lists: transfer.request.egressLists, environment: environment)
+        check = try DestinationCheck(url, limits: limits, environment: environment)
         guard let easy = curl_easy_init() else { throw HTTPError(.request, "out of memory for libcurl") }
         self.transfer = transfer
         self.easy = easy
@@ -31,8 +30,6 @@ final class CurlTransfer {
         errorBuffer.initialize(repeating: 0, count: Int(CURL_ERROR_SIZE))
         setCallbacks()
         check.install(on: easy)
-        // An open connection may have been checked against the lists of another build.
-        if !transfer.request.egressLists.isEmpty, !limits.hasUniformLists { set(CURLOPT_FRESH_CONNECT, 1) }
         setRequest(transfer.request)
         setConnection()
         setProxy(environment.proxies.proxy(for: url), environment)

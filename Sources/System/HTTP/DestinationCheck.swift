@@ -13,17 +13,21 @@ final class DestinationCheck {
     private(set) var refusal: String?
 
     /// Checks the URL, which behind a proxy is the only check of the destination.
-    init(
-        _ url: HTTPAddress, policy: EgressPolicy?, lists: EgressLists, environment: HTTPEnvironment
-    ) throws(HTTPError) {
+    init(_ url: HTTPAddress, limits: HTTPLimits, environment: HTTPEnvironment) throws(HTTPError) {
+        var (policy, lists) = (limits.egress, limits.egressLists)
         let isDirect = environment.proxies.proxy(for: url) == nil
         if let refusal = policy?.refusal(of: url) { throw HTTPError(.request, refusal) }
         if let reason = lists.refusal(ofHost: url.host, isDirect ? .pending : .unknown) {
             throw HTTPError(.request, "the connection to \(url.host):\(url.effectivePort) is blocked: \(reason)")
         }
+        if !isDirect {
+            // The connection goes to the operator's proxy, which may run on this machine.
+            policy?.allowsLoopback = true
+            lists = EgressLists()
+        }
         self.url = url
         self.policy = policy
-        self.lists = isDirect ? lists : EgressLists()
+        self.lists = lists
         openSocket = isDirect ? environment.openDirectSocket : nil
     }
 
@@ -59,13 +63,13 @@ package enum TCPDialer {
     ///
     /// - Throws: `HTTPError`, of kind `request` if the destination is blocked.
     package static func connect(
-        to host: String, port: UInt16, lists: EgressLists, limits: HTTPLimits, environment: HTTPEnvironment
+        to host: String, port: UInt16, limits: HTTPLimits, environment: HTTPEnvironment
     ) throws(HTTPError) -> Int32 {
         let scheme = [80: "http", 443: "https"][port] ?? "tcp"
         guard let url = HTTPAddress("\(scheme)://\(host):\(port)") else {
             throw HTTPError(.request, "\(host) is not a host name")
         }
-        let check = try DestinationCheck(url, policy: limits.egress, lists: lists, environment: environment)
+        let check = try DestinationCheck(url, limits: limits, environment: environment)
         let proxy = environment.proxies.proxy(for: url) ?? ""
         guard !proxy.hasPrefix("https://") else {
             throw HTTPError(.request, "egress lists cannot use the node's https:// proxy; use an http:// proxy")

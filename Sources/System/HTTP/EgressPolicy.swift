@@ -1,4 +1,5 @@
 internal import Glibc
+internal import Synchronization
 
 /// Decides which addresses a node connects to on behalf of a build.
 package struct EgressPolicy: Sendable, Hashable {
@@ -37,6 +38,10 @@ package struct EgressPolicy: Sendable, Hashable {
     package var allowsMetadata: Bool
     /// The ports of this node, which are blocked at all addresses of its machine.
     package var ownPorts: Set<UInt16>
+    /// Whether this machine's loopback addresses may be reached for more than DNS.
+    package var allowsLoopback = true
+    /// The ports of the other nodes; nil allows them.
+    package var memberPorts: MemberPorts?
 
     package init(allowsMetadata: Bool = false, ownPorts: Set<UInt16> = []) {
         self.allowsMetadata = allowsMetadata
@@ -48,11 +53,20 @@ package struct EgressPolicy: Sendable, Hashable {
         if !allowsMetadata, port != Self.dnsPort, Self.metadata.contains(address) {
             return Self.metadataRefusal("\(address):\(port)")
         }
-        guard ownPorts.contains(port), address.isLoopbackOrUnspecified || local()?.contains(address) != false else {
+        if !allowsLoopback, port != Self.dnsPort, address.isLoopbackOrUnspecified {
+            return Self.loopbackRefusal("\(address):\(port)")
+        }
+        func isLocal(_ address: IPAddress) -> Bool {
+            address.isLoopbackOrUnspecified || local()?.contains(address) != false
+        }
+        // A node on this machine may listen on all of its addresses.
+        let members = memberPorts?.addresses(at: port) ?? []
+        let isOwn = ownPorts.contains(port) && isLocal(address)
+        guard isOwn || members.contains(address) || members.contains(where: isLocal) && isLocal(address) else {
             return nil
         }
-        return "the connection to \(address):\(port) is blocked: it is a port of the node itself "
-            + "(--bind, --addr or --http); serve the content on another port"
+        return "the connection to \(address):\(port) is blocked: it is a port of "
+            + "\(isOwn ? "the node itself" : "another node") (--bind, --addr or --http); serve the content on another port"
     }
 
     /// Returns why a connection to a `sockaddr` is blocked, or nil if it is allowed or not an IP address.
@@ -64,6 +78,8 @@ package struct EgressPolicy: Sendable, Hashable {
     package func refusal(of url: HTTPAddress) -> String? {
         let host = url.host.hasSuffix(".") ? String(url.host.dropLast()) : url.host
         if !allowsMetadata, Self.metadataNames.contains(host) { return Self.metadataRefusal(url.authority) }
+        // RFC 6761 §6.3.
+        if !allowsLoopback, ("." + host).hasSuffix(".localhost") { return Self.loopbackRefusal(url.authority) }
         guard let address = IPAddress(host.filter { $0 != "[" && $0 != "]" }), let port = UInt16(url.effectivePort)
         else { return nil }
         return refusal(of: address, port: port, local: IPAddress.local)
@@ -75,8 +91,34 @@ package struct EgressPolicy: Sendable, Hashable {
         return "64:ff9b::\(String(number >> 16, radix: 16)):\(String(number & 0xffff, radix: 16))"
     }
 
+    private static func loopbackRefusal(_ destination: String) -> String {
+        "the connection to \(destination) is blocked: the build's scope may not reach the node's loopback; use another "
+            + "address, or have an administrator set allow-loopback = true for the scope"
+    }
+
     private static func metadataRefusal(_ destination: String) -> String {
         "the connection to \(destination) is blocked: it is a cloud metadata address; "
             + "to allow it, start the node with --allow-cloud-metadata"
     }
+}
+
+/// The addresses and ports at which the members of a cluster listen; each policy that has it sees its changes.
+package final class MemberPorts: Sendable, Hashable {
+    private let addressesByPort = Mutex<[UInt16: Set<IPAddress>]>([:])
+
+    package init() {}
+
+    /// Replaces all entries; hosts that are not IP addresses are ignored.
+    package func replace(with listeners: some Sequence<(hosts: Set<String>, ports: Set<UInt16>)>) {
+        var all: [UInt16: Set<IPAddress>] = [:]
+        for (hosts, ports) in listeners {
+            for port in ports { all[port, default: []].formUnion(hosts.compactMap(IPAddress.init)) }
+        }
+        addressesByPort.withLock { $0 = all }
+    }
+
+    fileprivate func addresses(at port: UInt16) -> Set<IPAddress> { addressesByPort.withLock { $0[port] ?? [] } }
+
+    package static func == (left: MemberPorts, right: MemberPorts) -> Bool { left === right }
+    package func hash(into hasher: inout Hasher) { hasher.combine(ObjectIdentifier(self)) }
 }

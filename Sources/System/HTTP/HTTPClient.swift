@@ -1,18 +1,42 @@
+internal import Synchronization
+
 /// Sends concurrent HTTP requests with libcurl on a dedicated thread.
 package final class HTTPClient: Sendable {
     private static let pieceBytes = 512 << 10
 
     private let thread: CurlThread
+    private let limits: HTTPLimits
+    private let environment: HTTPEnvironment
+    /// The clients with other limits; nil after `shutdown`.
+    private let variants = Mutex<[HTTPLimits: HTTPClient]?>([:])
 
     /// Starts the client's thread.
     package init(limits: HTTPLimits = HTTPLimits(), environment: HTTPEnvironment = .process) {
+        (self.limits, self.environment) = (limits, environment)
         thread = CurlThread(limits: limits, environment: environment)
     }
 
     deinit { thread.stop() }
 
     /// Cancels all transfers and closes all connections; later requests fail.
-    package func shutdown() { thread.stop() }
+    package func shutdown() {
+        thread.stop()
+        for client in variants.withLock({ $0.take() ?? [:] }).values { client.shutdown() }
+    }
+
+    /// Returns the client for other limits, which lasts as long as this one.
+    ///
+    /// It has connections of its own, because an address is checked only when a connection is opened. The limits must
+    /// come from the configuration, which thereby bounds the number of clients.
+    package func with(_ limits: HTTPLimits) -> HTTPClient {
+        guard limits != self.limits else { return self }
+        return variants.withLock { variants in
+            guard variants != nil else { return self }
+            let client = variants?[limits] ?? HTTPClient(limits: limits, environment: environment)
+            variants?[limits] = client
+            return client
+        }
+    }
 
     /// Sends a request, follows redirects, and returns when the response headers have arrived.
     ///

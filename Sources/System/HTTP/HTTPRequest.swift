@@ -7,8 +7,6 @@ package struct HTTPRequest: Sendable {
     package var headers: [(name: String, value: String)] = []
     package var body: HTTPBody?
     package var trust = HTTPTrust()
-    /// The lists that the host must pass, also after a redirect.
-    package var egressLists = EgressLists()
     /// Whether to accept and decode gzip; other content encodings are passed through.
     package var acceptsGzip = false
     /// Whether `HTTPClient.send` follows redirects, or returns them.
@@ -107,8 +105,11 @@ package struct HTTPLimits: Sendable, Hashable {
     package var connectionsPerHostMax: Int
     /// Restricts the destinations of requests that builds control; nil allows all.
     package var egress: EgressPolicy?
-    /// Whether all requests have the same `egressLists`, so that those with lists may reuse connections too.
-    package var hasUniformLists = false
+    /// The lists that each host must pass, also after a redirect.
+    package var egressLists = EgressLists()
+
+    /// Whether the policy of a build lets it reach this machine's loopback addresses.
+    package var allowsLoopback: Bool { egress?.allowsLoopback != false }
 
     package init(
         connectTimeout: Duration = .seconds(15), responseTimeout: Duration = .seconds(30),
@@ -119,6 +120,11 @@ package struct HTTPLimits: Sendable, Hashable {
         self.idleTimeout = idleTimeout
         self.noticeDelay = noticeDelay
         self.connectionsPerHostMax = connectionsPerHostMax
+    }
+
+    /// Whether a URL passes the checks that need no connection.
+    package func mayConnect(to url: String) -> Bool {
+        HTTPAddress(url).flatMap { try? DestinationCheck($0, limits: self, environment: .process) } != nil
     }
 }
 

@@ -24,10 +24,8 @@ package struct StepNetworkSettings: Sendable {
     package var requiresProxy = false
     /// Creates the CA of one step's recording proxy.
     package var makeProxyAuthority: (@Sendable () throws -> ProxyAuthority)?
-    /// Returns this node's egress lists for a scope.
-    package var egressRules: @Sendable (CacheScope) -> [EgressRules] = { _ in [] }
-    /// The timeouts and the egress policy of the connections that the node opens for steps.
-    package var httpLimits = HTTPLimits()
+    /// Returns the timeouts and egress restrictions of the connections that the node opens for the steps of a build.
+    package var httpLimits: @Sendable (BuildIdentity?) -> HTTPLimits = { _ in HTTPLimits() }
     /// Changes to the `/etc/resolv.conf` of steps.
     package var dns = DNSSettings()
     /// Receives messages for the operator, such as why steps have no network or which host settings were changed.

@@ -1,3 +1,4 @@
+import Authorization
 import ClusterModel
 import Foundation
 import HTTP
@@ -45,6 +46,10 @@ struct TestCluster: Sendable {
             parameters.process.randomSeed = UInt64(number)
             parameters.process.startSeconds = UInt32(Date().timeIntervalSince1970)
             parameters.cluster.join = nodes.first.map { [$0.peerAddress] } ?? []
+            // The registries and web servers of tests listen on loopback.
+            for pattern in ["*/pr-*", "*/*/pr-*", "*/*/guest-*", "*/*/*/guest-*"].compactMap(ScopePattern.init) {
+                parameters.scopes.tables[pattern, default: ScopePolicy()].egress.allowsLoopback = true
+            }
             change(&parameters)
             nodes.append(
                 try await Node(parameters, logger: Logger(label: "n\(number)") { _ in logs[number] }))

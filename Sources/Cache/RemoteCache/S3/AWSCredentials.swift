@@ -15,12 +15,14 @@ actor AWSCredentials {
     private static let metadataLimits = HTTPLimits(connectTimeout: .seconds(2), responseTimeout: .seconds(5))
 
     private let environment: [String: String]
-    private let limits: HTTPLimits
+    private var limits: HTTPLimits
     private var current: Lease?
 
     init(given: S3Options.Keys?, environment: [String: String], limits: HTTPLimits) {
         self.environment = environment.filter { !$1.isEmpty }
         self.limits = limits
+        // The node's configuration names the token service, and a build does not.
+        self.limits.egressLists = EgressLists()
         current = given.map { ($0, nil) }
     }
 

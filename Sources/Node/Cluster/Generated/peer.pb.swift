@@ -932,6 +932,8 @@ package nonisolated struct Peerbuild_Peer_V1_Constraints: Sendable {
 
   package var needsEgressControl: Bool = false
 
+  package var needsIsolation: Bool = false
+
   package var entitlements: [String] = []
 
   package var labels: [Peerbuild_Peer_V1_Constraints.Label] = []
@@ -1011,6 +1013,8 @@ package nonisolated struct Peerbuild_Peer_V1_EgressRules: Sendable {
   package var allow: [String] = []
 
   package var deny: [String] = []
+
+  package var deniesLoopback: Bool = false
 
   package var unknownFields = SwiftProtobuf.UnknownStorage()
 
@@ -1923,6 +1927,8 @@ package nonisolated struct Peerbuild_Peer_V1_ImagePushRequest: Sendable {
   package var insecure: Bool = false
 
   package var clientScope: String = String()
+
+  package var egress: [Peerbuild_Peer_V1_EgressRules] = []
 
   /// The client's credentials for the destination's host.
   package var username: String = String()
@@ -2929,6 +2935,8 @@ package nonisolated struct Peerbuild_Peer_V1_ImageMessage: Sendable {
 
     /// The scope of the build; empty for the root.
     package var scope: String = String()
+
+    package var egress: [Peerbuild_Peer_V1_EgressRules] = []
 
     package var unknownFields = SwiftProtobuf.UnknownStorage()
 
@@ -4706,7 +4714,7 @@ nonisolated extension Peerbuild_Peer_V1_Input: SwiftProtobuf.Message, SwiftProto
 
 nonisolated extension Peerbuild_Peer_V1_Constraints: SwiftProtobuf.Message, SwiftProtobuf._MessageImplementationBase, SwiftProtobuf._ProtoNameProviding {
   package static let protoMessageName: String = _protobuf_package + ".Constraints"
-  package static let _protobuf_nameMap = SwiftProtobuf._NameMap(bytecode: "\0\u{1}platform\0\u{3}native_only\0\u{1}entitlements\0\u{1}labels\0\u{1}devices\0\u{3}needs_network\0\u{4}\u{e}needs_scopes\0\u{4}\u{14}needs_egress_control\0")
+  package static let _protobuf_nameMap = SwiftProtobuf._NameMap(bytecode: "\0\u{1}platform\0\u{3}native_only\0\u{1}entitlements\0\u{1}labels\0\u{1}devices\0\u{3}needs_network\0\u{4}\u{e}needs_scopes\0\u{4}\u{14}needs_egress_control\0\u{3}needs_isolation\0")
 
   package mutating func decodeMessage<D: SwiftProtobuf.Decoder>(decoder: inout D) throws {
     while let fieldNumber = try decoder.nextFieldNumber() {
@@ -4722,6 +4730,7 @@ nonisolated extension Peerbuild_Peer_V1_Constraints: SwiftProtobuf.Message, Swif
       case 6: try { try decoder.decodeSingularBoolField(value: &self.needsNetwork) }()
       case 20: try { try decoder.decodeSingularBoolField(value: &self.needsScopes) }()
       case 40: try { try decoder.decodeSingularBoolField(value: &self.needsEgressControl) }()
+      case 41: try { try decoder.decodeSingularBoolField(value: &self.needsIsolation) }()
       default: break
       }
     }
@@ -4752,6 +4761,9 @@ nonisolated extension Peerbuild_Peer_V1_Constraints: SwiftProtobuf.Message, Swif
     if self.needsEgressControl != false {
       try visitor.visitSingularBoolField(value: self.needsEgressControl, fieldNumber: 40)
     }
+    if self.needsIsolation != false {
+      try visitor.visitSingularBoolField(value: self.needsIsolation, fieldNumber: 41)
+    }
     try unknownFields.traverse(visitor: &visitor)
   }
 
@@ -4759,6 +4771,7 @@ nonisolated extension Peerbuild_Peer_V1_Constraints: SwiftProtobuf.Message, Swif
     if lhs.platform != rhs.platform {return false}
     if lhs.nativeOnly != rhs.nativeOnly {return false}
     if lhs.needsEgressControl != rhs.needsEgressControl {return false}
+    if lhs.needsIsolation != rhs.needsIsolation {return false}
     if lhs.entitlements != rhs.entitlements {return false}
     if lhs.labels != rhs.labels {return false}
     if lhs.devices != rhs.devices {return false}
@@ -4886,7 +4899,7 @@ nonisolated extension Peerbuild_Peer_V1_BuildIdentity: SwiftProtobuf.Message, Sw
 
 nonisolated extension Peerbuild_Peer_V1_EgressRules: SwiftProtobuf.Message, SwiftProtobuf._MessageImplementationBase, SwiftProtobuf._ProtoNameProviding {
   package static let protoMessageName: String = _protobuf_package + ".EgressRules"
-  package static let _protobuf_nameMap = SwiftProtobuf._NameMap(bytecode: "\0\u{3}has_allow_list\0\u{1}allow\0\u{1}deny\0")
+  package static let _protobuf_nameMap = SwiftProtobuf._NameMap(bytecode: "\0\u{3}has_allow_list\0\u{1}allow\0\u{1}deny\0\u{3}denies_loopback\0")
 
   package mutating func decodeMessage<D: SwiftProtobuf.Decoder>(decoder: inout D) throws {
     while let fieldNumber = try decoder.nextFieldNumber() {
@@ -4897,6 +4910,7 @@ nonisolated extension Peerbuild_Peer_V1_EgressRules: SwiftProtobuf.Message, Swif
       case 1: try { try decoder.decodeSingularBoolField(value: &self.hasAllowList_p) }()
       case 2: try { try decoder.decodeRepeatedStringField(value: &self.allow) }()
       case 3: try { try decoder.decodeRepeatedStringField(value: &self.deny) }()
+      case 4: try { try decoder.decodeSingularBoolField(value: &self.deniesLoopback) }()
       default: break
       }
     }
@@ -4912,6 +4926,9 @@ nonisolated extension Peerbuild_Peer_V1_EgressRules: SwiftProtobuf.Message, Swif
     if !self.deny.isEmpty {
       try visitor.visitRepeatedStringField(value: self.deny, fieldNumber: 3)
     }
+    if self.deniesLoopback != false {
+      try visitor.visitSingularBoolField(value: self.deniesLoopback, fieldNumber: 4)
+    }
     try unknownFields.traverse(visitor: &visitor)
   }
 
@@ -4919,6 +4936,7 @@ nonisolated extension Peerbuild_Peer_V1_EgressRules: SwiftProtobuf.Message, Swif
     if lhs.hasAllowList_p != rhs.hasAllowList_p {return false}
     if lhs.allow != rhs.allow {return false}
     if lhs.deny != rhs.deny {return false}
+    if lhs.deniesLoopback != rhs.deniesLoopback {return false}
     if lhs.unknownFields != rhs.unknownFields {return false}
     return true
   }
@@ -6556,7 +6574,7 @@ nonisolated extension Peerbuild_Peer_V1_ExportEvent.Done: SwiftProtobuf.Message,
 
 nonisolated extension Peerbuild_Peer_V1_ImagePushRequest: SwiftProtobuf.Message, SwiftProtobuf._MessageImplementationBase, SwiftProtobuf._ProtoNameProviding {
   package static let protoMessageName: String = _protobuf_package + ".ImagePushRequest"
-  package static let _protobuf_nameMap = SwiftProtobuf._NameMap(bytecode: "\0\u{1}scope\0\u{1}repository\0\u{1}digest\0\u{1}destination\0\u{1}insecure\0\u{3}client_scope\0\u{1}username\0\u{1}secret\0\u{1}token\0")
+  package static let _protobuf_nameMap = SwiftProtobuf._NameMap(bytecode: "\0\u{1}scope\0\u{1}repository\0\u{1}digest\0\u{1}destination\0\u{1}insecure\0\u{3}client_scope\0\u{1}username\0\u{1}secret\0\u{1}token\0\u{2}\u{1f}egress\0")
 
   package mutating func decodeMessage<D: SwiftProtobuf.Decoder>(decoder: inout D) throws {
     while let fieldNumber = try decoder.nextFieldNumber() {
@@ -6573,6 +6591,7 @@ nonisolated extension Peerbuild_Peer_V1_ImagePushRequest: SwiftProtobuf.Message,
       case 7: try { try decoder.decodeSingularStringField(value: &self.username) }()
       case 8: try { try decoder.decodeSingularStringField(value: &self.secret) }()
       case 9: try { try decoder.decodeSingularStringField(value: &self.token) }()
+      case 40: try { try decoder.decodeRepeatedMessageField(value: &self.egress) }()
       default: break
       }
     }
@@ -6606,6 +6625,9 @@ nonisolated extension Peerbuild_Peer_V1_ImagePushRequest: SwiftProtobuf.Message,
     if !self.token.isEmpty {
       try visitor.visitSingularStringField(value: self.token, fieldNumber: 9)
     }
+    if !self.egress.isEmpty {
+      try visitor.visitRepeatedMessageField(value: self.egress, fieldNumber: 40)
+    }
     try unknownFields.traverse(visitor: &visitor)
   }
 
@@ -6616,6 +6638,7 @@ nonisolated extension Peerbuild_Peer_V1_ImagePushRequest: SwiftProtobuf.Message,
     if lhs.destination != rhs.destination {return false}
     if lhs.insecure != rhs.insecure {return false}
     if lhs.clientScope != rhs.clientScope {return false}
+    if lhs.egress != rhs.egress {return false}
     if lhs.username != rhs.username {return false}
     if lhs.secret != rhs.secret {return false}
     if lhs.token != rhs.token {return false}
@@ -8422,7 +8445,7 @@ nonisolated extension Peerbuild_Peer_V1_ImageMessage: SwiftProtobuf.Message, Swi
 
 nonisolated extension Peerbuild_Peer_V1_ImageMessage.Fetch: SwiftProtobuf.Message, SwiftProtobuf._MessageImplementationBase, SwiftProtobuf._ProtoNameProviding {
   package static let protoMessageName: String = Peerbuild_Peer_V1_ImageMessage.protoMessageName + ".Fetch"
-  package static let _protobuf_nameMap = SwiftProtobuf._NameMap(bytecode: "\0\u{1}pull\0\u{1}blob\0\u{1}offset\0\u{1}repository\0\u{1}scope\0")
+  package static let _protobuf_nameMap = SwiftProtobuf._NameMap(bytecode: "\0\u{1}pull\0\u{1}blob\0\u{1}offset\0\u{1}repository\0\u{1}scope\0\u{2}#egress\0")
 
   package mutating func decodeMessage<D: SwiftProtobuf.Decoder>(decoder: inout D) throws {
     while let fieldNumber = try decoder.nextFieldNumber() {
@@ -8435,6 +8458,7 @@ nonisolated extension Peerbuild_Peer_V1_ImageMessage.Fetch: SwiftProtobuf.Messag
       case 3: try { try decoder.decodeSingularUInt64Field(value: &self.offset) }()
       case 4: try { try decoder.decodeSingularStringField(value: &self.repository) }()
       case 5: try { try decoder.decodeSingularStringField(value: &self.scope) }()
+      case 40: try { try decoder.decodeRepeatedMessageField(value: &self.egress) }()
       default: break
       }
     }
@@ -8460,6 +8484,9 @@ nonisolated extension Peerbuild_Peer_V1_ImageMessage.Fetch: SwiftProtobuf.Messag
     if !self.scope.isEmpty {
       try visitor.visitSingularStringField(value: self.scope, fieldNumber: 5)
     }
+    if !self.egress.isEmpty {
+      try visitor.visitRepeatedMessageField(value: self.egress, fieldNumber: 40)
+    }
     try unknownFields.traverse(visitor: &visitor)
   }
 
@@ -8469,6 +8496,7 @@ nonisolated extension Peerbuild_Peer_V1_ImageMessage.Fetch: SwiftProtobuf.Messag
     if lhs.offset != rhs.offset {return false}
     if lhs.repository != rhs.repository {return false}
     if lhs.scope != rhs.scope {return false}
+    if lhs.egress != rhs.egress {return false}
     if lhs.unknownFields != rhs.unknownFields {return false}
     return true
   }

@@ -94,6 +94,11 @@ extension PeerDialer {
 
     /// Whether the peer is this node or a live peer.
     package func isLive(_ peer: PeerID) -> Bool { peer == selfID || livePeers.contains { $0.id == peer } }
+
+    /// Whether the peer is live, and may pull or push with the credentials of this node's clients.
+    package func mayGetCredentials(_ peer: PeerID) -> Bool {
+        peer == selfID || livePeers.contains { $0.id == peer && !$0.metadata.capabilities.contains(.untrusted) }
+    }
 }
 
 /// Opens a stream in a way that the caller can cancel while the link is still being dialed.

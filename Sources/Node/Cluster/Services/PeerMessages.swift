@@ -272,9 +272,7 @@ package enum PeerMessage {
         message.entitlements = identity.entitlements.map(\.rawValue).sorted()
         message.secretSharingScopes = identity.secretSharingScopes.map(\.path).sorted()
         (message.scope, message.client) = (identity.scope.path, identity.client)
-        message.egress = identity.egress.map { rules in
-            .with { ($0.hasAllowList_p, $0.allow, $0.deny) = (rules.allow != nil, rules.allow ?? [], rules.deny) }
-        }
+        message.egress = egress(identity.egress)
         (message.cacheTtl, message.started) = (identity.expiry?.ttl ?? 0, identity.expiry?.started ?? 0)
         message.stepTimeoutSeconds = UInt32(clamping: identity.stepTimeout?.components.seconds ?? 0)
         return message
@@ -286,10 +284,27 @@ package enum PeerMessage {
             entitlements: Set(message.entitlements.map { Entitlement($0) }))
         identity.secretSharingScopes = Set(try message.secretSharingScopes.map(scope))
         (identity.scope, identity.client) = (try scope(message.scope), message.client)
-        identity.egress = message.egress.map { EgressRules(allow: $0.hasAllowList_p ? $0.allow : nil, deny: $0.deny) }
+        identity.egress = egress(message.egress)
         identity.expiry = CacheExpiry(ttl: message.cacheTtl, started: message.started)
         if message.stepTimeoutSeconds > 0 { identity.stepTimeout = .seconds(message.stepTimeoutSeconds) }
         return identity
+    }
+
+    package static func egress(_ all: [EgressRules]) -> [Peerbuild_Peer_V1_EgressRules] {
+        all.map { rules in
+            .with {
+                ($0.hasAllowList_p, $0.allow, $0.deny) = (rules.allow != nil, rules.allow ?? [], rules.deny)
+                $0.deniesLoopback = rules.allowsLoopback == false
+            }
+        }
+    }
+
+    package static func egress(_ messages: [Peerbuild_Peer_V1_EgressRules]) -> [EgressRules] {
+        messages.map {
+            EgressRules(
+                allow: $0.hasAllowList_p ? $0.allow : nil, deny: $0.deny,
+                allowsLoopback: $0.deniesLoopback ? false : nil)
+        }
     }
 
     package static func scope(_ path: String) throws(PeerCallError) -> CacheScope {

@@ -113,7 +113,7 @@ package final class ImageShare: ImageSharing {
         (query.reference, query.scope) = (reference.description, reader.scope.path)
         query.credentialsHashes = hashes.prefix(ShareMessage.credentialsHashesMax).map { Data($0.bytes) }
         // A node that does not know scopes would also reveal what it resolved with its own certificate.
-        for member in dialer.livePeers(for: reader.scope) {
+        for member in dialer.livePeers(for: reader.scope) where dialer.mayGetCredentials(member.id) {
             let response = try? await dialer.withStream(.image, to: member.id) { stream in
                 try await stream.send(ShareMessage.resolve(query).proto)
                 return try await next(on: stream, within: Self.holderTimeout)
@@ -307,7 +307,8 @@ package final class ImageShare: ImageSharing {
             var fetch = Peerbuild_Peer_V1_ImageMessage.Fetch()
             (fetch.pull, fetch.blob) = (isOwner, Peerbuild_Peer_V1_Blob(blob))
             (fetch.offset, fetch.repository) = (UInt64(transfer.written), source.reference.name)
-            fetch.scope = source.credentials.scope.path
+            (fetch.scope, fetch.egress) = (source.credentials.scope.path, PeerMessage.egress(source.credentials.egress))
+            let sendsCredentials = hasClusterKey && dialer.mayGetCredentials(peer)
             try await stream.send(ShareMessage.fetch(fetch).proto)
             var requests = 0
             while true {
@@ -324,7 +325,7 @@ package final class ImageShare: ImageSharing {
                         throw ShareError.malformed("too many requests for credentials")
                     }
                     var reply = ShareMessage.anonymous(true).proto
-                    if hasClusterKey, let found = try await source.credentials.credentials(forHost: host) {
+                    if sendsCredentials, let found = try await source.credentials.credentials(forHost: host) {
                         reply.credentials = .with { ($0.username, $0.secret) = (found.username, found.secret) }
                     }
                     try await stream.send(reply)
@@ -335,7 +336,7 @@ package final class ImageShare: ImageSharing {
                     }
                     var reply = ShareMessage.noToken(true).proto
                     let challenge = PeerMessage.tokenRequest(request)
-                    if hasClusterKey, let token = try await source.credentials.token(for: challenge) {
+                    if sendsCredentials, let token = try await source.credentials.token(for: challenge) {
                         reply.token.text = token.text
                         reply.token.lifetimeSeconds = UInt32(clamping: token.lifetimeSeconds)
                     }
@@ -384,7 +385,8 @@ package final class ImageShare: ImageSharing {
         guard fetch.pull else { return try await refuse("it does not have the blob", stream) }
         guard !isBusy else { return try await refuse("it is busy", stream) }
         let reference = try Reference(parsing: "\(fetch.repository)@\(blob.digest)")
-        let credentials = RequesterCredentials(stream: stream, scope: try PeerMessage.scope(fetch.scope))
+        let credentials = RequesterCredentials(
+            stream: stream, scope: try PeerMessage.scope(fetch.scope), egress: PeerMessage.egress(fetch.egress))
         let plan = plan(for: blob.digest, skipsOwners: true)
         let (transfer, isLeader) = try begin(blob, plan)
         guard isLeader else { return try await serve(fetch, stream) }
@@ -475,6 +477,7 @@ package final class ImageShare: ImageSharing {
 private struct RequesterCredentials: CredentialSource {
     let stream: any PeerStream
     let scope: CacheScope
+    let egress: [EgressRules]
 
     func credentials(forHost host: String) async throws -> RegistryCredentials? {
         switch try await reply(to: .credentialsHost(host)) {

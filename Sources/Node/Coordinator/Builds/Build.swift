@@ -79,7 +79,7 @@ final class Build: BuildHandle {
     var cacheBackends: CacheBackends {
         CacheBackends(
             registry: node.exports.runner.registry, session: request.session, scope: request.identity.scope,
-            savedImages: node.metadata.images.saved)
+            egress: request.identity.egress, savedImages: node.metadata.images.saved)
     }
 
     /// Starts importing the caches that are new to the build; nil if there are none.

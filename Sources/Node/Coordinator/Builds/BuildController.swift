@@ -83,7 +83,7 @@ package final class BuildController: BuildBackend {
             let reason = await coordinator.scheduler.explain(constraints, reported: [:]).map { ": " + $0 } ?? ""
             throw BuildError("granting entitlement \(name) is not allowed by build daemon configuration" + reason)
         }
-        request.identity.egress = coordinator.steps.egressRules(of: request.identity)
+        request.identity.egress = coordinator.capabilities.scopes.egressRules(of: request.identity.scope)
         request.usesProxyNetwork = request.usesProxyNetwork || coordinator.steps.requiresProxy
         _ = try ProvenanceWriter.options(of: request)
         _ = try SBOMScan.request(request.attributes)
@@ -124,7 +124,7 @@ package final class BuildController: BuildBackend {
                 checkpoints: request.client.hasOtherNodes
                     ? coordinator.makeCheckpointReplicator(request.reference) : nil,
                 crashes: crashes(of: build)))
-        if let timeout = limits.timeout { stop(build, after: timeout) }
+        stopAtTimeout(build, limits)
         return build
     }
 
@@ -135,6 +135,13 @@ package final class BuildController: BuildBackend {
             throw BuildError(
                 "cannot build in scope \(identity.scope): node \(first.name) (version \(first.version)) is too old to "
                     + "keep cache scopes apart; upgrade or stop all such nodes (\(old.count))")
+        }
+        // The coordinator has the build's session, and with it all secrets.
+        if coordinator.capabilities.isReservedForUntrusted, !coordinator.capabilities.scopes.isUntrusted(identity.scope)
+        {
+            throw BuildError(
+                denial: "permission denied: node \(name) is reserved for untrusted builds by --untrusted-nodes, and "
+                    + "scope \(identity.scope) is trusted; connect to another node")
         }
         let limits = ScopeLimits(of: identity.scope, in: coordinator.capabilities.scopes)
         if let denial = limits.denial(of: identity) { throw BuildError(denial: denial) }
@@ -165,13 +172,21 @@ package final class BuildController: BuildBackend {
         }
     }
 
-    /// Fails the build when it has run for `timeout`, at this node and at its earlier coordinators.
-    private func stop(_ build: Build, after timeout: Duration) {
+    /// Fails the build when it has run for the timeout of its client or scope, here and at its earlier coordinators.
+    private func stopAtTimeout(_ build: Build, _ limits: BuildLimits) {
+        guard let timeout = [limits.timeout, limits.scope.buildTimeout].compactMap(\.self).min() else { return }
+        let setting =
+            timeout == limits.scope.buildTimeout
+            ? "have an administrator raise build-timeout of scope \(build.request.identity.scope)"
+            : "raise --timeout (build argument PEERBUILD_TIMEOUT)"
         coordinator.jobs.start(Self.timeoutJob(of: build), for: .current) {
-            guard (try? await Task.sleep(for: timeout - build.request.client.elapsed)) != nil else { return }
+            // The client reports the earlier time, and must not gain any by it.
+            guard (try? await Task.sleep(for: timeout - max(.zero, build.request.client.elapsed))) != nil else {
+                return
+            }
             await build.stop(
                 reason: "the build ran longer than its timeout of \(timeout.components.seconds) s; "
-                    + "if it does not hang, raise --timeout (build argument PEERBUILD_TIMEOUT)")
+                    + "if it does not hang, \(setting)")
         }
     }
 

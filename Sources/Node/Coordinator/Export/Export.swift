@@ -180,7 +180,7 @@ struct Export: Sendable {
         _ request: ExportRunner.Request, of trees: [Build.Tree], by holders: [PeerID],
         _ progress: @escaping OperationContext.Progress
     ) async throws -> [String: String]? {
-        for holder in holders where node.dialer.isLive(holder) {
+        for holder in holders where node.dialer.mayGetCredentials(holder) {
             do {
                 let outcome = try await node.exports.export(request, at: holder, progress: progress)
                 build.progress.addExport(outcome.moved)

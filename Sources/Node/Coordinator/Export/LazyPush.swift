@@ -23,7 +23,7 @@ struct LazyPush: Sendable {
 
     private var node: Coordinator { build.node }
     private var credentials: SessionCredentials {
-        SessionCredentials(build.request.session, scope: build.request.identity.scope)
+        SessionCredentials(build.request.session, of: build.request.identity)
     }
 
     /// One platform's tree, with the results of the vertices that it makes unnecessary.

@@ -197,7 +197,7 @@ extension RemoteCacheExports {
         _ progress: @escaping OperationContext.Progress
     ) async throws -> [Descriptor] {
         let exporter = node.exports.runner.imageWriter(
-            for: build.request.session, in: build.request.identity.scope, progress: progress)
+            for: build.request.session, of: build.request.identity, progress: progress)
         var seen = own
         var pieces: [(blob: Descriptor, cache: RemoteCacheImports.Cache)] = []
         for result in entries.flatMap(\.imported.values) {
@@ -390,7 +390,7 @@ extension RemoteCacheExports {
                 return .init(
                     id: layer.id, bytes: layer.bytes,
                     holders: isHere || !isShared
-                        ? [coordinator] : holders.filter { $0 != coordinator && node.dialer.isLive($0) })
+                        ? [coordinator] : holders.filter { $0 != coordinator && node.dialer.mayGetCredentials($0) })
             }, coordinator: coordinator)
         let written = try await shares.sorted { $0.key < $1.key }.concurrentMap { share in
             try await upload(share.value.compactMap { known[$0] }, from: share.key, to: destination.option, progress)

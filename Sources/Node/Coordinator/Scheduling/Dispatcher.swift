@@ -375,6 +375,7 @@ extension Dispatcher {
             }
         }
         if case .exec = operation.op {
+            own.needsIsolation = !work.step.build.egress.allowLoopback
             if hasSecrets { own.coordinator = dialer.selfID }
             return withBuildLabels(own)
         }
@@ -383,6 +384,7 @@ extension Dispatcher {
         // Other operations run no program. They only prefer the nodes where the steps that follow them can run.
         let preferred = withBuildLabels(own)
         own.platform = nil
+        own.labels += work.scopeLimits.sourceConstraints.compactMap { LabelConstraint(flag: $0) }
         let isLoopback = operation.imageReference.map { RegistryClient.isLoopback($0.host) } ?? false
         // A coordinator without slots runs them itself as a last resort.
         var lastResort = coordinatorOnly

@@ -24,7 +24,7 @@ struct SourceMetadata: Sendable {
     }
 
     func credentials(of session: (any StepSession)?) -> SessionCredentials {
-        SessionCredentials(session, scope: build?.scope ?? .root)
+        SessionCredentials(session, of: build)
     }
 
     func resolve(

@@ -1,12 +1,13 @@
 internal import Cluster
 internal import ClusterModel
 internal import Gossip
+internal import HTTP
 internal import Logging
 internal import Synchronization
 internal import Wire
 internal import Worker
 
-/// Blocks the ports of all nodes for steps.
+/// Blocks the ports of all nodes for steps, and for the requests of scoped builds.
 ///
 /// Members announce their listeners to each other.
 extension Node {
@@ -34,6 +35,7 @@ extension Node {
     func blockPorts() async {
         var listeners = Set(
             peers.cluster.knownMembers.map { ListenerLabel.listener(of: $0.metadata, mark: HostNetwork.mark) })
+        memberPorts.replace(with: listeners.map { ($0.hosts.union($0.elsewhere), $0.ports) })
         // This node may listen on another port than it advertises.
         listeners.insert(
             BlockedPorts.Listener(hosts: [], ports: Self.ownPorts(settings, boundPort: peers.boundPort), isHere: true))

@@ -1,3 +1,4 @@
+internal import Authorization
 internal import ClusterModel
 internal import Execution
 internal import OCI
@@ -9,8 +10,17 @@ extension NodeConfiguration {
     var configuredCapabilities: NodeCapabilities {
         NodeCapabilities(entitlements: Array(worker.entitlements)).union([.scopes, .savedImages])
             .union(process.signCertificate == nil ? [] : .login)
+            .union(isolatesSteps ? [] : .noStepIsolation).union(isUntrustedNode ? .untrusted : [])
             .union(worker.networkMode == .none ? .noStepNetwork : []).subtracting(process.hiddenCapabilities)
     }
+
+    /// Whether steps have a network and processes of their own.
+    var isolatesSteps: Bool {
+        worker.networkMode != .host && !(worker.sharesPIDNamespace && ContainerExecutor.isRootless)
+    }
+
+    /// Whether the node has the label of `--untrusted-nodes`.
+    var isUntrustedNode: Bool { worker.labels.contains { "\($0)=\($1)" == scopes.untrustedNodes } }
 
     /// Returns the capabilities of a node with this configuration, including those that it detects.
     func capabilities(of id: PeerID, steps: ContainerExecutor) -> LocalCapabilities {

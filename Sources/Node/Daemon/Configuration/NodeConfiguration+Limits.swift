@@ -23,7 +23,7 @@ extension NodeConfiguration {
         set(\.constraints, limits.constraints)
         set(\.entitlements, limits.entitlements)
         set(\.priorityMax, limits.priorityMax)
-        set(\.allowsLoopback, limits.allowsLoopback)
+        set(\.egress.allowsLoopback, limits.allowsLoopback)
         set(\.usesNodeCredentials, scopes.allowsNodeCredentials(in: scope))
         set(\.stepTimeout, shortest([limits.stepTimeout, stepLimits.timeout]))
         set(\.buildTimeout, limits.buildTimeout)

@@ -335,6 +335,13 @@ package struct NodeConfiguration: Sendable {
                 \.worker.labels, .labels, .flag("label"), key: "worker.oci.labels", aliases: ["cluster.labels"],
                 help: "Set a label on the node, for placement constraints"),
             Setting(
+                \.scopes.untrustedNodes,
+                .optional(
+                    .string("label", "KEY=VALUE") {
+                        $0.split(separator: "=").count == 2 && $0.count { "=!".contains($0) } == 1
+                    }), .flag("untrusted-nodes"), key: "cluster.untrusted-nodes",
+                help: "Run untrusted builds only on nodes with this label, and all other builds only on the rest"),
+            Setting(
                 \.worker.platforms, .list(.platform), .flag("platform"), key: "worker.oci.platforms",
                 help: "Run steps for this platform, in addition to those of detected emulators",
                 default: "the native platform"),
@@ -542,7 +549,7 @@ package struct NodeConfiguration: Sendable {
             help: "Give the scope and its descendants the strict defaults for the code of strangers",
             default: "true for names that start with pr-, run- or guest-"),
         Setting(
-            \.allowsLoopback, .optional(.boolean), .file, key: "allow-loopback",
+            \.egress.allowsLoopback, .optional(.boolean), .file, key: "allow-loopback",
             help: "Let builds reach the node's loopback addresses", default: "false if untrusted"),
         Setting(
             \.egress.allow, .optional(hostPatterns), .file, key: "egress-allow",

@@ -40,6 +40,9 @@ package final class LocalCapabilities: Sendable {
     /// The entitlements that this node's operator allows.
     package var entitlements: [Entitlement] { configured.capabilities.entitlements }
 
+    /// Whether this node has the label of `--untrusted-nodes`.
+    package var isReservedForUntrusted: Bool { configured.capabilities.contains(.untrusted) }
+
     /// The description of this node, without its load.
     package var node: NodeInfo {
         var node = configured

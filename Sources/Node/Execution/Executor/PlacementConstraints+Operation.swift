@@ -48,8 +48,9 @@ extension Pb_Op {
     /// Whether only a node with egress control may run the operation for this build.
     package func needsEgressControl(in build: BuildIdentity) -> Bool {
         switch op {
-        case .exec(let exec): exec.network != .none && (exec.proxyNetwork != .off || !build.egress.isEmpty)
-        case .source(let source): source.isGit && !build.egress.isEmpty
+        case .exec(let exec):
+            exec.network != .none && (exec.proxyNetwork != .off || build.egress.contains(where: \.hasLists))
+        case .source(let source): source.isGit && build.egress.contains(where: \.hasLists)
         default: false
         }
     }
@@ -80,6 +81,7 @@ extension PeerMessage {
         message.devices = constraints.devices
         message.needsNetwork = constraints.needsNetwork
         message.needsEgressControl = constraints.needsEgressControl
+        message.needsIsolation = constraints.needsIsolation
         message.needsScopes = constraints.needsScopes
         return message
     }
@@ -98,6 +100,7 @@ extension PeerMessage {
         constraints.devices = message.devices
         constraints.needsNetwork = message.needsNetwork
         constraints.needsEgressControl = message.needsEgressControl
+        constraints.needsIsolation = message.needsIsolation
         constraints.needsScopes = message.needsScopes
         return constraints
     }

@@ -161,7 +161,6 @@ package struct WorkerStepRunner: StepRunner {
         var context = OperationContext(
             session: execution.session, build: execution.build, log: observer.log,
             progress: observer.progress)
-        context.build?.egress = steps.egressRules(of: execution.build)
         context.ignoresCache = execution.refreshes
         context.secretUse = execution.secretUse
         context.dependsOnCacheMount = { [lineage = execution.lineage] id, scope in
@@ -213,7 +212,7 @@ package struct WorkerStepRunner: StepRunner {
         return try await images.fetch(
             try Reference(parsing: String(source.identifier.dropFirst(prefix.count))), platform: platform,
             attributes: try ImageAttributes(attributes: source.attrs),
-            credentials: SessionCredentials(context.session, scope: context.scope),
+            credentials: SessionCredentials(context.session, of: context.build),
             isAuthorized: true, progress: context.progress)
     }
 }

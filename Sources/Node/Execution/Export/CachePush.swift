@@ -57,13 +57,15 @@ package struct CachePush: Sendable {
     package func run(
         _ request: Request, progress: @escaping OperationContext.Progress
     ) async throws -> [Digest: Descriptor] {
-        let stores = CacheBackends(registry: runner.registry, session: request.session, scope: request.build.scope)
+        let stores = CacheBackends(
+            registry: runner.registry, session: request.session, scope: request.build.scope,
+            egress: request.build.egress)
         let target = try CacheTarget(exporting: request.cache)
         guard let writer = try stores.writer(to: target) else { return [:] }
         let held = LayerPins(runner.fetcher.snapshots)
         defer { held.release() }
         let fetcher = runner.fetcher
-        let exporter = runner.imageWriter(for: request.session, in: request.build.scope, progress: progress)
+        let exporter = runner.imageWriter(for: request.session, of: request.build, progress: progress)
         let blobs = try await request.layers.concurrentMap(limit: Self.concurrentLayersMax) {
             layer -> (Digest, Descriptor)? in
             let chain = LayerChain([layer])
@@ -98,7 +100,9 @@ package struct CachePush: Sendable {
 
     /// Returns the blobs that the cache has, as seen from this node.
     package func present(_ blobs: [Descriptor], in request: Request) async throws -> Set<Digest> {
-        let stores = CacheBackends(registry: runner.registry, session: request.session, scope: request.build.scope)
+        let stores = CacheBackends(
+            registry: runner.registry, session: request.session, scope: request.build.scope,
+            egress: request.build.egress)
         guard let writer = try stores.writer(to: try CacheTarget(exporting: request.cache)) else { return [] }
         let present = try await blobs.concurrentMap(limit: Self.concurrentChecksMax) {
             try await writer.has($0) ? $0.digest : nil

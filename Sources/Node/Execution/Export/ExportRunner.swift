@@ -50,10 +50,10 @@ package struct ExportRunner: ExportHost {
 
     /// Creates a writer that fetches missing blobs from peers, or from registries with the session's credentials.
     package func imageWriter(
-        for session: (any StepSession)?, in scope: CacheScope, progress: @escaping OperationContext.Progress
+        for session: (any StepSession)?, of build: BuildIdentity, progress: @escaping OperationContext.Progress
     ) -> ImageWriter {
         ImageWriter(
-            loader: loader, registry: registry, credentials: SessionCredentials(session, scope: scope),
+            loader: loader, registry: registry, credentials: SessionCredentials(session, of: build),
             blobFetcher: { [fetcher] in try await fetcher.fetchBlob($0) }, progress: progress)
     }
 

@@ -47,7 +47,7 @@ package struct SavedImagePush: Sendable {
         // Other machines cannot reach a registry on this node's loopback interface.
         let isReachable = !RegistryClient.isLoopback(push.destination.host) || dialer.sharesLoopback
         let canDelegate = hasClusterKey && isReachable && !push.image.holders.contains(dialer.selfID)
-        for holder in push.image.holders where canDelegate && dialer.isLive(holder) {
+        for holder in push.image.holders where canDelegate && dialer.mayGetCredentials(holder) {
             progress("pushing from node \(dialer.name(of: holder))")
             do { return try await self.push(push, at: holder, progress) } catch {
                 try Task.checkCancellation()
@@ -55,16 +55,20 @@ package struct SavedImagePush: Sendable {
             }
         }
         progress("pushing from node \(dialer.name(of: dialer.selfID))")
-        try await upload(push, progress)
+        try await upload(push, egress: [], progress)
     }
 
     /// Uploads layers and configs, then manifests, and last the root under its tag.
-    private func upload(_ push: ImagePush, _ progress: @escaping @Sendable (String) -> Void) async throws {
+    ///
+    /// `egress` has the rules of the node that asked for the push, which apply in addition to this node's.
+    private func upload(
+        _ push: ImagePush, egress: [EgressRules], _ progress: @escaping @Sendable (String) -> Void
+    ) async throws {
         let (image, content) = (push.image, runner.loader.content)
         let use = content.lease()
         defer { use.end() }
         let repository = runner.registry.repository(
-            of: push.destination, credentials: PushCredentials(push: push), isInsecure: push.isInsecure
+            of: push.destination, credentials: PushCredentials(push: push, egress: egress), isInsecure: push.isInsecure
         ) { text, isOver in if !isOver { progress(text) } }
         let manifests = image.blobs.filter { [MediaType.ociManifest, MediaType.dockerManifest].contains($0.mediaType) }
         let others = image.blobs.filter {
@@ -111,7 +115,7 @@ package struct SavedImagePush: Sendable {
             push.isInsecure = message.insecure
             if !message.secret.isEmpty { push.credentials = .init(username: message.username, secret: message.secret) }
             if !message.token.isEmpty { push.token = RegistryToken(text: message.token) }
-            try await upload(push) { progress(ProgressStatus($0)) }
+            try await upload(push, egress: PeerMessage.egress(message.egress)) { progress(ProgressStatus($0)) }
             return Peerbuild_Peer_V1_ExportEvent.with { $0.done = .init() }
         }
     }
@@ -123,6 +127,7 @@ package struct SavedImagePush: Sendable {
             ($0.destination, $0.insecure) = (push.destination.description, push.isInsecure)
             ($0.username, $0.secret) = (push.credentials?.username ?? "", push.credentials?.secret ?? "")
             ($0.token, $0.clientScope) = (push.token?.text ?? "", push.clientScope.path)
+            $0.egress = PeerMessage.egress(runner.registry.egressRules(of: push.clientScope))
         }
         try await dialer.withStream(.imagePush, to: peer) { stream in
             try await stream.send(request)
@@ -141,6 +146,7 @@ package struct SavedImagePush: Sendable {
 /// Gives the client's credentials to the destination's host, and to no host that it redirects to.
 private struct PushCredentials: CredentialSource {
     let push: ImagePush
+    let egress: [EgressRules]
 
     var scope: CacheScope { push.clientScope }
 

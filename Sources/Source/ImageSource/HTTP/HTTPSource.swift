@@ -17,7 +17,7 @@ package final class HTTPSource: Sendable {
     private static let pieceBytes = 1 << 20
 
     private let client: HTTPClient
-    private let limits: HTTPLimits
+    private let limits: @Sendable (BuildIdentity?) -> HTTPLimits
     private let content: ContentStore
     private let snapshots: SnapshotStore
     private let cache: HTTPSourceCache
@@ -27,13 +27,14 @@ package final class HTTPSource: Sendable {
     /// Creates a source that stores the validators of past downloads in `cacheDirectory`, which is created if
     /// necessary.
     package init(
-        content: ContentStore, snapshots: SnapshotStore, cacheDirectory: String, limits: HTTPLimits = HTTPLimits()
+        content: ContentStore, snapshots: SnapshotStore, cacheDirectory: String,
+        limits: @escaping @Sendable (BuildIdentity?) -> HTTPLimits = { _ in HTTPLimits() }
     ) throws {
         self.content = content
         self.snapshots = snapshots
         cache = try HTTPSourceCache(directory: cacheDirectory)
         self.limits = limits
-        client = HTTPClient(limits: limits)
+        client = HTTPClient(limits: limits(nil))
     }
 
     package func shutdown() { client.shutdown() }
@@ -135,11 +136,12 @@ package final class HTTPSource: Sendable {
             return entry
         }
         var request = HTTPRequest(url: url)
-        for rules in context.build?.egress ?? [] { request.egressLists.add(allow: rules.allow, deny: rules.deny) }
+        let limits = limits(context.build)
+        let needsRequest = !limits.egressLists.isEmpty || !limits.mayConnect(to: url)
         // A public download that matches the checksum is reusable with any file name, mode or owner. Egress lists
         // also apply to addresses and redirects, which only a request reveals.
         for entry in [known, cache.entry(for: requestKey, in: context.scope)].compactMap(\.self)
-        where request.egressLists.isEmpty && entry.isPublic == true && entry.digest == attributes.checksum {
+        where !needsRequest && entry.isPublic == true && entry.digest == attributes.checksum {
             if try await content.hasIntact(entry.digest) { return entry }
         }
         request.acceptsGzip = true
@@ -149,7 +151,7 @@ package final class HTTPSource: Sendable {
         if let authorization { request.set("Authorization", authorization) }
         request.waiting = { text, isOver in context.progress(ProgressStatus(text, action: "waiting", isDone: isOver)) }
         do {
-            if let known, try await isUnchanged(known, request) { return known }
+            if let known, try await isUnchanged(known, request, limits) { return known }
             var entry = try await download(request, known: known, context: context)
             entry.isPublic = authorization == nil
             try cache.store(entry, for: key, in: context.scope)
@@ -208,14 +210,16 @@ package final class HTTPSource: Sendable {
     /// Revalidates with a HEAD request, because some servers send the whole file despite a conditional GET.
     ///
     /// If a server drops or ignores the HEAD request, the result is false and the GET decides.
-    private func isUnchanged(_ known: HTTPSourceCache.Entry, _ request: HTTPRequest) async throws -> Bool {
+    private func isUnchanged(
+        _ known: HTTPSourceCache.Entry, _ request: HTTPRequest, _ limits: HTTPLimits
+    ) async throws -> Bool {
         guard let etag = known.etag else { return false }
         var request = request
         request.method = "HEAD"
         request.set("If-None-Match", etag)
         let response: HTTPResponse
         do {
-            response = try await client.send(request)
+            response = try await client.with(limits).send(request)
         } catch let failure as HTTPError where failure.retryReason != nil && failure.retryReason != .unknownHost {
             return false
         }
@@ -233,11 +237,12 @@ package final class HTTPSource: Sendable {
         // BuildKit does not send `If-Modified-Since`, which misses a file that is replaced by an older one.
         if let etag = known?.etag { request.set("If-None-Match", etag) }
         request.transfersBlob = true
+        let limits = limits(context.build)
         var backoff = Backoff(limits)
         let (text, notice) = ("retrying " + request.url, request.waiting)
         while true {
             do {
-                let response = try await client.send(request)
+                let response = try await client.with(limits).send(request)
                 if try await backoff.wait(after: response.retryReason, text: text, notice: notice) { continue }
                 return try await store(response, to: request, known: known, context: context)
             } catch let failure as HTTPError {

@@ -6,10 +6,17 @@ internal import Registry
 package struct SessionCredentials: CredentialSource {
     private let services: (any StepSession)?
     package let scope: CacheScope
+    package let egress: [EgressRules]
 
-    package init(_ session: (any StepSession)?, scope: CacheScope) {
+    package init(_ session: (any StepSession)?, scope: CacheScope, egress: [EgressRules] = []) {
         services = session
         self.scope = scope
+        self.egress = egress
+    }
+
+    /// Creates the credentials of a build; without one, they have the root scope.
+    package init(_ session: (any StepSession)?, of build: BuildIdentity?) {
+        self.init(session, scope: build?.scope ?? .root, egress: build?.egress ?? [])
     }
 
     package var session: (any AnyObject & Sendable)? { services }

@@ -1,4 +1,3 @@
-package import ClusterModel
 internal import Dispatch
 internal import Files
 internal import Glibc
@@ -28,7 +27,6 @@ package final class FilteredNetwork: Sendable {
     private static let originalDestination: Int32 = 80
 
     private let network: ConfinedNetwork
-    private let lists: EgressLists
     private let limits: HTTPLimits
     private let environment: HTTPEnvironment
     private let report: @Sendable (String) -> Void
@@ -45,7 +43,7 @@ package final class FilteredNetwork: Sendable {
     /// addresses are those of the node. `resolver` has the name servers and search domains that programs would use
     /// without lists.
     package init(
-        _ lists: EgressLists, limits: HTTPLimits, environment: HTTPEnvironment, resolver: ResolvConf,
+        limits: HTTPLimits, environment: HTTPEnvironment, resolver: ResolvConf,
         relaysLoopback: Bool = false, directory: String, report: @escaping @Sendable (String) -> Void
     ) throws {
         let (own, listener) = (Self.ownAddress, ConfinedNetwork.host + ":" + ConfinedNetwork.port)
@@ -61,11 +59,11 @@ package final class FilteredNetwork: Sendable {
             try NetworkSocket.open(ConfinedNetwork.host, ConfinedNetwork.port, SOCK_DGRAM, .bind)
         }
         self.network = network
-        self.lists = lists
         self.limits = limits
         self.environment = environment
         self.report = report
-        names = Mutex(NameTable(lists, searchDomains: resolver.searchDomains, proxies: environment.proxies))
+        names = Mutex(
+            NameTable(limits.egressLists, searchDomains: resolver.searchDomains, proxies: environment.proxies))
         servers = NameServers(resolver, stopped: network.stopped)
         network.accept { [self] in serve($0) }
         BlockingThread.detach { [self] in serveQueries(on: queries) }
@@ -159,7 +157,7 @@ package final class FilteredNetwork: Sendable {
         let known = names.withLock { $0.host(at: address) }
         guard let host = known, !names.withLock({ $0.isProxied(host, port: port) }) else {
             return try TCPDialer.connect(
-                to: known?.listed ?? "\(address)", port: port, lists: lists, limits: limits, environment: environment)
+                to: known?.listed ?? "\(address)", port: port, limits: limits, environment: environment)
         }
         var failure: HTTPError?
         if !names.withLock({ $0.isPlaceholder(address, of: host) }) {
@@ -176,15 +174,17 @@ package final class FilteredNetwork: Sendable {
     }
 
     private func connect(to host: NameTable.Host, at address: IPAddress, port: UInt16) throws(HTTPError) -> Int32 {
-        if let reason = lists.refusal(ofHost: host.listed, .resolved(address)) {
+        if let reason = limits.egressLists.refusal(ofHost: host.listed, .resolved(address)) {
             throw HTTPError(.request, "the connection to \(host.name):\(port) at \(address) is blocked: \(reason)")
         }
         // `NO_PROXY` has exempted the name, and need not have its address.
         var direct = HTTPEnvironment([:])
         direct.openDirectSocket = environment.openDirectSocket
+        var checked = limits
+        checked.egressLists = EgressLists()
         do {
             return try TCPDialer.connect(
-                to: "\(address)", port: port, lists: EgressLists(), limits: limits, environment: direct)
+                to: "\(address)", port: port, limits: checked, environment: direct)
         } catch {
             throw HTTPError(error.kind, "\(host.name): \(error.description)")
         }
@@ -221,12 +221,5 @@ package final class FilteredNetwork: Sendable {
             }
         }
         return true
-    }
-}
-
-extension EgressLists {
-    package init(_ rules: [EgressRules]) {
-        self.init()
-        for pair in rules { add(allow: pair.allow, deny: pair.deny) }
     }
 }

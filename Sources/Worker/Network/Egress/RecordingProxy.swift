@@ -36,15 +36,14 @@ final class RecordingProxy: Sendable {
 
     /// Creates the network and starts to serve it; the caller must call `stop`.
     init(
-        _ lists: EgressLists, limits: HTTPLimits, environment: HTTPEnvironment, authority: ProxyAuthority,
+        limits: HTTPLimits, environment: HTTPEnvironment, authority: ProxyAuthority,
         directory: String, judge: Judge?
     ) throws {
         var limits = limits
         // The step's programs have their own timeouts, and may wait long for a server.
         (limits.responseTimeout, limits.idleTimeout) = (limits.blobTimeout, limits.blobTimeout)
         limits.connectionsPerHostMax = 64
-        limits.hasUniformLists = true
-        let forwarder = Forwarder(HTTPClient(limits: limits, environment: environment), lists, judge)
+        let forwarder = Forwarder(HTTPClient(limits: limits, environment: environment), judge)
         let network = try ConfinedNetwork(directory: directory)
         let server = try ProxyServer(issue: authority.issue) { forwarder.respond(to: $0) }
         self.forwarder = forwarder
@@ -73,14 +72,12 @@ private final class Forwarder: Sendable {
     ]
 
     private let client: HTTPClient
-    private let lists: EgressLists
     private let judge: RecordingProxy.Judge?
     let log = Mutex(ProxyLog())
     let stopped = Promise<Void>()
 
-    init(_ client: HTTPClient, _ lists: EgressLists, _ judge: RecordingProxy.Judge?) {
+    init(_ client: HTTPClient, _ judge: RecordingProxy.Judge?) {
         self.client = client
-        self.lists = lists
         self.judge = judge
     }
 
@@ -131,7 +128,6 @@ private final class Forwarder: Sendable {
     private func send(_ request: ProxyServer.Request, to url: String, isConverted: Bool) throws -> HTTPResponse {
         var upstream = HTTPRequest(request.method, url: url, body: request.body.isEmpty ? nil : HTTPBody(request.body))
         upstream.followsRedirects = false
-        upstream.egressLists = lists
         let leavesOrigin = isConverted && HTTPAddress(url)?.host != HTTPAddress(request.url)?.host
         let dropped = Self.dropped.union(leavesOrigin ? ["authorization", "cookie"] : [])
         // A lenient server could read a malformed header as a dropped one, or as the start of another request.

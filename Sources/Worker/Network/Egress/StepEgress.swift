@@ -1,4 +1,4 @@
-package import ClusterModel
+internal import ClusterModel
 internal import Files
 internal import Glibc
 internal import HTTP
@@ -22,15 +22,23 @@ final class StepEgress {
     private var trust: ProxyTrust?
 
     /// Starts to serve a step; nil if it is unrestricted or has no network.
+    ///
+    /// - Throws: `OperationError.needsRoot` if the node cannot keep the step from its loopback, as its scope requires.
     init?(
         _ request: ContainerExecutor.Request, upstream: NetworkPool.Connection, resolver: ResolvConf,
         executor: ContainerExecutor
     ) throws {
         let (settings, context, mode) = (executor.configuration.network, request.context, request.op.proxyNetwork)
-        let lists = EgressLists(context.build?.egress ?? [])
+        let limits = settings.httpLimits(context.build)
+        let isOnHost = settings.mode == .host && request.op.network == .unset
+        guard limits.allowsLoopback || !(isOnHost || executor.configuration.sharesPIDNamespace) else {
+            throw OperationError.needsRoot(
+                "scope \(context.scope) needs an isolated step, and steps on this node share its network or processes; "
+                    + "use a node without --network-mode host and --no-process-sandbox")
+        }
         // A probe of the runtime belongs to no build.
         let isProxied = mode != .off || (settings.requiresProxy && context.build != nil)
-        guard isProxied || !lists.isEmpty else { return nil }
+        guard isProxied || !limits.egressLists.isEmpty else { return nil }
         var environment = HTTPEnvironment.process
         switch upstream {
         case .none: return nil
@@ -44,7 +52,7 @@ final class StepEgress {
         guard isProxied else {
             kind = .filter(
                 try FilteredNetwork(
-                    lists, limits: settings.httpLimits, environment: environment, resolver: resolver,
+                    limits: limits, environment: environment, resolver: resolver,
                     directory: directory
                 ) { context.log(2, Array("peerbuild: \($0)\n".utf8)) })
             return
@@ -59,7 +67,7 @@ final class StepEgress {
         certificate = authority.certificate
         kind = .proxy(
             try RecordingProxy(
-                lists, limits: settings.httpLimits, environment: environment, authority: authority,
+                limits: limits, environment: environment, authority: authority,
                 directory: directory, judge: isJudged ? judge : nil))
     }
 
@@ -117,9 +125,4 @@ extension ContainerExecutor {
 
     /// Whether all steps on this node, and all builds that it coordinates, use the recording proxy.
     package var requiresProxy: Bool { configuration.network.requiresProxy }
-
-    /// Returns the egress lists that a build has brought along, and those of this node for its scope.
-    package func egressRules(of build: BuildIdentity) -> [EgressRules] {
-        build.egress + configuration.network.egressRules(build.scope).filter { !build.egress.contains($0) }
-    }
 }
