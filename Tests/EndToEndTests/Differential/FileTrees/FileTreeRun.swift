@@ -8,7 +8,7 @@ final class FileTreeRun: Sendable {
     /// The defaults are those of CI.
     struct Options: Sendable {
         /// docs/dev/differential-testing.md says what these cover.
-        var seeds: [UInt64] = [4, 7, 32, 23, 10]
+        var seeds: [UInt64] = [9, 4, 7, 32, 23, 10]
         /// Histories that run at the same time.
         var jobs = 2
         /// The buildkitd whose images are expected; nil starts a new single node for each build.
