@@ -102,7 +102,11 @@ import Transfer
         Case("equal increments of a number", ["n": "1"], ["n": "2"], ["n": "2"]),
         Case("a lock directory and a change beside it", ["data": "a"], ["lock/": ""], ["data": "b"]),
         Case(
-            "an index of files with digests", ["index": "a", one: "a"], ["index": "a b"], ["index": "a c", two: "c"]),
+            "an index of files with digests", ["index": "a", "1a/\(one)": "a"], ["index": "a b"],
+            ["index": "a c", "2b/\(two)": "c"]),
+        Case("a list that is named after a hash", [one: "a"], [one: "a b"], [one: "a c"]),
+        Case("two new lists of one name", [:], ["state/\(one).json": "[1]"], ["state/\(one).json": "[2]"]),
+        Case("a number beside a file that is named after a hash", ["n": "1", one: "a"], ["n": "2"], ["n": "2"]),
         Case(
             "one crate from two sources", [:], ["deps/liba-0123456789abcdef.rlib": "a"],
             ["deps/liba-0123456789abcdef.rlib": "b"]),
@@ -113,6 +117,7 @@ import Transfer
         Case("different new files", ["a": "a"], ["b": "b", "d/x": "x"], ["c": "c", "d/y": "y"]),
         Case("equal new files and directories", [:], ["a.jar": "a", "e/": ""], ["a.jar": "a", "e/": ""]),
         Case("rewrites in different directories", ["a/db": "a", "b/db": "b"], ["a/db": "c"], ["b/db": "d"]),
+        Case("files with digests and no shards", [:], [one: "a"], [one: "a", two: "b"]),
         Case("a deletion beside a new file", ["old": "a"], ["old": nil], ["new": "b"]),
         Case(
             "Go's actions, which contain a time", ["trim.txt": "1", "1a/\(one)-d": "x"],

@@ -24,18 +24,21 @@ package enum CacheEntryName {
     /// The records that uv replaces whole: an index page, a pointer to an unpacked wheel, an interpreter.
     private static let recordExtensions = ["rkyv", "http", "rev", "msgpack"].map { Array($0.utf8) }
     private static let scratchDirectories = ["tmp", "logs", "_logs"].map { Array($0.utf8) }
+    private static let hexadecimalDigits = Array("0123456789abcdef".utf8)
     private static let (slash, dot) = (UInt8(ascii: "/"), UInt8(ascii: "."))
 
-    /// Whether a file is named after a digest, or is one of uv's records.
+    /// Whether a file is named after a digest and is in a shard such as `3f`, or is one of uv's records.
+    ///
+    /// A name alone says too little: a tool may keep its state in a file that is named after the hash of a URL.
     package static func isEntry(_ path: [UInt8]) -> Bool {
-        let name = path[(path.lastIndex(of: slash).map { $0 + 1 } ?? 0)...]
+        let names = path.split(separator: slash)
+        guard let name = names.last, let parent = names.dropLast().last else { return false }
         let suffix = name.lastIndex(of: dot).map { Array(name[($0 + 1)...]) }
-        if let suffix, recordExtensions.contains(suffix) {
-            return path.split(separator: slash).dropLast().contains(where: isVersioned)
-        }
+        if let suffix, recordExtensions.contains(suffix) { return names.dropLast().contains(where: isVersioned) }
         let digest = name.prefix { isDigit($0) || (UInt8(ascii: "a")...UInt8(ascii: "z")).contains($0) }
         return digest.count >= digestLengthMin && digest.contains(where: isDigit)
             && suffix.map(entryExtensions.contains) ?? true
+            && parent.count <= 2 && parent.allSatisfy(hexadecimalDigits.contains)
     }
 
     /// Whether a file is directly in a directory for temporary files or logs.

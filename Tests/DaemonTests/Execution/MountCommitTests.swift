@@ -100,14 +100,15 @@ struct MountCommitTests {
     @Test func `concurrent steps of a content-addressed cache merge although both rewrite its counter`() async throws {
         try await Mounts.with(2) { cluster in
             func store(_ text: String) -> String {
-                "echo \(text) > $(echo \(text) | busybox sha256sum | busybox cut -c-64); echo $RANDOM > stats"
+                let name = "$(echo \(text) | busybox sha256sum | busybox cut -c-64)"
+                return "busybox mkdir -p \(text); echo \(text) > \(text)/\(name); echo $RANDOM > stats"
             }
             try await Mounts.run(store("a"), at: 0, cluster)
             let log = try await Mounts.during(store("b"), at: 0, cluster) {
                 try await Mounts.run(store("c"), at: 1, cluster)
             }
             #expect(log.isEmpty)
-            #expect(try await Mounts.run("cat ?????????* | busybox sort", at: 1, cluster) == "a\nb\nc\n")
+            #expect(try await Mounts.run("cat ?/* | busybox sort", at: 1, cluster) == "a\nb\nc\n")
         }
     }
 
