@@ -35,6 +35,40 @@ extension EndToEnd {
             }
         }
 
+        @Test func `a cached step runs again if its writes were lost with its node, and a later step needs them`()
+            async throws
+        {
+            try await withWorkspace { workspace in
+                let cluster = try await TestCluster.start(
+                    ["a", "b"], in: workspace, more: ["--local-cache-mount", "/c"])
+                let (a, b) = (try cluster["a"], try cluster["b"])
+                let context = try workspace.context(
+                    """
+                    FROM base AS restore
+                    RUN --mount=type=cache,target=/c echo package >/c/p; touch /done
+                    FROM restore AS offline
+                    RUN --mount=type=cache,target=/c cp /c/p /seen
+                    FROM restore AS broken
+                    RUN --mount=type=cache,target=/c exit 3
+                    FROM scratch
+                    COPY --from=offline /seen /
+
+                    """)
+                // The export gives node a the result, and the flag above keeps the mount on node b.
+                _ = try await a.command(["cordon", "a"])
+                try await a.mustBuild(
+                    context, base: cluster.base, ["--target", "restore", "-o", workspace.path + "/restored"])
+                _ = try await a.command(["uncordon", "a"])
+                try await b.crash()
+                try await a.waitForMember("b", "dead")
+                let result = try await a.mustBuild(context, base: cluster.base, ["-o", workspace.path + "/out"])
+                #expect(result.errors.contains("running both steps again"))
+                #expect(try workspace.text(of: workspace.path + "/out/seen") == "package\n")
+                let broken = try await a.build(context, base: cluster.base, ["--target", "broken"])
+                #expect(broken.status == 1 && !broken.errors.contains("running both steps again"))
+            }
+        }
+
         @Test func `a step sees what a cached stage wrote on a node that has since been killed and restarted`()
             async throws
         {

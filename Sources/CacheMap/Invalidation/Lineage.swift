@@ -127,6 +127,19 @@ extension Lineage {
         return CacheKey(words: [cacheMountTag, hash.word(1), hash.word(2), hash.word(3)])
     }
 
-    /// The markers of the cache mounts that the result's steps wrote to.
+    /// Returns the key of the marker of one step that wrote to a cache mount on a node.
+    ///
+    /// `mount` is the marker of the mount. The key keeps the node, so that a dependant can tell that the writes may be lost.
+    package static func marker(ofWriter step: CacheKey, to mount: CacheKey, on node: PeerID) -> CacheKey {
+        CacheKey(words: [cacheMountTag, mount.word(1), node.rawValue, step.word(0)])
+    }
+
+    /// Returns the steps that wrote to the cache mount with a marker: the marker of each, and the node that ran it.
+    package func writers(to mount: CacheKey) -> [(marker: CacheKey, node: PeerID)] {
+        cacheMountMarkers.map(\.key).filter { $0 != mount && $0.word(1) == mount.word(1) }
+            .map { ($0, PeerID(rawValue: $0.word(2))) }
+    }
+
+    /// The markers of the cache mounts that the result's steps wrote to, and of those steps.
     package var cacheMountMarkers: [Run] { runs.filter { $0.key.word(0) == Self.cacheMountTag } }
 }

@@ -110,16 +110,24 @@ extension Solver {
     /// Applies invalidations to the live graph.
     ///
     /// After a refresh or a `Revocation`, running builds keep their results, and later builds do not share their
-    /// vertices. After the revocation of a key, running builds rebuild the results.
+    /// vertices. After the revocation of a key, or of the writes to a cache mount, running builds rebuild the results.
     mutating func invalidated(_ invalidations: [Invalidation]) {
         if invalidations.contains(where: { Revocation($0) != nil }) {
             for scope in Set(live.values.map(\.scope)) { epochs[scope, default: 0] += 1 }
         }
         let byKey = Dictionary(invalidations.map { ($0.key, $0) }) { $1 }
+        let hasRevokedKeys = invalidations.contains { $0.holder == nil }
         func applying(to vertex: LiveVertex) -> [Invalidation] {
             guard let key = vertex.key else { return [] }
-            return vertex.scope.readable.compactMap { byKey[key.scoped($0)] }.filter { invalidation in
-                vertex.result?.lineage[key].map { $0.generation < invalidation.generation } ?? true
+            var runs: [(key: CacheKey, generation: Int64?)] = [(key, vertex.result?.lineage[key]?.generation)]
+            // The limit ends the repetitions if each run's writes are lost, such as on a node that cannot save them.
+            if hasRevokedKeys, vertex.resultVersion < Self.resultsLostMax {
+                let markers = (vertex.result ?? vertex.inferredResult)?.lineage.cacheMountMarkers ?? []
+                runs += markers.map { ($0.key, $0.generation) }
+            }
+            return runs.flatMap { run in
+                vertex.scope.readable.compactMap { byKey[run.key.scoped($0)] }
+                    .filter { $0.generation > run.generation ?? .min }
             }
         }
         guard live.values.contains(where: { !applying(to: $0).isEmpty }) else { return }

@@ -33,6 +33,8 @@ package struct OperationContext: Sendable {
     package var secretUse = SecretUse()
     /// Returns whether the operation's inputs derive from a step that wrote to the cache mount with an id in a scope.
     package var dependsOnCacheMount: @Sendable (_ id: String, _ scope: CacheScope) -> Bool = { _, _ in false }
+    /// Receives each node whose writes to a cache mount the operation could not get.
+    package var lacksCacheMountWrites: @Sendable (PeerID) -> Void = { _ in }
 
     package init(
         session: (any StepSession)? = nil, build: BuildIdentity? = nil,

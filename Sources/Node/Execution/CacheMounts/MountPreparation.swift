@@ -159,6 +159,7 @@ struct MountPreparation: Sendable {
 
     private func warn(missing node: PeerID, _ reason: String) {
         let name = mounts.dialer.name(of: node)
+        context.lacksCacheMountWrites(node)
         warn("may lack files that steps wrote on node \(name): \(reason)")
         mounts.logger.warning(
             "a step runs without the writes of another node to a cache mount",

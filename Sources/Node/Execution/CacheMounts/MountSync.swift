@@ -231,7 +231,7 @@ struct MountSync: Sendable {
         if mount.state.writers > 0, await MountCommit(mounts: mounts, mount: mount).discard(conflict) { throw conflict }
     }
 
-    /// Makes the steps that wrote to the mount run again in later builds, because committed writes are about to be lost.
+    /// Makes the steps that wrote to the mount run again, also in running builds, because committed writes are about to be lost.
     private func invalidateWriters(conflictAt path: [UInt8]) async {
         let (state, shown) = (mount.state, "/" + String(decoding: path, as: UTF8.self))
         let generation = mounts.invalidations.nextGeneration()
@@ -239,12 +239,12 @@ struct MountSync: Sendable {
             (isFromAncestor ? replacedScopes : [state.scope]).map {
                 Invalidation(
                     key: Lineage.marker(ofCacheMount: state.id, in: $0).scoped(state.scope), generation: generation,
-                    holder: mounts.dialer.selfID, scope: state.scope)
+                    holder: nil, scope: state.scope)
             })
         guard !isFromAncestor else { return }
         warn(
             "had conflicting changes at \(shown) from nodes that could not reach each other, and keeps the later ones. "
-                + "If this build fails, repeat it: the steps that wrote to the mount will run again")
+                + "The steps that wrote to the mount run again")
         mounts.logger.warning(
             "replicas of a cache mount have diverged; the later one is kept, and the steps that wrote to it run again",
             metadata: ["id": "\(state.id)", "path": "\(shown)"])

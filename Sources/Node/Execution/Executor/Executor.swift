@@ -295,8 +295,11 @@ package struct Executor: Sendable {
         var lineage = execution.lineage
         if execution.secretUse.isMarked { lineage.markSecret() }
         for mount in execution.operation.exec.mounts where mount.mountType == .cache && !mount.readonly {
-            let marker = Lineage.marker(ofCacheMount: mount.cacheOpt.id, in: scope)
-            lineage.mark(marker, generation: records.invalidations.table.newest(of: marker, in: scope)?.generation ?? 0)
+            let written = Lineage.marker(ofCacheMount: mount.cacheOpt.id, in: scope)
+            for marker in [written, Lineage.marker(ofWriter: key, to: written, on: dialer.selfID)] {
+                let newest = records.invalidations.table.newest(of: marker, in: scope)
+                lineage.mark(marker, generation: newest?.generation ?? 0)
+            }
         }
         if let run = execution.operation.run(of: key, generation: execution.generation, endedAt: now) {
             lineage[key] = run

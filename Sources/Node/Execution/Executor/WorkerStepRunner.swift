@@ -14,6 +14,7 @@ package import OCI
 package import Scheduler
 internal import Snapshots
 package import Solver
+internal import Synchronization
 package import Worker
 
 /// Runs steps with this node's containers, file operations and sources.
@@ -175,9 +176,16 @@ package struct WorkerStepRunner: StepRunner {
         switch operation.op {
         case .exec(let exec):
             observer.beginAttempt(on: dialer.selfID, named: dialer.name(of: dialer.selfID))
-            return try await steps.execute(
-                exec, platform: operation.hasPlatform ? operation.platform : nil, resources: execution.resources,
-                inputs: inputs, context: context, share: share)
+            let unavailable = Mutex<Set<PeerID>>([])
+            context.lacksCacheMountWrites = { node in unavailable.withLock { _ = $0.insert(node) } }
+            do {
+                return try await steps.execute(
+                    exec, platform: operation.hasPlatform ? operation.platform : nil, resources: execution.resources,
+                    inputs: inputs, context: context, share: share)
+            } catch let error as OperationError where error.exitCode != nil {
+                await revokeLostWriters(of: execution, unavailable: unavailable.withLock(\.self), log: observer.log)
+                throw error
+            }
         case .file(let file): return try await files.execute(file, inputs: inputs, context: context)
         case .merge(let merge): return [try await files.merge(merge, inputs: inputs)]
         case .diff(let diff): return [try await files.diff(diff, inputs: inputs)]
@@ -188,6 +196,27 @@ package struct WorkerStepRunner: StepRunner {
         case .build, nil:
             throw OperationError.unsupported("the op \"\(execution.name)\" has an unsupported type")
         }
+    }
+
+    /// Makes the steps run again on which a failed step depends, if their writes to its cache mounts may be lost.
+    ///
+    /// The coordinators learn of this before the failure, and so repeat the failed step too. Most writes of a lost node
+    /// have a replica, so nothing is repeated unless a step fails.
+    private func revokeLostWriters(
+        of failed: StepRequest, unavailable: Set<PeerID>, log: OperationContext.Log
+    ) async {
+        let scope = failed.build.scope
+        let lost = failed.operation.cacheMounts.flatMap { mount in
+            scope.readable.flatMap { failed.lineage.writers(to: Lineage.marker(ofCacheMount: mount.id, in: $0)) }
+        }
+        .filter { $0.node != dialer.selfID && (unavailable.contains($0.node) || !dialer.isLive($0.node)) }
+        guard !lost.isEmpty else { return }
+        let text = "an earlier step wrote to a cache mount on a node that is unavailable; running both steps again"
+        log(2, Array("peerbuild: \(text)\n".utf8))
+        let generation = records.invalidations.nextGeneration()
+        await records.invalidations.publish(
+            lost.map { Invalidation(key: $0.marker.scoped(scope), generation: generation, holder: nil, scope: scope) })
+        await records.invalidations.flush()
     }
 
     private func repository(_ source: Pb_SourceOp, _ context: OperationContext) async throws -> LayerChain {
