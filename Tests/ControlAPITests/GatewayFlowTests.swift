@@ -90,7 +90,7 @@ struct GatewayFlowTests {
                 .with { $0.result = .with { $0.ref = .init() } }, metadata: Harness.metadata("probe"))
             #expect(try await solved.exporterResponse.isEmpty)
             let build = try #require(harness.backend.builds.first)
-            #expect(build.request.isInternal)
+            #expect(!build.request.listing.isListed)
             #expect(build.calls == ["finish"])
             guard case .some(.none) = build.finished.first?.references.probe else {
                 Issue.record("expected nothing, got \(build.finished)")

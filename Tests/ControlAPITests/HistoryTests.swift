@@ -33,7 +33,7 @@ struct HistoryTests {
                 $0.internal = isInternal
                 $0.definition.def = [.init([1])]
                 $0.frontendAttrs = ["context": "https://me:word@example.com/a.git#main", "target": "t"]
-                $0.exporters = [.with { $0.type = "image" }]
+                if !isInternal { $0.exporters = [.with { $0.type = "image" }] }
             })
     }
 

@@ -40,6 +40,7 @@ final class RecordingBackend: BuildBackend, LocalCache {
 
     func beginBuild(_ request: BuildRequest) async throws -> any BuildHandle {
         let build = RecordingBuild(request, behaviour)
+        try build.admit(request.options)
         state.withLock { $0.builds.append(build) }
         return build
     }
@@ -109,6 +110,13 @@ final class RecordingBuild: BuildHandle {
             for listener in state.listeners { listener.finish() }
             state.listeners = []
         }
+    }
+
+    func admit(_ options: OptionCheck) throws(BuildError) {
+        let scope = request.identity.scope
+        guard let denial = options.denial(in: scope, ScopeLimits(of: scope, in: ScopePolicies())) else { return }
+        request.auditDenial()
+        throw BuildError(denial: denial)
     }
 
     func read(_ caches: [CacheOption]) async throws {
@@ -241,6 +249,7 @@ struct LoneNode: ClusterView {
     func changeKeys(_ change: KeyChange) async throws -> [KeyView] { [] }
     var revokedIdentities: [String] { [] }
     func isRevoked(_ identity: String) -> Bool { false }
+    func waitUntilRevoked(_ identity: String) async throws { try await Promise<Void>().value }
     func waitForRevocations() async -> String? { nil }
     func setRevoked(_ identity: String, _ isRevoked: Bool) async throws -> [String] { [] }
     func signPullToken(_ token: PullToken) throws -> String { throw BuildError("the node has no key") }

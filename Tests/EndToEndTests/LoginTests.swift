@@ -179,9 +179,9 @@ extension EndToEnd {
             #expect(signer.log.contains("target=github:acme/*"))
             #expect(try await workspace.run([peerbuild, "status"] + connection).errors.contains("is revoked"))
             #expect(try await login(token(), as: "refused").errors.contains("is revoked"))
-            release.signal()
             let built = try await build.end()
-            #expect(built.status == 0, "\(built.errors)")
+            #expect(built.status != 0 && built.errors.contains("is revoked"), "\(built.errors)")
+            release.signal()
 
             // A node keeps the list across a crash, and serves no client before it has received what it has missed.
             try await node.crash()

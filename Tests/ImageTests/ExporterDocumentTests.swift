@@ -229,7 +229,7 @@ import Testing
     }
 
     /// BuildKit v0.32 passes these to `compress/gzip` and to klauspost's `EncoderLevelFromZstd`.
-    @Test(arguments: [("gzip", -1, 4), ("estargz", -2, 1), ("zstd", 99, 22), ("zstd", -5, 1), ("uncompressed", 99, 0)])
+    @Test(arguments: [("gzip", -1, 4), ("estargz", -2, 1), ("zstd", 99, 19), ("zstd", -5, 1), ("uncompressed", 99, 0)])
     func `the levels that BuildKit tolerates are accepted`(name: String, given: Int, level: Int) throws {
         #expect(
             try LayerCompression(attributes: ["compression": name, "compression-level": "\(given)"]).level == level)

@@ -64,7 +64,7 @@ package enum AccessRules {
     /// The extensions of the dashboard's static files.
     private static let assetExtensions = [".html", ".css", ".js", ".svg"]
 
-    /// Whether a revoked or expired client may still call a method on a connection on which its build runs.
+    /// Whether a client whose certificate has expired may still call a method on a connection on which its build runs.
     package static func mayFinishBuild(_ method: String) -> Bool {
         method != solve && !method.hasPrefix("peerbuild.v1.Images/") && method != "peerbuild.v1.Cluster/IssuePullToken"
     }

@@ -66,6 +66,8 @@ package struct Entitlement: Hashable, Comparable, Sendable, ExpressibleByStringI
     package static let securityInsecure: Entitlement = "security.insecure"
     /// Grants all devices.
     package static let device: Entitlement = "device"
+    /// Lets a step leave the cgroup of all steps or rank above them; only a scope has it, and clients need no `--allow`.
+    package static let hostResources: Entitlement = "resources.host"
 
     package let rawValue: String
 

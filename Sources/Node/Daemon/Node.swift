@@ -212,6 +212,9 @@ package final class Node: Sendable {
         executing.images.saved.connect(
             settings.savedImages, pullHost: settings.savedImages.registryNames.first ?? registryHosts.first,
             images: savedImages, reader: executing.savedBlobs)
+        executing.executor.orphans.revocation.fulfil { [revocations = server.revocations] in
+            try await revocations.waitUntilRevoked($0)
+        }
         dashboard.show(self)
         stores.snapshots.observeFailedCopies { [logger] layer, error in
             logger.warning(

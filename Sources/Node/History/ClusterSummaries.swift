@@ -79,11 +79,23 @@ actor ClusterSummaries {
 /// Merges the history entries of several nodes.
 package enum HistoryMerge {
     /// Returns the newest entry for each reference, oldest build first.
+    ///
+    /// A running build is never hidden by a deletion, or by a later build with its reference that has ended.
     package static func merged(_ lists: [[HistoryEntry]]) -> [HistoryEntry] {
         var latest: [String: HistoryEntry] = [:]
+        var running: [String: [HistoryEntry]] = [:]
         for entry in lists.joined() {
+            if entry.isRunning { running[entry.reference, default: []].append(entry) }
             if let known = latest[entry.reference], !entry.supersedes(known) { continue }
             latest[entry.reference] = entry
+        }
+        // A list may be older than the end of a build.
+        for entry in lists.joined() where entry.completed != nil {
+            running[entry.reference]?.removeAll { $0.created == entry.created }
+        }
+        for (reference, builds) in running {
+            guard let newest = latest[reference], !newest.isRunning else { continue }
+            latest[reference] = builds.filter { newest.scope.contains($0.scope) }.max { $1.supersedes($0) } ?? newest
         }
         return latest.values.sorted { ($0.created, $0.reference) < ($1.created, $1.reference) }
     }

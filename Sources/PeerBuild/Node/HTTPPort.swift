@@ -67,6 +67,11 @@ struct HTTPPort {
         let routes = Routes(node: node, records: running.server.records) { running.server.certificateExpiry }
         let authorize: HTTPServer.Authorizer = { [hasTLS, api = running.server] request, certificate, client in
             guard let role = AccessRules.role(forPath: request.path) else { return .text("not found", status: 404) }
+            // The handler has authorized a pull. A download may outlast its credentials, but not its identity.
+            guard !Routes.registryPaths.contains(request.path) else {
+                let isRevoked = api.isRevoked(certificate: certificate, authorization: request.headers["authorization"])
+                return isRevoked ? .text("the client is revoked", status: 403) : nil
+            }
             // Without client certificates, every client may use every path.
             guard hasTLS else { return nil }
             return api.denial(ofPath: request.path, needing: role, certificate: certificate, from: client)

@@ -27,6 +27,8 @@ package final class HTTPServer: Sendable {
     }
 
     /// Paths whose clients may have a password instead of a certificate, and which the handler must authorize.
+    ///
+    /// The server's `Authorizer` only decides whether their responses may continue.
     package struct PasswordPaths: Sendable {
         package let contains: @Sendable (String) -> Bool
         package let failure: @Sendable (_ message: String, _ status: Int) -> HTTPServerResponse
@@ -57,7 +59,7 @@ package final class HTTPServer: Sendable {
     private static let blockBytes = 16 << 10
     /// The number of bytes that it reads from a file at once; its own file responses use 4 KiB with TLS.
     private static let fileBlockBytes = 64 << 10
-    /// The interval at which an open stream is authorized again, so that it ends when its client is revoked.
+    /// The interval at which a request is authorized again, so that a stream or download ends when its client is revoked.
     private static let reauthorizationInterval = Duration.seconds(1)
 
     private let access: Access
@@ -222,7 +224,11 @@ package final class HTTPServer: Sendable {
         guard let stream = ResponseStream(unsentBytesMax: limits.unsentBytesMax) else { return peerbuild_http_no }
         var request = request
         (request.certificate, request.address) = (Self.certificate(of: connection), Self.address(of: connection))
-        let task = Task { [request] in await respond(to: request, by: stream) }
+        let task = Task { [request, key = Int(bitPattern: connection)] in
+            async let responded: Void = respond(to: request, by: stream)
+            if await isDeniedLater(request) { connections.close(key) }
+            await responded
+        }
         let exchange = Exchange(stream: stream, task: task, connection: connection, of: self)
         context = Unmanaged.passRetained(exchange).toOpaque()
         var head = stream.head(socket: peerbuild_http_socket(connection), seconds: limits.responseTimeoutSeconds)
@@ -258,23 +264,20 @@ package final class HTTPServer: Sendable {
         }
         stream.begin(response)
         do {
-            try await firstToEnd {
-                try await write(stream)
-            } or: {
-                try await self.failWhenDenied(request)
-            }
+            try await write(stream)
             stream.end(successfully: true)
         } catch {
             stream.end(successfully: false)
         }
     }
 
-    /// Throws when the request is no longer allowed, or the task is cancelled.
-    private func failWhenDenied(_ request: HTTPServerRequest) async throws {
-        repeat {
-            try await Task.sleep(for: Self.reauthorizationInterval)
-        } while openPaths.contains(request.path) || authorize?(request, request.certificate, request.address) == nil
-        throw CancellationError()
+    /// Returns true when the request is no longer allowed, and false when it has ended or cannot be denied.
+    private func isDeniedLater(_ request: HTTPServerRequest) async -> Bool {
+        guard let authorize, !openPaths.contains(request.path) else { return false }
+        while (try? await Task.sleep(for: Self.reauthorizationInterval)) != nil {
+            if authorize(request, request.certificate, request.address) != nil { return true }
+        }
+        return false
     }
 
     private func send(

@@ -66,6 +66,15 @@ final class HTTPServerConnections: Sendable {
         }
     }
 
+    /// Closes the connection of the current task's request, given the address of its object.
+    func close(_ key: Int) {
+        state.withLock { state in
+            // The task is cancelled when its request ends, after which another connection may get the address.
+            guard !Task.isCancelled, let connection = state.open[key] else { return }
+            shutdown(connection.socket, Int32(SHUT_RDWR))
+        }
+    }
+
     private static func evict(from state: inout State) {
         guard let victim = state.queue.victim,
             let (key, connection) = state.open.first(where: { $0.value.entry.number == victim.number })

@@ -112,9 +112,8 @@ package final class GatewayContainer: BuildContainer {
                 parts.container.request = step
                 let (run, specification) = try parts.container.prepareRun(runtime, hasTerminal: request.hasTerminal)
                 let command = ["run", "--bundle", run.bundle]
-                // The node's step timeout does not apply: the container holds none of its slots, and ends with its build.
-                var subject = parts.container.limit(timeout: .zero)
-                subject.mayIdle = true
+                // Only the scope's step timeout applies: the container holds none of the node's slots.
+                let subject = parts.container.limit(timeout: .zero)
                 try begin(
                     process, request, run: run, command: command, name: name, sockets: parts.container.mounts.sockets,
                     monitoring: subject)

@@ -24,8 +24,6 @@ final class ResourceMonitor {
         var writes: PendingWrites?
         var scopeTimeout: Duration?
         var reportCPUTime: (@Sendable (Duration) -> Void)?
-        /// Whether `scopeTimeout` limits the CPU time: a frontend waits for the steps of its build.
-        var mayIdle = false
 
         fileprivate var diskInterval: Duration { min(freeSpace.interval, disk?.interval ?? freeSpace.interval) }
     }
@@ -85,9 +83,7 @@ final class ResourceMonitor {
         if violation == nil, subject.timeout > .zero, start.duration(to: now) >= subject.timeout {
             violation = .timeout(subject.timeout)
         }
-        if violation == nil, let limit = subject.scopeTimeout,
-            (subject.mayIdle ? reportedCPUTime : start.duration(to: now)) >= limit
-        {
+        if violation == nil, let limit = subject.scopeTimeout, start.duration(to: now) >= limit {
             violation = .scopeTimeout(limit)
         }
         return violation != nil
@@ -111,12 +107,10 @@ final class ResourceMonitor {
 
     /// Reports while the container runs, so that a step that is cancelled or killed counts too.
     private func reportCPUTime() {
-        guard subject.reportCPUTime != nil || subject.scopeTimeout != nil, let used = subject.cgroup.cpuTime,
-            used > reportedCPUTime
-        else {
+        guard let report = subject.reportCPUTime, let used = subject.cgroup.cpuTime, used > reportedCPUTime else {
             return
         }
-        subject.reportCPUTime?(used - reportedCPUTime)
+        report(used - reportedCPUTime)
         reportedCPUTime = used
     }
 

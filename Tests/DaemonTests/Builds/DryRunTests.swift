@@ -59,7 +59,7 @@ import Testing
     ) async throws -> DryRunReport {
         let handle = try await begin(cluster, at: node) {
             change(&$0)
-            $0.isDryRun = true
+            ($0.isDryRun, $0.listing) = (true, BuildListing(isListed: false))
         }
         return try await handle.finishDryRun(
             .success(BuildResult(references: .single(try await handle.load(definition)))))
@@ -150,7 +150,9 @@ import Testing
     @Test func `a frontend that needs a step or a container gets neither, and the report says so`() async throws {
         try await TestCluster.with(1) { cluster in
             for needsContainer in [false, true] {
-                let handle = try await Self.begin(cluster) { $0.isDryRun = true }
+                let handle = try await Self.begin(cluster) {
+                    ($0.isDryRun, $0.listing) = (true, BuildListing(isListed: false))
+                }
                 let reference = try await handle.load(try Self.definition())
                 await #expect(throws: DryRunRefusal.self) {
                     if needsContainer {

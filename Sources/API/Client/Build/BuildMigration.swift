@@ -47,7 +47,7 @@ struct BuildMigration: Sendable {
     private final class Destination: Sendable { let address = Mutex<NodeAddress?>(nil) }
 
     private func migrateWhenRequested(_ next: Destination) async throws {
-        var request = Peerbuild_V1_HandOverRequest.with { $0.ref = reference }
+        let request = Peerbuild_V1_HandOverRequest.with { $0.ref = reference }
         while true {
             try await Task.sleep(for: Self.pollInterval)
             let answer: Peerbuild_V1_HandOverResponse
@@ -62,9 +62,14 @@ struct BuildMigration: Sendable {
             // Output that is already on standard output cannot be written again.
             guard !StandardOutput.hasBegun.load(ordering: .relaxed) else { return }
             next.address.withLock { $0 = address }
-            request.leaves = true
-            _ = try await coordinator.builds.handOver(request, options: options)
-            return
+            do {
+                _ = try await coordinator.builds.handOver(
+                    .with { ($0.ref, $0.leaves) = (reference, true) }, options: options)
+                return
+            } catch let error as RPCError where error.code == .failedPrecondition {
+                // The node was uncordoned meanwhile.
+                next.address.withLock { $0 = nil }
+            }
         }
     }
 

@@ -30,13 +30,14 @@ final class ActiveBuild: Sendable {
         var containers: [String: any BuildContainer] = [:]
         var hasEnded = false
         var isHandedOver = false
-        var recording: HistoryRecording?
     }
 
     private let state = Mutex(State())
     private let begun = Promise<any BuildHandle>()
     private let returned = Promise<BuildResult>()
-    private let cancellation = Promise<Void>()
+    private let recorded = Promise<HistoryRecording>()
+    /// The reason that the client gets.
+    private let cancellation = Promise<String>()
     private let ended = Promise<Void>()
 
     init(
@@ -62,10 +63,13 @@ final class ActiveBuild: Sendable {
     /// Whether `Control.Solve` has its response.
     var hasEnded: Bool { state.withLock { $0.hasEnded } }
 
-    /// The recorder of the build's history record; nil before the start and for builds without a record.
-    var recording: HistoryRecording? { state.withLock { $0.recording } }
+    /// The recorder of the build's history record; nil until the build has started and is listed.
+    var recording: HistoryRecording? { try? recorded.outcome?.get() }
 
-    func record(_ recording: HistoryRecording) { state.withLock { $0.recording = recording } }
+    func record(_ recording: HistoryRecording) { recorded.fulfil(recording) }
+
+    /// Waits until the history has the running build.
+    func waitUntilRecorded() async throws { _ = try await recorded.value }
 
     func begin(_ handle: any BuildHandle) { begun.fulfil(handle) }
 
@@ -80,8 +84,8 @@ final class ActiveBuild: Sendable {
     /// Waits until `Control.Solve` has its response and the history record is stored.
     func waitUntilEnded() async throws { try await ended.value }
 
-    /// Cancels the build on behalf of `peerbuild cancel`.
-    func cancel() { cancellation.fulfil(()) }
+    /// Cancels the build, and tells its client not to fail over.
+    func cancel(reason: String = "the build was cancelled with `peerbuild cancel`") { cancellation.fulfil(reason) }
 
     var isCancelled: Bool { cancellation.outcome != nil }
 
@@ -100,12 +104,13 @@ final class ActiveBuild: Sendable {
     func unlessCancelled<Value: Sendable>(_ work: @escaping @Sendable () async throws -> Value) async throws -> Value {
         do {
             return try await firstToEnd(work) {
-                try await self.cancellation.value
+                _ = try await self.cancellation.value
                 await self.handleIfBegun?.abandon(reason: BuildError.cancelledMessage)
                 throw CancellationError()
             }
-        } catch  where isCancelled {
-            var error = BuildError("the build was cancelled with `peerbuild cancel`")
+        } catch {
+            guard let reason = try cancellation.outcome?.get() else { throw error }
+            var error = BuildError(reason)
             (error.isCancelled, error.isCancelledByCommand) = (true, true)
             throw error
         }

@@ -42,7 +42,12 @@ struct BuildsService: Peerbuild_V1_Builds.SimpleServiceProtocol {
     ) async throws -> Peerbuild_V1_HandOverResponse {
         var response = Peerbuild_V1_HandOverResponse()
         if request.leaves {
-            try await local.ownBuild(request.ref, within: .zero, of: context).handOver()
+            let build = try await local.ownBuild(request.ref, within: .zero, of: context)
+            // Its steps outlive a build that is handed over, so only the node decides when that happens.
+            guard gate.migratesBuilds else {
+                throw RPCError(code: .failedPrecondition, message: "the node is not draining, and keeps the build")
+            }
+            try await build.handOver()
         } else if gate.migratesBuilds {
             response.wanted = true
             let build = try? await local.ownBuild(request.ref, within: .zero, of: context)

@@ -6,23 +6,40 @@ internal import Interfaces
 internal import LLB
 internal import Protos
 internal import SwiftProtobuf
+internal import Tasks
 
 /// `Control.Solve`.
 extension ControlService {
+    /// The time after which a build is listed although it has done no more than a probe, which takes milliseconds.
+    private static let probeTimeout = Duration.seconds(10)
+
     func solve(
         request: ServerRequest<Moby_Buildkit_V1_SolveRequest>, context: ServerContext
     ) async throws -> ServerResponse<Moby_Buildkit_V1_SolveResponse> {
-        guard !request.message.ref.isEmpty else { throw RPCError(code: .invalidArgument, message: "Solve needs a Ref") }
-        let client = ClientTraits(headerValues: Array(request.metadata[stringValues: ClientTraits.header]))
-        return try await telemetry.around(request, context) { steps in
-            try await solve(request.message, of: client, context, &steps)
+        // Any other reference could be neither recorded nor cancelled.
+        guard !request.message.ref.isEmpty, HistoryEntry.isReference(request.message.ref) else {
+            throw RPCError(
+                code: .invalidArgument,
+                message: "Solve needs a Ref of 1 to \(HistoryEntry.referenceBytesMax) printable characters")
         }
+        let client = ClientTraits(headerValues: Array(request.metadata[stringValues: ClientTraits.header]))
+        let listing = BuildListing(isListed: !Self.mayBeProbe(request.message))
+        return try await telemetry.around(request, context, listing) { steps in
+            try await solve(request.message, of: client, listing, context, &steps)
+        }
+    }
+
+    /// Whether the client asks for a build without a trace, and for no export.
+    private static func mayBeProbe(_ request: Moby_Buildkit_V1_SolveRequest) -> Bool {
+        if request.frontend.hasPrefix(DryRunReport.frontendPrefix) { return true }
+        return request.internal && exporters(request).isEmpty && !request.enableSessionExporter
+            && request.cache.exports.isEmpty
     }
 
     /// Runs the build, and stores its step counts in `steps` whether or not it succeeds.
     private func solve(
-        _ request: Moby_Buildkit_V1_SolveRequest, of client: ClientTraits, _ context: ServerContext,
-        _ steps: inout StepCounts?
+        _ request: Moby_Buildkit_V1_SolveRequest, of client: ClientTraits, _ listing: BuildListing,
+        _ context: ServerContext, _ steps: inout StepCounts?
     ) async throws -> ServerResponse<Moby_Buildkit_V1_SolveResponse> {
         let (caller, viewer) = (try context.client, try context.viewer)
         let build = ActiveBuild(
@@ -35,14 +52,24 @@ extension ControlService {
         }
         do {
             let response = try await cancelledByClient(context, shutdown, onCancel: { await Self.abandon(build) }) {
-                try await checkScope(of: request, as: build, viewer)
-                return try await build.unlessCancelled { try await solve(request, of: client, viewer, as: build) }
+                try checkScope(of: request, as: build, viewer)
+                if listing.isListed { try await checkReference(of: build, viewer) }
+                return try await withThrowingTaskGroup(of: Void.self) { group in
+                    defer { group.cancelAll() }
+                    group.addTask { try await cancelWhenRevoked(build) }
+                    group.addTask { try await keepVisible(build, listing, viewer) }
+                    return try await build.unlessCancelled {
+                        try await solve(request, of: client, listing, viewer, as: build)
+                    }
+                }
             }
+            listing.close()
             steps = await build.recording?.finish(nil)
             finish(build, with: CancellationError())
             return ServerResponse(message: .with { $0.exporterResponse = response })
         } catch {
             if (error as? BuildError)?.isDenial == true { try? context.viewer.auditDenial() }
+            listing.close()
             // Outside the task that the client can cancel, because a cancelled build gets a record too.
             let isInterrupted = (shutdown.hasBegun || build.isHandedOver) && !build.isCancelled
             steps = await build.recording?.finish(error, isInterrupted: isInterrupted)
@@ -51,27 +78,46 @@ extension ControlService {
         }
     }
 
-    /// Rejects a build that asks for a scope outside its client's, or whose reference belongs to another scope.
+    /// Cancels the build once its client is revoked.
+    private func cancelWhenRevoked(_ build: ActiveBuild) async throws {
+        guard build.client != .unauthenticatedAdmin else { return }
+        try await cluster.waitUntilRevoked(build.client.name)
+        build.cancel(reason: build.client.revocation)
+    }
+
+    /// Lists a probe that lasts too long, and cancels a build whose record that of another scope hides.
+    private func keepVisible(_ build: ActiveBuild, _ listing: BuildListing, _ viewer: BuildViewer) async throws {
+        if try await withTimeout(Self.probeTimeout, { try await build.waitUntilRecorded() }) == nil { listing.list() }
+        try await build.waitUntilRecorded()
+        // Two nodes may have accepted the reference at the same time, and that of a probe was not checked.
+        do { try await checkReference(of: build, viewer) } catch { build.cancel(reason: error.message) }
+    }
+
+    /// Rejects a build that asks for a scope outside its client's.
     private func checkScope(
         of request: Moby_Buildkit_V1_SolveRequest, as build: ActiveBuild, _ viewer: BuildViewer
-    ) async throws {
+    ) throws {
         // An invalid scope is an error, but not a denial.
         _ = try CacheScope.root.narrowed(by: request.frontendAttrs)
         do { _ = try build.client.scope.narrowed(by: request.frontendAttrs) } catch {
             viewer.auditDenial()
             throw error
         }
+    }
+
+    /// Rejects a build whose reference belongs to another scope.
+    private func checkReference(of build: ActiveBuild, _ viewer: BuildViewer) async throws(BuildError) {
         // Clients of the root scope may replace any record, so their builds do not wait for the peers.
-        guard !build.cacheScope.isRoot, !request.internal, HistoryEntry.isReference(request.ref),
-            let known = await history.entries(of: [request.ref]).first, known.scope != build.cacheScope
+        guard !build.cacheScope.isRoot, let known = await history.entries(of: [build.reference]).first,
+            known.scope != build.cacheScope
         else { return }
         viewer.auditDenial()
-        throw BuildError("the build reference \(request.ref) is in use; start the build again with a new one")
+        throw BuildError("the build reference \(build.reference) is in use; start the build again with a new one")
     }
 
     private func solve(
-        _ request: Moby_Buildkit_V1_SolveRequest, of client: ClientTraits, _ viewer: BuildViewer,
-        as build: ActiveBuild
+        _ request: Moby_Buildkit_V1_SolveRequest, of client: ClientTraits, _ listing: BuildListing,
+        _ viewer: BuildViewer, as build: ActiveBuild
     ) async throws -> [String: String] {
         var request = request
         let isDryRun = request.frontend.hasPrefix(DryRunReport.frontendPrefix)
@@ -99,15 +145,16 @@ extension ControlService {
         }
         wanted.cacheExports = request.cache.exports.map { CacheOption(type: $0.type, attributes: $0.attrs) }
         wanted.client = client
-        wanted.isInternal = request.internal || isDryRun
+        (wanted.options, wanted.auditDenial) = (OptionCheck(request), viewer.auditDenial)
+        wanted.listing = listing
         wanted.isDryRun = isDryRun
         wanted.usesProxyNetwork = request.proxyNetwork
         wanted.compatibility = try CompatibilityVersion(requested: request.compatibilityVersion)
         let handle = try await backend.beginBuild(wanted)
+        listing.whenListed { [wanted, frontend = request.frontend] in
+            build.record(HistoryRecording.begin(wanted, frontend: frontend, handle, in: history, logger: logger))
+        }
         build.begin(handle)
-        let recording = HistoryRecording.begin(
-            wanted, frontend: request.frontend, handle, in: history, logger: logger)
-        if let recording { build.record(recording) }
         do {
             if client.hasFailedOver, builds.wasCancelled(build) {
                 build.cancel()
@@ -115,7 +162,7 @@ extension ControlService {
             }
             if isDryRun { return try await dryRun(request, viewer, build, handle) }
             let result = try await body(of: request, build: build, handle: handle)
-            recording?.observe(result)
+            build.recording?.observe(result)
             // The client may inspect the result before it chooses exporters.
             for reference in result.allReferences { build.expose(reference) }
             return try await handle.run(exporting: result)

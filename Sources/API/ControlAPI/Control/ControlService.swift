@@ -14,6 +14,8 @@ struct ControlService: Moby_Buildkit_V1_Control.ServiceProtocol {
     let backend: any BuildBackend
     let cache: any LocalCache
     let history: any BuildHistory
+    /// Knows the revoked identities.
+    let cluster: any ClusterView
     let builds: BuildRegistry
     let sessions: SessionRegistry
     let shutdown: ServerShutdown

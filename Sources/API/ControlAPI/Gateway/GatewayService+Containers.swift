@@ -122,6 +122,7 @@ struct ProcessStream: Sendable {
                 let id = message.processID
                 guard !id.isEmpty else { throw RPCError(code: .invalidArgument, message: "ProcessID required") }
                 guard case .init_p(let start) = message.input else {
+                    try await build.handle.admit(OptionCheck(message))
                     try await pass(message, to: processes[id])
                     continue
                 }
@@ -132,6 +133,7 @@ struct ProcessStream: Sendable {
                 defer { gate.open() }
                 // Clients require `started` as the first message, even if the start failed.
                 do {
+                    try await build.handle.admit(OptionCheck(message))
                     let process = try await self.start(start)
                     processes[id] = process
                     try await send(id, .started(.init()))

@@ -67,6 +67,10 @@ struct GatewayService: Moby_Buildkit_V1_Frontend_LLBBridge.ServiceProtocol {
         request: ServerRequest<Moby_Buildkit_V1_Frontend_ReturnRequest>, context: ServerContext
     ) async throws -> ServerResponse<Moby_Buildkit_V1_Frontend_ReturnResponse> {
         let build = try await build(of: request.metadata, context)
+        do { try (try? await build.handle)?.admit(OptionCheck(request.message)) } catch {
+            try build.returnResult(.failure(error))
+            throw ErrorStatus.rpcError(for: error)
+        }
         if request.message.hasError {
             try build.returnResult(.failure(ReturnedError(status: request.message.error)))
         } else {
@@ -101,10 +105,10 @@ struct GatewayService: Moby_Buildkit_V1_Frontend_LLBBridge.ServiceProtocol {
         }
     }
 
-    /// Runs one gateway call on its build.
+    /// Runs one gateway call on its build, if that may use the call's options.
     ///
     /// The task ends with the call, and errors are encoded for clients.
-    func serve<Request: Sendable, Response: Sendable>(
+    func serve<Request: Message, Response: Sendable>(
         _ request: ServerRequest<Request>, _ context: ServerContext,
         _ body: @escaping @Sendable (Request, ActiveBuild, any BuildHandle) async throws -> Response
     ) async throws -> ServerResponse<Response> {
@@ -112,7 +116,9 @@ struct GatewayService: Moby_Buildkit_V1_Frontend_LLBBridge.ServiceProtocol {
         let message = try await ErrorStatus.translated {
             try await cancelledByClient(context, shutdown) {
                 try await BuildScope.$current.withValue(build.scope) {
-                    try await body(request.message, build, try await build.handle)
+                    let handle = try await build.handle
+                    try handle.admit(OptionCheck(request.message))
+                    return try await body(request.message, build, handle)
                 }
             }
         }

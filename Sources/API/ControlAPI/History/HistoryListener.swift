@@ -66,6 +66,8 @@ enum HistoryRecord {
     /// The keys in a record's `exporterResponse` for the build's scope and its client's verified name.
     static let (scopeKey, identityKey) = ("peerbuild.scope", "peerbuild.identity")
     static let ownerKeys = [scopeKey, identityKey]
+    /// The start of all keys that the node writes, and that a result's metadata therefore cannot set.
+    static let ownKeyPrefix = "peerbuild."
 
     /// Returns the event for a build; nil if the filter excludes it.
     static func event(_ entry: HistoryEntry, _ filter: HistoryFilter) -> Moby_Buildkit_V1_BuildHistoryEvent? {
@@ -93,8 +95,8 @@ enum HistoryRecord {
 
     /// Encodes a record so that it fits into an entry.
     ///
-    /// If it is too large, the exporter response is dropped first, because the image has it too, and then the longest
-    /// options.
+    /// If it is too large, the exporter response is dropped first, because the image has it too, then the longest
+    /// options, and last the names of the frontend and exporters. A build without a record could not be cancelled.
     static func document(_ record: Moby_Buildkit_V1_BuildHistoryRecord) throws -> [UInt8] {
         var record = record
         var bytes: [UInt8] = try record.serializedBytes()
@@ -102,10 +104,17 @@ enum HistoryRecord {
             record.exporterResponse = record.exporterResponse.filter { ownerKeys.contains($0.key) }
             bytes = try record.serializedBytes()
         }
-        while bytes.count > HistoryEntry.documentBytesMax,
-            let longest = record.frontendAttrs.max(by: { $0.value.utf8.count < $1.value.utf8.count })
-        {
-            record.frontendAttrs[longest.key] = nil
+        if bytes.count > HistoryEntry.documentBytesMax {
+            var excess = bytes.count - HistoryEntry.documentBytesMax
+            let sizes = record.frontendAttrs.map { (bytes: $0.key.utf8.count + $0.value.utf8.count, name: $0.key) }
+            for option in sizes.sorted(by: >) where excess > 0 {
+                record.frontendAttrs[option.name] = nil
+                excess -= option.bytes
+            }
+            bytes = try record.serializedBytes()
+        }
+        if bytes.count > HistoryEntry.documentBytesMax {
+            (record.frontend, record.exporters) = ("", [])
             bytes = try record.serializedBytes()
         }
         guard bytes.count <= HistoryEntry.documentBytesMax else {

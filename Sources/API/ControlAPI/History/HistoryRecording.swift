@@ -38,16 +38,11 @@ final class HistoryRecording: Sendable {
     let created: Int64
     private let result = Mutex<BuildResult?>(nil)
 
-    /// Adds the running build to the history; nil for clients' probes and for invalid references.
+    /// Adds the running build to the history.
     static func begin(
         _ request: BuildRequest, frontend: String, _ build: any BuildHandle, in history: any BuildHistory,
         logger: Logger
-    ) -> HistoryRecording? {
-        guard !request.isInternal else { return nil }
-        guard HistoryEntry.isReference(request.reference) else {
-            logger.warning("not recording a build whose reference is too long or unprintable")
-            return nil
-        }
+    ) -> HistoryRecording {
         let recording = HistoryRecording(request, frontend, build, history, logger)
         var entry = HistoryEntry(reference: request.reference, created: recording.created)
         entry.scope = recording.scope
@@ -98,7 +93,7 @@ final class HistoryRecording: Sendable {
         var draft = Draft(record: started)
         draft.record.completedAt = StatusMessage.timestamp(completed)
         let result = self.result.withLock(\.self)
-        for (key, value) in result?.metadata ?? [:] where !HistoryRecord.ownerKeys.contains(key) {
+        for (key, value) in result?.metadata ?? [:] where !key.hasPrefix(HistoryRecord.ownKeyPrefix) {
             draft.record.exporterResponse[key] = String(decoding: value, as: UTF8.self)
         }
         draft.record.exporterResponse[Self.interruptedKey] = isInterrupted ? "true" : nil

@@ -18,6 +18,9 @@ package final class APIServer: Sendable {
     /// Unix sockets have none, because buildx's docker-container driver cannot reconnect.
     private static let idleTimeout = Duration.seconds(600)
 
+    /// The time for which the connection of a revoked client stays open, so that its calls can end with the reason.
+    private static let revocationGracePeriod = Duration.seconds(3)
+
     /// The limits of every connection that serves the gateway API.
     static let limits = {
         var limits = HTTP2Limits()
@@ -66,7 +69,7 @@ package final class APIServer: Sendable {
             for address in addresses {
                 let socket = try inherited.socket(at: address)
                 sockets.append(socket)
-                transports.append(try Self.transport(on: socket, secured, handshakes))
+                transports.append(try Self.transport(on: socket, secured, handshakes, authorizer))
             }
         } catch {
             for socket in sockets { socket.removeName() }
@@ -77,8 +80,10 @@ package final class APIServer: Sendable {
         let shutdown = ServerShutdown()
         var services: [any RegistrableRPCService] = [
             ControlService(
-                backend: backend, cache: cache, history: history, builds: builds, sessions: sessions,
-                shutdown: shutdown, telemetry: BuildTelemetry(telemetry: telemetry, cluster: cluster, logger: logger),
+                backend: backend, cache: cache, history: history, cluster: cluster, builds: builds, sessions: sessions,
+                shutdown: shutdown,
+                telemetry: BuildTelemetry(
+                    telemetry: telemetry, cluster: cluster, authorizer: authorizer, logger: logger),
                 logger: logger),
             ContentService(history: history),
             GatewayService(backend: backend, builds: builds, shutdown: shutdown),
@@ -165,6 +170,17 @@ package final class APIServer: Sendable {
         return authorizer.access(to: path, by: authorizer.roles.identity(of: described), from: address)
     }
 
+    /// Whether the client of a request below `/v2/` is revoked; the arguments are those of `pullAccess`.
+    package func isRevoked(certificate: [UInt8]?, authorization: String?) -> Bool {
+        let identity =
+            if let password = ClientAuthorizer.password(in: authorization) {
+                authorizer.cluster.verifyPullToken(password)?.identity
+            } else {
+                certificate.flatMap { tls?.context.describe(verified: $0) }.map(authorizer.roles.identity(of:))
+            }
+        return identity.map { $0 != .unauthenticatedAdmin && authorizer.cluster.isRevoked($0.name) } ?? false
+    }
+
     /// Reads the TLS files again for new connections; established ones are not affected.
     ///
     /// - Throws: `APIServerError` if a file cannot be used; the previous certificates stay in use.
@@ -220,7 +236,7 @@ package final class APIServer: Sendable {
 
     /// The socket belongs to the transport, which closes it.
     private static func transport(
-        on socket: ListeningSocket, _ tls: CurrentTLS?, _ handshakes: HandshakeLog
+        on socket: ListeningSocket, _ tls: CurrentTLS?, _ handshakes: HandshakeLog, _ authorizer: ClientAuthorizer
     ) throws(APIServerError) -> HTTP2ServerTransport {
         let isTCP = if case .tcp = socket.address { true } else { false }
         var limits = Self.limits
@@ -230,6 +246,10 @@ package final class APIServer: Sendable {
         do throws(SocketError) {
             return try HTTP2ServerTransport(
                 listening: socket.descriptor, isShared: socket.isInherited, tls: provider, limits: limits,
+                lifetime: { certificate in
+                    try await authorizer.cluster.waitUntilRevoked(authorizer.roles.identity(of: certificate).name)
+                    try await Task.sleep(for: revocationGracePeriod)
+                },
                 observer: { event, client, reason in
                     let isDenial = event == HTTP2ServerTransport.handshakeFailure
                     handshakes.log(event, client: client, reason: reason, denying: isDenial ? "TLS" : nil)

@@ -28,13 +28,13 @@ struct ClientAuthorizer: Sendable {
 
     /// Returns why the request is denied, after recording that; nil if it is allowed.
     ///
-    /// A revoked or expired identity can only finish its builds, on a connection that `isBuilding`.
+    /// An expired identity can only finish its builds, on a connection that `isBuilding`.
     func denial(
         of method: String, needing role: Role?, by identity: ClientIdentity, from address: String,
         isBuilding: Bool = false
     ) -> String? {
         let finishesBuild = isBuilding && role != .admin && AccessRules.mayFinishBuild(method)
-        let isRevoked = identity != .unauthenticatedAdmin && !finishesBuild && cluster.isRevoked(identity.name)
+        let isRevoked = identity != .unauthenticatedAdmin && cluster.isRevoked(identity.name)
         let now = Int(Date().timeIntervalSince1970)
         let denial =
             isRevoked
@@ -100,8 +100,12 @@ struct AuthorizationInterceptor: ServerInterceptor {
             throw RPCError(code: .unavailable, message: refusal)
         }
         var (request, role) = (request, AccessRules.role(forMethod: method))
+        var target: String?
         if Input.self == HistoryUpdate.self, identity.role >= AccessRules.finalizeHistory {
             let single = try await ServerRequest(stream: request)
+            target = (single.message as? HistoryUpdate).map {
+                ($0.delete ? "delete:" : $0.pinned ? "pin:" : "unpin:") + ClientIdentity.escaped($0.ref)
+            }
             if let update = single.message as? HistoryUpdate, update.finalize, !update.delete {
                 role = AccessRules.finalizeHistory
             }
@@ -135,7 +139,9 @@ struct AuthorizationInterceptor: ServerInterceptor {
         }
         guard role == .admin || changesHistory else { return try await next(request, context) }
 
-        let audit: @Sendable (String) -> Void = { authorizer.audit($0, method, by: identity, from: address) }
+        let audit: @Sendable (String) -> Void = { [target] in
+            authorizer.audit($0, method, by: identity, from: address, target: target)
+        }
         // Also recorded before the call, which may take long or stop the node.
         audit("allowed")
         do {

@@ -22,7 +22,7 @@ package struct APITelemetry: Sendable {
     }
 }
 
-/// Reports each build to operators: log lines at its start and end, BuildKit's metrics, and a span.
+/// Reports each build to operators: an audit record, log lines at its start and end, BuildKit's metrics, and a span.
 struct BuildTelemetry: Sendable {
     typealias Request = Moby_Buildkit_V1_SolveRequest
 
@@ -44,11 +44,12 @@ struct BuildTelemetry: Sendable {
 
     let telemetry: APITelemetry
     let cluster: any ClusterView
+    let authorizer: ClientAuthorizer
     let logger: Logger
 
     /// Runs a `Control.Solve` call in the scope of its build; `body` stores the step counts in its argument.
     func around<Value>(
-        _ request: ServerRequest<Request>, _ context: ServerContext,
+        _ request: ServerRequest<Request>, _ context: ServerContext, _ listing: BuildListing,
         _ body: (inout StepCounts?) async throws -> Value
     ) async throws -> Value {
         let traceparent = request.metadata[stringValues: "traceparent"].first { _ in true } ?? ""
@@ -63,10 +64,14 @@ struct BuildTelemetry: Sendable {
         scope.span = span?.context ?? scope.span
         span?.attributes = ["build.ref": scope.build, "rpc.system": "grpc"]
         for (name, value) in fields { span?.attributes["peerbuild." + name] = value }
-        // Clients probe a builder with internal builds.
-        let isProbe = request.message.internal
         return try await BuildScope.$current.withValue(scope) {
-            log("build began", fields, isProbe: isProbe)
+            if !listing.isListed { log("build began", fields, isProbe: true) }
+            listing.whenListed { [scope, fields] in
+                BuildScope.$current.withValue(scope) {
+                    log("build began", fields, isProbe: false)
+                    audit(request.message.ref, of: caller, context)
+                }
+            }
             let began = ContinuousClock.now
             var steps: StepCounts?
             let result: Result<Value, any Error>
@@ -75,6 +80,7 @@ struct BuildTelemetry: Sendable {
             if case .failure(let error) = result { failure = error as? RPCError ?? ErrorStatus.rpcError(for: error) }
             let duration = began.duration(to: .now)
             span?.end(error: failure?.message)
+            let isProbe = !listing.isListed
             if !isProbe { count(failure, steps, duration) }
             fields.merge(Self.fields(failure, steps, duration)) { $1 }
             if let steps, let report = await cluster.report(ofBuild: request.message.ref, for: .unrestricted) {
@@ -84,6 +90,14 @@ struct BuildTelemetry: Sendable {
             log("build \(verb)", fields, isProbe: isProbe)
             return try result.get()
         }
+    }
+
+    /// Records who has started a build, if the client has an identity.
+    private func audit(_ reference: String, of caller: ClientIdentity, _ context: ServerContext) {
+        guard caller != .unauthenticatedAdmin else { return }
+        authorizer.audit(
+            "building", AccessRules.solve, by: caller, from: context.remotePeer,
+            target: ClientIdentity.escaped(reference))
     }
 
     private func log(_ text: String, _ fields: [String: String], isProbe: Bool) {

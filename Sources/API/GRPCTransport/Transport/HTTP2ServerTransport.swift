@@ -1,5 +1,5 @@
 internal import Admission
-internal import Authorization
+package import Authorization
 package import GRPCCore
 internal import Glibc
 internal import Synchronization
@@ -37,6 +37,7 @@ package final class HTTP2ServerTransport: ServerTransport {
     private let source: Source
     private let poller: SocketPoller?
     private let limits: HTTP2Limits
+    private let lifetime: Lifetime?
     private let observer: Observer
     private let table: ConnectionTable
     private let handles = CancellationHandles()
@@ -44,6 +45,8 @@ package final class HTTP2ServerTransport: ServerTransport {
 
     /// Returns the context for a new connection, so that certificates can be replaced.
     package typealias TLSProvider = @Sendable () -> TLSContext
+    /// Returns when the connection of the client with a certificate must be closed; throws if the task is cancelled.
+    package typealias Lifetime = @Sendable (ClientCertificate) async throws -> Void
     /// Receives a connection event, the client's address, and the reason.
     package typealias Observer = @Sendable (_ event: String, _ client: String, _ reason: String) -> Void
 
@@ -52,12 +55,13 @@ package final class HTTP2ServerTransport: ServerTransport {
     /// A socket that `isShared` with another process keeps listening there after the transport stops.
     package init(
         listening descriptor: Int32, isShared: Bool = false, tls: TLSProvider?, limits: HTTP2Limits = HTTP2Limits(),
-        observer: @escaping Observer = { _, _, _ in }
+        lifetime: Lifetime? = nil, observer: @escaping Observer = { _, _, _ in }
     ) throws(SocketError) {
         let poller = try SocketPoller()
         self.poller = poller
         source = .listener(try Socket(descriptor, on: poller, isShared: isShared), tls)
         self.limits = limits
+        self.lifetime = lifetime
         self.observer = observer
         table = ConnectionTable(limits, observer: observer)
     }
@@ -67,6 +71,7 @@ package final class HTTP2ServerTransport: ServerTransport {
         source = .tunnel(tunnel)
         poller = nil
         limits = tunnel.connection.limits
+        lifetime = nil
         observer = { _, _, _ in }
         table = ConnectionTable(tunnel.connection.limits) { _, _, _ in }
     }
@@ -144,6 +149,7 @@ package final class HTTP2ServerTransport: ServerTransport {
         defer { remove(connection) }
         let activity = Activity()
         async let _: Void = closeWhenIdle(connection, socket, activity)
+        async let _: Void = close(socket, afterLifetimeOf: certificate)
         await withDiscardingTaskGroup { group in
             group.addTask {
                 if let channel { await connection.run(over: channel) } else { await connection.run(over: socket) }
@@ -170,6 +176,11 @@ package final class HTTP2ServerTransport: ServerTransport {
             }
             return false
         }
+    }
+
+    private func close(_ socket: Socket, afterLifetimeOf certificate: ClientCertificate?) async {
+        guard let certificate, (try? await lifetime?(certificate)) != nil else { return }
+        socket.close()
     }
 
     /// Sends GOAWAY after the idle timeout, and closes the socket if the client does not react.

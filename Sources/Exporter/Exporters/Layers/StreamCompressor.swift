@@ -105,8 +105,9 @@ extension LayerCompression {
         }
         guard let level = Int(text) else { throw .attribute("compression-level", text, "use a whole number") }
         switch (algorithm, level) {
-        // BuildKit takes any number for these, and the nearest level that it has.
-        case (.uncompressed, _), (.zstd, _): self.init(algorithm, level: level < 0 ? 1 : min(level, 22))
+        // BuildKit takes any number for these, and the nearest level that it has. Above level 19, each stream of
+        // zstd takes up to 1 GB of the node's own memory.
+        case (.uncompressed, _), (.zstd, _): self.init(algorithm, level: level < 0 ? 1 : min(level, 19))
         // Go's `DefaultCompression` and `HuffmanOnly`; libdeflate's nearest to the latter is its fastest level.
         case (_, -1): self.init(algorithm)
         case (_, -2): self.init(algorithm, level: 1)

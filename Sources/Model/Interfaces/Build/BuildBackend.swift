@@ -23,6 +23,8 @@ package protocol BuildBackend: Sendable {
 
 /// A running build, from the `Control.Solve` request to its response.
 package protocol BuildHandle: AnyObject, Sendable {
+    /// Applies the outcome of checking a request's options: it warns about them, or throws a denial.
+    func admit(_ options: OptionCheck) throws(BuildError)
     /// Adds remote caches that the build imports from now on.
     func read(_ caches: [CacheOption]) async throws
     /// Loads a definition without running it.
@@ -63,6 +65,8 @@ package protocol BuildHandle: AnyObject, Sendable {
     /// build.
     func finishDryRun(_ outcome: Result<BuildResult, any Error>) async throws -> DryRunReport
     /// Runs `body`, and fails with the node's reason if the node stops the build in the meantime.
+    ///
+    /// Any other end of the build cancels `body`.
     func untilStopped<Value: Sendable>(_ body: @escaping @Sendable () async throws -> Value) async throws -> Value
     /// Ends the build with an error and cancels its running steps.
     ///
@@ -139,8 +143,11 @@ package struct BuildRequest: Sendable {
     package var policySession = ""
     package var cacheImports: [CacheOption] = []
     package var cacheExports: [CacheOption] = []
-    /// Whether it is a client's probe, which the history does not record.
-    package var isInternal = false
+    /// The outcome of checking the request as the client has sent it.
+    package var options = OptionCheck()
+    /// Writes the audit record for an option that is denied.
+    package var auditDenial: @Sendable () -> Void = {}
+    package var listing = BuildListing(isListed: true)
     /// Whether it must run, record and export nothing.
     package var isDryRun = false
     /// Whether steps reach the network only through the recording proxy.

@@ -19,6 +19,8 @@ package protocol ClusterView: Sendable {
     /// The names of the revoked client identities; a trailing `*` matches any text.
     var revokedIdentities: [String] { get }
     func isRevoked(_ identity: String) -> Bool
+    /// Returns once an identity is revoked; throws `CancellationError`.
+    func waitUntilRevoked(_ identity: String) async throws
     /// Waits briefly until a starting node has the cluster's revocations; returns a client's error if it has not.
     func waitForRevocations() async -> String?
     /// Revokes or restores a client identity on all members, and returns the live ones that did not confirm it.

@@ -43,6 +43,8 @@ package struct HistoryEntry: Sendable, Hashable {
         self.document = document
     }
 
+    package var isRunning: Bool { completed == nil && !isDeleted }
+
     /// The entry without document and blobs, which is enough for lists and comparisons.
     package var outline: HistoryEntry {
         var outline = self

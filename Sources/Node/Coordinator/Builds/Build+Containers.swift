@@ -14,12 +14,13 @@ internal import Worker
 extension Build {
     func newContainer(_ wanted: ContainerRequest) async throws -> any BuildContainer {
         if request.isDryRun, !wanted.isFrontend { throw await node.solver.refusal() }
-        // The build's entitlements were checked when it began.
-        if let denial = node.capabilities.denial(ofProgramIn: request.identity.scope, using: []) {
+        // The API has checked the options.
+        if let denial = node.capabilities.denial(ofProgramIn: request.identity.scope) {
             throw BuildError(
                 "frontend images and gateway containers run on the build's coordinator, but \(denial); "
                     + "connect to such a node")
         }
+        request.listing.list()
         return try await untilStopped { [self] in
             let held = LayerPins(node.snapshots)
             do { return try await openContainer(wanted, in: held) } catch {

@@ -53,7 +53,11 @@ final class Build: BuildHandle {
     private static let recordTimeout = Duration.seconds(3)
     /// Protects the blobs that the build has used from garbage collection until it ends.
     private let blobs: BlobLease
-    /// The reason why this node stopped the build; pending unless it did.
+    /// The warnings about options that were shown; frontends repeat their options in many requests.
+    private let optionWarnings = Mutex<Set<String>>([])
+    /// The most such warnings per build.
+    private static let optionWarningsMax = 64
+    /// The reason why this node stopped the build; it fails if the build ends in another way.
     private let stopReason = Promise<String>()
 
     init(_ request: BuildRequest, node: Coordinator, onEnd: @escaping @Sendable (Build) async -> Void) {
@@ -72,6 +76,17 @@ final class Build: BuildHandle {
 
     var id: BuildID { request.identity.id }
     var scopeLimits: ScopeLimits { ScopeLimits(of: request.identity.scope, in: node.capabilities.scopes) }
+
+    func admit(_ options: OptionCheck) throws(BuildError) {
+        if let denial = options.denial(in: request.identity.scope, scopeLimits) {
+            request.auditDenial()
+            throw BuildError(denial: denial)
+        }
+        for warning in options.warnings
+        where optionWarnings.withLock({ $0.count < Self.optionWarningsMax && $0.insert(warning).inserted }) {
+            progress.warn("checking the build's options", warning)
+        }
+    }
 
     // MARK: Remote caches
 
@@ -95,10 +110,16 @@ final class Build: BuildHandle {
         }
     }
 
-    func read(_ caches: [CacheOption]) async throws {
+    /// Throws if the build may not import these caches too.
+    func admit(_ caches: [CacheOption]) throws(BuildError) {
         guard self.caches.withLock({ $0.options.union(caches).count }) <= Self.cachesMax else {
             throw BuildError("a build can import at most \(Self.cachesMax) caches; use fewer --cache-from flags")
         }
+        try admit(caches.reduce(into: OptionCheck()) { $0.add($1.attributes, of: .cache) })
+    }
+
+    func read(_ caches: [CacheOption]) async throws {
+        try admit(caches)
         guard let imports = open(caches) else { return }
         await node.solver.add(imports, to: id)
     }
@@ -116,9 +137,14 @@ final class Build: BuildHandle {
             else { continue }
             throw BuildError("failed to load LLB: \(name) is not allowed; \(vertex.name) needs --allow \(name)")
         }
-        if let denial = scopeLimits.denial(of: graph.vertices.flatMap(\.operation.exec.scopeEntitlements)) {
-            throw BuildError(denial: "failed to load LLB: \(denial)")
+        var options = OptionCheck()
+        for vertex in graph.vertices {
+            options.add(vertex.operation)
+            options.add(vertex.metadata)
         }
+        try admit(options)
+        // A probe only reads sources, and a dry run runs no step.
+        if !request.isDryRun, graph.vertices.contains(where: { $0.source == nil }) { request.listing.list() }
         progress.announce(graph)
         let number = count.add(1, ordering: .relaxed).newValue
         let reference = BuildReference(id: "\(request.reference)-\(number)", definition: definition)
@@ -244,7 +270,7 @@ final class Build: BuildHandle {
     }
 
     func resolveSource(_ query: SourceQuery, policies: [SourcePolicy]) async throws -> ResolvedSource {
-        try await resolve(query, policies: policies, shownBy: nil)
+        try await untilStopped { try await self.resolve(query, policies: policies, shownBy: nil) }
     }
 
     /// Applies the source policies and resolves a source.
@@ -273,6 +299,7 @@ final class Build: BuildHandle {
 
     private func resolveAdmitted(_ query: SourceQuery, shownBy vertex: Digest?) async throws -> ResolvedSource {
         let source = query.source
+        try admit(OptionCheck(source))
         var session = request.session
         if let named = SourceSession(of: source), named.id != session?.id {
             session = try await request.findSession(named.id)
@@ -316,7 +343,7 @@ final class Build: BuildHandle {
     ///
     /// A failure is ignored.
     private func startHistoryProvenance(of result: BuildResult) async {
-        guard !request.isInternal, provenance.withLock({ $0 == nil }),
+        guard request.listing.isListed, provenance.withLock({ $0 == nil }),
             let write = try? await withTimeout(
                 Self.recordTimeout, orThrow: CancellationError(),
                 { try await ProvenanceWriter(build: self, node: self.node).recorded(of: result) })
@@ -476,11 +503,13 @@ final class Build: BuildHandle {
         await containers.end()
         debugSnapshots.end()
         await closeTimeline(failure: failure)
-        if !request.isInternal || request.isDryRun {
+        if request.listing.isListed || request.isDryRun {
             let recording = await InputRecording(of: self)
             inputs.withLock { $0 = recording }
         }
         await node.solver.end(id)
+        // Ends the client's remaining calls, which could otherwise go on downloading for a build that nobody sees.
+        stopReason.fail(CancellationError())
         node.inputProvenance.forget(request.reference)
         blobs.end()
         progress.closeOpenVertices()

@@ -90,10 +90,10 @@ package final class BuildController: BuildBackend {
         var limits = try BuildLimits(options: request.attributes)
         limits.scope = scopeLimits
         var node = coordinator
-        if request.isDryRun {
-            (request.isInternal, node.solver) = (true, node.solver.forDryRun(of: request.identity.id))
-        }
+        if request.isDryRun { node.solver = node.solver.forDryRun(of: request.identity.id) }
         let build = Build(request, node: node) { [weak self] build in self?.ended(build) }
+        try build.admit(request.options)
+        try build.admit(request.cacheImports)
         if build.isShown, let link = try? await observer.outcome?.get().link(to: request.reference) {
             build.progress.keep(link: link)
         }
@@ -202,7 +202,7 @@ package final class BuildController: BuildBackend {
             try? observer.outcome?.get().ended(timeline, registryBytesSaved: max(0, saved))
         }
         state.withLock { $0.running[build.request.reference] = nil }
-        guard !build.request.isInternal else { return }
+        guard build.request.listing.isListed, !build.request.isDryRun else { return }
         coordinator.jobs.start { Heap.trimIfBusy() }
         let report = report(of: build)
         let cached = build.progress.view(reference: report.reference, coordinator: name).cached
@@ -233,7 +233,7 @@ package final class BuildController: BuildBackend {
     /// The running builds, oldest first, without clients' probes.
     package func views(for viewer: BuildViewer) -> [BuildView] {
         let running = state.withLock { Array($0.running.values) }.filter { viewer.sees($0.request.identity.scope) }
-        return running.filter { !$0.request.isInternal }.sorted { $0.progress.started < $1.progress.started }.map {
+        return running.filter(\.request.listing.isListed).sorted { $0.progress.started < $1.progress.started }.map {
             $0.progress.view(reference: $0.request.reference, coordinator: name)
         }
     }

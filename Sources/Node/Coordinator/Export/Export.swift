@@ -77,7 +77,9 @@ struct Export: Sendable {
     /// Asks the client's session for additional exporters, now that it can inspect the result.
     private func exportersOfSession(for result: BuildResult) async throws -> [ExporterRequest] {
         let references = result.allReferences.filter { !$0.isScratch }.map(\.id)
-        return try await session().findExporters(metadata: result.metadata, references: references)
+        let exporters = try await session().findExporters(metadata: result.metadata, references: references)
+        try build.admit(exporters.reduce(into: OptionCheck()) { $0.add($1.attributes, of: .exporter) })
+        return exporters
     }
 
     private func export(

@@ -20,7 +20,7 @@ extension Build {
         return progress.timeline(summary)
     }
 
-    var isShown: Bool { !request.isInternal && HistoryEntry.isReference(request.reference) }
+    var isShown: Bool { request.listing.isListed && HistoryEntry.isReference(request.reference) }
 
     var timelineText: [UInt8]? { timeline?.text }
 

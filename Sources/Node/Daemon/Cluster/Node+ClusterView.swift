@@ -154,6 +154,10 @@ extension Node: ClusterView {
 
     package func isRevoked(_ identity: String) -> Bool { server.revocations.revokes(identity) }
 
+    package func waitUntilRevoked(_ identity: String) async throws {
+        try await server.revocations.waitUntilRevoked(identity)
+    }
+
     package func waitForRevocations() async -> String? {
         if await server.revocations.waitUntilCurrent() { return nil }
         return "node \(settings.name) has not reached its cluster yet, so it does not know which clients are revoked; "

@@ -267,8 +267,11 @@ extension SettingType<IPv4Subnet> {
 }
 
 extension SettingType<Entitlement> {
-    static var entitlement: Self {
-        let known: [Entitlement] = [.networkHost, .securityInsecure, .device]
+    static var entitlement: Self { entitlement(or: []) }
+
+    /// One of BuildKit's entitlements, or of `others`.
+    static func entitlement(or others: [Entitlement]) -> Self {
+        let known: [Entitlement] = [.networkHost, .securityInsecure, .device] + others
         let names = known.map(\.rawValue).joined(separator: ", ")
         return .scalar("entitlement", "one of " + names) { text in known.first { $0.rawValue == text } }
     }
@@ -277,7 +280,7 @@ extension SettingType<Entitlement> {
 extension SettingType<Set<Entitlement>?> {
     /// A list of entitlements in which `none` stands for the empty one, which differs from an unset list.
     static var grantedEntitlements: Self {
-        let name = SettingType<Entitlement>.entitlement
+        let name = SettingType<Entitlement>.entitlement(or: [.hostResources])
         let list = SettingType<Set<Entitlement>>.set(name)
         var syntax = list.syntax
         syntax.expected += ", or none"

@@ -34,6 +34,8 @@ final class Revocations: Sendable {
     /// Fulfilled once a peer's list has been merged, or `startupTimeout` has passed.
     private let current = Promise<Void>()
     private let list: Mutex<RevocationList>
+    /// Fulfilled and replaced when `list` changes.
+    private let nextChange = Mutex(Promise<Void>())
     /// The content of the file; its lock orders the writes.
     private let stored: Mutex<RevocationList>
     private let path: String
@@ -78,6 +80,25 @@ final class Revocations: Sendable {
 
     func revokes(_ name: String) -> Bool { list.withLock { $0.revokes(name) } }
 
+    /// Returns once the name is revoked; throws `CancellationError`.
+    func waitUntilRevoked(_ name: String) async throws {
+        while true {
+            let change = nextChange.withLock { $0 }
+            if revokes(name) { return }
+            try await change.value
+        }
+    }
+
+    /// Changes the list, and wakes those that wait for a revocation.
+    private func update<Value: Sendable>(_ change: (inout RevocationList) -> Value) -> Value {
+        let (value, hasChanged) = list.withLock { list in
+            let before = list
+            return (change(&list), list != before)
+        }
+        if hasChanged { nextChange.withLock { Swift.exchange(&$0, with: Promise()) }.fulfil(()) }
+        return value
+    }
+
     /// Revokes or restores an identity, and returns the live peers that did not confirm the change.
     func set(_ name: String, isRevoked: Bool) async throws -> [String] {
         guard (1...RevocationList.nameBytesMax).contains(name.utf8.count), !name.dropLast().contains("*") else {
@@ -87,7 +108,7 @@ final class Revocations: Sendable {
             throw BuildError("\"\(name)\" is not revoked; `peerbuild cert revoke --list` shows the names that are")
         }
         let now = UInt32(clamping: Int(Date().timeIntervalSince1970))
-        guard list.withLock({ $0.set(name, isRevoked: isRevoked, at: now) }) else {
+        guard update({ $0.set(name, isRevoked: isRevoked, at: now) }) else {
             throw BuildError("the list of revocations is full with \(RevocationList.namesMax) names; replace the CA")
         }
         logger.notice(
@@ -107,7 +128,7 @@ final class Revocations: Sendable {
         let entries = theirs.entries.map {
             RevocationList.Entry(name: $0.name, generation: $0.generation, isRevoked: $0.isRevoked)
         }
-        list.withLock { $0.merge(entries) }
+        update { $0.merge(entries) }
         current.fulfil(())
         try await persist()
         return message

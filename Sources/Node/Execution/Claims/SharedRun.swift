@@ -1,7 +1,7 @@
 internal import CacheMap
 internal import Cluster
 package import ClusterModel
-internal import Interfaces
+package import Interfaces
 internal import Logging
 internal import Scheduler
 internal import Synchronization
@@ -171,6 +171,9 @@ package final class OrphanedRuns: Sendable {
     /// The time for which an orphaned step keeps running.
     static let orphanTimeout = Duration.seconds(120)
 
+    /// Waits until a client's identity is revoked; stays pending on a node that knows no identities.
+    package let revocation = Promise<@Sendable (_ identity: String) async throws -> Void>()
+
     private let jobs: TaskRegistry
     private let logger: Logger
     private let clock: any NodeClock
@@ -182,7 +185,9 @@ package final class OrphanedRuns: Sendable {
         (self.jobs, self.logger, self.clock, self.orphanTimeout) = (jobs, logger, clock, orphanTimeout)
     }
 
-    /// Keeps the run for `orphanTimeout`; `gracePeriod` is the number that `StepSubscribers` gave this wait.
+    /// Keeps the run for `orphanTimeout`, or until its client is revoked.
+    ///
+    /// `gracePeriod` is the number that `StepSubscribers` gave this wait.
     func keep(_ run: SharedRun, _ gracePeriod: Int, step: String, of build: BuildIdentity? = nil) {
         logger.info(
             "the coordinator of a step is unreachable; the step keeps running in case its build fails over",
@@ -190,7 +195,10 @@ package final class OrphanedRuns: Sendable {
         runs.withLock { $0.append((build, run, gracePeriod)) }
         jobs.start(for: .current) { [self] in
             defer { runs.withLock { $0.removeAll { $0.run === run && $0.gracePeriod == gracePeriod } } }
-            _ = try? await withTimeout(orphanTimeout, clock: clock) { await run.waitUntilEnded() }
+            _ = try? await withTimeout(orphanTimeout, clock: clock) { [self] in
+                guard let client = build?.client, !client.isEmpty else { return await run.waitUntilEnded() }
+                try await firstToEnd(run.waitUntilEnded) { try await self.revocation.value(client) }
+            }
             guard run.gracePeriodExpired(gracePeriod), !Task.isCancelled else { return }
             logger.warning(
                 "no build resumed an orphaned step; the step is cancelled, and a later build will run it again",

@@ -1,5 +1,6 @@
 package import Authorization
 package import ClusterModel
+package import Interfaces
 internal import LLB
 internal import OCI
 package import Scheduler
@@ -90,7 +91,7 @@ package final class LocalCapabilities: Sendable {
     }
 
     /// Returns why this node's own tables keep a program of the scope from running here; nil if they do not.
-    package func denial(ofProgramIn scope: CacheScope, using entitlements: [Entitlement]) -> String? {
+    package func denial(ofProgramIn scope: CacheScope, using options: OptionCheck = OptionCheck()) -> String? {
         let limits = ScopeLimits(of: scope, in: scopes)
         var required = PlacementConstraints()
         (required.labels, required.allowsZeroSlots) = (limits.constraints.compactMap { .init(flag: $0) }, true)
@@ -98,7 +99,7 @@ package final class LocalCapabilities: Sendable {
             return "scope \(scope) is confined to nodes with \(limits.constraints.joined(separator: " and ")), and "
                 + "\(configured.name) is not one of them"
         }
-        return limits.denial(of: entitlements)
+        return options.denial(in: scope, limits)
     }
 
     /// Whether a step that needed a network failed while this node had none, so that the failure may not be its own.

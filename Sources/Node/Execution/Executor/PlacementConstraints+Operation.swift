@@ -61,9 +61,6 @@ extension Pb_ExecOp {
     package var requiredEntitlements: [Entitlement] {
         (network == .host ? [.networkHost] : []) + (security == .insecure ? [.securityInsecure] : [])
     }
-
-    /// The entitlements that the step's cache scope must allow, also for devices that need no `--allow`.
-    package var scopeEntitlements: [Entitlement] { requiredEntitlements + (cdiDevices.isEmpty ? [] : [.device]) }
 }
 
 extension PeerMessage {

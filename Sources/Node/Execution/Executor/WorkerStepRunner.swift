@@ -66,10 +66,12 @@ package struct WorkerStepRunner: StepRunner {
         _ execution: StepRequest, _ observer: StepRequest.Observer, attempt: () async throws -> StepRequest.Outcome
     ) async throws -> StepRequest.Outcome {
         guard await capabilities.admits(execution, awaitsProbe: !dialer.livePeers.isEmpty) else { return rejection }
-        if case .exec(let exec) = execution.operation.op,
-            let denial = capabilities.denial(ofProgramIn: execution.build.scope, using: exec.scopeEntitlements)
-        {
-            return .failed(VertexFailure(denial, cause: .unknown))
+        if case .exec = execution.operation.op {
+            var options = OptionCheck(execution.operation)
+            if let resources = execution.resources { options.add(resources) }
+            if let denial = capabilities.denial(ofProgramIn: execution.build.scope, using: options) {
+                return .failed(VertexFailure(denial, cause: .unknown))
+            }
         }
         let admitted = ContinuousClock.now
         do {
