@@ -54,7 +54,7 @@ follow_notes() {
     if on workstation docker buildx build --builder anonymous examples/hello; then fail "it built without a certificate"; fi
 }
 
-secrets() { in_namespace get secrets peerbuild-{key,ca,tls,client-tls} -o jsonpath='{.items[*].data}' | sha256sum; }
+secrets() { in_namespace get secrets peerbuild-{key,ca,tls,client-tls,metrics-tls} -o jsonpath='{.items[*].data}' | sha256sum; }
 
 change_settings() {
     local before
@@ -181,6 +181,9 @@ build_with_service_account() {
     kube create -f "$repository/examples/deploy/ci/kubernetes-job.yaml"
     await 120 "the denial" is_denied
     in_namespace delete job build
+    in_pod peerbuild-0 test ! -e /etc/peerbuild/ca
+    on client helm --namespace peerbuild upgrade peerbuild examples/deploy/helm/peerbuild --reuse-values --set login.enabled=false
+    await 120 "three members" has_pods 3
 }
 
 is_denied() { kube logs job/build | grep -F 'no login.rule matches'; }
@@ -236,8 +239,13 @@ test_kubernetes_manifests() {
 
 # The real autoscaler controller reads the nodes' metrics through Tests/Platforms/metrics-adapter.
 start_metrics_adapter() {
+    local file
+    mkdir -p "$work/metrics"
+    for file in ca.crt tls.crt tls.key; do
+        in_namespace get secret peerbuild-metrics-tls -o go-template="{{index .data \"$file\" | base64decode}}" >"$work/metrics/$file"
+    done
     daemon kube python3 "$repository/Tests/Platforms/metrics-adapter" "$work/hosts/kube/api" \
-        "$work/hosts/client/home/peerbuild-client" "$(in_namespace get service peerbuild-http -o jsonpath='{.spec.clusterIP}')"
+        "$work/metrics" "$(in_namespace get service peerbuild-http -o jsonpath='{.spec.clusterIP}')"
     kube apply -f - <<END
 apiVersion: v1
 kind: Service

@@ -42,7 +42,7 @@ spec:
       app.kubernetes.io/name: peerbuild
 
 ---
-# The client API. Any pod accepts builds.
+# The client API.
 apiVersion: v1
 kind: Service
 metadata:
@@ -136,6 +136,7 @@ spec:
         app.kubernetes.io/component: default
         app.kubernetes.io/instance: peerbuild
         app.kubernetes.io/name: peerbuild
+        peerbuild/builds: trusted
     spec:
       automountServiceAccountToken: false
       # A Service named peerbuild would otherwise set variables that begin with PEERBUILD_.
@@ -166,6 +167,7 @@ spec:
             - --drain-timeout=300s
             - --log-format=json
             - --cluster-key-file=/etc/peerbuild/cluster/key
+            - --role-metrics=CN=peerbuild-metrics
           env:
             - name: PEERBUILD_NODE_NAME
               valueFrom:

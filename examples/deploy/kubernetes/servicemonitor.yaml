@@ -20,8 +20,8 @@ spec:
       tlsConfig:
         serverName: peerbuild.peerbuild.svc
         ca:
-          secret: {name: peerbuild-client-tls, key: ca.crt}
+          secret: {name: peerbuild-metrics-tls, key: ca.crt}
         cert:
-          secret: {name: peerbuild-client-tls, key: tls.crt}
-        keySecret: {name: peerbuild-client-tls, key: tls.key}
+          secret: {name: peerbuild-metrics-tls, key: tls.crt}
+        keySecret: {name: peerbuild-metrics-tls, key: tls.key}
 

@@ -83,6 +83,9 @@ coordinators:
 
 # More pools of pods in the same cluster, by name. A pool inherits all values above, and can override them. For example:
 #   arm64: {replicas: 2, nodeSelector: {kubernetes.io/arch: arm64}}
+# Pools with `untrusted: true` run the builds of pull requests and guests, and no others. Their labels
+# come only from --label in extraArgs. For example:
+#   untrusted: {untrusted: true, replicas: 2, nodeSelector: {builds: untrusted}}
 pools: {}
 
 service:
@@ -99,18 +102,21 @@ clusterKey:
   # A Secret with the output of `peerbuild keygen` under `key`. Empty generates one.
   existingSecret: ""
 
-# Mutual TLS. By default the chart generates a certificate authority, a server certificate and a client certificate.
+# Mutual TLS. By default the chart generates a certificate authority, and certificates for the server, a client
+# and monitoring.
 tls:
   # More names and addresses for the server certificate, such as those of a load balancer.
   extraDNSNames: []
   extraIPAddresses: []
   validityDays: 1825
-  # Change this number to reissue the generated server and client certificates.
+  # Change this number to reissue the generated certificates.
   revision: 1
   # A Secret with the server's ca.crt, tls.crt and tls.key, instead of generated ones.
   existingSecret: ""
-  # A Secret with a client's ca.crt, tls.crt and tls.key, for the ServiceMonitor and KEDA.
+  # A Secret with a client's ca.crt, tls.crt and tls.key, for the commands that Helm prints.
   existingClientSecret: ""
+  # The same for the ServiceMonitor and KEDA. They need only the role metrics, which CN=RELEASE-metrics has.
+  existingMetricsSecret: ""
   certManager:
     enabled: false
     # Empty creates a certificate authority for this release. Every certificate of the issuer is accepted as a client.
@@ -121,7 +127,8 @@ roles:
   admin: []
   build: []
   read: []
-  # The role of other certificates: build, read or none. Empty is build.
+  metrics: []
+  # The role of other certificates: build, read, metrics or none. Empty is build.
   default: ""
   # For example: ["shop/main:OU=shop"]
   scopes: []
@@ -131,15 +138,21 @@ scopes: {}
 
 # The exchange of OIDC tokens for client certificates, on port 7980 of the Service. See docs/how-to/oidc.md.
 login:
-  # Mounts the CA's key into the pods. Pods of a pool that sets it to false forward logins to the others.
+  # Adds pods that have the CA's key, run no steps and accept no builds. The other pods forward logins to them.
   enabled: false
+  # These pods inherit the values above, and can override them like a pool.
+  pool:
+    replicas: 2
+    resources:
+      requests: {cpu: 50m, memory: 256Mi}
   # A Secret with the CA's key under tls.key. It is needed with tls.existingSecret or tls.certManager.issuerRef.
   caSecret: ""
   audience: peerbuild
   ttl: 1h
   # Admits anyone without a token, each in a new child of this scope.
   guestScope: ""
-  # The `[[login.rule]]` tables. If one has a token-file, the pods get their service account's token. For example:
+  # The `[[login.rule]]` tables. If one has a token-file, only the login pods get their service account's token.
+  # For example:
   #   - {provider: github, issuer: "https://token.actions.githubusercontent.com", claims: {repository_id: "123456"},
   #      scope: "shop/{branch}"}
   rules: []

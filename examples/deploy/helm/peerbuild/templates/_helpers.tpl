@@ -13,10 +13,14 @@ app.kubernetes.io/instance: {{ .Release.Name }}
 {{- end }}
 
 {{- define "peerbuild.clientSecret" -}}
-{{- if .Values.tls.existingSecret -}}
-{{ required "set tls.existingClientSecret: with tls.existingSecret the chart cannot issue a client certificate" .Values.tls.existingClientSecret }}
-{{- else -}}
 {{ .Values.tls.existingClientSecret | default (printf "%s-client-tls" .Release.Name) }}
+{{- end }}
+
+{{- define "peerbuild.metricsSecret" -}}
+{{- if .Values.tls.existingSecret -}}
+{{ required "set tls.existingMetricsSecret: with tls.existingSecret the chart cannot issue a certificate with the role metrics" .Values.tls.existingMetricsSecret }}
+{{- else -}}
+{{ .Values.tls.existingMetricsSecret | default (printf "%s-metrics-tls" .Release.Name) }}
 {{- end }}
 {{- end }}
 
@@ -29,16 +33,43 @@ app.kubernetes.io/instance: {{ .Release.Name }}
 {{- $host := include "peerbuild.host" . }}
 {{- $names := list .Release.Name (trimSuffix ".svc" $host) $host (printf "%s.cluster.local" $host) "localhost" }}
 {{- $names = append $names (printf "%s-http.%s.svc" .Release.Name .Release.Namespace) }}
+{{- if include "peerbuild.hasUntrustedPool" . }}
+{{- $names = append $names (printf "%s-untrusted.%s.svc" .Release.Name .Release.Namespace) }}
+{{- end }}
 {{- range .Values.registryNames }}{{ $names = append $names (regexReplaceAll ":[0-9]+$" . "") }}{{ end }}
 {{- concat $names .Values.tls.extraDNSNames | toJson }}
 {{- end }}
 
-{{/* The effective values of each pool, as a JSON object. `name` is the name of the pool's workload. */}}
+{{- define "peerbuild.hasUntrustedPool" -}}
+{{- range .Values.pools }}{{ if .untrusted }}true{{ end }}{{ end }}
+{{- end }}
+
+{{/* Selects the pods that every client may connect to. Without other pods it omits the label, which older pods lack. */}}
+{{- define "peerbuild.trustedSelector" -}}
+{{ include "peerbuild.selector" . }}
+{{- if or (.Values.login).enabled (include "peerbuild.hasUntrustedPool" .) }}
+peerbuild/builds: trusted
+{{- end }}
+{{- end }}
+
+{{/*
+The effective values of each pool, as a JSON object. `name` is the name of the pool's workload. `builds` is trusted,
+untrusted, or none for the pods with the CA's key.
+*/}}
 {{- define "peerbuild.pools" -}}
 {{- $overrides := merge (dict "default" dict) (deepCopy .Values.pools) }}
 {{- if .Values.coordinators.replicas }}
   {{- $fixed := dict "kind" "StatefulSet" "slots" "0" "autoscaling" (dict "type" "none") }}
   {{- $_ := set $overrides "coordinator" (mergeOverwrite (deepCopy .Values.coordinators) $fixed) }}
+{{- end }}
+{{- range $name, $override := $overrides }}
+  {{- if or (eq $name "login") (hasKey $override "login") }}
+    {{- fail (printf "the pool %s cannot be named login or set login: only the pods of login.pool get the CA's key" $name) }}
+  {{- end }}
+{{- end }}
+{{- if (.Values.login).enabled }}
+  {{- $fixed := dict "kind" "StatefulSet" "slots" "0" "autoscaling" (dict "type" "none") }}
+  {{- $_ := set $overrides "login" (mergeOverwrite (dict "replicas" 2) (deepCopy (.Values.login.pool | default dict)) $fixed) }}
 {{- end }}
 {{- $pools := dict }}
 {{- range $name, $override := $overrides }}
@@ -55,6 +86,8 @@ app.kubernetes.io/instance: {{ .Release.Name }}
   {{- end }}
   {{- /* An upgrade with --reuse-values lacks the defaults of values that the old chart did not have. */}}
   {{- $_ := merge $pool (dict "config" "" "roles" dict "login" (dict "audience" "peerbuild" "ttl" "1h")) }}
+  {{- $isUntrusted := (get ($.Values.pools | default dict) $name | default dict).untrusted }}
+  {{- $_ := set $pool "builds" (eq $name "login" | ternary "none" (empty $isUntrusted | ternary "trusted" "untrusted")) }}
   {{- $_ := set $pool "config" (include "peerbuild.config" $pool) }}
   {{- $_ := set $pool "autoscaled" (ne $pool.autoscaling.type "none") }}
   {{- $_ := set $pool "minimum" ($pool.autoscaled | ternary $pool.autoscaling.minReplicas $pool.replicas) }}
@@ -64,9 +97,31 @@ app.kubernetes.io/instance: {{ .Release.Name }}
   {{- if and $pool.autoscaled (eq $pool.kind "DaemonSet") }}
     {{- fail "a DaemonSet cannot be autoscaled: set kind=StatefulSet or autoscaling.type=none" }}
   {{- end }}
+  {{- if or $isUntrusted (and (eq $pool.builds "trusted") (include "peerbuild.admitsStrangers" $) (not (include "peerbuild.hasUntrustedPool" $))) }}
+    {{- include "peerbuild.checkIsolation" $pool }}
+  {{- end }}
   {{- $_ := set $pools $name $pool }}
 {{- end }}
 {{- toJson $pools }}
+{{- end }}
+
+{{/* Not empty if logins admit guests, or jobs that a rule marks as untrusted. */}}
+{{- define "peerbuild.admitsStrangers" -}}
+{{- if (.Values.login).enabled }}
+{{- if .Values.login.guestScope }}true{{ end }}
+{{- range .Values.login.rules }}{{ if or .untrusted (regexMatch "(^|/)(pr|run|guest)-" (.scope | default "")) }}true{{ end }}{{ end }}
+{{- end }}
+{{- end }}
+
+{{/* Fails if a pool that runs untrusted builds does not keep them from its node, or from the machine's credentials. */}}
+{{- define "peerbuild.checkIsolation" -}}
+{{- $settings := printf "%s %s" (regexReplaceAll "(?m)^[ \t]*#.*$" .config "") (list .extraArgs .env .extraEnv | toJson) }}
+{{- $settings = regexReplaceAll "(?i)(sandbox|metadata)\\W+(value\\W+)?false" $settings "" }}
+{{- $problem := regexFind "(?i)network.?mode\\W+(value\\W+)?host|no.?process.?sandbox|allow.?cloud.?metadata" $settings }}
+{{- if eq .securityMode "rootless" }}{{ $problem = "securityMode=rootless" }}{{ end }}
+{{- if $problem }}
+  {{- fail (printf "%s would run untrusted builds, and cannot isolate them with %s: remove that, or add a pool without it that has untrusted=true" .name $problem) }}
+{{- end }}
 {{- end }}
 
 {{/* A pool's peerbuild.toml: its `config`, followed by the tables of `scopes` and `login`. */}}
@@ -76,7 +131,7 @@ app.kubernetes.io/instance: {{ .Release.Name }}
 [scope.{{ quote $pattern }}]
 {{- include "peerbuild.tomlKeys" $keys }}
 {{- end }}
-{{- if .login.enabled }}
+{{- if eq .builds "none" }}
 [login]
 ca-key = "/etc/peerbuild/ca/tls.key"
 {{- include "peerbuild.tomlKeys" (dict "audience" .login.audience "ttl" .login.ttl) }}
@@ -113,10 +168,9 @@ guest-scope = {{ quote . }}
 {{- end }}
 {{- end }}
 
-{{/* Not empty if clients need the HTTP port: to pull saved images, or because a pool issues certificates. */}}
+{{/* Not empty if clients need the HTTP port: to pull saved images, or to log in. */}}
 {{- define "peerbuild.clientsUseHTTP" -}}
-{{- if .Values.registryNames }}true{{ end }}
-{{- range include "peerbuild.pools" . | fromJson }}{{ if .login.enabled }}true{{ end }}{{ end }}
+{{- if or .Values.registryNames (.Values.login).enabled }}true{{ end }}
 {{- end }}
 
 {{/* Takes a list: the name of a value, the value, and the allowed values. */}}

@@ -29,9 +29,9 @@ metadata:
   labels: {{- include "peerbuild.selector" $ | nindent 4 }}
 spec:
   secretTargetRef:
-    - {parameter: ca, name: {{ include "peerbuild.clientSecret" $ }}, key: ca.crt}
-    - {parameter: cert, name: {{ include "peerbuild.clientSecret" $ }}, key: tls.crt}
-    - {parameter: key, name: {{ include "peerbuild.clientSecret" $ }}, key: tls.key}
+    - {parameter: ca, name: {{ include "peerbuild.metricsSecret" $ }}, key: ca.crt}
+    - {parameter: cert, name: {{ include "peerbuild.metricsSecret" $ }}, key: tls.crt}
+    - {parameter: key, name: {{ include "peerbuild.metricsSecret" $ }}, key: tls.key}
 ---
 apiVersion: keda.sh/v1alpha1
 kind: ScaledObject

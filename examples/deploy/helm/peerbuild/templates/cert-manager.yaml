@@ -42,14 +42,16 @@ spec:
   {{- end }}
   usages: [digital signature, key encipherment, server auth]
   issuerRef: {{ toJson $issuer }}
+{{- range list "client" "metrics" }}
 ---
 apiVersion: cert-manager.io/v1
 kind: Certificate
 metadata:
-  name: {{ $name }}-client
+  name: {{ $name }}-{{ . }}
 spec:
-  secretName: {{ $name }}-client-tls
-  commonName: {{ $name }}-client
+  secretName: {{ $name }}-{{ . }}-tls
+  commonName: {{ $name }}-{{ . }}
   usages: [digital signature, key encipherment, client auth]
   issuerRef: {{ toJson $issuer }}
+{{- end }}
 {{- end }}

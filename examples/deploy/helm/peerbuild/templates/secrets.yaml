@@ -30,7 +30,8 @@ data:
   tls.crt: {{ b64enc $ca.Cert }}
   tls.key: {{ b64enc $ca.Key }}
 {{- $server := dict "dns" (include "peerbuild.dnsNames" . | fromJsonArray) "ips" .Values.tls.extraIPAddresses }}
-{{- range $suffix, $subject := dict "tls" $server "client-tls" (dict "dns" list "ips" list) }}
+{{- $client := dict "dns" list "ips" list }}
+{{- range $suffix, $subject := dict "tls" $server "client-tls" $client "metrics-tls" $client }}
 {{- $name := printf "%s-%s" $.Release.Name $suffix }}
 {{- $checksum := list $ca.Cert $subject $.Values.tls.validityDays $.Values.tls.revision | toJson | sha256sum }}
 {{- $live := lookup "v1" "Secret" $.Release.Namespace $name }}

@@ -1,5 +1,5 @@
 {{- if .Values.serviceMonitor.enabled }}
-{{- $secret := include "peerbuild.clientSecret" . }}
+{{- $secret := include "peerbuild.metricsSecret" . }}
 apiVersion: monitoring.coreos.com/v1
 kind: ServiceMonitor
 metadata:

@@ -1,4 +1,4 @@
-# The client API. Any pod accepts builds.
+# The client API.
 apiVersion: v1
 kind: Service
 metadata:
@@ -14,7 +14,7 @@ spec:
   loadBalancerSourceRanges: {{ toJson . }}
   {{- end }}
   selector:
-    {{- include "peerbuild.selector" . | nindent 4 }}
+    {{- include "peerbuild.trustedSelector" . | nindent 4 }}
     {{- if .Values.coordinators.replicas }}
     app.kubernetes.io/component: coordinator
     {{- end }}
@@ -28,6 +28,22 @@ spec:
     {{- if include "peerbuild.clientsUseHTTP" . }}
     - {name: https, port: 7980}
     {{- end }}
+{{- if include "peerbuild.hasUntrustedPool" . }}
+---
+# The client API for untrusted builds with a frontend image, which runs in the pod that the client connects to.
+apiVersion: v1
+kind: Service
+metadata:
+  name: {{ .Release.Name }}-untrusted
+  labels: {{- include "peerbuild.selector" . | nindent 4 }}
+spec:
+  sessionAffinity: {{ .Values.service.sessionAffinity }}
+  selector:
+    {{- include "peerbuild.selector" . | nindent 4 }}
+    peerbuild/builds: untrusted
+  ports:
+    - {name: api, port: {{ .Values.service.port }}, targetPort: api}
+{{- end }}
 ---
 # Metrics, the cluster's load and the dashboard, from any ready pod.
 apiVersion: v1
@@ -36,7 +52,7 @@ metadata:
   name: {{ .Release.Name }}-http
   labels: {{- include "peerbuild.selector" . | nindent 4 }}
 spec:
-  selector: {{- include "peerbuild.selector" . | nindent 4 }}
+  selector: {{- include "peerbuild.trustedSelector" . | nindent 4 }}
   ports:
     - {name: https, port: 7980}
 ---

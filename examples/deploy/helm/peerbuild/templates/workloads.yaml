@@ -1,14 +1,20 @@
 {{- $pools := include "peerbuild.pools" . | fromJson }}
 {{- $minimum := 0 }}
+{{- $accepting := 0 }}
 {{- $placementTimeout := .Values.placementTimeout }}
 {{- range $pools }}
   {{- $minimum = add $minimum (eq .kind "DaemonSet" | ternary 2 .minimum) }}
+  {{- if eq .builds "trusted" }}{{ $accepting = add $accepting (eq .kind "DaemonSet" | ternary 1 .minimum) }}{{ end }}
   {{- if .autoscaled }}{{ $placementTimeout = $placementTimeout | default "10m" }}{{ end }}
 {{- end }}
-{{- if and (not $minimum) (ne .Values.autoscaling.type "none") }}
+{{- if and (not $accepting) (ne .Values.autoscaling.type "none") }}
   {{- fail "no pod would accept builds at autoscaling.minReplicas=0: set coordinators.replicas to 1 or more" }}
 {{- end }}
+{{- if eq $pools.default.builds "untrusted" }}
+  {{- fail "the default pool runs the trusted builds: set untrusted=true in another pool" }}
+{{- end }}
 {{- range $component, $pool := $pools }}
+{{- $hasCAKey := eq .builds "none" }}
 {{- $selector := set (include "peerbuild.selector" $ | fromYaml) "app.kubernetes.io/component" $component }}
 {{- $rootless := eq .securityMode "rootless" }}
 {{- $stateful := eq .kind "StatefulSet" }}
@@ -47,14 +53,14 @@ spec:
     matchLabels: {{- toYaml $selector | nindent 6 }}
   template:
     metadata:
-      labels: {{- toYaml (merge dict $selector .podLabels) | nindent 8 }}
+      labels: {{- toYaml (merge (dict "peerbuild/builds" .builds) $selector .podLabels) | nindent 8 }}
       {{- if .config }}{{ $_ := set .podAnnotations "checksum/config" (sha256sum .config) }}{{ end }}
       {{- with .podAnnotations }}
       annotations: {{- toYaml . | nindent 8 }}
       {{- end }}
     spec:
       {{- $needsToken := false }}
-      {{- range .login.rules }}{{ if hasKey . "token-file" }}{{ $needsToken = $pool.login.enabled }}{{ end }}{{ end }}
+      {{- range .login.rules }}{{ if hasKey . "token-file" }}{{ $needsToken = $hasCAKey }}{{ end }}{{ end }}
       automountServiceAccountToken: {{ $needsToken }}
       # A Service named peerbuild would otherwise set variables that begin with PEERBUILD_.
       enableServiceLinks: false
@@ -83,7 +89,10 @@ spec:
           args:
             - node
             - --addr=unix:///run/peerbuild/peerbuild.sock
+            {{- /* Frontend images and debug shells run at the node that a client connects to, even without slots. */}}
+            {{- if not $hasCAKey }}
             - --addr=tcp://0.0.0.0:1234
+            {{- end }}
             - --http=0.0.0.0:7980
             - --join={{ $.Release.Name }}-seeds:7946
             - --tlscacert=/etc/peerbuild/tls/ca.crt
@@ -100,8 +109,14 @@ spec:
             {{- if .config }}
             - --config=/etc/peerbuild/config/peerbuild.toml
             {{- end }}
-            {{- with .slots }}
-            - --slots={{ . }}
+            {{- if and .slots (not $hasCAKey) }}
+            - --slots={{ .slots }}
+            {{- end }}
+            {{- if include "peerbuild.hasUntrustedPool" $ }}
+            - --untrusted-nodes=trust=untrusted
+            {{- end }}
+            {{- if eq .builds "untrusted" }}
+            - --label=trust=untrusted
             {{- end }}
             {{- with .placementTimeout | default $placementTimeout }}
             - --placement-timeout={{ . }}
@@ -109,7 +124,8 @@ spec:
             {{- if le (int $minimum) 1 }}
             - --seed-timeout=0
             {{- end }}
-            {{- range $flag, $key := dict "role-admin" "admin" "role-build" "build" "role-read" "read" "role-scope" "scopes" }}
+            - --role-metrics=CN={{ $.Release.Name }}-metrics
+            {{- range $flag, $key := dict "role-admin" "admin" "role-build" "build" "role-read" "read" "role-metrics" "metrics" "role-scope" "scopes" }}
             {{- range get $pool.roles $key | default list }}
             - {{ printf "--%s=%s" $flag . | quote }}
             {{- end }}
@@ -122,6 +138,10 @@ spec:
             {{- end }}
             {{- range .extraArgs }}
             - {{ quote . }}
+            {{- end }}
+            {{- /* Last, so that inherited extraArgs cannot give these pods slots. */}}
+            {{- if $hasCAKey }}
+            - --slots=0
             {{- end }}
           env:
             - name: PEERBUILD_NODE_NAME
@@ -154,7 +174,9 @@ spec:
             privileged: true
             {{- end }}
           ports:
+            {{- if not $hasCAKey }}
             - {name: api, containerPort: 1234}
+            {{- end }}
             - {name: links, containerPort: 7946}
             - {name: gossip, containerPort: 7946, protocol: UDP}
             - {name: https, containerPort: 7980}
@@ -182,7 +204,7 @@ spec:
             {{- if .config }}
             - {name: config, mountPath: /etc/peerbuild/config, readOnly: true}
             {{- end }}
-            {{- if .login.enabled }}
+            {{- if $hasCAKey }}
             - {name: ca, mountPath: /etc/peerbuild/ca, readOnly: true}
             {{- end }}
             {{- with .extraVolumeMounts }}{{ toYaml . | nindent 12 }}{{ end }}
@@ -198,7 +220,7 @@ spec:
         - name: config
           configMap: {name: {{ .name }}}
         {{- end }}
-        {{- if .login.enabled }}
+        {{- if $hasCAKey }}
         - name: ca
           secret: {secretName: {{ include "peerbuild.caSecret" $ }}, defaultMode: 256}
         {{- end }}
