@@ -1,13 +1,15 @@
 internal import Foundation
 internal import Testing
 
-/// The tutorials, run as they are written.
+/// The tutorials and the set-up of teams, run as they are written.
 ///
 /// All `sh` blocks of a page run in one shell. A `text` block is output of the `sh` block before it, in which a line
 /// `...` stands for any text. Other blocks are ignored.
 extension EndToEnd {
     @Suite(.enabled(if: buildx != nil, "PEERBUILD_TEST_BUILDX names no docker-buildx")) struct Tutorials {
         /// Runs `tutorial.sh` offline, with a mirror that serves busybox and a `docker` that has only `buildx`.
+        ///
+        /// `before.sh` and `after.sh` run in the same shell, if they exist.
         private static let sandbox = #"""
             set -euo pipefail
             cd "$1"
@@ -24,33 +26,44 @@ extension EndToEnd {
             until skopeo copy -q --dest-tls-verify=false oci:base:latest docker://127.0.0.1:5000/library/busybox; do
                 sleep 0.05
             done
+            touch before.sh after.sh
             env -i HOME="$PWD" PATH="$PWD/bin:$PATH" PEERBUILD_CONFIG="$PWD/mirror.toml" \
-                bash -ec 'trap "jobs -pr | xargs -r kill || true; wait" EXIT; . ./tutorial.sh' 2>&1
+                bash -ec 'trap "jobs -pr | xargs -r kill || true; wait" EXIT
+                    . ./before.sh; . ./tutorial.sh; . ~/after.sh' 2>&1
             """#
 
         private static let separator = "=== end of block ==="
 
         @Test func `the first tutorial prints the output that it shows`() async throws {
-            try await withWorkspace { workspace in _ = try await follow("first-build", in: workspace) }
+            try await withWorkspace { workspace in _ = try await follow("tutorials/first-build", in: workspace) }
         }
 
         @Test func `the cluster tutorial runs its steps on several nodes`() async throws {
             try await withWorkspace { workspace in
-                let output = try await follow("three-node-cluster", in: workspace)
+                let output = try await follow("tutorials/three-node-cluster", in: workspace)
                 let nodes = Set(output.matches(of: /RUN sleep .* @([abc])\n/).map { String($0.1) })
                 #expect(nodes.count >= 2, "\(output)")
             }
         }
 
-        /// Runs a tutorial, checks its `text` blocks, and returns its output.
+        @Test func `two teams build their branches, tags and pull requests`() async throws {
+            try await withWorkspace { workspace in
+                try workspace.write(TeamsSandbox.machines, to: "before.sh")
+                try workspace.write(TeamsSandbox.checks, to: "after.sh")
+                let output = try await follow("how-to/set-up-teams", in: workspace)
+                #expect(output.contains("all checks passed"), "\(output)")
+            }
+        }
+
+        /// Runs a page, checks its `text` blocks, and returns its output.
         private func follow(_ name: String, in workspace: Workspace) async throws -> String {
-            let blocks = try MarkdownPage("docs/tutorials/\(name).md").blocks
+            let blocks = try MarkdownPage("docs/\(name).md").blocks
             let script = blocks.filter { $0.language == "sh" }.map { $0.text + "echo \(Self.separator)\n" }
             try workspace.write(script.joined(), to: "tutorial.sh")
             _ = try await BaseImage.make(in: workspace)
             let programs = [try TestNode.binary(), try #require(buildx)].map { URL(filePath: $0).absoluteURL.path }
             // `timeout` signals the whole process group, so the nodes stop too.
-            let shell = ["timeout", "120", "unshare", "--net", "--mount", "bash", "-c", Self.sandbox, "bash"]
+            let shell = ["timeout", "120", "unshare", "--net", "--mount", "--uts", "bash", "-c", Self.sandbox, "bash"]
             let result = try await workspace.run(shell + [workspace.path] + programs, within: 150)
             try #require(result.status == 0, "\(result.output)\n\(result.errors)")
 

@@ -5,6 +5,7 @@ name: image
 on:
   push:
     branches: [main]
+    tags: ["v*"]
   pull_request:
 
 permissions:
