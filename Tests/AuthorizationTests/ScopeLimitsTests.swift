@@ -29,6 +29,59 @@ struct ScopeLimitsTests {
         #expect((try Self.limits(path).denial(of: [Entitlement(name)]) == nil) == isAllowed)
     }
 
+    private static func policies(_ patterns: [String], _ change: (inout ScopePolicy) -> Void) throws -> ScopePolicies {
+        var policies = ScopePolicies()
+        for pattern in patterns {
+            change(&policies.tables[try #require(ScopePattern(pattern)), default: ScopePolicy()])
+        }
+        return policies
+    }
+
+    @Test(arguments: [
+        ("shop/main", nil), ("shop/dev/pr-7/a", "shop/dev/pr-7"), ("shop/main/run-5/pr-1", "shop/main/run-5"),
+        ("pr-7", "pr-7"), ("shop/guests/guest-a", "shop/guests/guest-a"), ("forks/a/pr-1", "forks"), ("pr-team/a", nil),
+        ("shop/main/pr-7", "shop/main/pr-7"), ("forks/pr-team", "forks"),
+    ])
+    func `a reserved name or a table marks a scope, and only a table for that name unmarks it`(
+        path: String, expected: String?
+    ) throws {
+        var policies = try Self.policies(["pr-team", "shop/main/*", "forks/pr-team"]) { $0.isUntrusted = false }
+        policies.tables.merge(try Self.policies(["forks"]) { $0.isUntrusted = true }.tables) { $1 }
+        #expect(policies.untrustedAncestor(of: try #require(CacheScope(path)))?.path == expected)
+    }
+
+    @Test(arguments: [
+        ("shop", "shop/main/pr-7", false), ("shop/main/*", "shop/main/pr-7", false),
+        ("*/*/p*", "shop/main/pr-7", false),
+        ("shop/*/pr-*", "shop/guest-a/pr-7", false), ("shop/*/pr-*", "shop/main/pr-7", true),
+        ("shop/main/pr-7", "shop/main/pr-7", true),
+    ])
+    func `only a table for untrusted scopes loosens their defaults`(pattern: String, path: String, loosens: Bool) throws
+    {
+        let (scope, day) = (try #require(CacheScope(path)), Duration.seconds(86_400))
+        let policies = try Self.policies([pattern]) {
+            ($0.stepTimeout, $0.buildTimeout, $0.expiresAfter, $0.priorityMax) = (day, day, .zero, .high)
+            ($0.entitlements, $0.usesNodeCredentials, $0.egress.allowsLoopback) = ([.networkHost], true, true)
+        }
+        let limits = ScopeLimits(of: scope, in: policies)
+        let loosened = [
+            limits.stepTimeout != .seconds(3_600), limits.buildTimeout != .seconds(7_200),
+            limits.expiresAfter != day * 3,
+            limits.priorityMax == .high, limits.denial(of: [.networkHost]) == nil, limits.allowsLoopback,
+            policies.allowsNodeCredentials(in: scope), policies.egressRules(of: scope).allowLoopback,
+        ]
+        #expect(loosened == Array(repeating: loosens, count: loosened.count))
+    }
+
+    @Test func `an untrusted rule gives its jobs an untrusted child scope`() throws {
+        var rule = LoginRule()
+        (rule.provider, rule.issuer.url, rule.scope, rule.role) = (.kubernetes, "https://issuer.test", "shop", .admin)
+        (rule.claims, rule.isUntrusted) = (["namespace": "ci"], true)
+        let identity = try #require(try rule.identity(for: ["sub": "system:serviceaccount:ci:forks"]))
+        #expect(
+            identity.role == .build && ScopePolicies().untrustedAncestor(of: identity.scope)?.parent?.path == "shop")
+    }
+
     @Test func `narrowing a scope escapes none of its limits`() throws {
         let limits = try Self.limits("shop/main/pr-7/deeper")
         #expect(limits.constraints == ["pool=untrusted"])

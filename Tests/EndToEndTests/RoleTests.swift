@@ -12,6 +12,33 @@ extension EndToEnd {
             ]
         }
 
+        @Test func `an administrator is warned about an unsafe set-up, and a guest is not told`() async throws {
+            try await withWorkspace { workspace in
+                let (peerbuild, path) = (try TestNode.binary(), workspace.path)
+                let (ca, address) = (["--ca-dir", path + "/ca"], "tcp://127.0.0.1:\(try DockerRegistry.freePort())")
+                try await workspace.check([peerbuild, "cert", "init", "127.0.0.1"] + ca)
+                let issue = ["cert", "issue", "--name", "guest", "--role", "build", "--scope", "guests/guest-1"]
+                try await workspace.check([peerbuild] + issue + ["--out", path + "/guest"] + ca)
+                let login = "[login]\nca-key = '\(path)/ca/ca-key.pem'\nguest-scope = 'guests'\n[scope.'guest']\n"
+                let flags =
+                    Self.flags(path + "/ca/node") + [
+                        "--addr", address, "--config", try workspace.write(login, to: "a.toml"),
+                    ]
+                let node = try TestNode("a", in: workspace, keyFile: nil, more: flags)
+                try await node.start()
+                let check = try await workspace.run([peerbuild, "node", "--check-config"] + flags)
+                let doctor = ["doctor", "--format", "json"]
+                let own = try await node.command(doctor).output
+                let guest = try await workspace.run(
+                    [peerbuild] + doctor + ["--addr", address] + Self.flags(path + "/guest"))
+                #expect(check.status == 0 && guest.output.contains("overlayfs"), "\(check) \(guest)")
+                for warning in ["the CA's key and runs untrusted builds", "misspelling of guests"] {
+                    #expect([check.errors, own, guest.output].map { $0.contains(warning) } == [true, true, false])
+                }
+                #expect(!own.contains("external CA"))
+            }
+        }
+
         @Test(.enabled(if: buildx != nil, "PEERBUILD_TEST_BUILDX names no docker-buildx"))
         func `a build identity builds with buildx, and only an admin manages the cluster`() async throws {
             try await withWorkspace { workspace in

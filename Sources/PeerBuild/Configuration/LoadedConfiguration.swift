@@ -142,6 +142,7 @@ extension NodeConfiguration {
         if let key = login.authorityKey, let bundle = api.tlsCA {
             result.process.signCertificate = try Self.signer(key: key, bundle: bundle)
         }
+        result.process.trustsExternalCA = api.tlsCA.map(CertificateAuthority.hasExternal) ?? false
         result.process.treeSender = FSUtilTreeSender()
         result.process.version = PeerBuildCommand.version
         result.process.startSeconds = UInt32(clamping: Int(Date().timeIntervalSince1970))

@@ -72,7 +72,11 @@ struct NodeCommand: AsyncParsableCommand {
     /// Checks the files and programs that the configuration refers to, and prints the effective settings.
     private static func check(_ loaded: LoadedConfiguration) throws {
         for warning in loaded.warnings { Terminal.printError("peerbuild: warning: \(warning)") }
-        let findings = try loaded.configuration.prepared().process.checkCertificates()
+        let configuration = try loaded.configuration.prepared()
+        for finding in configuration.warnings() {
+            Terminal.printError("peerbuild: warning: \(finding.message); \(finding.remedy)")
+        }
+        let findings = configuration.process.checkCertificates()
         for finding in findings where finding.status == .warning {
             Terminal.printError("peerbuild: warning: \(finding.message)")
         }

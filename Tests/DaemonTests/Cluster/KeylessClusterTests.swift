@@ -43,9 +43,9 @@ struct KeylessClusterTests {
         }
     }
 
-    @Test(arguments: [false, true])
-    func `a member that pulls an image for others gets their credentials only with a cluster key`(
-        hasKey: Bool
+    @Test(arguments: [(false, false), (true, false), (true, true)])
+    func `a member that pulls an image for others gets their credentials only with a cluster key, and if trusted`(
+        hasKey: Bool, isUntrusted: Bool
     )
         async throws
     {
@@ -54,7 +54,7 @@ struct KeylessClusterTests {
         let logger = Logger(label: "test") { _ in SwiftLogNoOpLogHandler() }
         let registry = RegistryClient(configuration: RegistryConfiguration(), logger: logger)
         defer { registry.shutdown() }
-        let dialer = CredentialsProbingDialer()
+        let dialer = CredentialsProbingDialer(isUntrusted ? .untrusted : [])
         let share = ImageShare(
             content: try ContentStore(root: root), registry: registry, resolutions: ResolutionCache(),
             proofs: BlobProofs(path: root + "/proofs"), dialer: dialer,
@@ -66,11 +66,11 @@ struct KeylessClusterTests {
             credentials: ClosureCredentials { _ in registryCredentials })
         let blob = Descriptor(mediaType: "application/x", digest: Digest.of([1]), size: 1)
         await #expect(throws: ClosedRegistry.Closed.self) { try await share.fetchBlob(blob, from: source) }
-        #expect(Set(dialer.received) == [hasKey ? "login of ann" : "no login"])
+        #expect(Set(dialer.received) == [hasKey && !isUntrusted ? "login of ann" : "no login"])
         let hash = CredentialsHash(registryCredentials, host: "registry.test")
         _ = await share.resolutionFromPeers(
             of: reference, to: .init(credentialHashes: [hash], scope: .root, hasNodeCredentials: true))
-        #expect(dialer.received.last == (hasKey ? "1 marks" : "0 marks"))
+        #expect(dialer.received.last == (isUntrusted ? "no login" : hasKey ? "1 marks" : "0 marks"))
     }
 }
 
@@ -96,11 +96,17 @@ private final class CredentialsProbingDialer: PeerDialer {
     var received: [String] { messages.withLock { $0 } }
 
     let selfID = PeerID(rawValue: 1)
-    let livePeers = [
-        Member(
-            id: PeerID(rawValue: 2), bootID: 1, incarnation: 0, state: .alive,
-            metadata: MemberMetadata(name: "n2", address: PeerAddress(host: "h", port: 1)), load: LoadRecord())
-    ]
+    let livePeers: [Member]
+
+    init(_ capabilities: NodeCapabilities) {
+        var metadata = MemberMetadata(name: "n2", address: PeerAddress(host: "h", port: 1))
+        metadata.capabilities = capabilities
+        livePeers = [
+            Member(
+                id: PeerID(rawValue: 2), bootID: 1, incarnation: 0, state: .alive, metadata: metadata,
+                load: LoadRecord())
+        ]
+    }
 
     func name(of peer: PeerID) -> String { "\(peer)" }
 

@@ -8,8 +8,10 @@ import Coordinator
 import HTTPServing
 import Interfaces
 import LLB
+import SwiftProtobuf
 import Synchronization
 import Testing
+import Worker
 
 @testable import Daemon
 @testable import Execution
@@ -94,6 +96,73 @@ struct ScopeLimitNodeTests {
                 try await Self.build("d", in: "shop", cluster, device: "example.com/device=one")
             }
             #expect(error?.message.contains("may not use the entitlement device") == true)
+        }
+    }
+
+    @Test func `one setting confines pull requests to their nodes, and keeps their parent off them`() async throws {
+        func change(_ node: inout NodeConfiguration) {
+            node.scopes.untrustedNodes = "pool=untrusted"
+            if node.name == "n0" { node.worker.slots = 0 }
+            if node.name == "n1" { node.worker.labels = ["pool": "untrusted"] }
+        }
+        try await TestCluster.with(3, change: change) { cluster in
+            // The same inputs draw each step to the node of the one before.
+            for (name, path, node) in [("a", "shop/main/pr-7", "n1"), ("b", "shop/main", "n2"), ("c", "", "n2")] {
+                #expect(try await Self.build(name, in: path, cluster) == node)
+            }
+            var graph = TestGraph()
+            let directory = graph.directory()
+            let step = graph.run("true", on: directory) { $0.constraints.filter = ["labels.pool==untrusted"] }
+            let (main, definition) = (
+                try await Self.begin("d", in: "shop/main", cluster), try graph.definition(for: step)
+            )
+            await #expect(throws: BuildError.self) { try await main.evaluate(try await main.load(definition)) }
+            let pull = try await Self.begin("e", in: "shop/dev/run-5", cluster)
+            var error = await #expect(throws: BuildError.self) {
+                _ = try await pull.newContainer(ContainerRequest(mounts: []))
+            }
+            #expect(error?.message.contains("confined to nodes with pool=untrusted") == true)
+            error = await #expect(throws: BuildError.self) {
+                _ = try await cluster.nodes[1].builds.beginBuild(BuildRequest(reference: "f"))
+            }
+            #expect(error?.message.contains("reserved for untrusted builds") == true)
+            let trusted = cluster.nodes.map { cluster.nodes[0].cluster.mayGetCredentials($0.selfID) }
+            #expect(trusted == [true, false, true])
+        }
+    }
+
+    @Test func `an untrusted program does not run in the network of its node`() async throws {
+        try await TestCluster.with(1, change: { $0.worker.networkMode = .host }) { cluster in
+            #expect(try await Self.build("a", in: "shop/main", cluster) == "n0")
+            let error = await #expect(throws: BuildError.self) { try await Self.build("b", in: "shop/run-5", cluster) }
+            #expect(error?.message.contains("n0: shares its network or processes with steps") == true)
+            // Frontend images and gateway containers run at the coordinator, without a placement.
+            let handle = try await Self.begin("c", in: "shop/run-5", cluster)
+            let refusal = await #expect(throws: (any Error).self) {
+                let container = try await handle.newContainer(
+                    ContainerRequest(mounts: [.init(.with { $0.dest = "/" }, tree: .none)]))
+                _ = try await container.start(ProcessRequest(meta: .with { $0.args = ["/absent"] }, descriptors: []))
+            }
+            #expect("\(refusal as Any)".contains("needs an isolated step"))
+            await handle.abandon(reason: "test")
+        }
+    }
+
+    @Test func `a build ends at the timeout of its scope, whatever its client says`() async throws {
+        try await TestCluster.with(1, change: { Self.set("shop", in: &$0) { $0.buildTimeout = .seconds(1) } }) {
+            cluster in
+            var request = BuildRequest(reference: "a", session: cluster.session("s"))
+            request.identity.scope = try #require(CacheScope("shop/pr-7"))
+            request.attributes["timeout"] = "1h"
+            (request.client.elapsed, request.client.isDetached) = (.seconds(-3_600), true)
+            let handle = try await cluster.nodes[0].builds.beginBuild(request)
+            try await TestCluster.wait("the build has ended") {
+                cluster.nodes[0].builds.views(for: .unrestricted).isEmpty
+            }
+            let error = await #expect(throws: BuildError.self) {
+                try await handle.evaluate(try await handle.load(try TestGraph.chain(["true"])))
+            }
+            #expect(error?.message.contains("build-timeout of scope shop/pr-7") == true)
         }
     }
 

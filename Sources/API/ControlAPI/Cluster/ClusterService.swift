@@ -89,7 +89,9 @@ struct ClusterService: Peerbuild_V1_Cluster.SimpleServiceProtocol {
         request: Peerbuild_V1_DiagnoseRequest, context: ServerContext
     ) async throws -> Peerbuild_V1_DiagnoseResponse {
         var response = Peerbuild_V1_DiagnoseResponse()
-        response.findings = await cluster.diagnose().map { finding in
+        // Warnings about the configuration name other scopes, and tell a stranger what to attack.
+        let seesAll = try context.viewer.seesAll
+        response.findings = await cluster.diagnose().filter { seesAll || $0.check != .configuration }.map { finding in
             .with {
                 ($0.node, $0.check, $0.status) = (finding.node, finding.check.rawValue, finding.status.rawValue)
                 ($0.message, $0.remedy) = (finding.message, finding.remedy)

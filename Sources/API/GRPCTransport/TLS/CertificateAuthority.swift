@@ -60,6 +60,19 @@ package struct CertificateAuthority {
         self.key = key
     }
 
+    /// Whether a PEM file has a certificate that `init()` did not make.
+    package static func hasExternal(in bundlePath: String) -> Bool {
+        let bundle = BIO_new_file(bundlePath, "r")
+        defer {
+            BIO_free(bundle)
+            ERR_clear_error()
+        }
+        while let bundle, let certificate = Certificate(owning: PEM_read_bio_X509(bundle, nil, nil, nil)) {
+            if !certificate.isClusterCA { return true }
+        }
+        return false
+    }
+
     /// Reads a CA's key, and finds its certificate among those of a PEM file.
     package init(keyPath: String, bundlePath: String) throws(TLSError) {
         let (keyFile, bundle) = (BIO_new_file(keyPath, "r"), BIO_new_file(bundlePath, "r"))

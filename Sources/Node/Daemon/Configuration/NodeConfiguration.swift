@@ -636,6 +636,8 @@ package struct NodeConfiguration: Sendable {
         package var httpHasTLS = false
         /// Nil without `login.authorityKey`.
         package var signCertificate: CertificateSigner?
+        /// Whether `api.tlsCA` has a CA that `peerbuild cert init` did not make.
+        package var trustsExternalCA = false
         /// Checks the certificates of the client API and of registries, for `peerbuild doctor`.
         package var checkCertificates: @Sendable () -> [Finding] = { [] }
         /// Creates the CA of one step's recording proxy.

@@ -74,7 +74,11 @@ final class Doctor: Sendable {
         async let connections = diagnoseConnections()
         async let machine = steps.diagnose()
         let findings = await diagnoseContainers() + machine + settings.process.checkCertificates() + connections
-        return findings.map { $0.at(settings.name) }
+        // A node that has joined nobody, such as the temporary one of `MachineDiagnosis`, knows nothing of its cluster.
+        let members = peers.cluster.upPeers
+        let signs = members.contains { $0.metadata.capabilities.contains(.login) }
+        let isJoining = members.isEmpty && !settings.cluster.join.isEmpty
+        return (findings + settings.warnings(clusterSignsLogins: isJoining ? nil : signs)).map { $0.at(settings.name) }
     }
 
     /// Starts an empty container, which needs the disk, overlayfs, cgroups and the runtime.
