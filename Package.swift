@@ -247,8 +247,8 @@ let package = Package(
         target(
             "SavedImages", in: "Sources/Node",
             [
-                "Authorization", "Cluster", "ClusterCache", "ClusterModel", "ContentStore", "GoFormats", "Gossip",
-                "HTTPServing", "ImageCatalog", "Interfaces", "OCI", "Sodium", "Tasks", logging, protobuf,
+                "Authorization", "CacheMap", "Cluster", "ClusterCache", "ClusterModel", "ContentStore", "GoFormats",
+                "Gossip", "HTTPServing", "ImageCatalog", "Interfaces", "OCI", "Sodium", "Tasks", logging, protobuf,
             ]),
 
         // BuildKit's API, and its client.

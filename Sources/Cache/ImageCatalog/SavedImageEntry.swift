@@ -53,7 +53,7 @@ package struct SavedImageEntry: Hashable, Sendable {
     /// The tombstone of this save, which does not affect a later one.
     package var removed: Self {
         var image = image
-        (image.blobs, image.holders) = ([image.root], [])
+        (image.blobs, image.holders, image.origins) = ([image.root], [], [])
         return Self(image, stamp: stamp, writer: writer, isRemoved: true)
     }
 

@@ -10,6 +10,7 @@ internal import OCI
 /// | --- | --- | --- | --- | --- |
 /// | rule | `ruleTag` | hash of the producer, or 0 | hash of the scope, or 0 | `since` and `before` |
 /// | origin marker | `originTag` | hash of the build | hash of the identity | Unix second |
+/// | marker of any origin | `originTag` | 0 | 0 | 0 |
 /// | scope marker | `scopeTag` | hash of the scope | 0 | 0 |
 ///
 /// A marker's generation is that of the newest revocation that preceded its step. A rule applies only to older markers,
@@ -20,7 +21,8 @@ package struct Revocation: Hashable, Sendable {
 
     private static let ruleTag: UInt64 = 0x7062_2D72_756C_6531
     fileprivate static let originTag: UInt64 = 0x7062_2D6F_7269_6731
-    private static let scopeTag: UInt64 = 0x7062_2D73_636F_7031
+    fileprivate static let scopeTag: UInt64 = 0x7062_2D73_636F_7031
+    fileprivate static let anyOrigin = CacheKey(words: [originTag])
     private static let second: Int64 = 1_000_000_000
 
     package let generation: Int64
@@ -59,8 +61,10 @@ package struct Revocation: Hashable, Sendable {
                 return producer == 0 && scope == 0 && run.id > Lineage.Run.remote && run.id < generation
                     && includes(second: UInt64(run.id / Self.second))
             }
-            return run.key.word(0) == Self.originTag && run.generation < generation && includes(second: run.key.word(3))
-                && (producer == 0 || producer == run.key.word(1) || producer == run.key.word(2))
+            guard run.key.word(0) == Self.originTag, run.generation < generation else { return false }
+            return run.key == Self.anyOrigin
+                || includes(second: run.key.word(3))
+                    && (producer == 0 || producer == run.key.word(1) || producer == run.key.word(2))
         }
     }
 
@@ -85,6 +89,20 @@ package struct Revocation: Hashable, Sendable {
 }
 
 extension Lineage {
+    /// The most origin markers of a saved image, 24 KiB, of which every node has a copy.
+    package static let originsMax = 512
+
+    /// The markers by which revocations select a result, as a saved image keeps them.
+    ///
+    /// More than `originsMax` origins become one that matches every producer and time.
+    package var origins: Lineage {
+        let origins = runs.filter { $0.key.word(0) == Revocation.originTag }
+        var kept = Lineage(runs.filter { $0.key.word(0) == Revocation.scopeTag })
+        guard origins.count > Self.originsMax else { return Lineage(kept.runs + origins) }
+        kept.mark(Revocation.anyOrigin, generation: origins.map(\.generation).min() ?? 0)
+        return kept
+    }
+
     /// Records that `build` made or imported the result at `time`, in Unix nanoseconds.
     ///
     /// `revocation` is `InvalidationTable.revocationGeneration` from before the step read anything. The steps of a

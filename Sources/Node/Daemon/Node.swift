@@ -96,7 +96,7 @@ package final class Node: Sendable {
         savedImages = try SavedImageService(
             settings.savedImages, scopes: settings.scopes, stores: root.stores, cluster: peers.cluster,
             expectsPeers: peers.remembersPeers || !settings.cluster.join.isEmpty, fetcher: executing.fetcher,
-            disk: executing.disk, jobs: jobs, logger: logger)
+            disk: executing.disk, invalidations: executing.records.invalidations, jobs: jobs, logger: logger)
 
         coordinator = try Coordinator(
             stores: root.stores, executing: executing, cluster: peers.cluster, jobs: jobs,

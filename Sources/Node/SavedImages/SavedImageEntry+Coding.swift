@@ -1,3 +1,4 @@
+internal import CacheMap
 package import Cluster
 internal import ClusterModel
 internal import Foundation
@@ -9,6 +10,8 @@ internal import SwiftProtobuf
 /// The wire and disk form of saved images.
 extension PeerMessage {
     private static let savedTextBytesMax = 255
+    /// A name may be a URI of a certificate.
+    private static let savedClientBytesMax = 4_096
     /// Bounds times and sizes, so that sums of them cannot overflow.
     private static let savedNumberRange: ClosedRange<Int64> = 0...1 << 48
 
@@ -28,6 +31,7 @@ extension PeerMessage {
         }
         (message.build, message.secret) = (image.build, image.isSecret)
         (message.created, message.expires) = (image.created, image.expires)
+        (message.client, message.origins) = (image.client, Data(image.origins))
         message.holders = image.holders.map(\.rawValue)
         return message
     }
@@ -53,6 +57,8 @@ extension PeerMessage {
             tag: message.tag.isEmpty ? nil : try text(message.tag, bytesMax: savedTextBytesMax), root: root,
             blobs: blobs, build: try text(message.build, bytesMax: 4 * savedTextBytesMax), isSecret: message.secret,
             created: message.created, expires: message.expires)
+        image.client = try text(message.client, bytesMax: savedClientBytesMax)
+        image.origins = try lineage(message.origins).origins.encoded
         image.holders = message.holders.map(PeerID.init(rawValue:))
         return SavedImageEntry(
             image, stamp: message.stamp, writer: PeerID(rawValue: message.writer), isRemoved: message.removed,

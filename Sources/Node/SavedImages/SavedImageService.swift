@@ -1,4 +1,5 @@
 package import Authorization
+internal import CacheMap
 package import Cluster
 package import ClusterCache
 package import ClusterModel
@@ -42,6 +43,7 @@ package final class SavedImageService: Sendable {
     private let store: SavedImageStore
     private let exchange: SavedImageExchange
     private let holders: SavedImageHolders
+    private let invalidations: Invalidations
     private let selfID: PeerID
     private let jobs: TaskRegistry
     private let logger: Logger
@@ -53,9 +55,11 @@ package final class SavedImageService: Sendable {
     /// Reads the index, and pins the blobs that this node holds.
     package init(
         _ settings: SavedImageSettings, scopes: ScopePolicies, stores: NodeStores, cluster: any ClusterMembership,
-        expectsPeers: Bool, fetcher: LayerFetcher, disk: GarbageCollector, jobs: TaskRegistry, logger: Logger
+        expectsPeers: Bool, fetcher: LayerFetcher, disk: GarbageCollector, invalidations: Invalidations,
+        jobs: TaskRegistry, logger: Logger
     ) throws {
         (self.settings, self.scopes, self.jobs, self.logger) = (settings, scopes, jobs, logger)
+        self.invalidations = invalidations
         selfID = cluster.selfID
         store = try SavedImageStore(
             directory: stores.root + "/saved-images", selfID: selfID, blobs: stores.blobs, logger: logger)
@@ -85,9 +89,13 @@ package final class SavedImageService: Sendable {
             }
             // Copies can take minutes, which must not delay the index.
             group.addTask { while (try? await Task.sleep(for: interval)) != nil { await self.holders.repair() } }
+            var checked: [UInt64] = []
             while (try? await Task.sleep(for: interval)) != nil {
                 store.purge()
                 do {
+                    let tables = invalidations.table.checksums + [store.table.checksum]
+                    if tables != checked { try await removeRevoked() }
+                    checked = tables
                     try await store.flush()
                     guard store.table.count > 0, let peer = exchange.peers.randomElement() else { continue }
                     try await exchange.synchronize(with: peer.id)
@@ -96,6 +104,35 @@ package final class SavedImageService: Sendable {
                 }
             }
         }
+    }
+
+    /// Removes the images that `cache revoke` has missed, such as those saved on the other side of a partition.
+    package func removeRevoked() async throws {
+        guard invalidations.table.revocationGeneration > 0 else { return }
+        let revoked = store.table.images(below: .root, at: UnixTime.seconds).filter(isRevoked)
+        guard !revoked.isEmpty else { return }
+        for image in revoked { audit("removing", image, method: "revocation", by: nil) }
+        try await remove(revoked)
+    }
+
+    private func isRevoked(_ image: SavedImage) -> Bool {
+        (try? Lineage(decoding: image.origins)).map { invalidations.table.isValid($0) } != true
+    }
+
+    /// Writes an audit record; `saved` is the image whose build has caused the change, if one has.
+    private func audit(
+        _ outcome: String, _ image: SavedImage, method: String, by saved: SavedImage?, replacing old: Digest? = nil
+    ) {
+        var logger = logger
+        // The level applies only to clients without an identity, such as that of an embedded node.
+        if saved?.client.isEmpty != true { logger.logLevel = .notice }
+        let client = saved.map { $0.client.isEmpty ? ClientIdentity.unauthenticatedAdmin.name : $0.client }
+        let fields = [
+            "identity": client.map(ClientIdentity.escaped), "build": saved.map { ClientIdentity.escaped($0.build) },
+            "scope": image.scope.description, "method": method, "outcome": outcome, "target": image.auditText,
+            "previous": old?.description,
+        ]
+        logger.notice("audit", metadata: fields.compactMapValues { $0.map { .string($0) } })
     }
 
     /// Compares the index with that of a peer that has joined or returned.
@@ -224,10 +261,27 @@ extension SavedImageService: SavedImageWriter {
             }
             images[index].holders = confirmed
         }
+        if let revoked = images.first(where: isRevoked) {
+            throw BuildError(
+                "cannot save \(revoked.repository): the build has used results that `peerbuild cache revoke` has "
+                    + "revoked meanwhile; run it again")
+        }
+        var previous: [SavedImage] = []
         let entries = try store.update { table in
             let time = Int64(UnixTime.milliseconds)
+            previous = images.flatMap { table.images(in: $0.repository, for: $0.scope, scopes, at: UnixTime.seconds) }
             return try evictions(toSave: images, in: table)
                 + images.map { table.entry(saving: dated($0), by: selfID, atMilliseconds: time) }
+        }
+        for entry in entries {
+            let image = entry.image
+            guard !entry.isRemoved else {
+                audit("removing", image, method: "save", by: images.first)
+                continue
+            }
+            let old = previous.first { ($0.scope, $0.repository, $0.tag) == (image.scope, image.repository, image.tag) }
+            let moved = image.tag == nil || old?.root.digest == image.root.digest ? nil : old?.root.digest
+            audit(moved == nil ? "saving" : "moving", image, method: "save", by: image, replacing: moved)
         }
         return try await warnings
             + publish(entries).map { "node \($0) did not confirm the save, and may not serve the image yet" }

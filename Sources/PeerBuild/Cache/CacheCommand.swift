@@ -99,7 +99,7 @@ struct CacheCommand: ParsableCommand {
             if response.buildsLeftOut > 0 { lines.append("Older builds not listed: \(response.buildsLeftOut)") }
             for (title, images) in [
                 ("Saved images that \(response.revoked ? "were" : "would be") removed", response.savedImages),
-                ("Saved images that are kept because their builds cannot be checked", response.uncheckedSavedImages),
+                ("Saved images that are kept because they do not record their origins", response.uncheckedSavedImages),
             ] where !images.isEmpty {
                 lines.append("\(title): \(images.count)")
                 lines += images.map { "  " + ScreenText.oneLine("\($0.reference) in scope \($0.scope)") }

@@ -163,6 +163,8 @@ struct BuildsService: Peerbuild_V1_Builds.SimpleServiceProtocol {
             throw RPCError(code: .invalidArgument, message: error.message)
         }
         var generation = Int64.max
+        // Read first, because the nodes remove revoked images by themselves too.
+        let saved = await images?.images(below: .root) ?? []
         if !request.dryRun {
             // The interceptor's entries name only the method.
             authorizer.audit(
@@ -170,11 +172,15 @@ struct BuildsService: Peerbuild_V1_Builds.SimpleServiceProtocol {
                 target: selection.auditText)
             generation = await backend.revoke(selection)
         }
-        let query = RevocationQuery(
-            history: history, images: images, revocation: Revocation(selection, generation: generation))
-        var response = try await cancelledByClient(context, shutdown) {
-            try await query.answer(removingImages: !request.dryRun)
+        let query = RevocationQuery(history: history, revocation: Revocation(selection, generation: generation))
+        let removed = request.dryRun ? [] : query.affected(among: await images?.images(below: .root) ?? [])
+        for image in removed {
+            authorizer.audit(
+                "removing", context.descriptor.fullyQualifiedMethod, by: try context.client, from: context.remotePeer,
+                target: image.auditText)
         }
+        if !removed.isEmpty { try await images?.remove(removed) }
+        var response = try await cancelledByClient(context, shutdown) { try await query.answer(saved: saved) }
         response.revoked = !request.dryRun
         response.outdatedNodes = backend.nodesIgnoringRevocations
         return response

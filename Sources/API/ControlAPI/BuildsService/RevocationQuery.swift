@@ -7,7 +7,9 @@ internal import Protos
 internal import SwiftProtobuf
 internal import Tasks
 
-/// Finds the builds in the cluster's history that made or used revoked results, and their saved images.
+/// Finds the builds in the cluster's history that made or used revoked results, and the affected saved images.
+///
+/// Clients can delete records, so the images are selected by their own origins.
 struct RevocationQuery: Sendable {
     /// The number of records that are read concurrently.
     private static let batchSize = 32
@@ -23,16 +25,17 @@ struct RevocationQuery: Sendable {
     }
 
     let history: any BuildHistory
-    let images: (any SavedImageIndex)?
     let revocation: Revocation
 
-    /// Lists the builds and their saved images, newest first.
-    func answer(removingImages: Bool) async throws -> Peerbuild_V1_RevokeResponse {
+    /// Returns the images that a selected build has saved, or that derive from a selected result or such an image.
+    func affected(among saved: [SavedImage]) -> [SavedImage] {
+        saved.filter { (try? Lineage(decoding: $0.origins)).map(revocation.covers) ?? true }
+    }
+
+    /// Lists the builds and the affected ones of the `saved` images, newest first.
+    func answer(saved: [SavedImage]) async throws -> Peerbuild_V1_RevokeResponse {
         let references = await history.outlines(noOlderThan: .zero).filter { !$0.isDeleted }.map(\.reference)
         var response = Peerbuild_V1_RevokeResponse()
-        var affectedBuilds: Set<String> = []
-        // The Unix time in seconds at which each unaffected build started.
-        var unaffectedStarts: [String: Int64] = [:]
         for end in stride(from: references.count, to: 0, by: -Self.batchSize) {
             try Task.checkCancellation()
             let batch = Array(references[max(0, end - Self.batchSize)..<end].reversed())
@@ -43,13 +46,7 @@ struct RevocationQuery: Sendable {
                 }
                 return await check(entry)
             }
-            for (reference, finding) in zip(batch, findings) {
-                if case .affected = finding { affectedBuilds.insert(reference) }
-                if case .unaffected = finding {
-                    unaffectedStarts[reference] = entries.first { $0.reference == reference }.map {
-                        $0.created / 1_000_000_000
-                    }
-                }
+            for finding in findings {
                 switch finding {
                 case .affected(let build) where response.builds.count < Self.buildsMax: response.builds.append(build)
                 case .unchecked(let reference) where response.unchecked.count < Self.buildsMax:
@@ -59,13 +56,7 @@ struct RevocationQuery: Sendable {
                 }
             }
         }
-        let saved = await images?.images(below: .root) ?? []
-        let affected = saved.filter { affectedBuilds.contains($0.build) }
-        // A client can delete a record and reuse its reference, so a later build says nothing about an image.
-        let unchecked = saved.filter {
-            !affectedBuilds.contains($0.build) && unaffectedStarts[$0.build] ?? .max > $0.created
-        }
-        if removingImages, !affected.isEmpty { try await images?.remove(affected) }
+        let (affected, unchecked) = (affected(among: saved), saved.filter(\.origins.isEmpty))
         response.savedImages = affected.prefix(Self.imagesMax).map(Self.message)
         response.uncheckedSavedImages = unchecked.prefix(Self.imagesMax).map(Self.message)
         response.savedImagesLeftOut = UInt32(

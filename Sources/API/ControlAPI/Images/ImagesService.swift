@@ -124,10 +124,9 @@ struct ImagesService: Peerbuild_V1_Images.SimpleServiceProtocol {
     private func audit(
         _ outcome: String, _ image: SavedImage, to destination: Reference? = nil, _ context: ServerContext
     ) throws {
-        let name = "\(image.scope):\(image.repository)\(image.tag.map { ":" + $0 } ?? "")@\(image.root.digest)"
         authorizer.audit(
             outcome, context.descriptor.fullyQualifiedMethod, by: try context.client, from: context.remotePeer,
-            target: name + (destination.map { ">" + ClientIdentity.escaped($0.description) } ?? ""))
+            target: image.auditText + (destination.map { ">" + ClientIdentity.escaped($0.description) } ?? ""))
     }
 
     private func message(_ image: SavedImage) throws -> Peerbuild_V1_Image {

@@ -382,10 +382,10 @@ package nonisolated struct Peerbuild_V1_RevokeResponse: Sendable {
   /// The names of the members that are up and too old to apply revocations.
   package var outdatedNodes: [String] = []
 
-  /// The saved images of the affected builds, which are removed unless this is a dry run.
+  /// The saved images that the selected builds saved or that derive from the results, which are removed unless this is a dry run.
   package var savedImages: [Peerbuild_V1_RevokeResponse.SavedImage] = []
 
-  /// The saved images whose builds are unchecked or no longer in the history. They are kept.
+  /// The saved images that do not record their origins. They are kept.
   package var uncheckedSavedImages: [Peerbuild_V1_RevokeResponse.SavedImage] = []
 
   package var savedImagesLeftOut: UInt32 = 0

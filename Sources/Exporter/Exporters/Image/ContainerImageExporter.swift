@@ -88,9 +88,11 @@ extension ImageWriter {
         }
         let root = Descriptor(mediaType: image.root.mediaType, digest: image.root.digest, size: image.root.size)
         let images = destinations.saved.map {
-            SavedImage(
+            var image = SavedImage(
                 scope: build.scope, repository: $0.repository, tag: $0.tag, root: root, blobs: blobs,
                 build: build.id.rawValue, isSecret: destinations.isSecret, created: 0, expires: 0)
+            (image.client, image.origins) = (build.client, destinations.origins)
+            return image
         }
         for warning in try await client.save(images) { progress(.done("warning: " + warning)) }
         progress(.done("saving image"))

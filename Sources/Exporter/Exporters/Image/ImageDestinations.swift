@@ -1,3 +1,4 @@
+internal import Foundation
 internal import Interfaces
 internal import OCI
 
@@ -15,12 +16,15 @@ package struct ImageDestinations: Sendable {
     package static let responseKey = "peerbuild.saved"
     /// The attributes in which the coordinator passes its decisions to the node that exports.
     private static let (ownHostsKey, secretKey) = ("peerbuild.own-hosts", "peerbuild.secret")
+    private static let originsKey = "peerbuild.origins"
 
     private(set) var pushed: [Reference] = []
     private(set) var saved: [SavedName] = []
     let isByDigest: Bool
     /// Whether the image may derive from a secret.
     let isSecret: Bool
+    /// See `SavedImage.origins`.
+    let origins: [UInt8]
 
     /// Whether the export saves an image.
     package var saves: Bool { !saved.isEmpty }
@@ -32,6 +36,7 @@ package struct ImageDestinations: Sendable {
         let saves = try input.flag("save", default: false) && input.attributes[Self.secretKey] != nil
         isByDigest = try (pushes || saves) && input.flag("push-by-digest", default: false)
         isSecret = input.attributes[Self.secretKey] != "false"
+        origins = Array(Data(base64Encoded: input.attributes[Self.originsKey] ?? "") ?? Data())
         let names = try input.names()
         guard !names.isEmpty || !pushes else {
             throw ExportError.result(
@@ -48,6 +53,11 @@ package struct ImageDestinations: Sendable {
             let savedName = SavedName(repository: name.savedRepository, tag: isByDigest ? nil : name.tag)
             if !saved.contains(savedName) { saved.append(savedName) }
         }
+    }
+
+    /// Records the origins of an image that is saved, in place of whatever the client has sent in that attribute.
+    package static func record(origins: [UInt8], in input: inout ExportInput) {
+        input.attributes[originsKey] = Data(origins).base64EncodedString()
     }
 
     /// Records which hosts of the names are the cluster's own, and whether the build has used a secret.

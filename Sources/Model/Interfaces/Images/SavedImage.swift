@@ -14,6 +14,10 @@ package struct SavedImage: Hashable, Sendable {
     package var blobs: [Descriptor]
     /// The reference of the build that saved it.
     package var build: String
+    /// The verified name of that build's client; empty if it was not authenticated.
+    package var client = ""
+    /// The encoded `Lineage.origins` of that build and of all that it used, by which `cache revoke` selects the image.
+    package var origins: [UInt8] = []
     /// Whether it derives from a step that had a secret or an SSH agent.
     package var isSecret: Bool
     /// The Unix time in seconds at which it was saved.
@@ -37,6 +41,9 @@ package struct SavedImage: Hashable, Sendable {
         self.created = created
         self.expires = expires
     }
+
+    /// `SCOPE:REPOSITORY[:TAG]@DIGEST`, for the audit log.
+    package var auditText: String { "\(scope):\(repository)\(tag.map { ":" + $0 } ?? "")@\(root.digest)" }
 
     /// The total size of its blobs in bytes.
     package var bytes: Int64 { blobs.reduce(0) { $0 + $1.size } }

@@ -114,6 +114,12 @@ package nonisolated struct Peerbuild_Peer_V1_SavedImage: Sendable {
 
   package var generation: UInt32 = 0
 
+  /// The verified name of the client that saved it.
+  package var client: String = String()
+
+  /// An encoded lineage.
+  package var origins: Data = Data()
+
   package var unknownFields = SwiftProtobuf.UnknownStorage()
 
   package init() {}
@@ -3133,7 +3139,7 @@ nonisolated extension Peerbuild_Peer_V1_Blob: SwiftProtobuf.Message, SwiftProtob
 
 nonisolated extension Peerbuild_Peer_V1_SavedImage: SwiftProtobuf.Message, SwiftProtobuf._MessageImplementationBase, SwiftProtobuf._ProtoNameProviding {
   package static let protoMessageName: String = _protobuf_package + ".SavedImage"
-  package static let _protobuf_nameMap = SwiftProtobuf._NameMap(bytecode: "\0\u{1}scope\0\u{1}repository\0\u{1}tag\0\u{1}root\0\u{1}blobs\0\u{1}build\0\u{1}secret\0\u{1}created\0\u{1}expires\0\u{1}holders\0\u{1}stamp\0\u{1}writer\0\u{1}removed\0\u{1}generation\0")
+  package static let _protobuf_nameMap = SwiftProtobuf._NameMap(bytecode: "\0\u{1}scope\0\u{1}repository\0\u{1}tag\0\u{1}root\0\u{1}blobs\0\u{1}build\0\u{1}secret\0\u{1}created\0\u{1}expires\0\u{1}holders\0\u{1}stamp\0\u{1}writer\0\u{1}removed\0\u{1}generation\0\u{2}\u{6}client\0\u{1}origins\0")
 
   package mutating func decodeMessage<D: SwiftProtobuf.Decoder>(decoder: inout D) throws {
     while let fieldNumber = try decoder.nextFieldNumber() {
@@ -3155,6 +3161,8 @@ nonisolated extension Peerbuild_Peer_V1_SavedImage: SwiftProtobuf.Message, Swift
       case 12: try { try decoder.decodeSingularFixed64Field(value: &self.writer) }()
       case 13: try { try decoder.decodeSingularBoolField(value: &self.removed) }()
       case 14: try { try decoder.decodeSingularUInt32Field(value: &self.generation) }()
+      case 20: try { try decoder.decodeSingularStringField(value: &self.client) }()
+      case 21: try { try decoder.decodeSingularBytesField(value: &self.origins) }()
       default: break
       }
     }
@@ -3203,6 +3211,12 @@ nonisolated extension Peerbuild_Peer_V1_SavedImage: SwiftProtobuf.Message, Swift
     if self.generation != 0 {
       try visitor.visitSingularUInt32Field(value: self.generation, fieldNumber: 14)
     }
+    if !self.client.isEmpty {
+      try visitor.visitSingularStringField(value: self.client, fieldNumber: 20)
+    }
+    if !self.origins.isEmpty {
+      try visitor.visitSingularBytesField(value: self.origins, fieldNumber: 21)
+    }
     try unknownFields.traverse(visitor: &visitor)
   }
 
@@ -3221,6 +3235,8 @@ nonisolated extension Peerbuild_Peer_V1_SavedImage: SwiftProtobuf.Message, Swift
     if lhs.writer != rhs.writer {return false}
     if lhs.removed != rhs.removed {return false}
     if lhs.generation != rhs.generation {return false}
+    if lhs.client != rhs.client {return false}
+    if lhs.origins != rhs.origins {return false}
     if lhs.unknownFields != rhs.unknownFields {return false}
     return true
   }

@@ -1,3 +1,4 @@
+internal import CacheMap
 internal import Cluster
 internal import ClusterCache
 internal import ClusterModel
@@ -110,6 +111,9 @@ struct Export: Sendable {
                     try ImageDestinations.prepare(
                         &input, isSecret: await node.solver.hasUsedSecrets(build.id),
                         isOwn: node.metadata.images.saved.isOwn(host:))
+                    if try ImageDestinations(input).saves {
+                        ImageDestinations.record(origins: await origins().encoded, in: &input)
+                    }
                 }
                 let request = ExportRunner.Request(
                     build: build.request.identity, exporter: exporter, index: index, input: input,
@@ -117,6 +121,15 @@ struct Export: Sendable {
                 return addingPullHost(to: try await place(request, trees, result, progress), progress)
             }
         }
+    }
+
+    /// The origins of all that the build has used, and the build itself, which chooses the image's name and config.
+    private func origins() async -> Lineage {
+        var lineage = await node.solver.runs(of: build.id)
+        lineage.markOrigin(
+            build.request.identity, at: UnixTime.now(),
+            after: node.solver.records.invalidations.table.revocationGeneration)
+        return lineage.origins
     }
 
     /// Completes the references of saved images in an exporter's response, and prints them.

@@ -37,10 +37,11 @@ extension SolverShell {
         return outcomes
     }
 
-    /// All runs that a running build has made or relied on.
+    /// All runs that a running build has made or relied on, and the origins of the saved images that it has used.
     func runs(of build: BuildID) -> Lineage {
         let pushed = (unpulledResults[build] ?? [:]).values.flatMap(\.lineage.runs)
-        let solved = solver.lineage(of: build)
+        let images = imageOrigins.filter { solver.builds(of: $0.key).contains(build) }.values
+        let solved = Lineage(merging: [solver.lineage(of: build)] + images)
         return pushed.isEmpty ? solved : Lineage(Array(Set(pushed).union(solved.runs)))
     }
 

@@ -27,6 +27,7 @@ extension SolverShell {
                 broadcaster.status($0)
             }
             if identity.isSecret { handle(.secretSourceFound(id)) }
+            if !identity.origins.runs.isEmpty { imageOrigins[id] = identity.origins }
             handle(.sourceIdentified(id, identity.key, result: identity.result))
         } catch {
             // A cancelled job reports nothing: the solver has dropped the vertex, or placed it anew.

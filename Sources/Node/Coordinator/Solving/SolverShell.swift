@@ -24,6 +24,8 @@ package actor SolverShell {
     private(set) var offers: [VertexID: RemoteCacheHit] = [:]
     /// For each build, the keys whose results had expired, with the generation of their replacements.
     var expiredKeys: [BuildID: [CacheKey: Int64]] = [:]
+    /// The origins of the live sources that are saved images.
+    var imageOrigins: [VertexID: Lineage] = [:]
     /// The downloads that the solver has asked for, but that only a push needs so far.
     var postponed: [VertexID: SolverEffect] = [:]
     /// For each build, the requested edges whose layers may stay in a registry.
@@ -92,6 +94,7 @@ package actor SolverShell {
             for imports in client.imports { imports.close() }
         }
         broadcasters = broadcasters.filter { solver.vertex($0.key) != nil }
+        imageOrigins = imageOrigins.filter { solver.vertex($0.key) != nil }
         offers = offers.filter { solver.vertex($0.key) != nil }
         (lazyRequests[build], unpulledResults[build]) = (nil, nil)
         failRequests(of: build, with: CancellationError())

@@ -25,6 +25,8 @@ package protocol SourceResolver: Sendable {
 package struct SourceIdentity: Sendable {
     var key: CacheKey
     var result: VertexResult?
+    /// Empty unless it is a saved image; see `SavedImage.origins`.
+    var origins = Lineage()
     /// Whether it is a saved image that derives from a secret.
     var isSecret = false
 

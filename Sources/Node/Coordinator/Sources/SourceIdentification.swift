@@ -93,9 +93,11 @@ struct SourceIdentification: SourceResolver {
         // The layers of a saved image name no registry, so its results must not replace those of a pushed copy.
         let kind = metadata.images.saved.isOwn(host: reference.host) ? "saved-image" : "image"
         var found = SourceIdentity(key: CacheKeyDerivation.sourceKey(kind: kind, identity: identity))
-        found.isSecret = try await metadata.images.isSecret(
+        let saved = try await metadata.images.savedImage(
             Reference(host: reference.host, repository: reference.repository, digest: digest),
             credentials: metadata.credentials(of: reader.owner))
+        found.isSecret = saved?.isSecret ?? false
+        found.origins = try Lineage(decoding: saved?.origins ?? [])
         return found
     }
 

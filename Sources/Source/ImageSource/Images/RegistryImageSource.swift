@@ -61,9 +61,9 @@ package final class RegistryImageSource: Sendable {
         }
     }
 
-    /// Whether the reference names a saved image that derives from a secret.
-    package func isSecret(_ reference: Reference, credentials: any CredentialSource) async throws -> Bool {
-        try await saved.open(reference, credentials)?.image.isSecret ?? false
+    /// Returns the saved image that a reference names; nil if it names a registry.
+    package func savedImage(_ reference: Reference, credentials: any CredentialSource) async throws -> SavedImage? {
+        try await saved.open(reference, credentials)?.image
     }
 
     /// Verifies that the repository has supplied all blobs of an image, and pulls those that it has not.
