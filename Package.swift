@@ -112,7 +112,7 @@ let package = Package(
         target("GoFormats", in: "Sources/Model", ["CRE2"], settings: core),
         target(
             "Interfaces", in: "Sources/Model",
-            ["Authorization", "ClusterModel", "LLB", "OCI", "SourcePolicies", "Tasks", protobuf]),
+            ["Admission", "Authorization", "ClusterModel", "LLB", "OCI", "SourcePolicies", "Tasks", protobuf]),
         target("LLB", in: "Sources/Model", ["OCI", protobuf]),
         target("OCI", in: "Sources/Model", ["COpenSSL", "GoFormats"], settings: core),
         target("PathPatterns", in: "Sources/Model", [], settings: core),
@@ -128,7 +128,7 @@ let package = Package(
         // Decision logic: no I/O, clock or tasks.
         target("CacheMap", ["ClusterModel", "OCI"], settings: core),
         target("Gossip", ["ClusterModel"], settings: core),
-        target("Scheduler", ["CacheMap", "ClusterModel", "GoFormats", "LLB", "OCI", "Solver", deque]),
+        target("Scheduler", ["Admission", "CacheMap", "ClusterModel", "GoFormats", "LLB", "OCI", "Solver", deque]),
         target("Solver", ["CacheMap", "ClusterModel", "LLB", "OCI", protobuf]),
         target("Transfer", ["ClusterModel", "OCI", "PathPatterns"], settings: core),
 
@@ -136,7 +136,8 @@ let package = Package(
         target(
             "Worker",
             [
-                "Archive", "ClusterModel", "CSeccomp", "CYAML", "Files", "GoFormats", "HTTP", "HTTPServing",
+                "Admission", "Archive", "ClusterModel", "CSeccomp", "CYAML", "Files", "GoFormats", "HTTP",
+                "HTTPServing",
                 "Interfaces", "Isolation", "LLB", "OCI", "PathPatterns", "Processes", "Snapshots", "Sockets", "Tasks",
                 "Transfer",
             ]),
@@ -208,7 +209,8 @@ let package = Package(
         target(
             "Coordinator", in: "Sources/Node",
             [
-                "Authorization", "CacheMap", "CacheMiss", "CacheRecords", "Cluster", "ClusterCache", "ClusterModel",
+                "Admission", "Authorization", "CacheMap", "CacheMiss", "CacheRecords", "Cluster", "ClusterCache",
+                "ClusterModel",
                 "ContentStore", "DashboardModel", "DockerfileFrontend", "Execution", "Exporters", "Files", "GitSource",
                 "GoFormats", "Gossip", "ImageSource", "Interfaces", "LLB", "OCI", "PathPatterns", "Processes",
                 "Provenance", "Registry", "RemoteCache", "Scheduler", "Snapshots", "Solver", "SourcePolicies", "Tasks",
@@ -217,7 +219,8 @@ let package = Package(
         target(
             "Daemon", in: "Sources/Node",
             [
-                "Authorization", "CacheMap", "CacheRecords", "Cluster", "ClusterCache", "ClusterKeys", "ClusterModel",
+                "Admission", "Authorization", "CacheMap", "CacheRecords", "Cluster", "ClusterCache", "ClusterKeys",
+                "ClusterModel",
                 "ContentStore", "Coordinator", "Dashboard", "DashboardAssets", "DashboardModel", "Execution", "Files",
                 "GarbageCollection", "GitSource", "GoFormats", "Gossip", "History", "HTTP", "HTTPServing",
                 "ImageSource", "Interfaces", "OCI", "Processes", "Registry", "SavedImages", "Scheduler", "Signatures",
@@ -226,14 +229,16 @@ let package = Package(
         target(
             "Dashboard", in: "Sources/Node",
             [
-                "CacheMap", "CacheRecords", "Cluster", "ClusterModel", "DashboardModel", "Gossip", "Interfaces", "OCI",
+                "Admission", "CacheMap", "CacheRecords", "Cluster", "ClusterModel", "DashboardModel", "Gossip",
+                "Interfaces", "OCI",
                 "Tasks", protobuf,
             ]),
         target("DashboardModel", in: "Sources/Node", ["ClusterModel", "Interfaces", "OCI"]),
         target(
             "Execution", in: "Sources/Node",
             [
-                "Authorization", "CacheMap", "CacheRecords", "Cluster", "ClusterCache", "ClusterModel", "ContentStore",
+                "Admission", "Authorization", "CacheMap", "CacheRecords", "Cluster", "ClusterCache", "ClusterModel",
+                "ContentStore",
                 "DashboardModel", "Exporters", "Files", "GarbageCollection", "GitSource", "GoFormats", "Gossip", "HTTP",
                 "ImageSource", "Interfaces", "LLB", "OCI", "Registry", "RemoteCache", "Scheduler", "Snapshots",
                 "Solver", "Tasks", "Telemetry", "Transfer", "Worker", logging, protobuf,
@@ -261,7 +266,8 @@ let package = Package(
         target(
             "ControlAPI", in: "Sources/API",
             [
-                "Authorization", "CacheMap", "CacheMiss", "ClusterModel", "DashboardModel", "DockerfileFrontend",
+                "Admission", "Authorization", "CacheMap", "CacheMiss", "ClusterModel", "DashboardModel",
+                "DockerfileFrontend",
                 "FileSync", "GarbageCollection", "GoFormats", "GRPCTransport", "Interfaces", "LLB", "OCI", "Protos",
                 "SourcePolicies", "Tasks", "Telemetry", grpcCore, grpcProtobuf, logging, protobuf,
             ]),
@@ -338,7 +344,8 @@ let package = Package(
         tests(
             "ControlAPITests",
             [
-                "Authorization", "ClusterModel", "ControlAPI", "FileSync", "GarbageCollection", "GoFormats",
+                "Admission", "Authorization", "ClusterModel", "ControlAPI", "FileSync", "GarbageCollection",
+                "GoFormats",
                 "GRPCTransport", "Interfaces", "LLB", "OCI", "Protos", "SourcePolicies", "Telemetry", grpcCore, logging,
                 protobuf,
             ]),
@@ -346,7 +353,7 @@ let package = Package(
             "DaemonTests",
             [
                 "Admission", "Authorization", "CacheMap", "CacheRecords", "Cluster", "ClusterCache", "ClusterKeys",
-                "ClusterModel", "ContentStore", "Coordinator", "Daemon", "Execution", "Exporters", "Files",
+                "ClusterModel", "ContentStore", "Coordinator", "Daemon", "Dashboard", "Execution", "Exporters", "Files",
                 "GarbageCollection", "GoFormats", "Gossip", "History", "HTTP", "HTTPServing", "ImageCatalog",
                 "ImageSource", "Interfaces", "LLB", "OCI", "Provenance", "Registry", "RegistryFixtures", "RemoteCache",
                 "SavedImages", "Scheduler", "Snapshots", "Sodium", "Solver", "SourcePolicies", "Tasks", "Transfer",
@@ -374,7 +381,7 @@ let package = Package(
         tests(
             "HistoryTests",
             ["Cluster", "ClusterModel", "ContentStore", "History", "Interfaces", "OCI", logging, protobuf]),
-        tests("HTTPServingTests", ["Files", "HTTP", "HTTPServing"]),
+        tests("HTTPServingTests", ["Admission", "Files", "HTTP", "HTTPServing"]),
         tests("HTTPTests", ["HTTP", "RegistryFixtures"]),
         tests("ImageCatalogTests", ["Authorization", "ClusterModel", "ImageCatalog", "Interfaces", "OCI"]),
         tests("ImageDiffTests", ["Archive", "ImageDiff", "OCI", "Transfer"]),
@@ -405,7 +412,7 @@ let package = Package(
                 "ClusterModel", "ContentStore", "Exporters", "GitSource", "GoFormats", "HTTP", "ImageSource",
                 "Interfaces", "LLB", "OCI", "Registry", "RegistryFixtures", "RemoteCache", "Solver", logging, protobuf,
             ]),
-        tests("SchedulerTests", ["CacheMap", "ClusterModel", "LLB", "OCI", "Scheduler", "Solver"]),
+        tests("SchedulerTests", ["Admission", "CacheMap", "ClusterModel", "LLB", "OCI", "Scheduler", "Solver"]),
         tests(
             "SnapshotsTests",
             [
@@ -423,7 +430,8 @@ let package = Package(
         tests(
             "WorkerTests",
             [
-                "ClusterModel", "ContentStore", "Files", "Interfaces", "Isolation", "LLB", "OCI", "Processes",
+                "Admission", "ClusterModel", "ContentStore", "Files", "Interfaces", "Isolation", "LLB", "OCI",
+                "Processes",
                 "Snapshots", "Transfer", "Worker",
             ]),
     ],

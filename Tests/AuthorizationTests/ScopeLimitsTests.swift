@@ -82,6 +82,12 @@ struct ScopeLimitsTests {
             identity.role == .build && ScopePolicies().untrustedAncestor(of: identity.scope)?.parent?.path == "shop")
     }
 
+    @Test func `untrusted scopes have few slots each, and leave their team some of its own`() throws {
+        let guest = try Self.limits("shop/main/guests/guest-1/narrowed")
+        #expect(guest.slots.values.sorted() == [4, 8] && guest.untrustedSlots.map { "\($0) \($1)" } == ["shop 6"])
+        #expect(try Self.limits("shop/main").untrustedSlots.isEmpty)
+    }
+
     @Test func `narrowing a scope escapes none of its limits`() throws {
         let limits = try Self.limits("shop/main/pr-7/deeper")
         #expect(limits.constraints == ["pool=untrusted"])

@@ -71,7 +71,7 @@ import Testing
         // Narrowing the scope gains nothing.
         let flood = try (7...200).flatMap { try entries($0...$0, in: "shop/pr/\($0 % 10)") }
         var (table, kept) = (InvalidationTable(capacity: 64), InvalidationTable())
-        _ = kept.merge(others + flood.suffix(8))
+        _ = kept.merge(others + flood.suffix(6))
         // In the second round, a peer sends the dropped entries again.
         for _ in 0..<2 {
             _ = table.merge(others + flood)
@@ -79,6 +79,16 @@ import Testing
             #expect(table.checksums == kept.checksums)
             #expect(table.horizonForCapacity == 0)
         }
+    }
+
+    @Test func `many child scopes cannot displace the entries of their parent`() throws {
+        var table = InvalidationTable(capacity: 64)
+        for number in 1...40 {
+            var entry = Self.entry(.init(number), Int64(number))
+            entry.scope = try #require(CacheScope(number <= 4 ? "shop" : "shop/pr-\(number)"))
+            _ = table.merge([entry])
+        }
+        #expect(table.excess.count == 24 && table.excess.allSatisfy { $0.scope.path != "shop" })
     }
 
     @Test func `a full table drops its oldest entries and does not accept them again`() {

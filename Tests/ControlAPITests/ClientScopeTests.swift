@@ -1,3 +1,4 @@
+import Admission
 import Authorization
 import ClusterModel
 import Foundation
@@ -54,6 +55,8 @@ struct ClientScopeTests {
         let admin: Harness
         /// Connects a client of the scope `brief`, whose certificate expires in the given seconds.
         let connect: (Int, (Harness) async throws -> Void) async throws -> Void
+        /// Connects another client of a scope.
+        let connectIn: (String, (Harness) async throws -> Void) async throws -> Void
     }
 
     private static func run(_ body: (Clients) async throws -> Void) async throws {
@@ -109,7 +112,11 @@ struct ClientScopeTests {
                                 Clients(
                                     audit: audit, images: images, main: main, pullRequest: pullRequest, other: other,
                                     admin: admin
-                                ) { try await connect("brief", .build, "brief", seconds: $0, $1) })
+                                ) {
+                                    try await connect("brief", .build, "brief", seconds: $0, $1)
+                                } connectIn: {
+                                    try await connect("more", .build, $0, $1)
+                                })
                         }
                     }
                 }
@@ -140,6 +147,59 @@ struct ClientScopeTests {
     private static func failure(_ call: () async throws -> Void) async -> RPCError? {
         do { try await call() } catch { return error as? RPCError }
         return nil
+    }
+
+    @Test func `a guest's idle connections leave its team and others room`() async throws {
+        try await Self.run { clients in
+            /// Opens connections until one is refused, and returns their number.
+            func hold(_ count: Int) async -> Int {
+                var reached = count
+                try? await clients.connectIn("shop/main/guests/guest-1") { guest in
+                    _ = try await guest.control.info(.init())
+                    reached = count < 500 ? await hold(count + 1) : count + 1
+                }
+                guard reached == count else { return reached }
+                for scope in ["shop/main", "shop/main/pr-8"] {
+                    let error = await Self.failure {
+                        try await clients.connectIn(scope) { _ = try await $0.control.info(.init()) }
+                    }
+                    #expect(error == nil)
+                }
+                return count
+            }
+            #expect((10...392).contains(await hold(0)))
+        }
+    }
+
+    @Test func `calls and messages beyond a scope's share fail, and only there`() async throws {
+        try await Self.run { clients in
+            let (shares, scope) = (clients.main.backend.shares, try #require(CacheScope("shop/main/pr-7")))
+            let memory = shares.share(of: .requestBytes, for: scope).charge()
+            let large = Moby_Buildkit_V1_ListWorkersRequest.with {
+                $0.filter = ["id==" + String(repeating: "a", count: 1 << 20)]
+            }
+            for shift in (0..<30).reversed() { try? memory.add(1 << shift) }
+            #expect(
+                await Self.failure { _ = try await clients.pullRequest.control.info(.init()) }?.code
+                    == .resourceExhausted)
+            _ = try await clients.main.control.info(.init())
+            try memory.add(-(512 << 10))
+            _ = try await clients.pullRequest.control.info(.init())
+            #expect(
+                await Self.failure { _ = try await clients.pullRequest.control.listWorkers(large) }?.code
+                    == .resourceExhausted)
+            memory.end()
+
+            // An open stream is charged as a query.
+            let queries = shares.share(of: .queries, for: scope).charge()
+            while (try? queries.add(1)) != nil {}
+            try queries.add(-1)
+            try await Self.solve(clients.pullRequest, "recorded")
+            try await clients.pullRequest.control.listenBuildHistory(.init()) { [queries] response in
+                _ = try await response.messages.first { _ in true }
+                #expect(throws: ShareExceeded.self) { try queries.add(1) }
+            }
+        }
     }
 
     @Test func `a name means the image of exactly one scope, and other scopes are hidden`() async throws {

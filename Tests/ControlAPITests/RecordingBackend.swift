@@ -10,6 +10,7 @@ import Synchronization
 
 /// A scriptable backend that records every call and builds nothing.
 final class RecordingBackend: BuildBackend, LocalCache {
+    let shares = NodeShares()
     struct Behaviour: Sendable {
         var load: @Sendable (RecordingBuild, Pb_Definition) async throws -> BuildReference = { build, definition in
             BuildReference(id: "ref-\(build.nextNumber())", definition: definition)

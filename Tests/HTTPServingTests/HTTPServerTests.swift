@@ -1,3 +1,4 @@
+import Admission
 import Files
 import Glibc
 import HTTP
@@ -9,7 +10,8 @@ import Testing
     /// Runs `body` with the URL of a server on loopback.
     private func serving(
         _ limits: HTTPServerLimits = HTTPServerLimits(), _ handler: @escaping HTTPServer.Handler,
-        authorize: HTTPServer.Authorizer? = nil, _ body: (String) async throws -> Void
+        authorize: HTTPServer.Authorizer? = nil, accounts: @escaping HTTPServer.Accounts = { _ in .root },
+        _ body: (String) async throws -> Void
     ) async throws {
         let descriptor = socket(AF_INET, Int32(SOCK_STREAM.rawValue | SOCK_CLOEXEC.rawValue), 0)
         var address = sockaddr_in()
@@ -22,7 +24,7 @@ import Testing
         }
         let server = try HTTPServer(
             listening: descriptor, access: .loopback, openPaths: ["/open"], limits: limits, authorize: authorize,
-            handler: handler)
+            accounts: accounts, handler: handler)
         var failure: (any Error)?
         do { try await body("http://127.0.0.1:\(address.sin_port.bigEndian)") } catch { failure = error }
         await server.stop()
@@ -124,6 +126,32 @@ import Testing
             #expect(answers == ["429", "ok\n"])
             while try await roundTrip(url + "/?size=1") != "\0" { try await Task.sleep(for: .milliseconds(50)) }
             withExtendedLifetime(stalled) {}
+        }
+    }
+
+    @Test(arguments: [(2_048, 8, "503"), (8, 64, "429")])
+    func `a guest's open streams leave streams and connections to others`(
+        connections: Int, streams: Int, status: String
+    ) async throws {
+        var limits = HTTPServerLimits()
+        (limits.connectionsMax, limits.streamsMax) = (connections, streams)
+        let handler: HTTPServer.Handler = { request in
+            HTTPServerResponse(
+                type: "text/plain",
+                body: .stream { stream in
+                    try await stream.write("a")
+                    if request.path == "/open" { try await Task.sleep(for: .seconds(600)) }
+                })
+        }
+        let accounts: HTTPServer.Accounts = {
+            $0.headers["x-a"] == "team" ? Account(team: "shop") : Account(untrusted: ["shop", "guest-1"])
+        }
+        try await serving(limits, handler, accounts: accounts) { url in
+            let client = HTTPClient()
+            defer { client.shutdown() }
+            let open = try await client.send(HTTPRequest(url: url + "/open"))
+            #expect([try await roundTrip(url), try await roundTrip(url, "X-A", "team")] == [status, "a"])
+            withExtendedLifetime(open) {}
         }
     }
 

@@ -1,3 +1,4 @@
+import Admission
 import ClusterModel
 import Scheduler
 import Testing
@@ -6,7 +7,7 @@ struct FairShareTests {
     /// Queues 30 steps of ten builds of one team and then 30 of one build of another, and ends steps at random.
     ///
     /// Returns the teams in start order.
-    private static func starts(slots: Int, seed: UInt64, check: ([Int]) -> Void) throws -> [Int] {
+    private static func starts(slots: Int, seed: UInt64, check: ([Int]) -> Void) -> [Int] {
         var (queue, random) = (SlotQueue(slots: slots), SplitMix64(seed: seed))
         var (running, started): ([Int], [Int]) = ([], [])
         func send(_ event: SlotQueue.Event) {
@@ -17,7 +18,7 @@ struct FairShareTests {
         }
         for ticket in 0..<60 {
             var request = SlotRequest(build: ticket < 30 ? "a\(ticket % 10)" : "b")
-            request.scope = try #require(CacheScope(ticket < 30 ? "a/pr-\(ticket % 10)" : "b"))
+            request.account = Account(team: ticket < 30 ? "a" : "b")
             send(.requested(ticket, request))
         }
         while !running.isEmpty {
@@ -31,13 +32,13 @@ struct FairShareTests {
     }
 
     @Test(arguments: UInt64(0)..<32)
-    func `a free slot goes to the team that runs fewer steps, however many builds it has`(seed: UInt64) throws {
-        let started = try Self.starts(slots: 2 + Int(seed % 5), seed: seed) { #expect($0[0] <= $0[1]) }
+    func `a free slot goes to the team that runs fewer steps, however many builds it has`(seed: UInt64) {
+        let started = Self.starts(slots: 2 + Int(seed % 5), seed: seed) { #expect($0[0] <= $0[1]) }
         #expect(started.count == 60)
     }
 
-    @Test func `teams take turns in a single slot`() throws {
-        #expect(try Self.starts(slots: 1, seed: 0) { _ in } == (0..<60).map { $0 % 2 })
+    @Test func `teams take turns in a single slot`() {
+        #expect(Self.starts(slots: 1, seed: 0) { _ in } == (0..<60).map { $0 % 2 })
     }
 
     @Test func `a waiting step learns only of the builds of its own scope`() throws {

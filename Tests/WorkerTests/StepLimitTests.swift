@@ -1,3 +1,4 @@
+import Admission
 internal import ClusterModel
 internal import ContentStore
 internal import Interfaces
@@ -78,9 +79,23 @@ internal import Testing
     }
 
     @Test func `a step may use the memory that others leave free, or at least grow beyond the largest step`() {
+        let limits = [[], [100, 200], [1_200, 200], [1_600]].map { CgroupLimits.memoryBytes(beside: $0, within: 1_600) }
+        #expect(limits == [1_600, 1_200, 1_300, 1_600])
+    }
+
+    @Test func `when memory runs short, the untrusted tenant that holds the most loses its largest step`() {
         let set = made(StepLimits()) { $0.totalMemoryBytes = 1_600 }
         let limits = CgroupLimits(set, parent: Cgroup(path: "/steps"), isUnified: true) { _ in nil }
-        #expect([[], [100, 200], [1_200, 200], [1_600]].map(limits.memoryBytes) == [1_600, 1_200, 1_300, 1_600])
+        let (team, guest) = (Account(team: "a"), Account(untrusted: ["a", "guests", "guest-1"]))
+        let request = Account(untrusted: ["a", "pr-1"])
+        let others: [String: CgroupLimits.Usage] = [
+            "team": .init(account: team, bytes: 500), "large": .init(account: guest, bytes: 300),
+            "small": .init(account: guest, bytes: 250), "request": .init(account: request, bytes: 90),
+        ]
+        let steps: [(Account, Int64)] = [(team, 200), (team, 400), (team, 1_600), (request, 100), (guest, 100)]
+        let victims = steps.map { limits.evictions(for: .init(account: $0, bytes: $1), among: others) }
+        #expect(victims == [[], ["large"], ["large", "small"], ["large"], []])
+        #expect([0, 1_200, 1_600].map(limits.untrustedMemoryBytes(besideTrusted:)) == [800, 300, 100])
     }
 
     @Test func `a step has a pids limit and the highest OOM score by default`() async throws {

@@ -130,16 +130,23 @@ package struct InvalidationTable: Sendable {
     /// The oldest entries of the scopes that exceed their share, so that one scope cannot displace the others' entries.
     ///
     /// A top-level scope and its descendants share a quarter of the capacity, and each deeper scope half as much as its
-    /// parent. An entry stays in excess whatever is merged later, so replicas that drop these entries still converge.
+    /// parent. All descendants together leave a scope a quarter of its share. An entry stays in excess whatever is merged
+    /// later, so replicas that drop these entries still converge.
     package var excess: [Invalidation] {
-        var counts: [CacheScope: Int] = [:]
+        var counts: [CacheScope: (all: Int, descendants: Int)] = [:]
         let scoped = entries.values.filter { !$0.scope.isRoot }
         return scoped.sorted { ($0.generation, $0.key) > ($1.generation, $1.key) }.filter { entry in
             let scopes = entry.scope.readable.dropLast()
-            if scopes.contains(where: { counts[$0, default: 0] >= capacity >> ($0.components.count + 1) }) {
-                return true
+            for scope in scopes {
+                let (share, count) = (capacity >> (scope.components.count + 1), counts[scope] ?? (0, 0))
+                if count.all >= share || (scope != entry.scope && count.descendants >= share - share / 4) {
+                    return true
+                }
             }
-            for scope in scopes { counts[scope, default: 0] += 1 }
+            for scope in scopes {
+                counts[scope, default: (0, 0)].all += 1
+                if scope != entry.scope { counts[scope]?.descendants += 1 }
+            }
             return false
         }
     }

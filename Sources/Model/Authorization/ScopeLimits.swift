@@ -19,6 +19,8 @@ package struct ScopeLimits: Sendable, Hashable {
     package private(set) var sourceConstraints: [String] = []
     /// The slot limits of the scope and its ancestors.
     package private(set) var slots: [CacheScope: Int] = [:]
+    /// The parts of its trusted ancestors' `slots` that all untrusted scopes together may hold; empty if it is trusted.
+    package private(set) var untrustedSlots: [CacheScope: Int] = [:]
     /// The time without use after which its cache is removed; nil for never.
     package private(set) var expiresAfter: Duration?
 
@@ -41,6 +43,12 @@ package struct ScopeLimits: Sendable, Hashable {
             if let listed = policy.entitlements { entitlements = entitlements?.intersection(listed) ?? listed }
             if let count = policy.slots { slots[limited] = min(count, slots[limited] ?? count) }
             constraints += policy.constraints.filter { !constraints.contains($0) }
+        }
+        if let untrusted = policies.untrustedAncestor(of: scope) {
+            // The parent of guests has no builds of its own to keep slots for.
+            let guests = untrusted.components.last?.hasPrefix("guest-") == true ? untrusted.parent : nil
+            untrustedSlots = slots.filter { !untrusted.contains($0.key) && $0.key != guests && $0.value > 1 }
+                .mapValues { $0 - max(1, $0 / 4) }
         }
         priorityMax = tables.compactMap(\.policy.priorityMax).min() ?? .high
         stepTimeout = tables.compactMap(\.policy.stepTimeout).min()

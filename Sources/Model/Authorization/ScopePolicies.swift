@@ -58,6 +58,8 @@ package struct ScopePolicies: Sendable, Hashable {
     package static let untrustedPrefixes = ["pr-", "run-", "guest-"]
 
     package var tables: [ScopePattern: ScopePolicy] = [:]
+    /// The default `slots` of an untrusted scope; a node raises it to its own number of slots.
+    package var untrustedSlots = 4
     /// The label, as `KEY=VALUE`, of the nodes that run the programs of untrusted scopes and of no others.
     package var untrustedNodes: String?
 
@@ -138,6 +140,7 @@ package struct ScopePolicies: Sendable, Hashable {
         // Long enough for a weekend.
         set(\.expiresAfter, .seconds(72 * 3_600))
         set(\.savedImageTTL, .seconds(72 * 3_600))
+        set(\.slots, untrustedSlots)
         set(\.priorityMax, .normal)
         set(\.egress.allowsLoopback, false)
         return policy

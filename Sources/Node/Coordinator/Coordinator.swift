@@ -39,6 +39,7 @@ package struct Coordinator: Sendable {
     let steps: ContainerExecutor
     let capabilities: LocalCapabilities
     let usage: ScopeUsageCounters
+    let shares: NodeShares
     package let scheduler: SchedulerShell
     let disk: GarbageCollector
     let jobs: TaskRegistry
@@ -74,6 +75,7 @@ package struct Coordinator: Sendable {
         (steps, disk) = (executing.runner.steps, executing.disk)
         capabilities = executing.runner.capabilities
         usage = executing.counters.scopes
+        shares = executing.executor.shares
         makeCheckpointReplicator = {
             replicatesContexts
                 ? CheckpointReplicator(

@@ -68,6 +68,9 @@ package final class Node: Sendable {
     ///
     /// Call `run` to join the cluster.
     package init(_ settings: NodeConfiguration, logger: Logger) async throws {
+        var configured = settings
+        configured.scopes.untrustedSlots = max(settings.scopes.untrustedSlots, settings.worker.slots)
+        let settings = configured
         self.settings = settings
         self.logger = logger
         root = try NodeRoot(settings, logger)
@@ -85,6 +88,8 @@ package final class Node: Sendable {
         registries.memberPorts = memberPorts
         registry = RegistryClient(configuration: registries, logger: logger)
         steps = try Self.stepExecutor(settings, root.stores, registry, logger)
+        let shares = NodeShares(
+            policies: settings.scopes, memoryBytes: Int(clamping: steps.machineMemoryBytes ?? 0), cpus: CPULimit.count)
         var mounts = settings.mounts
         mounts.scopes = settings.scopes
         executing = try ExecutionParts(
@@ -92,7 +97,8 @@ package final class Node: Sendable {
             leaseRenewalInterval: settings.process.leaseRenewalInterval, hasClusterKey: hasClusterKey,
             trees: settings.process.treeSender, diskLimits: settings.disk, mountSettings: mounts,
             stores: root.stores, steps: steps, capabilities: settings.capabilities(of: root.selfID, steps: steps),
-            registry: registry, cluster: peers.cluster, digests: peers.digests, jobs: jobs, logger: logger)
+            registry: registry, cluster: peers.cluster, digests: peers.digests, shares: shares, jobs: jobs,
+            logger: logger)
         savedImages = try SavedImageService(
             settings.savedImages, scopes: settings.scopes, stores: root.stores, cluster: peers.cluster,
             expectsPeers: peers.remembersPeers || !settings.cluster.join.isEmpty, fetcher: executing.fetcher,
@@ -125,7 +131,8 @@ package final class Node: Sendable {
         var server = PeerServer(
             stores: root.stores, peers: peers, executing: executing, coordinator: coordinator, history: history.server,
             dashboard: DashboardService(
-                root: root.path, records: root.stores.records, digests: peers.digests, dialer: peers.cluster, jobs: jobs
+                root: root.path, records: root.stores.records, digests: peers.digests, dialer: peers.cluster,
+                shares: shares, jobs: jobs
             ), drains: DrainService(cluster: peers.cluster, own: drain),
             doctor: Doctor(settings, peers: peers, executing: executing, steps: steps),
             revocations: revocations, savedImages: savedImages,
@@ -161,6 +168,7 @@ package final class Node: Sendable {
             logger.warning("--no-process-sandbox has no effect on a node that runs as root")
         }
         configuration.limits = settings.stepLimits
+        configuration.account = { [scopes = settings.scopes] in scopes.account(of: $0) }
         configuration.warn = { logger.warning("\($0)") }
         return try ContainerExecutor(configuration: configuration, snapshots: stores.snapshots)
     }

@@ -1,3 +1,4 @@
+internal import Admission
 internal import Cluster
 internal import ClusterModel
 internal import DashboardModel
@@ -11,8 +12,6 @@ internal import Synchronization
 /// The node keeps one stream to each peer regardless of the number of viewers, and none without viewers. It forwards
 /// lines without parsing their JSON.
 final class ClusterItems: DashboardStream {
-    /// The maximum number of dashboards and `top` commands on one node.
-    static let subscribersMax = 32
     /// The maximum total size of the lines of all nodes.
     private static let bytesMax = 64 << 20
     /// The interval at which the member list is refreshed.
@@ -35,19 +34,21 @@ final class ClusterItems: DashboardStream {
 
     private let own: LocalItems
     private let dialer: any PeerDialer
+    private let shares: NodeShares
     private let subscribers: SubscriberCount
     private let state = Mutex(State())
     /// The nodes whose lines are being streamed.
     private let followed = Mutex<Set<PeerID>>([])
 
-    init(own: LocalItems, dialer: any PeerDialer, jobs: TaskRegistry) {
+    init(own: LocalItems, dialer: any PeerDialer, shares: NodeShares, jobs: TaskRegistry) {
         self.own = own
         self.dialer = dialer
-        subscribers = SubscriberCount(limit: Self.subscribersMax, jobs: jobs)
+        self.shares = shares
+        subscribers = SubscriberCount(jobs: jobs)
     }
 
     func watch(for viewer: BuildViewer, _ write: @escaping @Sendable ([UInt8]) async throws -> Void) async throws {
-        try await subscribers.during {
+        try await subscribers.during(shares.share(of: .viewers, for: viewer.scope)) {
             var cursors: [String: ItemTable.Cursor] = [:]
             var samples = 0
             while true {

@@ -24,12 +24,13 @@ package final class DashboardService: BuildObserver {
     ///
     /// The node's state is published only after `show`.
     package init(
-        root: String, records: RecordStore, digests: CacheMapShell, dialer: any PeerDialer, jobs: TaskRegistry
+        root: String, records: RecordStore, digests: CacheMapShell, dialer: any PeerDialer, shares: NodeShares,
+        jobs: TaskRegistry
     ) {
         self.jobs = jobs
         savings = SavingsStore(path: root + "/savings", records: records, digests: digests, dialer: dialer)
         own = LocalItems(savings: savings, jobs: jobs)
-        all = ClusterItems(own: own, dialer: dialer, jobs: jobs)
+        all = ClusterItems(own: own, dialer: dialer, shares: shares, jobs: jobs)
         links = DashboardLinks(dialer: dialer)
     }
 

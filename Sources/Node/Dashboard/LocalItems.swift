@@ -1,3 +1,4 @@
+internal import Admission
 internal import Cluster
 internal import ClusterModel
 package import DashboardModel
@@ -20,13 +21,14 @@ final class LocalItems: Sendable {
 
     let source = Promise<@Sendable () -> (any DashboardSource)?>()
     private let savings: SavingsStore
+    private let watchers = ResourcePool(of: "nodes that watch it", capacity: LocalItems.subscribersMax)
     private let subscribers: SubscriberCount
     private let ended = Mutex<[BuildTimeline]>([])
     private let tables = Mutex<(count: UInt64, current: ItemTable?)>((0, nil))
 
     init(savings: SavingsStore, jobs: TaskRegistry) {
         self.savings = savings
-        subscribers = SubscriberCount(limit: Self.subscribersMax, jobs: jobs)
+        subscribers = SubscriberCount(jobs: jobs)
     }
 
     /// The node, once it is fully initialized.
@@ -51,7 +53,7 @@ final class LocalItems: Sendable {
 
     /// Writes all lines and then their changes as messages of a `watch` stream, until the task is cancelled.
     func watch(_ write: ([UInt8]) async throws -> Void) async throws {
-        try await subscribers.during {
+        try await subscribers.during(watchers.share(of: .root)) {
             var cursor: ItemTable.Cursor?
             while true {
                 let changes = tables.withLock { tables in

@@ -1,33 +1,26 @@
+internal import Admission
 internal import Cluster
 internal import Synchronization
 
 /// Runs background work only while there are subscribers.
 final class SubscriberCount: Sendable {
-    /// The maximum number of subscribers is reached.
-    struct LimitReached: Error, CustomStringConvertible {
-        let limit: Int
-
-        var description: String { "this node already has \(limit) viewers; close a dashboard, or use another node" }
-    }
-
-    private let limit: Int
     private let jobs: TaskRegistry
     private let state = Mutex((subscribers: 0, isWorking: false))
 
-    init(limit: Int, jobs: TaskRegistry) {
-        self.limit = limit
-        self.jobs = jobs
-    }
+    init(jobs: TaskRegistry) { self.jobs = jobs }
 
     /// Whether there are subscribers.
     ///
     /// The work polls this and ends if there are none.
     var hasSubscribers: Bool { state.withLock { $0.subscribers > 0 } && !Task.isCancelled }
 
-    /// Counts a subscriber while `body` runs, and starts `work` unless it is running.
-    func during(_ body: () async throws -> Void, work: @escaping @Sendable () async -> Void) async throws {
-        let isFirst = try state.withLock { state in
-            guard state.subscribers < limit else { throw LimitReached(limit: limit) }
+    /// Charges a subscriber to `share` while `body` runs, and starts `work` unless it is running.
+    func during(
+        _ share: Share, _ body: () async throws -> Void, work: @escaping @Sendable () async -> Void
+    ) async throws {
+        let charge = try share.take()
+        defer { charge.end() }
+        let isFirst = state.withLock { state in
             state.subscribers += 1
             return !exchange(&state.isWorking, with: true)
         }

@@ -45,7 +45,7 @@ package struct ExecutionParts: Sendable {
         slotCount: Int, spareSlots: Int?, leaseRenewalInterval: Duration, hasClusterKey: Bool, trees: (any TreeSender)?,
         diskLimits: DiskLimits, mountSettings: MountSettings, stores: NodeStores, steps: ContainerExecutor,
         capabilities: LocalCapabilities, registry: RegistryClient, cluster: any PeerDialer, digests: CacheMapShell,
-        jobs: TaskRegistry, logger: Logger
+        shares: NodeShares, jobs: TaskRegistry, logger: Logger
     ) throws {
         let (snapshots, blobs) = (stores.snapshots, stores.blobs)
         disk = GarbageCollector(diskLimits, at: stores.root, jobs: jobs, logger: logger, meters: counters.meters) {
@@ -56,7 +56,8 @@ package struct ExecutionParts: Sendable {
             count: slotCount, spare: spareSlots ?? SlotQueue.spareSlots(beside: slotCount),
             clock: cluster.clock,
             memory: { [group = steps.cgroup] in
-                StepMemory(below: group.path, isUnified: group.isUnified, KernelFile.content(of:))
+                StepMemory(
+                    below: group.path, untrusted: group.untrusted, isUnified: group.isUnified, KernelFile.content(of:))
             })
         records = RecordIndex(
             store: stores.records, snapshots: snapshots, digests: digests,
@@ -108,6 +109,6 @@ package struct ExecutionParts: Sendable {
         executor = Executor(
             runner: runner, layers: snapshots, records: records, slots: slots, claimServer: claimServer,
             dialer: cluster,
-            clock: cluster.clock, counters: counters, jobs: jobs, logger: logger)
+            clock: cluster.clock, counters: counters, shares: shares, jobs: jobs, logger: logger)
     }
 }

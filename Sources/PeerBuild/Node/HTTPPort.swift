@@ -1,3 +1,4 @@
+internal import Admission
 internal import Authorization
 internal import ClusterModel
 internal import ControlAPI
@@ -80,6 +81,10 @@ struct HTTPPort {
         let server = try HTTPServer(
             listening: socket.descriptor, access: access, openPaths: AccessRules.openPaths,
             passwordPaths: Routes.registryPaths, authorize: authorize,
+            accounts: { [hasTLS, api = running.server] request in
+                api.account(certificate: request.certificate, authorization: request.headers["authorization"])
+                    ?? (hasTLS ? nil : .root)
+            },
             handler: { [hasTLS, api = running.server] request in
                 if Routes.registryPaths.contains(request.path) {
                     return await routes.pull(request) { repository in

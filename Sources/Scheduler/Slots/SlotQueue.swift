@@ -1,3 +1,4 @@
+internal import Admission
 package import ClusterModel
 package import Solver
 
@@ -6,15 +7,20 @@ package import Solver
 /// - **Order.** Higher priority goes first, then a small build, then the build with fewer running steps. Equal builds
 ///   take turns; a long critical path gives a bounded lead (`DurationEstimate`), and within a round steps from peers go
 ///   first. One build's steps start by the length of their critical path, then in arrival order.
-/// - **Fair share.** Between priority and those rules, the team (top-level cache scope) with fewer running steps goes
-///   first, and equal teams take turns. So more builds or child scopes gain a team nothing.
+/// - **Fair share.** Between priority and those rules, the tenant (`Account.tenant`) with fewer running steps goes
+///   first, and equal tenants take turns. So more builds or child scopes gain a tenant nothing.
+/// - **Extra slots.** A tenant may fill an idle node, but another one does not wait for that: it gets extra slots up to
+///   an equal part of the slots. For a trusted tenant, untrusted steps do not count at all. A step in an extra slot takes
+///   over the next regular slot that becomes free. Untrusted steps get neither spare slots nor the priority slot.
 /// - **Spare slots.** A running step cannot be preempted. Instead, a small build gets a spare slot while a big build
 ///   has more slots than it, and any build gets one while a build of lower priority runs. A long step in a spare slot
 ///   takes over the next regular slot that becomes free. On a crowded node, a build that is known to be large gets no
 ///   spare slot.
 /// - **Priority slot.** If it cannot start otherwise, a high-priority build without a running step gets one extra slot.
 /// - **Memory.** A step starts only if its estimated memory fits beside that of the running steps. Other steps may
-///   overtake it only if they leave room for it. No step overtakes an exclusive step.
+///   overtake it only if they leave room for it. No step overtakes an exclusive step. Against a tenant within an equal
+///   part of the memory, the estimates of another count only up to that part. Untrusted steps count only within their
+///   tenant, because the worker ends them when others need their memory.
 ///
 /// If no step is running, a waiting step always starts.
 package struct SlotQueue: Sendable {
@@ -28,10 +34,10 @@ package struct SlotQueue: Sendable {
         /// An unknown ticket is ignored.
         case left(Ticket)
         /// A step with this normalized name had this peak memory.
-        case measured(name: String, peakBytes: Int64)
-        /// The memory available to all steps together has changed; nil, the initial value, means unknown.
-        case memoryChanged(bytes: Int64?)
-        /// The current memory use of all running steps.
+        case measured(name: String, peakBytes: Int64, tenant: String = "")
+        /// The memory available to all steps, or to all untrusted ones, has changed; nil, the initial value, is unknown.
+        case memoryChanged(bytes: Int64?, untrustedBytes: Int64? = nil)
+        /// The current memory use of all running steps of trusted scopes.
         ///
         /// It counts if it exceeds their estimates.
         case memoryHeld(bytes: Int64)
@@ -42,7 +48,7 @@ package struct SlotQueue: Sendable {
     package enum Effect: Hashable, Sendable {
         /// The step starts, and holds its slot until the event `left`.
         case grant(Ticket, isSpare: Bool)
-        /// The queue is full; the ticket is dropped.
+        /// The account's share of the queue is full; the ticket is dropped.
         case refuse(Ticket)
     }
 
@@ -71,7 +77,7 @@ package struct SlotQueue: Sendable {
     /// With this many builds on a node, builds that are known to be large leave the spare slots to small ones.
     private static let crowdedBuildsMin = 3
 
-    /// Within a priority and a team, the lowest rank starts first.
+    /// Within a priority and a tenant, the lowest rank starts first.
     private typealias Rank = (size: Int, running: Int, turn: Double, origin: Int, arrival: Int)
 
     private struct Running: Sendable {
@@ -82,10 +88,19 @@ package struct SlotQueue: Sendable {
         var hasOvertaken: Bool
     }
 
+    private struct Tenant: Sendable {
+        /// One of its accounts.
+        var account: Account
+        var running = 0
+        var waiting = 0
+        /// The value of `starts` when its last step started.
+        var lastStart = 0
+    }
+
     package let slots: Int
     package let spareSlots: Int
+    private let extraSlots: Int
     private let hasPrioritySlot: Bool
-    package let waitingMax: Int
     /// The time at which a step may start without any other event; the caller sends `woke` then.
     package private(set) var wakeAt: MonotonicInstant?
 
@@ -93,8 +108,10 @@ package struct SlotQueue: Sendable {
     private var queuedEstimates = QueuedEstimates()
     private var running: [Ticket: Running] = [:]
     private var usageByBuild: [BuildID: BuildSlotUsage] = [:]
-    /// The running steps of each team, and the value of `starts` when its last one started.
-    private var teams: [String: (running: Int, lastStart: Int)] = [:]
+    private var tenants: [String: Tenant] = [:]
+    private var waitingShares: FairShares
+    /// The steps in extra slots, oldest first.
+    private var extraTickets: [Ticket] = []
     private var starts = 0
     /// The builds with waiting steps.
     private var waitingBuilds: Set<BuildID> = []
@@ -107,16 +124,23 @@ package struct SlotQueue: Sendable {
     private var round = 0
     private var sweptAt: MonotonicInstant?
     private var memoryBytes: Int64?
+    private var untrustedMemoryBytes: Int64?
     private var heldBytes: Int64 = 0
     private var memoryEstimates = MemoryEstimates()
 
     /// At most `slots + spareSlots` steps run at once, and one more with `hasPrioritySlot`; at most `waitingMax` wait.
-    package init(slots: Int, spareSlots: Int = 0, hasPrioritySlot: Bool = false, waitingMax: Int = waitingMaxDefault) {
+    ///
+    /// With several tenants, up to `extraSlots` trusted steps and half as many untrusted ones run in addition.
+    package init(
+        slots: Int, spareSlots: Int = 0, extraSlots: Int = 0, hasPrioritySlot: Bool = false,
+        waitingMax: Int = waitingMaxDefault
+    ) {
         precondition(slots > 0 && spareSlots >= 0, "a queue with \(slots) slots and \(spareSlots) spare ones")
         self.slots = slots
         self.spareSlots = spareSlots
         self.hasPrioritySlot = hasPrioritySlot
-        self.waitingMax = waitingMax
+        self.extraSlots = extraSlots
+        waitingShares = FairShares(capacity: waitingMax)
     }
 
     /// Returns the default number of spare slots: enough for the fair share of a second build.
@@ -143,11 +167,13 @@ package struct SlotQueue: Sendable {
         switch event {
         case .requested(let ticket, let request):
             // An exclusive step is a retry, which was admitted before.
-            guard waiting.count < waitingMax || request.isExclusive else { return [.refuse(ticket)] }
+            guard waitingShares.excess(of: 1, for: request.account) == nil || request.isExclusive else {
+                return [.refuse(ticket)]
+            }
             enqueue(ticket, request, at: now)
         case .left(let ticket): remove(ticket, at: now)
-        case .measured(let name, let peak): memoryEstimates.record(name, peak: peak)
-        case .memoryChanged(let bytes): memoryBytes = bytes
+        case .measured(let name, let peak, let tenant): memoryEstimates.record(name, of: tenant, peak: peak)
+        case .memoryChanged(let bytes, let untrusted): (memoryBytes, untrustedMemoryBytes) = (bytes, untrusted)
         case .memoryHeld(let bytes): heldBytes = bytes
         case .woke: break
         }
@@ -169,12 +195,17 @@ package struct SlotQueue: Sendable {
         return hasFreeSlot ? .otherStep : .slot
     }
 
-    /// Whether a new step would start at once in a spare slot.
+    /// Returns a step's estimated peak memory; 0 if it has never run.
+    package func expectedBytes(of request: SlotRequest) -> Int64 { memoryEstimates.expected(request) }
+
+    /// Whether a new step would start at once in a spare or extra slot.
     package func wouldGrantSpareSlot(to request: SlotRequest, at now: MonotonicInstant) -> Bool {
         if !hasFreeSlot, qualifiesForPrioritySlot(request) { return true }
         let usage = usageByBuild[request.build] ?? BuildSlotUsage(at: now)
-        guard !hasFreeSlot, sparesTaken < spareSlots, usage.waiting.isEmpty else { return false }
+        guard !hasFreeSlot, usage.waiting.isEmpty else { return false }
         guard !running.values.contains(where: \.request.isExclusive) else { return false }
+        if hasExtraSlot(for: request.account, request.priority) { return true }
+        guard sparesTaken < spareSlots, !request.account.isUntrusted else { return false }
         return slotHolders(at: now).contains { $0.yields(to: request, of: usage, at: now) }
     }
 
@@ -204,6 +235,8 @@ package struct SlotQueue: Sendable {
         forgetIdleBuilds(at: now)
         arrivals += 1
         waiting[ticket] = (request, arrivals)
+        waitingShares.add(1, to: request.account)
+        tenants[request.account.tenant, default: Tenant(account: request.account)].waiting += 1
         queuedEstimates.add(ticket, request)
         var usage = usageByBuild.removeValue(forKey: request.build) ?? BuildSlotUsage(at: now)
         if waitingBuilds.insert(request.build).inserted { usage.turn = round + 1 }
@@ -218,7 +251,10 @@ package struct SlotQueue: Sendable {
     }
 
     private mutating func remove(_ ticket: Ticket, at now: MonotonicInstant) {
-        if let build = waiting.removeValue(forKey: ticket)?.request.build {
+        if let request = waiting.removeValue(forKey: ticket)?.request {
+            let build = request.build
+            waitingShares.add(-1, to: request.account)
+            tenants[request.account.tenant]?.waiting -= 1
             queuedEstimates.remove(ticket)
             if let index = usageByBuild[build]?.waiting.firstIndex(of: ticket) {
                 usageByBuild[build]?.waiting.remove(at: index)
@@ -226,13 +262,15 @@ package struct SlotQueue: Sendable {
             if usageByBuild[build]?.waiting.isEmpty == true { waitingBuilds.remove(build) }
         } else if let step = running.removeValue(forKey: ticket) {
             usageByBuild[step.request.build]?.add(running: -1, at: now)
-            teams[step.request.team]?.running -= 1
+            tenants[step.request.account.tenant]?.running -= 1
+            if extraTickets.contains(ticket) { return extraTickets.removeAll { $0 == ticket } }
             if step.isSpare { freeSpareSlot(of: ticket) } else { takeOverSlot(at: now) }
         }
     }
 
-    /// Moves the oldest long step from a spare slot to the regular slot that became free.
+    /// Moves the oldest step from an extra slot, or else the oldest long one from a spare slot, to a free regular slot.
     private mutating func takeOverSlot(at now: MonotonicInstant) {
+        guard extraTickets.isEmpty else { return extraTickets.removeFirst(1) }
         guard sparesTaken > 0 || priorityTicket != nil else { return }
         let long = running.filter { $0.value.isSpare && now - $0.value.since >= Self.longStep }
         guard let oldest = long.min(by: { ($0.value.since, $0.key) < ($1.value.since, $1.key) }) else { return }
@@ -247,17 +285,19 @@ package struct SlotQueue: Sendable {
     private mutating func forgetIdleBuilds(at now: MonotonicInstant) {
         if let sweptAt, now - sweptAt < Self.usageTTL { return }
         sweptAt = now
-        teams = teams.filter { $0.value.running > 0 }
+        tenants = tenants.filter { $0.value.running + $0.value.waiting > 0 }
         usageByBuild = usageByBuild.filter { !$0.value.isIdle || now - $0.value.countedAt < Self.usageTTL }
     }
 
     // MARK: Starting steps
 
-    private var hasFreeSlot: Bool { running.count - sparesTaken - (priorityTicket == nil ? 0 : 1) < slots }
+    private var hasFreeSlot: Bool {
+        running.count - extraTickets.count - sparesTaken - (priorityTicket == nil ? 0 : 1) < slots
+    }
 
     private func qualifiesForPrioritySlot(_ request: SlotRequest) -> Bool {
         hasPrioritySlot && priorityTicket == nil && request.priority == .high && !request.isExclusive
-            && usageByBuild[request.build]?.running ?? 0 == 0 && fits(request)
+            && !request.account.isUntrusted && usageByBuild[request.build]?.running ?? 0 == 0 && fits(request)
     }
 
     /// Starts a high-priority step, even beside an exclusive step, because that step may hang.
@@ -275,21 +315,28 @@ package struct SlotQueue: Sendable {
     }
 
     private mutating func startNext(at now: MonotonicInstant) -> Effect? {
-        guard !waitingBuilds.isEmpty, hasFreeSlot || sparesTaken < spareSlots else { return nil }
+        guard !waitingBuilds.isEmpty, hasFreeSlot || sparesTaken < spareSlots || tenants.count > 1 else { return nil }
         guard !running.values.contains(where: \.request.isExclusive) else { return nil }
-        var blocked: SlotRequest?
+        // The first step of each tenant that waits for memory.
+        var blocked: [SlotRequest] = []
         for ticket in candidates(at: now) {
             guard let request = waiting[ticket]?.request else { continue }
-            guard running.isEmpty || (!request.isExclusive && fits(request)) else {
+            guard isAlone(request.account) || (!request.isExclusive && fits(request)) else {
                 if request.isExclusive { return nil }
-                blocked = blocked ?? request
+                if !blocked.contains(where: { $0.account.tenant == request.account.tenant }) { blocked.append(request) }
                 continue
             }
-            if let blocked {
-                let passing = running.values.filter(\.hasOvertaken)
-                guard fits(blocked, beside: passing, and: memoryEstimates.expected(request)) else { continue }
+            let ahead = blocked.first {
+                $0.account.tenant == request.account.tenant
+                    || (!$0.account.isUntrusted && memoryShare(for: request) == nil)
             }
-            return start(ticket, request, hasOvertaken: blocked != nil, at: now)
+            if let ahead, let memoryBytes {
+                let passing = running.values.filter(\.hasOvertaken).map(\.request)
+                guard ([ahead, request] + passing).map(memoryEstimates.expected).reduce(0, +) <= memoryBytes else {
+                    continue
+                }
+            }
+            return start(ticket, request, hasOvertaken: ahead != nil, at: now)
         }
         return nil
     }
@@ -297,7 +344,9 @@ package struct SlotQueue: Sendable {
     private mutating func start(
         _ ticket: Ticket, _ request: SlotRequest, hasOvertaken: Bool, at now: MonotonicInstant
     ) -> Effect {
-        let isSpare = ticket == priorityTicket || !hasFreeSlot
+        let isExtra = ticket != priorityTicket && !hasFreeSlot && hasExtraSlot(for: request.account, request.priority)
+        let isSpare = ticket == priorityTicket || (!hasFreeSlot && !isExtra)
+        if isExtra { extraTickets.append(ticket) }
         remove(ticket, at: now)
         running[ticket] = Running(request: request, since: now, isSpare: isSpare, hasOvertaken: hasOvertaken)
         if isSpare, ticket != priorityTicket { sparesTaken += 1 }
@@ -306,15 +355,19 @@ package struct SlotQueue: Sendable {
         usageByBuild[request.build]?.turn = round + 1
         usageByBuild[request.build]?.add(running: 1, at: now)
         starts += 1
-        teams[request.team] = ((teams[request.team]?.running ?? 0) + 1, starts)
+        tenants[request.account.tenant]?.running += 1
+        tenants[request.account.tenant]?.lastStart = starts
         return .grant(ticket, isSpare: isSpare)
     }
 
     /// Returns the first waiting step of each build that may have a slot now, in rank order.
     private func candidates(at now: MonotonicInstant) -> [Ticket] {
-        let slotHolders = hasFreeSlot ? nil : self.slotHolders(at: now)
+        let slotHolders = hasFreeSlot ? nil : sparesTaken < spareSlots ? self.slotHolders(at: now) : []
+        let belowShare = Set(
+            tenants.filter { slotHolders != nil && $0.value.waiting > 0 && hasExtraSlot(for: $0.value.account, .high) }
+                .keys)
         // Fast path: a long queue is checked every second, and usually none of its steps may have a spare slot.
-        if let slotHolders,
+        if let slotHolders, belowShare.isEmpty,
             !queuedEstimates.steps.contains(where: { step in
                 slotHolders.contains { $0.mayYield(to: step.priority, step.estimate) }
             })
@@ -327,11 +380,14 @@ package struct SlotQueue: Sendable {
             guard let usage = usageByBuild[build], let ticket = usage.waiting.first,
                 let (request, arrival) = waiting[ticket], !isAtLimit(request)
             else { continue }
-            if let slotHolders, !slotHolders.contains(where: { $0.yields(to: request, of: usage, at: now) }) {
+            let account = request.account
+            if let slotHolders, !(belowShare.contains(account.tenant) && hasExtraSlot(for: account, request.priority)),
+                account.isUntrusted || !slotHolders.contains(where: { $0.yields(to: request, of: usage, at: now) })
+            {
                 continue
             }
-            let team = teams[request.team] ?? (running: 0, lastStart: 0)
-            let share = (-request.priority.rawValue, team.running, team.lastStart)
+            let tenant = tenants[account.tenant] ?? Tenant(account: account)
+            let share = (-request.priority.rawValue, tenant.running, tenant.lastStart)
             found.append((ticket, share, rank(request, of: usage, arrival: arrival)))
         }
         // Arrival numbers are unique, so the order of the set does not affect the result.
@@ -352,16 +408,64 @@ package struct SlotQueue: Sendable {
         request.stepsMax.map { (usageByBuild[request.build]?.running ?? 0) >= max(1, $0) } ?? false
     }
 
-    /// Whether the request's estimated memory is available now.
-    private func fits(_ request: SlotRequest) -> Bool {
-        fits(request, beside: running.values) && fits(request, beside: [], and: heldBytes)
+    // MARK: Shares of tenants
+
+    /// Returns the other tenants with running steps that an account has to share the slots with.
+    private func rivals(of account: Account) -> [Tenant] {
+        tenants.values.filter {
+            $0.running > 0 && $0.account.tenant != account.tenant && (account.isUntrusted || !$0.account.isUntrusted)
+        }
     }
 
-    /// Whether the request, these steps and `more` bytes fit in memory together.
-    private func fits(_ request: SlotRequest, beside steps: some Sequence<Running>, and more: Int64 = 0) -> Bool {
+    /// Whether a step may start although no regular slot is free, because other tenants hold more than their shares.
+    private func hasExtraSlot(for account: Account, _ priority: BuildPriority) -> Bool {
+        let (own, rivals) = (tenants[account.tenant]?.running ?? 0, rivals(of: account))
+        let share = (slots + rivals.count) / (rivals.count + 1)
+        guard own < share else { return false }
+        let taken = extraTickets.count { running[$0]?.request.account.isUntrusted == account.isUntrusted }
+        guard !account.isUntrusted else { return taken < (extraSlots + 1) / 2 }
+        let counted = rivals.map { rival in
+            let urgent = running.values.count {
+                $0.request.priority > priority && $0.request.account.tenant == rival.account.tenant
+            }
+            return max(urgent, min(rival.running, share))
+        }
+        return taken < extraSlots && counted.reduce(own, +) < slots
+    }
+
+    /// Whether no running step counts against an account's memory.
+    private func isAlone(_ account: Account) -> Bool {
+        tenants.values.allSatisfy { $0.running == 0 || ($0.account.isUntrusted && $0.account.tenant != account.tenant) }
+    }
+
+    /// The estimated memory of the running steps, by tenant.
+    private var reservedBytes: [String: Int64] {
+        running.values.reduce(into: [:]) {
+            $0[$1.request.account.tenant, default: 0] += memoryEstimates.expected($1.request)
+        }
+    }
+
+    /// Returns the equal part of the memory for each trusted tenant; nil unless the request's tenant stays within it.
+    private func memoryShare(for request: SlotRequest) -> Int64? {
+        guard let memoryBytes, !request.account.isUntrusted else { return nil }
+        let others = tenants.values.count {
+            $0.running + $0.waiting > 0 && !$0.account.isUntrusted && $0.account.tenant != request.account.tenant
+        }
+        let share = memoryBytes / Int64(others + 1)
+        return reservedBytes[request.account.tenant, default: 0] + memoryEstimates.expected(request) <= share
+            ? share : nil
+    }
+
+    /// Whether the request's estimated memory is available now.
+    private func fits(_ request: SlotRequest) -> Bool {
         guard let memoryBytes else { return true }
-        return steps.reduce(memoryEstimates.expected(request) + more) { $0 + memoryEstimates.expected($1.request) }
-            <= memoryBytes
+        let (expected, reserved) = (memoryEstimates.expected(request), reservedBytes)
+        let (own, share) = (reserved[request.account.tenant] ?? 0, memoryShare(for: request) ?? .max)
+        let others = rivals(of: request.account).filter { !$0.account.isUntrusted }.map {
+            min(reserved[$0.account.tenant] ?? 0, share)
+        }
+        if request.account.isUntrusted, expected + own > untrustedMemoryBytes ?? .max { return false }
+        return expected + max(heldBytes, others.reduce(own, +)) <= memoryBytes
     }
 
     // MARK: Spare slots

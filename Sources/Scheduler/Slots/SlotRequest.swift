@@ -1,3 +1,4 @@
+package import Admission
 package import ClusterModel
 package import Solver
 
@@ -5,6 +6,8 @@ package import Solver
 package struct SlotRequest: Hashable, Sendable {
     package var build: BuildID
     package var scope = CacheScope.root
+    /// The account of its scope.
+    package var account = Account.root
     /// Whether a peer sent the step.
     ///
     /// It then goes first among equals, which favours finishing work over starting it.
@@ -34,9 +37,6 @@ package struct SlotRequest: Hashable, Sendable {
         self.isExclusive = isExclusive
         self.estimate = estimate
     }
-
-    /// The top-level scope; empty for all builds without a scope.
-    var team: String { scope.components.first ?? "" }
 }
 
 /// The reason why a step is waiting for a slot.

@@ -1,3 +1,4 @@
+package import Admission
 internal import CMicroHTTPD
 internal import Files
 internal import Glibc
@@ -14,6 +15,9 @@ package final class HTTPServer: Sendable {
     /// Returns the response to a denied request, given the client's verified DER certificate and its address.
     package typealias Authorizer =
         @Sendable (HTTPServerRequest, _ certificate: [UInt8]?, _ address: String) -> HTTPServerResponse?
+
+    /// Returns whom a request is charged to; nil for an unauthenticated one, whose connection may be evicted at any time.
+    package typealias Accounts = @Sendable (HTTPServerRequest) -> Account?
 
     /// The clients that may send requests.
     package enum Access: Sendable {
@@ -68,8 +72,11 @@ package final class HTTPServer: Sendable {
     fileprivate let limits: HTTPServerLimits
     private let authorize: Authorizer?
     private let handler: Handler
-    private let streams = Atomic(0)
-    fileprivate let downloads = Atomic(0)
+    private let accounts: Accounts
+    /// The requests that are being answered, whose connections are not evicted.
+    private let requests: ResourcePool
+    private let streams: ResourcePool
+    private let downloads: ResourcePool
     fileprivate let connections: HTTPServerConnections
     private let daemon = Mutex<Daemon?>(nil)
 
@@ -79,6 +86,7 @@ package final class HTTPServer: Sendable {
     package init(
         listening socket: Int32, access: Access, openPaths: Set<String> = [], passwordPaths: PasswordPaths? = nil,
         limits: HTTPServerLimits = HTTPServerLimits(), authorize: Authorizer? = nil,
+        accounts: @escaping Accounts = { _ in .root },
         handler: @escaping Handler
     ) throws(StartError) {
         self.access = access
@@ -86,7 +94,11 @@ package final class HTTPServer: Sendable {
         self.passwordPaths = passwordPaths
         self.limits = limits
         self.authorize = authorize
+        self.accounts = accounts
         self.handler = handler
+        requests = ResourcePool(of: "requests in progress", capacity: limits.connectionsMax)
+        streams = ResourcePool(of: "open streams", capacity: limits.streamsMax)
+        downloads = ResourcePool(of: "downloads", capacity: limits.downloadsMax)
         connections = HTTPServerConnections(limit: limits.connectionsMax)
         var texts: [UnsafeMutablePointer<CChar>?] = [nil, nil, nil]
         if case .certified(let authority, let certificate, let key) = access {
@@ -224,24 +236,30 @@ package final class HTTPServer: Sendable {
         guard let stream = ResponseStream(unsentBytesMax: limits.unsentBytesMax) else { return peerbuild_http_no }
         var request = request
         (request.certificate, request.address) = (Self.certificate(of: connection), Self.address(of: connection))
+        let account = accounts(request)
+        let charge: Charge?
+        do throws(ShareExceeded) { charge = try account.map(requests.share)?.take() } catch {
+            return send(failure(of: request, error.description, status: 429), on: connection)
+        }
         let task = Task { [request, key = Int(bitPattern: connection)] in
-            async let responded: Void = respond(to: request, by: stream)
+            async let responded: Void = respond(to: request, of: account ?? .root, by: stream)
             if await isDeniedLater(request) { connections.close(key) }
             await responded
         }
-        let exchange = Exchange(stream: stream, task: task, connection: connection, of: self)
+        let exchange = Exchange(stream: stream, task: task, connection: connection, charge: charge, of: self)
         context = Unmanaged.passRetained(exchange).toOpaque()
         var head = stream.head(socket: peerbuild_http_socket(connection), seconds: limits.responseTimeoutSeconds)
         exchange.restartIdleTime()
-        if case .file = head?.body, !exchange.beginDownload() {
-            let busy = "this node is sending \(limits.downloadsMax) files; try again, or use another node"
-            head = failure(of: request, busy, status: 429)
+        if case .file = head?.body {
+            do throws(ShareExceeded) { exchange.download = try downloads.share(of: account ?? .root).take() } catch {
+                head = failure(of: request, error.description, status: 429)
+            }
         }
         let late = "the node did not respond within \(limits.responseTimeoutSeconds) s; try again"
         return send(head ?? failure(of: request, late, status: 503), on: connection, exchange: exchange)
     }
 
-    private func respond(to request: HTTPServerRequest, by stream: ResponseStream) async {
+    private func respond(to request: HTTPServerRequest, of account: Account, by stream: ResponseStream) async {
         let response = await handler(request)
         if case .file(_, let range, let readableEnd) = response.body {
             stream.begin(response)
@@ -257,11 +275,11 @@ package final class HTTPServer: Sendable {
             stream.begin(response)
             return stream.end(successfully: true)
         }
-        defer { streams.subtract(1, ordering: .relaxed) }
-        guard streams.add(1, ordering: .relaxed).newValue <= limits.streamsMax else {
-            return stream.begin(
-                .text("\(limits.streamsMax) streams are open at this node; close one or use another node", status: 503))
+        let charge: Charge
+        do throws(ShareExceeded) { charge = try streams.share(of: account).take() } catch {
+            return stream.begin(.text(error.description, status: 503))
         }
+        defer { charge.end() }
         stream.begin(response)
         do {
             try await write(stream)
@@ -318,18 +336,25 @@ package final class HTTPServer: Sendable {
 
 /// One request on its connection's thread.
 ///
-/// Its task is cancelled when libmicrohttpd releases it. Until then, the connection cannot be evicted.
+/// Its task is cancelled when libmicrohttpd releases it. Until then, a known client's connection cannot be evicted.
 private final class Exchange {
     private let stream: ResponseStream
     private let task: Task<Void, Never>
     private let connection: OpaquePointer
     private let server: HTTPServer
-    private var isDownload = false
+    /// Its place among the requests in progress; nil if its connection may be evicted.
+    private let charge: Charge?
+    /// Its place among the downloads.
+    var download: Charge?
     /// The file that the body is read from instead of the stream, and the offset of the body in it.
     var file: (descriptor: FileDescriptor, start: Int64)?
 
-    init(stream: ResponseStream, task: Task<Void, Never>, connection: OpaquePointer, of server: HTTPServer) {
-        server.connections.setBusy(true, connection)
+    init(
+        stream: ResponseStream, task: Task<Void, Never>, connection: OpaquePointer, charge: Charge?,
+        of server: HTTPServer
+    ) {
+        if charge != nil { server.connections.setBusy(true, connection) }
+        self.charge = charge
         self.stream = stream
         self.task = task
         self.connection = connection
@@ -340,13 +365,6 @@ private final class Exchange {
         stream.close()
         task.cancel()
         server.connections.setBusy(false, connection)
-        if isDownload { server.downloads.subtract(1, ordering: .relaxed) }
-    }
-
-    /// Counts the request as a download until it ends; returns false if there are too many.
-    func beginDownload() -> Bool {
-        isDownload = true
-        return server.downloads.add(1, ordering: .relaxed).newValue <= server.limits.downloadsMax
     }
 
     func restartIdleTime() { peerbuild_http_restart_idle_time(connection, UInt32(server.limits.idleTimeoutSeconds)) }

@@ -1,3 +1,4 @@
+package import Admission
 package import ClusterModel
 internal import Files
 package import Interfaces
@@ -28,6 +29,8 @@ package final class GatewayContainer: BuildContainer {
 
     private let steps: ContainerExecutor
     private let onRelease: @Sendable (GatewayContainer) -> Void
+    /// One unit for each process, and for the container before its first one.
+    private let charge: Charge?
     private let id: String
     private let platform: Pb_Platform?
     /// The mounts and network that the container was created with.
@@ -44,7 +47,7 @@ package final class GatewayContainer: BuildContainer {
 
     /// Creates the container and its mounts; blocks its thread.
     init(
-        _ definition: ContainerExecutor.Request, platform: Pb_Platform?, steps: ContainerExecutor,
+        _ definition: ContainerExecutor.Request, platform: Pb_Platform?, steps: ContainerExecutor, charge: Charge?,
         onRelease: @escaping @Sendable (GatewayContainer) -> Void
     ) throws {
         cancellation = try CancellationSignal()
@@ -57,6 +60,7 @@ package final class GatewayContainer: BuildContainer {
         self.definition = definition
         self.platform = platform
         self.steps = steps
+        self.charge = charge
         self.onRelease = onRelease
         parts = Mutex(Parts(container: container))
     }
@@ -86,6 +90,9 @@ package final class GatewayContainer: BuildContainer {
             parts.processes.removeAll(where: \.hasEnded)
             guard parts.processes.count < Self.processesMax else {
                 throw OperationError.invalid("container \(id) runs \(Self.processesMax) processes; end some of them")
+            }
+            do throws(ShareExceeded) { try charge?.resize(to: parts.processes.count + 1) } catch {
+                throw OperationError.invalid("cannot start a process in container \(id): \(error)")
             }
             let meta = completedMeta(of: request)
             let process = try InteractiveProcess()
@@ -215,6 +222,7 @@ package final class GatewayContainer: BuildContainer {
         var conflict: CacheMountConflict?
         do { try await steps.commitCaches(of: definition) } catch { conflict = error as? CacheMountConflict }
         agents.finish()
+        charge?.end()
         onRelease(self)
         released.fulfil(())
         switch end {
@@ -251,6 +259,7 @@ extension ContainerExecutor {
     /// release.
     package func openContainer(
         _ wanted: ContainerRequest, trees: [LayerChain?], context: OperationContext, proxy: ProxyNetwork = .off,
+        charge: Charge? = nil,
         released: @escaping @Sendable (GatewayContainer) -> Void = { _ in }
     ) async throws -> GatewayContainer {
         var op = Pb_ExecOp()
@@ -274,7 +283,8 @@ extension ContainerExecutor {
         do {
             return try await BlockingThread.run { [self] in
                 try OperationError.ofOperation {
-                    try GatewayContainer(request, platform: wanted.platform, steps: self, onRelease: released)
+                    try GatewayContainer(
+                        request, platform: wanted.platform, steps: self, charge: charge, onRelease: released)
                 }
             }
         } catch {

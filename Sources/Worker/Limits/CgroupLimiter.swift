@@ -1,14 +1,18 @@
+internal import Admission
 internal import Files
 internal import Synchronization
 
-/// Sets the limits of the parent cgroup of all steps and of each step's cgroup.
+/// Sets the limits of the parent cgroup of all steps, of the cgroups of teams and untrusted scopes, and of each step's.
 final class CgroupLimiter: Sendable {
+    /// The `cpu.shares` of all untrusted steps together: a quarter of a team's.
+    private static let untrustedCPUShares: UInt64 = 256
+
     let limits: CgroupLimits
     private let parent: Cgroup
     private let warn: @Sendable (String) -> Void
     private let isParentLimited = Mutex(false)
-    /// The bytes of memory that each running step holds, by the path of its cgroup.
-    private let usage = Mutex<[String: Int64]>([:])
+    /// The running steps, and those that were ended for their memory, by the paths of their cgroups.
+    private let steps = Mutex<(running: [String: CgroupLimits.Usage], evicted: Set<String>)>(([:], []))
 
     init(_ configuration: ContainerExecutorConfiguration) {
         parent = Cgroup(path: configuration.cgroupParent)
@@ -17,24 +21,66 @@ final class CgroupLimiter: Sendable {
             configuration.limits, parent: parent, isUnified: Cgroup.isUnified, content: FileDescriptor.text(at:))
     }
 
-    /// Sets the limits of a step whose cgroup exists and whose process has not started; `remove` must follow.
-    func add(_ cgroup: Cgroup, hasOwnMemoryLimit: Bool) {
-        if cgroup.path.hasPrefix(parent.path + "/") { limitParent() }
-        Self.write(limits.pids, to: cgroup.pidsLimitFile)
-        update(cgroup, unreclaimableBytes: 0, hasOwnMemoryLimit: hasOwnMemoryLimit)
+    /// The cgroup of all untrusted steps.
+    var untrusted: Cgroup { Cgroup(path: parent.path + "/untrusted") }
+
+    /// Returns the parent of an account's steps, so that the kernel divides the CPUs by team and not by step.
+    func parent(of account: Account) -> Cgroup {
+        guard !account.isUntrusted else { return untrusted }
+        return account.tenant.isEmpty ? parent : Cgroup(path: parent.path + "/team-" + account.tenant)
     }
 
-    /// Records the memory that a step holds, and adjusts its limit to what the other steps hold.
-    func update(_ cgroup: Cgroup, unreclaimableBytes: Int64, hasOwnMemoryLimit: Bool) {
-        let others = usage.withLock { usage in
-            usage[cgroup.path] = unreclaimableBytes
-            return usage.filter { $0.key != cgroup.path }.map(\.value)
+    /// Sets the limits of a step whose cgroup exists and whose process has not started; `remove` must follow.
+    ///
+    /// See `StepResourceOptions` for `expectedBytes`.
+    func add(_ cgroup: Cgroup, of account: Account, expectedBytes: Int64?, hasOwnMemoryLimit: Bool) {
+        if cgroup.path.hasPrefix(parent.path + "/") { limitParent() }
+        if !account.tenant.isEmpty { Self.write(limits.totalPids(of: account), to: parent(of: account).pidsLimitFile) }
+        if account.isUntrusted {
+            untrusted.setCPUWeight(1, shares: Self.untrustedCPUShares, isUnified: Cgroup.isUnified) {
+                StepCgroup.write([$0], to: $1)
+            }
         }
-        if !hasOwnMemoryLimit { Self.write(limits.memoryBytes(beside: others), to: cgroup.memoryLimitFile) }
+        Self.write(limits.pids(of: account), to: cgroup.pidsLimitFile)
+        steps.withLock { $0.running[cgroup.path] = CgroupLimits.Usage(account: account, bytes: 0) }
+        update(
+            cgroup, unreclaimableBytes: 0, expectedBytes: expectedBytes ?? limits.totalMemoryBytes ?? 0,
+            hasOwnMemoryLimit: hasOwnMemoryLimit)
     }
+
+    /// Records the memory that a step holds, ends untrusted steps that are in its way, and adjusts the limits.
+    func update(_ cgroup: Cgroup, unreclaimableBytes: Int64, expectedBytes: Int64 = 0, hasOwnMemoryLimit: Bool) {
+        let found = steps.withLock { steps -> (CgroupLimits.Usage, [CgroupLimits.Usage], [String])? in
+            guard var step = steps.running.removeValue(forKey: cgroup.path) else { return nil }
+            step.bytes = max(unreclaimableBytes, expectedBytes)
+            let victims = limits.evictions(for: step, among: steps.running)
+            for victim in victims { steps.running[victim] = nil }
+            steps.evicted.formUnion(victims)
+            step.bytes = unreclaimableBytes
+            defer { steps.running[cgroup.path] = step }
+            return (step, Array(steps.running.values), victims)
+        }
+        guard let (step, others, victims) = found else { return }
+        for victim in victims { Cgroup(path: victim).killAll() }
+        if (others + [step]).contains(where: \.account.isUntrusted) {
+            let trusted = (others + [step]).filter { !$0.account.isUntrusted }.reduce(0) { $0 + $1.bytes }
+            Self.write(limits.untrustedMemoryBytes(besideTrusted: trusted), to: untrusted.memoryLimitFile)
+        }
+        guard !hasOwnMemoryLimit, let total = limits.memoryBytes(of: step.account) else { return }
+        let rivals = others.filter { $0.account.isUntrusted || !step.account.isUntrusted }.map(\.bytes)
+        Self.write(CgroupLimits.memoryBytes(beside: rivals, within: total), to: cgroup.memoryLimitFile)
+    }
+
+    /// Whether a step was killed because another one needed its memory.
+    func hasEvicted(_ cgroup: Cgroup) -> Bool { steps.withLock { $0.evicted.contains(cgroup.path) } }
 
     /// Forgets a step that has ended.
-    func remove(_ cgroup: Cgroup) { usage.withLock { $0[cgroup.path] = nil } }
+    func remove(_ cgroup: Cgroup) {
+        steps.withLock {
+            $0.running[cgroup.path] = nil
+            $0.evicted.remove(cgroup.path)
+        }
+    }
 
     /// The parent is created with the first step.
     private func limitParent() {

@@ -4,6 +4,8 @@ package import Interfaces
 package enum LimitViolation: Hashable, Sendable, CustomStringConvertible {
     /// The container was OOM-killed; `totalBytes` is the limit for all steps, if there is one.
     case memory(totalBytes: Int64?)
+    /// The container of an untrusted scope was killed for lack of memory; all of them may use this many bytes.
+    case untrustedMemory(Int64)
     /// The container was OOM-killed at the limit that the build requested, in bytes.
     case ownMemory(Int64)
     /// The container wrote more than the disk limit.
@@ -22,6 +24,9 @@ package enum LimitViolation: Hashable, Sendable, CustomStringConvertible {
             "out of memory: the node allows \(bytes >> 20) MiB for all steps together; make the step use less, "
                 + "give the node more memory, or raise its --step-memory-total"
         case .memory(nil): "out of memory: make the step use less, or give the node more memory"
+        case .untrustedMemory(let bytes):
+            "out of memory: the node allows \(bytes >> 20) MiB for all untrusted steps together, and less while other "
+                + "steps need it; make the step use less, or raise the node's --step-memory-untrusted"
         case .ownMemory(let bytes): "out of memory: the build allows \(bytes >> 20) MiB for each step; raise --memory"
         case .disk(let limit):
             "the step wrote more than the disk limit of \(limit.bytes >> 20) MiB; make it write less, "

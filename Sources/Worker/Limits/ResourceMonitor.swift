@@ -1,3 +1,4 @@
+internal import Admission
 internal import Files
 internal import Interfaces
 internal import Snapshots
@@ -10,6 +11,7 @@ final class ResourceMonitor {
     struct Subject: Sendable {
         var cgroup: Cgroup
         var limiter: CgroupLimiter
+        var account: Account
         /// Whether the runtime creates its own cgroup below `cgroup`.
         var isNested: Bool
         /// The memory limit that the build has asked for.
@@ -116,9 +118,12 @@ final class ResourceMonitor {
 
     private func checkMemory(code: Int32) {
         memory = memoryMonitor.finish(code: code)
+        let (limits, isEvicted) = (subject.limiter.limits, subject.limiter.hasEvicted(subject.cgroup))
+        if isEvicted { memory.kill = .nodeOutOfMemory }
         // A shell may ignore the death of a child, and the step would then succeed with part of its work missing.
-        if memory.kill == .nodeOutOfMemory, subject.endsAtOOMKill {
-            violation = .memory(totalBytes: subject.limiter.limits.totalMemoryBytes)
+        if memory.kill == .nodeOutOfMemory, subject.endsAtOOMKill || isEvicted {
+            let untrusted = subject.account.isUntrusted ? limits.untrustedMemoryBytes : nil
+            violation = untrusted.map { .untrustedMemory($0) } ?? .memory(totalBytes: limits.totalMemoryBytes)
         } else if memory.kill == .ownLimit, subject.endsAtOOMKill, let bytes = subject.ownMemoryBytes {
             // The limit is not part of the cache key, so builds without it would get that result too.
             violation = .ownMemory(bytes)
@@ -128,6 +133,6 @@ final class ResourceMonitor {
     /// The pids limit, if the kernel has refused the container a process.
     private var exhaustedPids: Int64? {
         let events = FileDescriptor.text(at: subject.cgroup.file("pids.events", of: "pids"))
-        return events.map { !$0.hasPrefix("max 0\n") } == true ? subject.limiter.limits.pids : nil
+        return events.map { !$0.hasPrefix("max 0\n") } == true ? subject.limiter.limits.pids(of: subject.account) : nil
     }
 }

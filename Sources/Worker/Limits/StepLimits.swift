@@ -7,6 +7,8 @@ package struct StepLimits: Hashable, Sendable {
 
     /// Bytes of memory for all steps together; nil derives it from the node's memory, and 0 is no limit.
     package var totalMemoryBytes: Int64?
+    /// Bytes of memory for all steps of untrusted scopes; nil is half of the total.
+    package var untrustedMemoryBytes: Int64?
     /// Processes and threads of one step; nil derives it from the system's limits, and 0 is no limit.
     package var pids: Int64?
     /// The timeout of a step's process; zero means none.

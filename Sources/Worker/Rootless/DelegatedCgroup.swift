@@ -21,13 +21,15 @@ enum DelegatedCgroup {
             ["/node", "/steps"].allSatisfy({ mkdir(directory + $0, 0o755) == 0 || errno == EEXIST }),
             StepCgroup.write(members.map(String.init), to: directory + "/node/cgroup.procs")
         else { return nil }
-        for group in [directory, directory + "/steps"] {
-            for controller in ["memory", "cpu", "cpuset", "pids"] {
-                _ = StepCgroup.write(["+" + controller], to: group + "/cgroup.subtree_control")
-            }
-        }
+        for group in [directory, directory + "/steps"] { enableControllers(below: group) }
         return path + "/steps"
     }()
+
+    private static func enableControllers(below directory: String) {
+        for controller in ["memory", "cpu", "cpuset", "pids"] {
+            _ = StepCgroup.write(["+" + controller], to: directory + "/cgroup.subtree_control")
+        }
+    }
 
     /// Returns whether a process is in the node's user namespace, as the guard process is.
     private static func isOurs(_ pid: Substring) -> Bool {
@@ -38,7 +40,12 @@ enum DelegatedCgroup {
     /// Creates a step's cgroup; the result is empty if none is delegated or the step requests another parent.
     static func create(_ cgroup: Cgroup) -> StepCgroup {
         let directory = Cgroup.root + cgroup.path
-        guard contains(cgroup), mkdir(directory, 0o755) == 0 || errno == EEXIST else { return StepCgroup() }
+        guard let steps, contains(cgroup) else { return StepCgroup() }
+        for group in cgroup.ancestors where group.path.hasPrefix(steps + "/") {
+            mkdir(Cgroup.root + group.path, 0o755)
+            enableControllers(below: Cgroup.root + group.path)
+        }
+        guard mkdir(directory, 0o755) == 0 || errno == EEXIST else { return StepCgroup() }
         return StepCgroup(group: try? FileDescriptor.open(directory, O_RDONLY | O_DIRECTORY))
     }
 

@@ -74,10 +74,13 @@ package final class ContainerExecutor: Sendable {
         Cgroup(path: configuration.cgroupParent).remove()
     }
 
-    /// The parent cgroup of this node's steps, and whether the host uses cgroup v2.
-    package var cgroup: (path: String, isUnified: Bool) {
-        (configuration.cgroupParent, Cgroup.isUnified)
+    /// The parent cgroup of this node's steps, its child for the untrusted ones, and whether the host uses cgroup v2.
+    package var cgroup: (path: String, untrusted: String, isUnified: Bool) {
+        (configuration.cgroupParent, limiter.untrusted.path, Cgroup.isUnified)
     }
+
+    /// The memory of the machine, or of the node's cgroup; nil if it is unknown.
+    package var machineMemoryBytes: Int64? { limiter.limits.machineBytes }
 
     /// Whether cgroups for steps can currently be created.
     var canCreateCgroups: Bool {

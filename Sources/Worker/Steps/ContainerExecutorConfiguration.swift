@@ -1,3 +1,5 @@
+package import Admission
+package import ClusterModel
 internal import OCI
 
 /// The state directory and isolation settings of a `ContainerExecutor`.
@@ -19,6 +21,8 @@ package struct ContainerExecutorConfiguration: Sendable {
     package var devices = CDISettings()
     /// Limits of memory, processes and time.
     package var limits = StepLimits()
+    /// Returns whom the CPU, memory and processes of a scope's containers are charged to.
+    package var account: @Sendable (CacheScope) -> Account = { _ in .root }
     /// Receives a warning for the node's log when a limit cannot be set.
     package var warn: @Sendable (String) -> Void = { _ in }
 

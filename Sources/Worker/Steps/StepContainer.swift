@@ -1,3 +1,4 @@
+internal import Admission
 internal import ClusterModel
 internal import Files
 internal import Interfaces
@@ -19,6 +20,7 @@ final class StepContainer {
     private let executor: ContainerExecutor
     private let bundle: String
     private let cgroup: Cgroup
+    private let account: Account
     /// Yields nil if the runtime creates the cgroup, as for steps with resource limits or devices.
     private var placement: BlockingThread.Pending<StepCgroup?>?
     /// Whether `cgroup` was created as the parent of the runtime's cgroup.
@@ -31,8 +33,9 @@ final class StepContainer {
         self.request = request
         self.executor = executor
         id = executor.nextID()
+        account = executor.configuration.account(request.context.scope)
         let parts = StepMounts.components(request.op.meta.cgroupParent).filter { $0 != ".." }
-        let parent = parts.isEmpty ? executor.configuration.cgroupParent : "/" + parts.joined(separator: "/")
+        let parent = parts.isEmpty ? executor.limiter.parent(of: account).path : "/" + parts.joined(separator: "/")
         cgroup = Cgroup(path: parent + "/" + id)
         bundle = try executor.runDirectory.makeBundle(id, cgroup: cgroup)
         mounts = StepMounts(snapshots: executor.snapshots, inputs: request.inputs, bundle: bundle)
@@ -151,7 +154,8 @@ final class StepContainer {
             request.share.cpuWeight, shares: request.resources?.cpuShares ?? 0, isUnified: Cgroup.isUnified
         ) { StepCgroup.write([$0], to: $1) }
         let ownMemoryBytes = request.resources.flatMap { $0.memory > 0 ? $0.memory : nil }
-        executor.limiter.add(cgroup, hasOwnMemoryLimit: ownMemoryBytes != nil)
+        executor.limiter.add(
+            cgroup, of: account, expectedBytes: request.share.expectedBytes, hasOwnMemoryLimit: ownMemoryBytes != nil)
         let cacheMounts = Set(request.mounts.filter { $0.mountType == .cache && !$0.readonly }.map(\.dest))
         let disk = request.context.diskLimit.map { limit in
             DiskUsageMeter(
@@ -160,7 +164,8 @@ final class StepContainer {
                 cgroup: cgroup)
         }
         return ResourceMonitor.Subject(
-            cgroup: cgroup, limiter: executor.limiter, isNested: isNested, ownMemoryBytes: ownMemoryBytes,
+            cgroup: cgroup, limiter: executor.limiter, account: account, isNested: isNested,
+            ownMemoryBytes: ownMemoryBytes,
             endsAtOOMKill: !isInsecure, timeout: timeout,
             freeSpace: FreeSpaceMonitor(root: executor.configuration.root), disk: disk, writes: mounts.writes,
             scopeTimeout: request.context.build?.stepTimeout, reportCPUTime: request.context.reportCPUTime)

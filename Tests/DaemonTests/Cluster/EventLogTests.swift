@@ -1,3 +1,4 @@
+import Admission
 import Interfaces
 import OCI
 import Testing
@@ -29,6 +30,19 @@ import Testing
         for listener in [early, late, log.events()] {
             #expect(await Self.numbers(listener) == Array(0..<200))
         }
+    }
+
+    @Test func `a log stays within its share of memory, and keeps its end`() async {
+        let pool = ResourcePool(of: "bytes", capacity: 1 << 20)
+        let log = EventLog(share: pool.share(of: .root))
+        for number in UInt8(0)..<100 {
+            let bytes = [UInt8](repeating: number, count: 64 << 10)
+            log.append(.log(VertexLog(vertex: .of([1]), timestamp: 1, stream: 1, bytes: bytes)))
+        }
+        log.end()
+        var kept: [UInt8] = []
+        for await case .log(let chunk) in log.events() { kept += chunk.bytes.prefix(1) }
+        #expect(kept.count <= 21 && kept.last == 99 && pool.total > 0)
     }
 
     @Test func `an oversized log drops its oldest output, but never its end or a vertex's state`() async {

@@ -203,6 +203,21 @@ struct ScopeLimitNodeTests {
         }
     }
 
+    @Test func `untrusted steps wait for their part of a team's slots, while the team gets the rest`() async throws {
+        try await TestCluster.with(2) { cluster in
+            let (shop, slots) = (try #require(CacheScope("shop")), cluster.nodes.map(\.executing.executor.scopeSlots))
+            let held = try await slots[0].acquire([shop: 2], untrusted: [shop: 1], priority: .normal)
+            let isWaiting = Mutex(false)
+            async let next = slots[1].acquire([shop: 2], untrusted: [shop: 1], priority: .normal) { _ in
+                isWaiting.withLock { $0 = true }
+            }
+            try await TestCluster.wait("the wait is shown") { isWaiting.withLock(\.self) }
+            try await slots[1].acquire([shop: 2], priority: .normal).release()
+            await held.release()
+            try await next.release()
+        }
+    }
+
     @Test func `a team cannot hold more streams by making more scopes`() async throws {
         try await TestCluster.with(1) { cluster in
             let slots = cluster.nodes[0].executing.executor.scopeSlots

@@ -122,7 +122,8 @@ extension ControlService {
             throw RPCError(code: .invalidArgument, message: "Session needs the header x-docker-expose-session-uuid")
         }
         let client = try context.client
-        let session = TunneledSession(id: id, headers: headers)
+        let session = TunneledSession(
+            id: id, headers: headers, memory: backend.shares.share(of: .requestBytes, for: client))
         do { try sessions.register(session, of: client) } catch {
             session.close()
             throw error

@@ -141,7 +141,9 @@ struct FrontendImage: Sendable {
             reference: build.reference, client: build.client, cacheScope: build.cacheScope, session: build.session,
             inputs: inputs, hasExporters: build.hasExporters)
         own.begin(handle)
-        let tunnel = HTTP2Tunnel(.server, limits: APIServer.limits)
+        var limits = APIServer.limits
+        limits.memory = runner.backend.shares.share(of: .requestBytes, for: build.client)
+        let tunnel = HTTP2Tunnel(.server, limits: limits)
         let service = GatewayService(
             backend: runner.backend, builds: BuildRegistry(), shutdown: runner.shutdown, fixedBuild: own)
         let server = GRPCServer(transport: HTTP2ServerTransport(tunnel), services: [service, HealthService()])

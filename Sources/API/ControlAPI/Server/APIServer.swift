@@ -1,3 +1,4 @@
+package import Admission
 package import Authorization
 package import ClusterModel
 internal import GRPCCore
@@ -44,6 +45,7 @@ package final class APIServer: Sendable {
     private let services: [any RegistrableRPCService]
     private let authorizer: ClientAuthorizer
     private let handshakes: HandshakeLog
+    private let shares: NodeShares
 
     /// Binds and listens on every address.
     ///
@@ -63,13 +65,21 @@ package final class APIServer: Sendable {
         let secured = try tls.map { tls throws(APIServerError) in try CurrentTLS(tls) }
         let authorizer = ClientAuthorizer(roles: roles, cluster: cluster, node: telemetry.node, logger: logger)
         let handshakes = HandshakeLog(logger: logger, authorizer: authorizer)
+        let shares = backend.shares
+        let accounts: HTTP2ServerTransport.Accounts = { certificate in
+            let client = certificate.map { roles.identity(of: $0) } ?? .unauthenticatedAdmin
+            return (
+                shares.account(of: client.scope, client: client.verifiedName),
+                shares.share(of: .requestBytes, for: client)
+            )
+        }
         var sockets: [ListeningSocket] = []
         var transports: [HTTP2ServerTransport] = []
         do throws(APIServerError) {
             for address in addresses {
                 let socket = try inherited.socket(at: address)
                 sockets.append(socket)
-                transports.append(try Self.transport(on: socket, secured, handshakes, authorizer))
+                transports.append(try Self.transport(on: socket, secured, handshakes, authorizer, accounts))
             }
         } catch {
             for socket in sockets { socket.removeName() }
@@ -107,11 +117,12 @@ package final class APIServer: Sendable {
                 authorizer: authorizer, requiresCertificate: isTCP && tls?.authority != nil)
             return GRPCServer(
                 transport: transport, services: services,
-                interceptors: [authorization, AdmissionInterceptor(gate: gate)])
+                interceptors: [authorization, AdmissionInterceptor(gate: gate), QueryInterceptor(shares: shares)])
         }
         self.services = services
         self.authorizer = authorizer
         self.handshakes = handshakes
+        self.shares = shares
         self.sockets = sockets
         self.addresses = sockets.map(\.address)
     }
@@ -172,13 +183,23 @@ package final class APIServer: Sendable {
 
     /// Whether the client of a request below `/v2/` is revoked; the arguments are those of `pullAccess`.
     package func isRevoked(certificate: [UInt8]?, authorization: String?) -> Bool {
-        let identity =
-            if let password = ClientAuthorizer.password(in: authorization) {
-                authorizer.cluster.verifyPullToken(password)?.identity
-            } else {
-                certificate.flatMap { tls?.context.describe(verified: $0) }.map(authorizer.roles.identity(of:))
-            }
-        return identity.map { $0 != .unauthenticatedAdmin && authorizer.cluster.isRevoked($0.name) } ?? false
+        identity(certificate, authorization).map {
+            $0 != .unauthenticatedAdmin && authorizer.cluster.isRevoked($0.name)
+        } ?? false
+    }
+
+    /// Returns whom a request on the HTTP port is charged to; nil if it has neither a valid token nor a certificate.
+    package func account(certificate: [UInt8]?, authorization: String?) -> Account? {
+        (identity(certificate, authorization) ?? identity(certificate, nil)).map {
+            shares.account(of: $0.scope, client: $0.verifiedName)
+        }
+    }
+
+    private func identity(_ certificate: [UInt8]?, _ authorization: String?) -> ClientIdentity? {
+        guard let password = ClientAuthorizer.password(in: authorization) else {
+            return certificate.flatMap { tls?.context.describe(verified: $0) }.map(authorizer.roles.identity(of:))
+        }
+        return authorizer.cluster.verifyPullToken(password)?.identity
     }
 
     /// Reads the TLS files again for new connections; established ones are not affected.
@@ -236,7 +257,8 @@ package final class APIServer: Sendable {
 
     /// The socket belongs to the transport, which closes it.
     private static func transport(
-        on socket: ListeningSocket, _ tls: CurrentTLS?, _ handshakes: HandshakeLog, _ authorizer: ClientAuthorizer
+        on socket: ListeningSocket, _ tls: CurrentTLS?, _ handshakes: HandshakeLog, _ authorizer: ClientAuthorizer,
+        _ accounts: @escaping HTTP2ServerTransport.Accounts
     ) throws(APIServerError) -> HTTP2ServerTransport {
         let isTCP = if case .tcp = socket.address { true } else { false }
         var limits = Self.limits
@@ -250,6 +272,7 @@ package final class APIServer: Sendable {
                     try await authorizer.cluster.waitUntilRevoked(authorizer.roles.identity(of: certificate).name)
                     try await Task.sleep(for: revocationGracePeriod)
                 },
+                accounts: accounts,
                 observer: { event, client, reason in
                     let isDenial = event == HTTP2ServerTransport.handshakeFailure
                     handshakes.log(event, client: client, reason: reason, denying: isDenial ? "TLS" : nil)

@@ -1,3 +1,4 @@
+internal import Admission
 internal import FoundationEssentials
 internal import GRPCCore
 internal import GRPCProtobuf
@@ -38,13 +39,13 @@ final class TunneledSession: ClientSession {
     /// Creates the session that the headers of `Control.Session` describe.
     ///
     /// Calls can be made immediately; they wait for `run`.
-    init(id: String, headers: Metadata) {
+    init(id: String, headers: Metadata, memory: Share) {
         self.id = id
         sharedKey = headers[stringValues: "x-docker-expose-session-sharedkey"].first { _ in true } ?? ""
         methods = Set(headers[stringValues: "x-docker-expose-session-grpc-method"].map { $0.lowercased() })
         health = SessionHealth(metadata: headers)
         var limits = APIServer.limits
-        limits.windowBytes = Self.windowBytes
+        (limits.windowBytes, limits.memory) = (Self.windowBytes, memory)
         tunnel = HTTP2Tunnel(.client, limits: limits)
         transport = HTTP2ClientTransport(tunnel)
         client = GRPCClient(transport: transport)

@@ -1,3 +1,4 @@
+internal import Admission
 internal import DequeModule
 internal import GRPCCore
 
@@ -47,9 +48,30 @@ final class CallState: @unchecked Sendable {
     var onCancel: (@Sendable () -> Void)?
     var isCancelled = false
 
+    // Memory.
+    /// The bytes of the call itself and of its headers.
+    var fixedBytes = HTTP2Limits.callBytes
+    /// The size of the last message that was read, which the reader may still hold.
+    var lastReadBytes = 0
+    private var charge: Charge?
+    private var chargedBytes = 0
+
     init(messageBytesMax: Int, encoding: MessageEncoding = .identity) {
         self.messageBytesMax = messageBytesMax
         reader = MessageReader(bytesMax: messageBytesMax, encoding: encoding)
+    }
+
+    /// Charges the call's memory and `more` bytes to a share, until the next change or the end of its handler.
+    func charge(to share: Share, adding more: Int = 0) throws(RPCError) {
+        // In coarse steps, so that most frames leave the pool and its lock alone.
+        let (step, messages) = (128 << 10, unreadBytes + lastReadBytes + unsent.count + more)
+        let bytes = fixedBytes + (messages < HTTP2Limits.callBytes ? 0 : (messages / step + 1) * step)
+        guard bytes != chargedBytes else { return }
+        if charge == nil { charge = share.charge() }
+        do throws(ShareExceeded) { try charge?.resize(to: bytes) } catch {
+            throw RPCError(code: .resourceExhausted, message: error.description)
+        }
+        chargedBytes = bytes
     }
 
     /// Removes the next part, or reports why there is none.

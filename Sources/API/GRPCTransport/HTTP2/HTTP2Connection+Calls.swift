@@ -33,10 +33,14 @@ extension HTTP2Connection {
 
     /// Sends messages once the send buffer has room.
     func send(_ messages: some Sequence<[UInt8]>, on state: CallState) async throws(RPCError) {
+        let messages = Array(messages)
         while true {
             let outcome = locked { () -> Result<Bool, RPCError> in
                 if state.isClosed || state.isFinished { return .failure(Self.writeError(state)) }
                 guard state.unsent.count < limits.unsentBytesMax else { return .success(false) }
+                do throws(RPCError) {
+                    try state.charge(to: limits.memory, adding: messages.reduce(0) { $0 + $1.count })
+                } catch { return .failure(error) }
                 for message in messages { state.unsent.append(message: message) }
                 feed(state)
                 return .success(true)
@@ -147,7 +151,12 @@ extension HTTP2Connection {
     /// This happens on reading, so that queued messages stay small.
     private func inflated(_ message: [UInt8], on state: CallState) throws(RPCError) -> [UInt8] {
         do throws(RPCError) {
-            return try GzipMessage.inflated(message, bytesMax: state.messageBytesMax)
+            let plain = try GzipMessage.inflated(message, bytesMax: state.messageBytesMax)
+            try locked {
+                state.lastReadBytes = plain.count
+                return Result { () throws(RPCError) in try state.charge(to: limits.memory) }
+            }.get()
+            return plain
         } catch {
             locked {
                 guard !state.isClosed, !state.isFinished else { return }
@@ -174,6 +183,8 @@ extension HTTP2Connection {
         guard !state.isClosed else { return }  // Already subtracted.
         state.unreadBytes -= bytes
         unreadBytes -= bytes
+        if bytes > 0 { state.lastReadBytes = bytes }
+        try? state.charge(to: limits.memory)
         openWindow()
     }
 

@@ -13,6 +13,12 @@ extension HTTP2Connection {
         case .refused(let response): session?.respond(stream, response, hasBody: false)
         case .call(let method, let metadata, let encoding):
             let state = CallState(messageBytesMax: limits.messageBytesMax, encoding: encoding)
+            state.fixedBytes += fields.reduce(0) { $0 + $1.name.utf8.count + $1.value.utf8.count + 32 }
+            do throws(RPCError) { try state.charge(to: limits.memory) } catch {
+                let status = Status(code: .resourceExhausted, message: error.message)
+                session?.respond(stream, ResponseHead.onlyTrailers(status, [:]), hasBody: false)
+                return
+            }
             state.id = stream
             state.received.append(.head(metadata))
             states[stream] = state
@@ -56,6 +62,7 @@ extension HTTP2Connection {
         state.unreadBytes += bytes.count
         unreadBytes += bytes.count
         do throws(RPCError) {
+            try state.charge(to: limits.memory)
             try state.reader.take(bytes) { state.received.append(.message($0, $1)) }
         } catch {
             refuse(state, error)
@@ -136,6 +143,7 @@ extension HTTP2Connection {
     func fill(_ destination: UnsafeMutableRawBufferPointer, for stream: Int32) -> OutgoingPart {
         guard let state = states[stream] else { return .none }
         let count = state.unsent.move(into: destination)
+        try? state.charge(to: limits.memory)
         if state.unsent.count < limits.unsentBytesMax { wake(&state.writers) }
         if state.isFinished, state.unsent.count == 0 {
             state.hasSentAll = true

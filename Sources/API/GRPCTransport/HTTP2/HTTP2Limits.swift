@@ -1,4 +1,4 @@
-internal import Admission
+package import Admission
 
 /// The limits of a listener and its connections.
 ///
@@ -23,15 +23,22 @@ package struct HTTP2Limits: Sendable {
     /// The time a handler has to finish after its client is gone, before its task is cancelled.
     package var cancellationGracePeriod = Duration.seconds(2)
 
+    /// What the calls of a connection and their messages are charged to, in bytes; a call that exceeds it fails.
+    package var memory = Share.unlimited
+
     /// Connections of a listener that have not finished their TLS handshake or, without TLS, have not made a call yet.
     package var pendingConnectionsMax = DescriptorLimit.share(256, atMostOneIn: 16)
     /// The maximum of established connections per listener.
     ///
-    /// Further ones are closed immediately.
+    /// They are divided among the clients' accounts, and one beyond its share is closed immediately.
     package var connectionsMax = DescriptorLimit.share(4_096, atMostOneIn: 4)
     /// A server closes a connection that has had no call for this long; nil for never.
     package var idleTimeout: Duration?
 
+    /// The `headerBytesMax` of an untrusted client, because a list is charged only when it is complete.
+    static let untrustedHeaderBytesMax = 64 << 10
+    /// The memory of a call without its headers and messages: its tasks and their state.
+    static let callBytes = 32 << 10
     /// Long enough for a handshake over a poor link, and short enough that silent connections do not accumulate.
     static let handshakeTimeout = Duration.seconds(20)
     /// The time a peer has to read the reason for closing after it violated the protocol.

@@ -10,7 +10,7 @@ final class ConnectionTable: Sendable {
         var lastNumber: UInt64 = 0
         var queue = EvictionQueue()
         var pending: [UInt64: Socket] = [:]
-        var established: Set<UInt64> = []
+        var established: [UInt64: Charge] = [:]
         /// All connections whose tasks have not ended, evicted ones included.
         var open = 0
     }
@@ -20,11 +20,13 @@ final class ConnectionTable: Sendable {
 
     private let limits: HTTP2Limits
     private let observer: HTTP2ServerTransport.Observer
+    private let connections: ResourcePool
     private let state = Mutex(State())
 
     init(_ limits: HTTP2Limits, observer: @escaping HTTP2ServerTransport.Observer) {
         self.limits = limits
         self.observer = observer
+        connections = ResourcePool(of: "connections", capacity: limits.connectionsMax)
     }
 
     /// Whether the listener has to wait for evicted connections to end before it accepts more.
@@ -60,18 +62,21 @@ final class ConnectionTable: Sendable {
         return evicted?.entry
     }
 
-    /// Ends the pending state; returns false if the connection was evicted or the listener is full.
-    func establish(_ entry: EvictionQueue.Entry) -> Bool {
-        let (isEstablished, isFull) = state.withLock { state in
-            if state.established.contains(entry.number) { return (true, false) }
-            guard state.established.count < limits.connectionsMax else { return (false, true) }
-            guard state.queue.remove(entry) else { return (false, false) }
-            state.pending[entry.number] = nil
-            state.established.insert(entry.number)
-            return (true, false)
+    /// Ends the pending state; returns false if the connection was evicted or the account's share is used up.
+    func establish(_ entry: EvictionQueue.Entry, for account: Account) -> Bool {
+        do throws(ShareExceeded) {
+            return try state.withLock { state throws(ShareExceeded) in
+                if state.established[entry.number] != nil { return true }
+                let charge = try connections.share(of: account).take()
+                guard state.queue.remove(entry) else { return false }
+                state.pending[entry.number] = nil
+                state.established[entry.number] = charge
+                return true
+            }
+        } catch {
+            observer("connection refused", "\(entry.source) (\(error.reason))", "a share of the connections is used up")
+            return false
         }
-        if isFull { observer("connection refused", entry.source, "\(limits.connectionsMax) clients are connected") }
-        return isEstablished
     }
 
     /// Forgets a connection that has ended.
@@ -80,7 +85,7 @@ final class ConnectionTable: Sendable {
             state.open -= 1
             state.queue.remove(entry)
             state.pending[entry.number] = nil
-            state.established.remove(entry.number)
+            state.established.removeValue(forKey: entry.number)?.end()
         }
     }
 }

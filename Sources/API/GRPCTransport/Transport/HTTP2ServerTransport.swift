@@ -1,4 +1,4 @@
-internal import Admission
+package import Admission
 package import Authorization
 package import GRPCCore
 internal import Glibc
@@ -39,6 +39,7 @@ package final class HTTP2ServerTransport: ServerTransport {
     private let limits: HTTP2Limits
     private let lifetime: Lifetime?
     private let observer: Observer
+    private let accounts: Accounts
     private let table: ConnectionTable
     private let handles = CancellationHandles()
     private let state = Mutex(State())
@@ -50,18 +51,23 @@ package final class HTTP2ServerTransport: ServerTransport {
     /// Receives a connection event, the client's address, and the reason.
     package typealias Observer = @Sendable (_ event: String, _ client: String, _ reason: String) -> Void
 
+    /// Returns whom a client's connection is charged to, and the share of memory for its calls.
+    package typealias Accounts = @Sendable (ClientCertificate?) -> (account: Account, memory: Share)
+
     /// Takes ownership of a listening socket and serves it.
     ///
     /// A socket that `isShared` with another process keeps listening there after the transport stops.
     package init(
         listening descriptor: Int32, isShared: Bool = false, tls: TLSProvider?, limits: HTTP2Limits = HTTP2Limits(),
-        lifetime: Lifetime? = nil, observer: @escaping Observer = { _, _, _ in }
+        lifetime: Lifetime? = nil,
+        accounts: @escaping Accounts = { _ in (.root, .unlimited) }, observer: @escaping Observer = { _, _, _ in }
     ) throws(SocketError) {
         let poller = try SocketPoller()
         self.poller = poller
         source = .listener(try Socket(descriptor, on: poller, isShared: isShared), tls)
         self.limits = limits
         self.lifetime = lifetime
+        self.accounts = accounts
         self.observer = observer
         table = ConnectionTable(limits, observer: observer)
     }
@@ -72,6 +78,7 @@ package final class HTTP2ServerTransport: ServerTransport {
         poller = nil
         limits = tunnel.connection.limits
         lifetime = nil
+        accounts = { _ in (.root, .unlimited) }
         observer = { _, _, _ in }
         table = ConnectionTable(tunnel.connection.limits) { _, _, _ in }
     }
@@ -140,10 +147,15 @@ package final class HTTP2ServerTransport: ServerTransport {
         socket.enableKeepalive()
         let peer = socket.peerName
         let channel = tls.map { TLSChannel(socket, $0(), name: nil) }
-        if let channel { guard await performHandshake(channel, with: peer), table.establish(entry) else { return } }
+        if let channel { guard await performHandshake(channel, with: peer) else { return } }
+        let certificate = channel?.peerCertificate
+        let (account, memory) = accounts(certificate)
+        guard channel == nil || table.establish(entry, for: account) else { return }
+        var limits = limits
+        limits.memory = memory
+        if account.isUntrusted { limits.headerBytesMax = HTTP2Limits.untrustedHeaderBytesMax }
         let connection = HTTP2Connection(.server, limits: limits)
         let caller = channel?.peerCommonName.map { "CN=\(ClientIdentity.escaped($0)),\(peer)" } ?? socket.peerProcess
-        let certificate = channel?.peerCertificate
         connection.locked { (connection.caller, connection.certificate) = (caller, certificate) }
         guard add(connection) else { return }
         defer { remove(connection) }
@@ -155,7 +167,7 @@ package final class HTTP2ServerTransport: ServerTransport {
                 if let channel { await connection.run(over: channel) } else { await connection.run(over: socket) }
             }
             await serve(connection, peer: peer) { [table] stream, context in
-                guard table.establish(entry) else { return socket.close() }
+                guard table.establish(entry, for: account) else { return socket.close() }
                 activity.add(calls: 1)
                 await handler(stream, context)
                 activity.add(calls: -1)

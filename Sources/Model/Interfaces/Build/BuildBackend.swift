@@ -9,6 +9,8 @@ package import SourcePolicies
 package protocol BuildBackend: Sendable {
     /// This node as a BuildKit worker.
     var worker: WorkerDescription { get }
+    /// The resources that the node divides among its clients.
+    var shares: NodeShares { get }
     /// Registers a build under the reference that its client chose.
     ///
     /// Nothing runs yet.

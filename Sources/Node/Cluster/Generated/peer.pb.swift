@@ -719,6 +719,9 @@ package nonisolated struct Peerbuild_Peer_V1_ScopeSlotRequest: Sendable {
 
   package var priority: Int32 = 0
 
+  /// Whether `slots` is the part of the scope's slots that all untrusted scopes below it may hold.
+  package var isUntrusted: Bool = false
+
   package var unknownFields = SwiftProtobuf.UnknownStorage()
 
   package init() {}
@@ -759,6 +762,9 @@ package nonisolated struct Peerbuild_Peer_V1_OfferRequest: Sendable {
 
   /// Asks a peer without a free slot to keep the stream open for as long as that is so. Release 0.1.0 ignores it.
   package var watch: Bool = false
+
+  /// The build's cache scope, by which the peer may offer an extra slot.
+  package var scope: String = String()
 
   package var unknownFields = SwiftProtobuf.UnknownStorage()
 
@@ -4345,7 +4351,7 @@ nonisolated extension Peerbuild_Peer_V1_ClaimFinish: SwiftProtobuf.Message, Swif
 
 nonisolated extension Peerbuild_Peer_V1_ScopeSlotRequest: SwiftProtobuf.Message, SwiftProtobuf._MessageImplementationBase, SwiftProtobuf._ProtoNameProviding {
   package static let protoMessageName: String = _protobuf_package + ".ScopeSlotRequest"
-  package static let _protobuf_nameMap = SwiftProtobuf._NameMap(bytecode: "\0\u{1}scope\0\u{1}slots\0\u{1}priority\0")
+  package static let _protobuf_nameMap = SwiftProtobuf._NameMap(bytecode: "\0\u{1}scope\0\u{1}slots\0\u{1}priority\0\u{4}Y\u{8}is_untrusted\0")
 
   package mutating func decodeMessage<D: SwiftProtobuf.Decoder>(decoder: inout D) throws {
     while let fieldNumber = try decoder.nextFieldNumber() {
@@ -4356,6 +4362,7 @@ nonisolated extension Peerbuild_Peer_V1_ScopeSlotRequest: SwiftProtobuf.Message,
       case 1: try { try decoder.decodeSingularStringField(value: &self.scope) }()
       case 2: try { try decoder.decodeSingularUInt32Field(value: &self.slots) }()
       case 3: try { try decoder.decodeSingularSInt32Field(value: &self.priority) }()
+      case 540: try { try decoder.decodeSingularBoolField(value: &self.isUntrusted) }()
       default: break
       }
     }
@@ -4371,6 +4378,9 @@ nonisolated extension Peerbuild_Peer_V1_ScopeSlotRequest: SwiftProtobuf.Message,
     if self.priority != 0 {
       try visitor.visitSingularSInt32Field(value: self.priority, fieldNumber: 3)
     }
+    if self.isUntrusted != false {
+      try visitor.visitSingularBoolField(value: self.isUntrusted, fieldNumber: 540)
+    }
     try unknownFields.traverse(visitor: &visitor)
   }
 
@@ -4378,6 +4388,7 @@ nonisolated extension Peerbuild_Peer_V1_ScopeSlotRequest: SwiftProtobuf.Message,
     if lhs.scope != rhs.scope {return false}
     if lhs.slots != rhs.slots {return false}
     if lhs.priority != rhs.priority {return false}
+    if lhs.isUntrusted != rhs.isUntrusted {return false}
     if lhs.unknownFields != rhs.unknownFields {return false}
     return true
   }
@@ -4385,7 +4396,7 @@ nonisolated extension Peerbuild_Peer_V1_ScopeSlotRequest: SwiftProtobuf.Message,
 
 nonisolated extension Peerbuild_Peer_V1_OfferRequest: SwiftProtobuf.Message, SwiftProtobuf._MessageImplementationBase, SwiftProtobuf._ProtoNameProviding {
   package static let protoMessageName: String = _protobuf_package + ".OfferRequest"
-  package static let _protobuf_nameMap = SwiftProtobuf._NameMap(bytecode: "\0\u{1}layers\0\u{1}primary\0\u{2}D\u{1}build\0\u{1}priority\0\u{2}\u{1d}estimate\0\u{2}p\u{3}watch\0")
+  package static let _protobuf_nameMap = SwiftProtobuf._NameMap(bytecode: "\0\u{1}layers\0\u{1}primary\0\u{2}D\u{1}build\0\u{1}priority\0\u{2}\u{1d}estimate\0\u{2}p\u{3}watch\0\u{2}H\u{3}scope\0")
 
   package mutating func decodeMessage<D: SwiftProtobuf.Decoder>(decoder: inout D) throws {
     while let fieldNumber = try decoder.nextFieldNumber() {
@@ -4399,6 +4410,7 @@ nonisolated extension Peerbuild_Peer_V1_OfferRequest: SwiftProtobuf.Message, Swi
       case 71: try { try decoder.decodeSingularSInt32Field(value: &self.priority) }()
       case 100: try { try decoder.decodeSingularMessageField(value: &self._estimate) }()
       case 340: try { try decoder.decodeSingularBoolField(value: &self.watch) }()
+      case 540: try { try decoder.decodeSingularStringField(value: &self.scope) }()
       default: break
       }
     }
@@ -4427,6 +4439,9 @@ nonisolated extension Peerbuild_Peer_V1_OfferRequest: SwiftProtobuf.Message, Swi
     if self.watch != false {
       try visitor.visitSingularBoolField(value: self.watch, fieldNumber: 340)
     }
+    if !self.scope.isEmpty {
+      try visitor.visitSingularStringField(value: self.scope, fieldNumber: 540)
+    }
     try unknownFields.traverse(visitor: &visitor)
   }
 
@@ -4437,6 +4452,7 @@ nonisolated extension Peerbuild_Peer_V1_OfferRequest: SwiftProtobuf.Message, Swi
     if lhs.priority != rhs.priority {return false}
     if lhs._estimate != rhs._estimate {return false}
     if lhs.watch != rhs.watch {return false}
+    if lhs.scope != rhs.scope {return false}
     if lhs.unknownFields != rhs.unknownFields {return false}
     return true
   }

@@ -67,6 +67,7 @@ package struct PeerClient: Sendable {
             $0.layers = query.layers.map(PeerMessage.layer)
             $0.primary = UInt32(query.primary)
             if let step = query.step { ($0.build, $0.priority) = (step.build.rawValue, Int32(step.priority.rawValue)) }
+            $0.scope = query.step?.scope.path ?? ""
             if let estimate = query.estimate { $0.estimate = PeerMessage.estimate(estimate) }
         }
         return try await dialer.call(.offer, at: peer, request, timeout: limit)

@@ -1,3 +1,4 @@
+internal import Admission
 internal import Authorization
 internal import Cluster
 internal import ClusterCache
@@ -40,6 +41,10 @@ extension Build {
             case .ofFailure(let id): trees.append(try await debugSnapshots.localTree(id, in: held, node.fetcher))
             }
         }
+        let share = node.shares.share(of: .containers, for: request.identity)
+        let charge = try await share.waitForOne(within: OpenContainers.timeout) {
+            BuildError("cannot start a container: \($0)")
+        }
         // The build may have entitlements that only other nodes allow.
         var identity = request.identity
         identity.entitlements = identity.entitlements.filter {
@@ -54,7 +59,7 @@ extension Build {
             context.session = SharedSession { sessions }
         }
         let container = try await node.steps.openContainer(
-            wanted, trees: trees, context: context, proxy: proxyNetwork()
+            wanted, trees: trees, context: context, proxy: proxyNetwork(), charge: charge
         ) {
             [containers] container in
             held.release()
@@ -74,6 +79,9 @@ extension Build {
 final class OpenContainers: Sendable {
     /// Each container holds mounts, and one that the client forgets stays until the build ends.
     static let containersMax = 64
+
+    /// The longest wait for the scope's share of containers; a bake starts the frontends of all its targets at once.
+    static let timeout = Duration.seconds(300)
 
     private struct State {
         var containers: [ObjectIdentifier: GatewayContainer] = [:]

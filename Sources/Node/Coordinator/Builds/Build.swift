@@ -1,3 +1,4 @@
+internal import Admission
 internal import Authorization
 internal import CacheMap
 internal import Cluster
@@ -17,13 +18,14 @@ internal import RemoteCache
 internal import Snapshots
 internal import Solver
 internal import SourcePolicies
+internal import SwiftProtobuf
 internal import Synchronization
 internal import Tasks
 
 /// A build on its coordinator, from its registration to its exporter response.
 final class Build: BuildHandle {
     let request: BuildRequest
-    let progress = BuildProgress()
+    let progress: BuildProgress
     /// Marked as lost when the build migrates to another coordinator.
     let link = RequesterConnection()
 
@@ -51,6 +53,8 @@ final class Build: BuildHandle {
     private static let cachesMax = 256
     /// The timeout for provenance that only the history record needs.
     private static let recordTimeout = Duration.seconds(3)
+    /// The memory of its graphs and warnings.
+    private let memory: Charge
     /// Protects the blobs that the build has used from garbage collection until it ends.
     private let blobs: BlobLease
     /// The warnings about options that were shown; frontends repeat their options in many requests.
@@ -64,6 +68,8 @@ final class Build: BuildHandle {
         self.request = request
         self.node = node
         self.onEnd = onEnd
+        progress = BuildProgress(logShare: node.shares.share(of: .logBytes, for: request.identity))
+        memory = node.shares.share(of: .requestBytes, for: request.identity).charge()
         blobs = node.blobs.lease()
         debugSnapshots = DebugSnapshots(LayerPins(node.snapshots))
         keys = VertexKeys(
@@ -145,6 +151,9 @@ final class Build: BuildHandle {
         try admit(options)
         // A probe only reads sources, and a dry run runs no step.
         if !request.isDryRun, graph.vertices.contains(where: { $0.source == nil }) { request.listing.list() }
+        // The definition is kept in several forms, and each vertex has a state in the solver and in the progress.
+        let bytes = 4 * (try definition.serializedData().count) + 1_024 * graph.vertices.count
+        do throws(ShareExceeded) { try memory.add(bytes) } catch { throw BuildError("failed to load LLB: \(error)") }
         progress.announce(graph)
         let number = count.add(1, ordering: .relaxed).newValue
         let reference = BuildReference(id: "\(request.reference)-\(number)", definition: definition)
@@ -305,6 +314,9 @@ final class Build: BuildHandle {
             session = try await request.findSession(named.id)
             guard session != nil else { throw SourceSessionMissingError(source: source.identifier, session: named.id) }
         }
+        let charge = try await node.shares.share(of: .sources, for: request.identity)
+            .waitForOne(showing: { if let vertex { progress.status(of: vertex, $0) } })
+        defer { charge.end() }
         let metadata = node.metadata.serving(request.identity)
         var resolved = try await metadata.resolve(
             source, platform: query.platform ?? .host, resolveMode: query.resolveMode, needsConfig: query.needsConfig,
@@ -512,6 +524,7 @@ final class Build: BuildHandle {
         stopReason.fail(CancellationError())
         node.inputProvenance.forget(request.reference)
         blobs.end()
+        memory.end()
         progress.closeOpenVertices()
         progress.log.end()
         await onEnd(self)
@@ -526,5 +539,11 @@ final class Build: BuildHandle {
 
     func events() -> AsyncStream<BuildEvent> { progress.log.events() }
 
-    func warn(_ warning: BuildWarning) async { progress.log.append(.warning(warning)) }
+    /// Shows a warning, unless it exceeds the scope's share of memory.
+    func warn(_ warning: BuildWarning) async {
+        let texts = ([warning.short, warning.url] + warning.detail).reduce(0) { $0 + $1.utf8.count + 32 }
+        let source = (try? warning.source?.serializedData().count) ?? 0
+        guard (try? memory.add(1_024 + texts + source + 64 * warning.ranges.count)) != nil else { return }
+        progress.log.append(.warning(warning))
+    }
 }

@@ -1,3 +1,4 @@
+internal import Admission
 internal import Authorization
 internal import CacheMap
 internal import Cluster
@@ -21,8 +22,6 @@ internal import Worker
 package final class BuildController: BuildBackend {
     /// The number of reports of finished builds that are kept for `explain`.
     private static let reportsMax = 100
-    /// The limit of concurrent builds; each holds a graph and waiting steps.
-    private static let buildsMax = 4_096
 
     private struct State {
         var running: [String: Build] = [:]
@@ -38,6 +37,8 @@ package final class BuildController: BuildBackend {
         worker.platforms += coordinator.scheduler.platforms.filter { !description.platforms.contains($0) }
         return worker
     }
+
+    package var shares: NodeShares { coordinator.shares }
 
     private let description: WorkerDescription
     private let devices: @Sendable () -> [WorkerDescription.Device]
@@ -69,7 +70,7 @@ package final class BuildController: BuildBackend {
     /// Registers a build without running anything.
     ///
     /// - Throws: `BuildError` if no node allows one of its entitlements, its reference is in use, an option is invalid,
-    ///   or the node is stopping or has too many builds.
+    ///   or the node is stopping or the client's share of builds is used up.
     package func beginBuild(_ request: BuildRequest) async throws -> any BuildHandle {
         var request = request
         let scopeLimits = try admit(&request.identity)
@@ -91,7 +92,14 @@ package final class BuildController: BuildBackend {
         limits.scope = scopeLimits
         var node = coordinator
         if request.isDryRun { node.solver = node.solver.forDryRun(of: request.identity.id) }
-        let build = Build(request, node: node) { [weak self] build in self?.ended(build) }
+        let charge: Charge
+        do throws(ShareExceeded) { charge = try shares.share(of: .builds, for: request.identity).take() } catch {
+            throw BuildError("\(name) cannot start the build: \(error)")
+        }
+        let build = Build(request, node: node) { [weak self] build in
+            charge.end()
+            self?.ended(build)
+        }
         try build.admit(request.options)
         try build.admit(request.cacheImports)
         if build.isShown, let link = try? await observer.outcome?.get().link(to: request.reference) {
@@ -99,10 +107,6 @@ package final class BuildController: BuildBackend {
         }
         let isNew = try state.withLock { state in
             if let reason = state.stopReason { throw BuildError(reason) }
-            guard state.running.count < Self.buildsMax else {
-                throw BuildError(
-                    "\(name) already runs the maximum of \(Self.buildsMax) builds; use another node, or try later")
-            }
             guard state.running[request.reference] == nil else { return false }
             state.running[request.reference] = build
             return true

@@ -1,3 +1,4 @@
+internal import Admission
 internal import CacheMap
 internal import Cluster
 internal import ClusterCache
@@ -100,6 +101,9 @@ struct Export: Sendable {
                 await build.warn(BuildWarning(vertex: vertex, short: warning))
             }
             let progress = build.progress.reporter(for: vertex)
+            let charge = try await node.shares.share(of: .exports, for: build.request.identity).waitForOne(
+                showing: progress)
+            defer { charge.end() }
             return try await CorruptDataError.retrying { isRetry in
                 if isRetry { progress(.done("replacing corrupt data")) }
                 var trees = isRetry ? try await build.trees(of: result) : trees

@@ -1,3 +1,4 @@
+internal import Admission
 internal import CacheMiss
 internal import ClusterModel
 internal import DashboardModel
@@ -24,9 +25,11 @@ package final class BuildProgress: Sendable {
 
     private static let linkPrefix = "[live] "
 
-    let log = EventLog()
+    let log: EventLog
     let started = UnixTime.now()
     private let state = Mutex(State())
+
+    init(logShare: Share = .unlimited) { log = EventLog(share: logShare) }
 
     /// Announces the vertices of a graph, each only once.
     func announce(_ graph: DefinitionGraph) {

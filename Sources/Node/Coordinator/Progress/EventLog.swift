@@ -1,11 +1,12 @@
+internal import Admission
 internal import Interfaces
 internal import OCI
 internal import Synchronization
 
 /// The events of one build, kept from the start for clients that attach late.
 ///
-/// At its limits the log drops the oldest output and statuses. It never drops vertex states, of which there are few per
-/// vertex. A reader misses events only if it falls that far behind.
+/// At its limits, or beyond its share of memory, the log drops the oldest output and statuses. It never drops warnings, or
+/// vertex states, of which there are few per vertex. A reader misses events only if it falls that far behind.
 ///
 /// Readers are resumed outside the lock: resuming takes the task's own lock, which a cancellation holds while it waits
 /// for this one.
@@ -14,6 +15,7 @@ final class EventLog: Sendable {
     static let detailsMax = 100_000
     /// The most bytes of step output: 32 steps at their output limit.
     static let logBytesMax = 64 << 20
+    private static let chargeStep = 256 << 10
     static let truncationNotice = Array("[earlier output of this step was truncated]\n".utf8)
 
     private struct State {
@@ -28,13 +30,18 @@ final class EventLog: Sendable {
         var count: UInt64 = 0
         /// Fulfilled by the next event or the end; nil while no reader waits.
         var change: Promise<Void>?
+
+        /// The memory of the logs and statuses in whole steps, so that each build can keep the end of its output.
+        var chargedBytes: Int { (logBytes + 128 * details) / EventLog.chargeStep * EventLog.chargeStep }
     }
 
     private let detailsMax: Int
     private let logBytesMax: Int
+    private let charge: Charge
     private let state = Mutex(State())
 
-    init(detailsMax: Int = EventLog.detailsMax, logBytesMax: Int = EventLog.logBytesMax) {
+    init(detailsMax: Int = EventLog.detailsMax, logBytesMax: Int = EventLog.logBytesMax, share: Share = .unlimited) {
+        charge = share.charge()
         self.detailsMax = detailsMax
         self.logBytesMax = logBytesMax
     }
@@ -43,22 +50,31 @@ final class EventLog: Sendable {
         let change = state.withLock { state -> Promise<Void>? in
             guard !state.isEnded else { return nil }
             state.events.append(event)
-            if case .vertex = event {} else { state.details += 1 }
-            if case .log(let log) = event { state.logBytes += log.bytes.count }
-            if state.details > detailsMax || state.logBytes > logBytesMax { trim(&state) }
+            switch event {
+            case .log(let log): (state.details, state.logBytes) = (state.details + 1, state.logBytes + log.bytes.count)
+            case .status: state.details += 1
+            default: break
+            }
+            if state.details > detailsMax || state.logBytes > logBytesMax {
+                trim(&state, details: detailsMax / 2, logBytes: logBytesMax / 2)
+            }
+            if (try? charge.resize(to: state.chargedBytes)) == nil {
+                trim(&state, details: state.details / 2, logBytes: state.logBytes / 2)
+                try? charge.resize(to: state.chargedBytes)
+            }
             return state.change.take()
         }
         change?.fulfil(())
     }
 
     /// Drops the older half of the logs and statuses, so that trimming is rare.
-    private func trim(_ state: inout State) {
+    private func trim(_ state: inout State, details: Int, logBytes: Int) {
         var kept: [BuildEvent] = []
         var indexes: [Int: Int] = [:]
         let wanted = Set(state.readers.values)
         for (index, event) in state.events.enumerated() {
             if wanted.contains(index) { indexes[index] = kept.count }
-            let isFull = state.details > detailsMax / 2 || state.logBytes > logBytesMax / 2
+            let isFull = state.details > details || state.logBytes > logBytes
             switch event {
             case .log(let log) where isFull && log.bytes != Self.truncationNotice:
                 state.logBytes -= log.bytes.count

@@ -17,7 +17,7 @@ internal import Tasks
 /// Admission limits the vertices that a coordinator dispatches at once, in total and per build. The others wait here,
 /// where builds share the capacity as they share slots, and not in the nodes' queues.
 extension Dispatcher {
-    /// Together with the spare slots, this is below the stream limit of one link and `SlotQueue.waitingMaxDefault`.
+    /// Together with the spare and extra slots, this is below the stream limit of one link and `SlotQueue.waitingMaxDefault`.
     static let verticesMax = 512
     /// The interval between checks of a waiting step.
     static let pollInterval = Duration.milliseconds(250)
@@ -39,7 +39,9 @@ extension Dispatcher {
     /// This wait comes before admission, so that a scope at its limit takes no capacity from others.
     func inScopeSlots<T>(_ work: Work, _ body: () async throws -> T) async throws -> T {
         guard case .exec = work.vertex.operation.op, !work.scopeLimits.slots.isEmpty else { return try await body() }
-        let held = try await executor.scopeSlots.acquire(work.scopeLimits.slots, priority: work.step.build.priority) {
+        let held = try await executor.scopeSlots.acquire(
+            work.scopeLimits.slots, untrusted: work.scopeLimits.untrustedSlots, priority: work.step.build.priority
+        ) {
             [broadcaster = work.broadcaster] in broadcaster.status($0)
         }
         defer { jobs.start { await held.release() } }
@@ -50,6 +52,7 @@ extension Dispatcher {
     func admitting<T: Sendable>(_ work: Work, _ body: @Sendable () async -> T) async throws -> T {
         var request = SlotRequest(build: work.parallelism.build, priority: work.step.build.priority)
         request.scope = work.step.build.scope
+        request.account = executor.shares.account(of: request.scope)
         // Only `RUN` steps count against the build's limit.
         if case .exec = work.vertex.operation.op {
             request.stepsMax = work.parallelism.stepsMax

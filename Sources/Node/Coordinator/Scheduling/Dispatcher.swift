@@ -1,3 +1,4 @@
+internal import Admission
 internal import Authorization
 internal import CacheMap
 package import Cluster
@@ -98,7 +99,8 @@ package final class Dispatcher: Sendable {
         self.placementTimeout = placementTimeout
         self.jobs = jobs
         admission = Slots(
-            count: Self.verticesMax, spare: SlotQueue.spareSlots(beside: Self.verticesMax), waitingMax: .max,
+            count: Self.verticesMax, spare: SlotQueue.spareSlots(beside: Self.verticesMax), extra: Self.verticesMax / 8,
+            waitingMax: .max,
             clock: clock)
     }
 
@@ -111,6 +113,9 @@ package final class Dispatcher: Sendable {
         activity.expectedSeconds = await scheduler.expectedSeconds(of: work.vertex.name)
         work.broadcaster.updateActivity { $0 = activity }
         do {
+            let charge = try await executor.shares.share(of: .vertices, for: work.step.build)
+                .waitForOne(showing: { work.broadcaster.status($0) })
+            defer { charge.end() }
             return try await inScopeSlots(work) { try await admitting(work) { await self.dispatch(work) } }
         } catch {
             return .failed(work.id, VertexFailure("\(error)"))
@@ -141,6 +146,7 @@ package final class Dispatcher: Sendable {
         var request = PlacementRequest(assignment: work.assignment, constraints: constraints, segment: work.segment)
         let build = work.step.build
         request.step = SlotRequest(build: build.id, priority: build.priority, estimate: work.step.estimate)
+        request.step?.scope = build.scope
         request.sharedMounts = work.vertex.operation.sharedCacheMounts
         request.prefersHolder = work.assignment.excluded.count < RequeueState.failuresMax
         let nodes = work.antiAffinity.isEmpty ? [] : [dialer.selfID] + dialer.livePeers.map(\.id)
@@ -283,14 +289,16 @@ package final class Dispatcher: Sendable {
         case .requeued(let free): return .requeued(for: free)
         case .rejected(let capabilities): return .rejected(capabilities)
         case .finished(let record, let merged, let moved, let seconds):
-            if !merged {
+            if !merged { await work.timed(seconds) }
+            // All scopes use the estimates, so untrusted ones must neither distort nor displace them.
+            let isLearned = !merged && !executor.shares.account(of: work.step.build.scope).isUntrusted
+            if isLearned {
                 await scheduler.ran(work.vertex.name, seconds: seconds, resultBytes: work.writtenBytes(record.result))
-                await work.timed(seconds)
                 if case .exec = work.vertex.operation.op {
                     jobs.start { [name = work.vertex.name] in await self.scheduler.publish(name, seconds: seconds) }
                 }
             }
-            if !merged, moved.registry > 0, case .source = work.vertex.operation.op {
+            if isLearned, moved.registry > 0, case .source = work.vertex.operation.op {
                 await scheduler.downloaded(bytes: moved.registry, seconds: seconds)
             }
             work.broadcaster.updateReport {

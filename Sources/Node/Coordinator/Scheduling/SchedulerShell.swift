@@ -3,6 +3,7 @@ internal import ClusterCache
 package import ClusterModel
 package import Execution
 package import Gossip
+internal import Interfaces
 internal import LLB
 internal import OCI
 internal import Scheduler
@@ -17,6 +18,7 @@ package actor SchedulerShell {
     private let runner: any StepRunner
     private let layers: any LayerStore
     private let slots: Slots
+    private let shares: NodeShares
     private let steps: WaitingSteps
     private let peerLoads: PeerLoads
     private let loadWatch: LoadWatch
@@ -34,6 +36,7 @@ package actor SchedulerShell {
         self.dialer = dialer
         self.clock = clock
         (runner, layers, slots, steps) = (executor.runner, executor.layers, executor.slots, executor.waiting)
+        shares = executor.shares
         peerLoads = PeerLoads(dialer: dialer, jobs: executor.jobs)
         loadWatch = LoadWatch(executor: executor, clock: clock)
         queue = PlacementQueue(coordinator: dialer.selfID)
@@ -213,7 +216,10 @@ package actor SchedulerShell {
             peer: dialer.selfID, slots: slots.count, running: load.running, queued: load.queued,
             bytesToPull: missing.map { wanted[$0] }.totalBytes,
             holdsPrimaryInput: primary > 0 && missing.first ?? primary >= primary, isRebalancing: steps.isRebalancing)
-        if let step { offer.offersSpareSlot = await slots.wouldGrantSpareSlot(to: step) }
+        if var step {
+            step.account = shares.account(of: step.scope)
+            offer.offersSpareSlot = await slots.wouldGrantSpareSlot(to: step)
+        }
         if let estimate { offer.waitSeconds = await steps.expectedWait(of: estimate, for: slots) }
         return offer
     }
@@ -237,8 +243,9 @@ package actor SchedulerShell {
             throw PeerCallError.malformed("\(request.layers.count) layers")
         }
         let estimate = request.hasEstimate ? PeerMessage.estimate(request.estimate) : nil
-        let step = SlotRequest(
+        var step = SlotRequest(
             build: BuildID(request.build), priority: BuildPriority(code: request.priority), estimate: estimate)
+        step.scope = try PeerMessage.scope(request.scope)
         let offer = await ownOffer(
             try request.layers.map(PeerMessage.layer), primary: Int(request.primary),
             step: request.hasBuild ? step : nil, estimate: estimate)

@@ -1,3 +1,4 @@
+internal import Admission
 internal import CacheMap
 internal import ClusterCache
 internal import ClusterModel
@@ -23,6 +24,9 @@ extension SolverShell {
                 owner: try await owner(of: vertex, id: id, client), clients: session(of: id),
                 sessions: sessions(of: id), held: held, scope: client.identity.scope, isDryRun: dryRun != nil,
                 ignoresCache: client.ignoresCache || vertex.metadata.ignoreCache || solver.hasUncachedConsumer(id))
+            let charge = try await dispatcher.executor.shares.share(of: .sources, for: client.identity)
+                .waitForOne(showing: { broadcaster.status($0) })
+            defer { charge.end() }
             let identity = try await sources.serving(client.identity).identify(vertex, for: reader) {
                 broadcaster.status($0)
             }

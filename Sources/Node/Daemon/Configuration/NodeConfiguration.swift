@@ -389,6 +389,10 @@ package struct NodeConfiguration: Sendable {
             key: "steps.memory-total", help: "Memory limit of all steps together, or 0 for unlimited",
             default: "the node's memory minus a reserve"),
         Setting(
+            \.stepLimits.untrustedMemoryBytes, .optional(.size(min: 16 << 20)), .flag("step-memory-untrusted"),
+            key: "steps.memory-untrusted", help: "Memory limit of the steps of all untrusted scopes together",
+            default: "half of --step-memory-total"),
+        Setting(
             \.disk.step, .optional(.diskSpace), .flag("step-disk-limit"), key: "steps.disk-limit",
             help: "Maximum disk space that one step may write, such as 50GB or 40%, or 0 for unlimited",
             default: "30% of cache and free space together"),
@@ -581,7 +585,8 @@ package struct NodeConfiguration: Sendable {
             help: "Time after which a build of the scope fails", default: "no limit; 2h if untrusted"),
         Setting(
             \.slots, .optional(.integer(1...65_536)), .file, key: "slots",
-            help: "Steps that the scope and its descendants run at once in the whole cluster", default: "no limit"),
+            help: "Steps that the scope and its descendants run at once in the whole cluster",
+            default: "no limit; if untrusted, the node's slots and at least 4"),
         Setting(
             \.bytesMax, .optional(.size(min: 1)), .file, key: "max-used-space",
             help: "Cache that the scope and its descendants keep on each node", default: "no limit"),

@@ -1,3 +1,4 @@
+internal import Admission
 internal import Cluster
 internal import ClusterCache
 internal import ClusterModel
@@ -19,7 +20,8 @@ extension Executor {
     /// Runs `body` in a slot.
     ///
     /// Exec steps and file operations have separate slots. Image pulls need none, because the network bounds them. An
-    /// OOM-killed step is retried once on an otherwise empty node, unless it already had most of the memory.
+    /// OOM-killed step is retried once on an otherwise empty node, unless it already had most of the memory. An
+    /// untrusted step is retried beside the others, or it could keep the node empty.
     func inSlot<T: Sendable>(
         _ execution: StepRequest, _ observer: StepRequest.Observer,
         _ body: @Sendable (StepResourceOptions) async throws -> T
@@ -27,14 +29,15 @@ extension Executor {
         var request = SlotRequest(
             build: execution.build.id, isFromPeer: execution.isFromPeer, priority: execution.build.priority)
         request.scope = execution.build.scope
+        request.account = shares.account(of: request.scope)
         switch execution.operation.op {
         case .exec:
             request.name = RunTimeEstimates.normalize(execution.name)
             request.estimate = execution.estimate
             request.memoryBytesMax = execution.resources.flatMap { $0.memory > 0 ? $0.memory : nil }
-            if let value = try await attempt(request, execution, observer, body) { return value }
-            request.isExclusive = true
-            guard let value = try await attempt(request, execution, observer, body) else {
+            if let value = try await attempt(request, isRetry: false, execution, observer, body) { return value }
+            request.isExclusive = !request.account.isUntrusted
+            guard let value = try await attempt(request, isRetry: true, execution, observer, body) else {
                 preconditionFailure("\(execution.name) was to run a third time")
             }
             return value
@@ -45,9 +48,9 @@ extension Executor {
         }
     }
 
-    /// Runs a step in a slot and records its memory usage; returns nil if it must be retried alone.
+    /// Runs a step in a slot and records its memory usage; returns nil if it must be retried.
     private func attempt<T: Sendable>(
-        _ request: SlotRequest, _ execution: StepRequest, _ observer: StepRequest.Observer,
+        _ request: SlotRequest, isRetry: Bool, _ execution: StepRequest, _ observer: StepRequest.Observer,
         _ body: @Sendable (StepResourceOptions) async throws -> T
     ) async throws -> T? {
         let (requestedAt, wait) = (clock.elapsed, Span.begin("wait for a slot"))
@@ -55,19 +58,21 @@ extension Executor {
             wait?.end()
             counters.meters.update { $0.queueWaits.add(clock.elapsed - requestedAt) }
             let report = Mutex<MemoryUsage?>(nil)
+            let expectedBytes = request.isExclusive ? nil : await slots.expectedBytes(of: request)
             // A step in a spare slot gets more CPU weight than all regular slots together.
-            let share = StepResourceOptions(cpuWeight: isSpare ? slots.count + 1 : 1) { use in
+            let share = StepResourceOptions(cpuWeight: isSpare ? slots.count + 1 : 1, expectedBytes: expectedBytes) {
+                use in
                 report.withLock { $0 = use }
             }
             let result: Result<T, any Error>
             do { result = .success(try await body(share)) } catch { result = .failure(error) }
             let use = report.withLock(\.self)
             // Record this before the slot is released, because the next step may have the same name.
-            if let use { await slots.measured(request.name, peakBytes: use.peakBytes) }
+            if let use { await slots.measured(request, peakBytes: use.peakBytes) }
             guard case .failure(let error as OperationError) = result, error.exitCode != nil, let use,
                 let kill = use.kill
             else { return try result.get() }
-            let runsAgain = !request.isExclusive && Self.mayFitAlone(use, error)
+            let runsAgain = !isRetry && Self.mayFitAlone(use, error)
             let line = oomMessage(kill, use, request, runsAgain: runsAgain)
             observer.log(2, Array("peerbuild: \(line)\n".utf8))
             logger.warning("\(line)", metadata: ["step": "\(execution.name)"])
@@ -77,8 +82,11 @@ extension Executor {
 
     /// Whether a step ran out of memory while other steps held a substantial part of it.
     private static func mayFitAlone(_ use: MemoryUsage, _ error: OperationError) -> Bool {
-        guard case .limitExceeded(.memory(let totalBytes), _, _) = error else { return false }
-        return totalBytes.map { use.peakBytes < $0 / 4 * 3 } ?? true
+        switch error {
+        case .limitExceeded(.memory(let bytes), _, _): bytes.map { use.peakBytes < $0 / 4 * 3 } ?? true
+        case .limitExceeded(.untrustedMemory(let bytes), _, _): use.peakBytes < bytes / 4 * 3
+        default: false
+        }
     }
 
     private func oomMessage(
@@ -91,6 +99,9 @@ extension Executor {
         }
         let cause =
             "\(start) at \(Self.size(use.peakBytes)) because node \(dialer.name(of: dialer.selfID)) ran out of memory"
+        if request.account.isUntrusted {
+            return "\(cause) for untrusted steps" + (runsAgain ? "; retrying it once" : "")
+        }
         if runsAgain { return "\(cause); retrying the step once with no other steps on the node" }
         return request.isExclusive ? "\(cause), although no other step was running" : cause
     }

@@ -3,7 +3,7 @@ package import Cluster
 package import ClusterCache
 package import ClusterModel
 internal import Foundation
-internal import Interfaces
+package import Interfaces
 internal import LLB
 package import Logging
 internal import OCI
@@ -32,6 +32,7 @@ package struct Executor: Sendable {
     let fileSlots: Slots
     /// The cluster-wide slots of cache scopes.
     package let scopeSlots: ScopeSlots
+    package let shares: NodeShares
     let claims: ClaimClient
     let dialer: any PeerDialer
     let counters: RuntimeCounters
@@ -52,8 +53,9 @@ package struct Executor: Sendable {
     package init(
         runner: any StepRunner, layers: any LayerStore, records: any RecordProvider, slots: Slots,
         claimServer: ClaimServer, dialer: any PeerDialer, clock: any NodeClock, counters: RuntimeCounters,
-        jobs: TaskRegistry, logger: Logger
+        shares: NodeShares = NodeShares(), jobs: TaskRegistry, logger: Logger
     ) {
+        self.shares = shares
         self.runner = runner
         self.layers = layers
         self.records = records
@@ -229,7 +231,8 @@ package struct Executor: Sendable {
                 } catch let requeue as WaitingSteps.Requeued {
                     return .requeued(for: requeue.node)
                 } catch let full as Slots.Full {
-                    let text = "the node's queue is full (\(full.waiting) steps); add nodes, or build later"
+                    let text =
+                        "the node's queue is full for this scope (\(full.waiting) steps wait); add nodes, or build later"
                     return .failed(VertexFailure(text, cause: .unknown))
                 }
             }

@@ -75,21 +75,26 @@ struct MemoryCgroup: Hashable, Sendable {
 
 /// The combined memory of all steps on a node.
 package struct StepMemory: Sendable {
-    /// The bytes that running steps use and the kernel cannot reclaim.
+    /// The bytes that the running steps of trusted scopes use and the kernel cannot reclaim.
     let heldBytes: Int64
-    /// `heldBytes` plus what steps can still allocate within the machine and all enclosing cgroups.
+    /// The bytes that all steps use, plus what they can still allocate within the machine and all enclosing cgroups.
     let totalBytes: Int64
+    /// The limit for all untrusted steps; nil if it is not set yet.
+    let untrustedBytes: Int64?
 
     /// Reads the values from the kernel; fails if they are unavailable.
     ///
-    /// `parent` is the cgroup of the node's steps, which need not exist yet. `content` returns the text of a file.
-    init?(below parent: String, isUnified: Bool, _ content: (String) -> String?) {
+    /// `parent` is the cgroup of the node's steps, and `untrusted` its child for untrusted steps; they need not exist
+    /// yet. `content` returns the text of a file.
+    init?(below parent: String, untrusted: String? = nil, isUnified: Bool, _ content: (String) -> String?) {
         let groups = MemoryCgroup.enclosing(path: parent, isUnified: isUnified)
         let ours = groups.first?.held(content) ?? 0
         let machine = content("/proc/meminfo").flatMap { KernelFile.memoryAvailable(meminfo: $0) }
         let available = groups.compactMap { group in group.limit(content).map { $0 - min($0, group.held(content)) } }
         guard let free = (available + [machine].compactMap(\.self)).min() else { return nil }
-        heldBytes = Int64(clamping: ours)
+        let child = untrusted.flatMap { MemoryCgroup.enclosing(path: $0, isUnified: isUnified).first }
+        heldBytes = Int64(clamping: ours - min(ours, child?.held(content) ?? 0))
+        untrustedBytes = child?.limit(content).map { Int64(clamping: $0) }
         totalBytes = Int64(clamping: free + ours)
     }
 }

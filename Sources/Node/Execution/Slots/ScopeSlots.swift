@@ -44,9 +44,9 @@ package struct ScopeSlots: Sendable {
         queue = Slots(count: Self.stepsMax, waitingMax: Self.stepsMax, clock: clock)
     }
 
-    /// Waits for one slot of each of these scopes.
+    /// Waits for one slot of each of these scopes, and of the parts of them that `untrusted` scopes may hold.
     package func acquire(
-        _ limits: [CacheScope: Int], priority: BuildPriority,
+        _ limits: [CacheScope: Int], untrusted: [CacheScope: Int] = [:], priority: BuildPriority,
         progress: @escaping OperationContext.Progress = { _ in }
     ) async throws -> Held {
         var held = Held(queue: queue)
@@ -54,9 +54,17 @@ package struct ScopeSlots: Sendable {
         do {
             // Descendants come first, so that a step that waits for its own scope holds no slot of its team.
             for (scope, slots) in limits.sorted(by: { $0.key > $1.key }) {
-                let line = "waiting for one of the \(slots) slots of scope \(scope)"
-                try await WaitNotice.during(line, progress) { _ in
-                    try await acquire(scope, slots, priority, streamsMax: streamsMax, into: &held)
+                for (slots, isUntrusted) in (untrusted[scope].map { [($0, true)] } ?? []) + [(slots, false)] {
+                    let message = Peerbuild_Peer_V1_ScopeSlotRequest.with {
+                        ($0.scope, $0.slots, $0.isUntrusted) = (scope.path, UInt32(clamping: slots), isUntrusted)
+                        $0.priority = Int32(priority.rawValue)
+                    }
+                    let line =
+                        "waiting for one of the \(slots) slots of scope \(scope)"
+                        + (isUntrusted ? " that untrusted builds may use" : "")
+                    try await WaitNotice.during(line, progress) { _ in
+                        try await acquire(message, of: scope, streamsMax: streamsMax, into: &held)
+                    }
                 }
             }
         } catch {
@@ -67,16 +75,15 @@ package struct ScopeSlots: Sendable {
     }
 
     private func acquire(
-        _ scope: CacheScope, _ slots: Int, _ priority: BuildPriority, streamsMax: Int, into held: inout Held
+        _ message: Peerbuild_Peer_V1_ScopeSlotRequest, of scope: CacheScope, streamsMax: Int, into held: inout Held
     ) async throws {
-        try await take(SlotRequest(build: "coordinator \(scope)", priority: priority, stepsMax: slots), into: &held)
+        var request = try Self.request(message, at: "coordinator")
+        try await take(request, into: &held)
         // With one queue for each depth, all steps wait in the same order and cannot deadlock.
-        let streams: BuildID = "streams \(scope.components.first ?? "") \(scope.components.count)"
-        try await take(SlotRequest(build: streams, priority: priority, stepsMax: streamsMax), into: &held)
+        request.build = "streams \(scope.components.first ?? "") \(scope.components.count) \(message.isUntrusted)"
+        request.stepsMax = streamsMax
+        try await take(request, into: &held)
 
-        let message = Peerbuild_Peer_V1_ScopeSlotRequest.with {
-            ($0.scope, $0.slots, $0.priority) = (scope.path, UInt32(clamping: slots), Int32(priority.rawValue))
-        }
         let members = dialer.livePeers.filter(\.supportsScopes).map(\.id) + [dialer.selfID]
         for arbiter in RendezvousHash.ranked(members, for: Digest.of(Array(scope.path.utf8))).prefix(Self.arbitersMax) {
             guard arbiter != dialer.selfID else { return try await take(try Self.request(message), into: &held) }
@@ -102,9 +109,12 @@ package struct ScopeSlots: Sendable {
         _ = try await grant.value
     }
 
-    private static func request(_ message: Peerbuild_Peer_V1_ScopeSlotRequest) throws -> SlotRequest {
+    private static func request(
+        _ message: Peerbuild_Peer_V1_ScopeSlotRequest, at place: String = "arbiter"
+    ) throws -> SlotRequest {
         SlotRequest(
-            build: "arbiter \(try PeerMessage.scope(message.scope))", priority: BuildPriority(code: message.priority),
+            build: "\(place) \(try PeerMessage.scope(message.scope)) \(message.isUntrusted)",
+            priority: BuildPriority(code: message.priority),
             stepsMax: Int(message.slots))
     }
 

@@ -1,3 +1,4 @@
+internal import Admission
 package import ClusterModel
 internal import Interfaces
 package import Scheduler
@@ -35,15 +36,20 @@ package actor Slots {
     private let load = Mutex((running: 0, queued: 0))
 
     /// `memory` returns how much memory all the work uses and may use; without it, memory is ignored.
+    ///
+    /// `extra` is the number of extra slots, by default `count`.
     package init(
-        count: Int, spare: Int = 0, waitingMax: Int = SlotQueue.waitingMaxDefault, clock: any NodeClock,
+        count: Int, spare: Int = 0, extra: Int? = nil, waitingMax: Int = SlotQueue.waitingMaxDefault,
+        clock: any NodeClock,
         memory: (@Sendable () -> StepMemory?)? = nil
     ) {
         self.count = count
         self.clock = clock
         self.memory = memory
         // The scheduler places no steps on a node without slots.
-        queue = SlotQueue(slots: max(1, count), spareSlots: spare, hasPrioritySlot: true, waitingMax: waitingMax)
+        queue = SlotQueue(
+            slots: max(1, count), spareSlots: spare, extraSlots: extra ?? count, hasPrioritySlot: true,
+            waitingMax: waitingMax)
     }
 
     /// The numbers of running and queued steps, readable without entering the actor.
@@ -78,8 +84,13 @@ package actor Slots {
         queue.expectedWait(of: step, behind: arriving, isWaiting: isWaiting, at: now)
     }
 
-    /// Records the peak memory usage of a step with this normalized name.
-    func measured(_ name: String, peakBytes: Int64) { handle(.measured(name: name, peakBytes: peakBytes)) }
+    /// Records the peak memory usage of a step.
+    func measured(_ request: SlotRequest, peakBytes: Int64) {
+        handle(.measured(name: request.name, peakBytes: peakBytes, tenant: request.account.tenant))
+    }
+
+    /// Returns the estimated peak memory of a step; 0 if it has never run.
+    func expectedBytes(of request: SlotRequest) -> Int64 { queue.expectedBytes(of: request) }
 
     private nonisolated func wait(
         for grant: Promise<Bool>, _ ticket: SlotQueue.Ticket, _ scope: CacheScope, _ notice: @escaping Notice
@@ -142,7 +153,7 @@ package actor Slots {
         guard let memory, memoryReadAt.map({ now - $0 >= Self.memoryPollInterval }) ?? true else { return }
         memoryReadAt = now
         let reading = memory()
-        handle(.memoryChanged(bytes: reading?.totalBytes))
+        handle(.memoryChanged(bytes: reading?.totalBytes, untrustedBytes: reading?.untrustedBytes))
         handle(.memoryHeld(bytes: reading?.heldBytes ?? 0))
     }
 

@@ -2,11 +2,17 @@
 package struct StepResourceOptions: Sendable {
     /// The step's CPU share under contention, as a multiple of the default.
     var cpuWeight: Int
+    /// The memory for which untrusted steps of other tenants are ended before it starts; nil for all memory.
+    var expectedBytes: Int64?
     /// Called once after the step's container has exited, unless it was cancelled.
     var reportMemoryUsage: @Sendable (MemoryUsage) -> Void
 
-    package init(cpuWeight: Int = 1, reportMemoryUsage: @escaping @Sendable (MemoryUsage) -> Void = { _ in }) {
+    package init(
+        cpuWeight: Int = 1, expectedBytes: Int64? = 0,
+        reportMemoryUsage: @escaping @Sendable (MemoryUsage) -> Void = { _ in }
+    ) {
         self.cpuWeight = cpuWeight
+        self.expectedBytes = expectedBytes
         self.reportMemoryUsage = reportMemoryUsage
     }
 }
