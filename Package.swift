@@ -344,10 +344,9 @@ let package = Package(
         tests(
             "ControlAPITests",
             [
-                "Admission", "Authorization", "ClusterModel", "ControlAPI", "FileSync", "GarbageCollection",
-                "GoFormats",
-                "GRPCTransport", "Interfaces", "LLB", "OCI", "Protos", "SourcePolicies", "Telemetry", grpcCore, logging,
-                protobuf,
+                "Admission", "Authorization", "CacheMap", "ClusterModel", "ControlAPI", "FileSync", "GarbageCollection",
+                "GoFormats", "GRPCTransport", "Interfaces", "LLB", "OCI", "Protos", "SourcePolicies", "Telemetry",
+                grpcCore, logging, protobuf,
             ]),
         tests(
             "DaemonTests",

@@ -29,6 +29,19 @@ import Testing
         return table
     }
 
+    @Test(arguments: [Lineage.originsMax, Lineage.originsMax + 1])
+    func `a saved image's origins are bounded, and never escape a revocation`(count: Int) throws {
+        var lineage = Lineage()
+        for number in 0..<count {
+            lineage = try Self.step(by: "b\(number)", client: "ci", in: "shop", at: 100, on: lineage)
+        }
+        let (origins, bank) = (lineage.origins, try #require(CacheScope("bank")))
+        #expect(origins.runs.count == (count > Lineage.originsMax ? 2 : count + 1) && origins.origins == origins)
+        #expect(!Self.table { $0.producer = .build("b7") }.isValid(origins))
+        #expect(Self.table { $0.producer = .build("other") }.isValid(origins) == (count <= Lineage.originsMax))
+        #expect(Self.table { $0.scope = bank }.isValid(origins))
+    }
+
     @Test func `a revocation covers the selected results and those derived from them`() throws {
         let main = try Self.step(by: "m", client: "ci", in: "shop/main", at: 100)
         let pull = try Self.step(by: "p", client: "guest", in: "shop/main/pr-7", at: 200, on: main)

@@ -1,5 +1,6 @@
 import Admission
 import Authorization
+import CacheMap
 import ClusterModel
 import Foundation
 import GRPCCore
@@ -26,6 +27,8 @@ struct ClientScopeTests {
     private struct AuditLog: LogHandler {
         final class Lines: Sendable {
             let denials = Mutex<[String]>([])
+            /// The records with a target, as `IDENTITY OUTCOME TARGET`.
+            let changes = Mutex<[String]>([])
         }
 
         let lines = Lines()
@@ -33,6 +36,7 @@ struct ClientScopeTests {
         var logLevel = Logger.Level.critical
 
         var denials: [String] { lines.denials.withLock { $0 } }
+        var changes: [String] { lines.changes.withLock { $0 } }
 
         subscript(metadataKey key: String) -> Logger.Metadata.Value? {
             get { metadata[key] }
@@ -40,6 +44,10 @@ struct ClientScopeTests {
         }
 
         func log(event: LogEvent) {
+            if let target = metadata["target"], let fields = event.metadata {
+                let words = [fields["identity"], fields["outcome"], target].compactMap { $0?.description }
+                lines.changes.withLock { $0.append(words.joined(separator: " ")) }
+            }
             guard let fields = event.metadata, fields["outcome"]?.description == "denied" else { return }
             let line = ["identity", "scope", "method"].compactMap { fields[$0]?.description }.joined(separator: " ")
             lines.denials.withLock { $0.append(line) }
@@ -305,6 +313,118 @@ struct ClientScopeTests {
             #expect(clients.audit.denials == ["pr shop/main/pr-7 " + method, "other bank " + method])
             let scopes = try await Self.records(clients.admin).map { $0.exporterResponse["peerbuild.scope"] }
             #expect(scopes == ["shop/main/nightly"] && clients.main.backend.builds.count == 1)
+        }
+    }
+
+    @Test func `a client cannot hide a build, whatever its request says`() async throws {
+        try await Self.run { clients in
+            let (guest, admin) = (clients.pullRequest, clients.admin)
+            func solve(_ reference: String, _ change: (inout Moby_Buildkit_V1_SolveRequest) -> Void) async throws {
+                var request = Moby_Buildkit_V1_SolveRequest.with { ($0.ref, $0.internal) = (reference, true) }
+                change(&request)
+                _ = try await guest.control.solve(request)
+            }
+            func cancelOnceListed(_ reference: String) async throws {
+                try #require(await eventually { !admin.history.entries(of: [reference]).isEmpty })
+                _ = try await Builds(wrapping: admin.client).cancel(.with { $0.ref = reference })
+            }
+            async let idle = Self.failure { try await solve("idle") { _ in } }
+
+            try await solve("probe") { $0.definition = .init() }
+            try await solve("image") { ($0.definition, $0.exporterDeprecated) = (.init(), "image") }
+            try await solve("session") { ($0.definition, $0.enableSessionExporter) = (.init(), true) }
+            try await solve("cache") { ($0.definition, $0.cache.exports) = (.init(), [.init()]) }
+            for reference in ["line\nbreak", String(repeating: "a", count: 300)] {
+                let refusal = await Self.failure { try await solve(reference) { $0.definition = .init() } }
+                #expect(refusal?.code == .invalidArgument)
+            }
+
+            let name = String(repeating: "a", count: HistoryEntry.documentBytesMax)
+            async let large = Self.failure {
+                try await solve("large") { $0.exporters = [.with { $0.attrs["name"] = name }] }
+            }
+            try #require(await eventually { !admin.history.entries(of: ["large"]).isEmpty })
+            let leaving = Peerbuild_V1_HandOverRequest.with { ($0.ref, $0.leaves) = ("large", true) }
+            let left = await Self.failure { _ = try await Builds(wrapping: guest.client).handOver(leaving) }
+            #expect(left?.code == .failedPrecondition)
+            try await cancelOnceListed("large")
+            try await cancelOnceListed("idle")
+            #expect(await [large?.code, idle?.code] == [.cancelled, .cancelled])
+
+            let listed = ["cache", "idle", "image", "large", "session"]
+            #expect(try await Self.records(admin).map(\.ref).sorted() == listed)
+            #expect(clients.audit.changes.sorted() == listed.map { "pr building " + $0 })
+            _ = try await guest.control.updateBuildHistory(.with { ($0.ref, $0.delete) = ("image", true) })
+            #expect(clients.audit.changes.contains("pr allowed delete:image"))
+        }
+    }
+
+    @Test func `the options of every gateway call are checked`() async throws {
+        try await Self.run { clients in
+            let (guest, header) = (clients.pullRequest, Harness.metadata("b"))
+            let unknown = await Self.failure {
+                _ = try await guest.control.solve(.with { ($0.ref, $0.frontendAttrs) = ("a", ["marker": ""]) })
+            }
+            #expect(unknown?.message.contains(#"may not use the frontend option "marker""#) == true)
+            async let build: Void = Self.solve(guest, "b", hasDefinition: false)
+            var container = Moby_Buildkit_V1_Frontend_NewContainerRequest.with { $0.containerID = "c" }
+            _ = try await guest.bridge.newContainer(container, metadata: header)
+            (container.containerID, container.network) = ("d", .host)
+            let denial = await Self.failure { _ = try await guest.bridge.newContainer(container, metadata: header) }
+            #expect(denial?.message.contains("entitlement network.host") == true)
+            let start = Moby_Buildkit_V1_Frontend_ExecMessage.with {
+                ($0.processID, $0.init_p.containerID) = ("p", "c")
+                $0.init_p.meta.ulimit = [.with { ($0.name, $0.soft, $0.hard) = ("rtprio", 1, 1) }]
+            }
+            let output = try await guest.bridge.execProcess(metadata: header) { writer in
+                try await writer.write(start)
+            } onResponse: { response in
+                try await response.messages.reduce("") { $0 + $1.exit.error.message }
+            }
+            #expect(output.contains("entitlement resources.host"))
+            _ = try await guest.bridge.return(.init(), metadata: header)
+            try await build
+            #expect(clients.audit.denials.count == 2)
+        }
+    }
+
+    @Test func `revoking an identity ends its builds and closes its connections, also new ones`() async throws {
+        try await Self.run { clients in
+            let (admin, bank) = (clients.admin, clients.other)
+            func expectClosed(_ client: Harness) async {
+                let isClosed = await eventually {
+                    await Self.failure { _ = try await client.control.info(.init()) }?.code != .permissionDenied
+                }
+                #expect(isClosed)
+            }
+            async let other: Void = Self.solve(bank, "other", hasDefinition: false)
+            try await clients.connect(3_600) { building in
+                async let build = Self.failure { try await Self.solve(building, "b", hasDefinition: false) }
+                try #require(await eventually { !admin.history.entries(of: ["b"]).isEmpty })
+                _ = try await Peerbuild_V1_Cluster.Client(wrapping: admin.client).revokeIdentity(
+                    .with { $0.name = "brief" })
+                #expect(await build?.message.contains("is revoked") == true)
+                try await clients.connect(3_600) { await expectClosed($0) }
+                await expectClosed(building)
+            }
+            _ = try await bank.bridge.return(.init(), metadata: Harness.metadata("other"))
+            try await other
+        }
+    }
+
+    @Test func `cache revoke removes saved images that no build record mentions`() async throws {
+        try await Self.run { clients in
+            for (number, client) in ["main", "other"].enumerated() {
+                var (identity, origins) = (BuildIdentity(id: "deleted"), Lineage())
+                identity.client = client
+                origins.markOrigin(identity, at: 1, after: 0)
+                clients.images.save(client, Digest.of([UInt8(number)]), in: .root, origins: origins.encoded)
+            }
+            let response = try await Builds(wrapping: clients.admin.client).revoke(.with { $0.identity = "main" })
+            let name = "app:main@\(Digest.of([0]))"
+            #expect(response.savedImages.map(\.reference) == [name])
+            #expect(clients.images.images(below: .root).map(\.tag) == ["other"])
+            #expect(clients.audit.changes.contains("admin removing /:" + name))
         }
     }
 

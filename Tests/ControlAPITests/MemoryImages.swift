@@ -12,11 +12,12 @@ final class MemoryImages: SavedImageBackend, SavedImageIndex, SavedBlobReader {
     var blobs: any SavedBlobReader { self }
 
     /// Saves an image of the repository `app`.
-    func save(_ tag: String?, _ digest: Digest, in scope: CacheScope) {
+    func save(_ tag: String?, _ digest: Digest, in scope: CacheScope, origins: [UInt8] = []) {
         let root = Descriptor(mediaType: MediaType.ociIndex, digest: digest, size: 1)
-        let image = SavedImage(
+        var image = SavedImage(
             scope: scope, repository: "app", tag: tag, root: root, blobs: [root], build: "", isSecret: false,
             created: 0, expires: 1)
+        image.origins = origins
         saved.withLock { $0.insert(image, at: 0) }
     }
 

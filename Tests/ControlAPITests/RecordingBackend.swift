@@ -236,6 +236,9 @@ final class RecordingBuild: BuildHandle {
 
 /// A cluster of one node.
 struct LoneNode: ClusterView {
+    /// The one identity that can be revoked.
+    private let revoked = Promise<String>()
+
     func members() async -> [MemberView] {
         [.with { ($0.name, $0.id, $0.address, $0.state) = ("n1", "1", "127.0.0.1:7946", "alive") }]
     }
@@ -249,10 +252,15 @@ struct LoneNode: ClusterView {
     func links() async -> LinksView { LinksView() }
     func changeKeys(_ change: KeyChange) async throws -> [KeyView] { [] }
     var revokedIdentities: [String] { [] }
-    func isRevoked(_ identity: String) -> Bool { false }
-    func waitUntilRevoked(_ identity: String) async throws { try await Promise<Void>().value }
+    func isRevoked(_ identity: String) -> Bool { (try? revoked.outcome?.get()) == identity }
+    func waitUntilRevoked(_ identity: String) async throws {
+        if try await revoked.value != identity { try await Promise<Void>().value }
+    }
     func waitForRevocations() async -> String? { nil }
-    func setRevoked(_ identity: String, _ isRevoked: Bool) async throws -> [String] { [] }
+    func setRevoked(_ identity: String, _ isRevoked: Bool) async throws -> [String] {
+        revoked.fulfil(identity)
+        return []
+    }
     func signPullToken(_ token: PullToken) throws -> String { throw BuildError("the node has no key") }
     func verifyPullToken(_ text: String) -> PullToken? { nil }
     var registryHosts: [String] { [] }

@@ -106,6 +106,29 @@ import Testing
         }
     }
 
+    @Test func `a stalled download loses its slot when its client is no longer allowed`() async throws {
+        var limits = HTTPServerLimits()
+        (limits.downloadsMax, limits.idleTimeoutSeconds) = (1, 600)
+        let file = try FileDescriptor.open("/dev/zero", O_RDONLY)
+        let isRevoked = Atomic(false)
+        let authorize: HTTPServer.Authorizer = { request, _, _ in
+            request.path == "/large" && isRevoked.load(ordering: .relaxed) ? .text("revoked", status: 403) : nil
+        }
+        let handler: HTTPServer.Handler = { request in
+            let size: Int64 = request.path == "/large" ? 1 << 32 : 1
+            return HTTPServerResponse(type: "text/plain", body: .file(file, 0..<size) { $0.upperBound })
+        }
+        try await serving(limits, handler, authorize: authorize) { url in
+            let client = HTTPClient()
+            defer { client.shutdown() }
+            let stalled = try await client.send(HTTPRequest(url: url + "/large"))
+            #expect(try await roundTrip(url) == "429")
+            isRevoked.store(true, ordering: .relaxed)
+            while try await roundTrip(url) != "\0" { try await Task.sleep(for: .milliseconds(50)) }
+            withExtendedLifetime(stalled) {}
+        }
+    }
+
     @Test func `a stalled download occupies a slot until its idle timeout, while other requests are answered`()
         async throws
     {

@@ -51,6 +51,14 @@ struct HistoryEntryTests {
         #expect(HistoryMerge.merged([[again], [deleted]]) == [again])
     }
 
+    @Test func `neither a deletion nor a later build hides a running one`() {
+        let (running, later) = (Self.entry("a", created: 1), Self.entry("a", created: 2, completed: 3))
+        var deleted = Self.entry("a", created: 4)
+        deleted.isDeleted = true
+        #expect(HistoryMerge.merged([[running], [later]]) == [running])
+        #expect(HistoryMerge.merged([[deleted], [running]]) == [running])
+    }
+
     @Test func `a record expires when it is old and not among the newest`() {
         let second: Int64 = 1_000_000_000
         let limits = HistoryLimits(age: .seconds(10), count: 2)

@@ -143,11 +143,11 @@ package struct CacheTarget: Sendable, Hashable {
 
     // MARK: Known attributes
 
-    private static let common: Set<String> = ["mode", "ignore-error"]
+    static let common: Set<String> = ["mode", "ignore-error"]
     private static let layout: Set<String> = [
         "oci-mediatypes", "image-manifest", "compression", "compression-level", "force-compression",
     ]
-    private static let known: [String: Set<String>] = [
+    static let known: [String: Set<String>] = [
         "registry": layout.union(["ref", "registry.insecure"]),
         "local": layout.union(["src", "dest", "tag", "digest", "reset"]),
         "gha": GitHubCacheOptions.attributes, "s3": S3Options.attributes,

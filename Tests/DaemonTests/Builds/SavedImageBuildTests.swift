@@ -178,6 +178,45 @@ import Testing
         }
     }
 
+    @Test func `a revocation follows FROM of saved images and stops a running save, and tags are audited`()
+        async throws
+    {
+        try await Self.withCluster(2) { cluster in
+            func save(_ name: String, from base: String? = nil, by client: String, at node: Int) async throws {
+                try await Self.build(
+                    "echo \(name) \(client) > /o", from: base.map { "peerbuild.internal/" + $0 },
+                    exporting: Self.saving(name), at: node, cluster
+                ) { $0.identity.client = client }
+            }
+            try await save("base:1", by: "other", at: 0)
+            try await save("base:1", by: "suspect", at: 0)
+            try await save("app:1", from: "base:1", by: "ci", at: 1)
+            try await save("final:1", from: "app:1", by: "ci", at: 0)
+            try await save("clean:1", by: "ci", at: 1)
+            let audited = cluster.logs.flatMap { $0.fields(of: "audit") }
+            #expect(audited.count { $0["outcome"] == "saving" } == 4)
+            let moves = audited.filter { $0["outcome"] == "moving" && $0["previous"] != nil }
+            #expect(
+                moves.map { $0["identity"] } == ["suspect"] && moves.first?["target"]?.hasPrefix("/:base:1@") == true)
+
+            var request = BuildRequest(reference: "running", session: cluster.session("running"))
+            request.exporters = [ExporterRequest(type: .image, attributes: Self.saving("late:1"))]
+            let (node, running) = (cluster.nodes[0], try await cluster.nodes[1].builds.beginBuild(request))
+            var graph = TestGraph()
+            let base = graph.add(.with { $0.source.identifier = "docker-image://peerbuild.internal/final:1" })
+            let result = try await running.load(try graph.definition(for: base))
+            try await running.evaluate(result)
+
+            _ = await node.builds.revoke(ResultSelection(producer: .identity("suspect")))
+            await Self.expectError("revoked meanwhile") {
+                ("", try await running.run(exporting: BuildResult(references: .single(result))))
+            }
+            try await node.savedImages.removeRevoked()
+            let kept = await node.savedImages.images(below: .root)
+            #expect(kept.map { "\($0.repository) \($0.client)" }.sorted() == ["base other", "clean ci"])
+        }
+    }
+
     @Test func `a config cannot name other layers under a second spelling of rootfs`() async throws {
         try await Self.withCluster(1) { cluster in
             var request = BuildRequest(reference: "forged", session: cluster.session("forged"))
