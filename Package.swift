@@ -202,9 +202,9 @@ let package = Package(
             "ClusterCache", in: "Sources/Node",
             [
                 "Authorization", "CacheMap", "CacheRecords", "Cluster", "ClusterModel", "ContentStore",
-                "DashboardModel", "Files", "GarbageCollection", "Gossip", "ImageSource", "Interfaces", "OCI",
-                "PathPatterns", "Registry", "Scheduler", "Snapshots", "Solver", "Tasks", "Telemetry", "Transfer",
-                "Worker", logging, protobuf,
+                "DashboardModel", "Files", "GarbageCollection", "GoFormats", "Gossip", "ImageSource", "Interfaces",
+                "OCI", "PathPatterns", "Registry", "Scheduler", "Snapshots", "Solver", "Tasks", "Telemetry",
+                "Transfer", "Worker", logging, protobuf,
             ]),
         target(
             "Coordinator", in: "Sources/Node",
@@ -246,8 +246,8 @@ let package = Package(
         target(
             "History", in: "Sources/Node",
             [
-                "Cluster", "ClusterModel", "ContentStore", "Files", "Gossip", "Interfaces", "OCI", "Tasks", logging,
-                protobuf,
+                "Authorization", "Cluster", "ClusterModel", "ContentStore", "Files", "Gossip", "Interfaces", "OCI",
+                "Tasks", logging, protobuf,
             ]),
         target(
             "SavedImages", in: "Sources/Node",

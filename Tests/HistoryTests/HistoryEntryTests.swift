@@ -103,6 +103,38 @@ struct HistoryEntryTests {
         #expect(expired.contains("flood-0") && !expired.contains("flood-9999"))
     }
 
+    private static func entries(_ count: Int, in path: String, from first: Int64, bytes: Int64 = 0) -> [HistoryEntry] {
+        (first..<first + Int64(count)).map { time in
+            var entry = entry("\(path) \(time)", created: time, completed: time)
+            entry.scope = CacheScope(path) ?? .root
+            entry.blobs = [HistoryBlob(digest: Digest.of([1]), size: bytes)]
+            return entry
+        }
+    }
+
+    @Test func `newer builds of others expire no record of a team, and a small disk keeps fewer logs`() {
+        var limits = HistoryLimits(age: .zero, count: 2)
+        let entries = ["shop/main", "shop/main/pr-1", "bank"].enumerated().flatMap {
+            Self.entries($0 == 0 ? 2 : 3, in: $1, from: Int64(10 * $0), bytes: $0 == 1 ? 20 << 20 : 0)
+        }
+        #expect(limits.expired(of: entries, at: 100) == ["bank 20", "shop/main/pr-1 10"])
+        limits.fit(inCacheOf: 300 << 20)
+        #expect(limits.expired(of: entries, at: 100) == ["bank 20", "shop/main/pr-1 10", "shop/main/pr-1 11"])
+    }
+
+    @Test func `nobody uses up the pins of others, by count or by size`() {
+        func refuses(_ path: String, after count: Int, in other: String, bytes: Int64 = 0) -> Bool {
+            var pinned = Self.entries(count, in: other, from: 0, bytes: bytes)
+            for index in pinned.indices { pinned[index].isPinned = true }
+            let new = Self.entries(1, in: path, from: 5_000)
+            return HistoryLimits.standard.refusal(toPin: new[0], among: pinned + new) != nil
+        }
+        #expect(!refuses("shop/pr-1", after: 124, in: "shop/pr-1") && refuses("shop/pr-1", after: 125, in: "shop/pr-1"))
+        #expect(refuses("bank/pr-2", after: 250, in: "shop/pr-1") && !refuses("shop", after: 250, in: "shop/pr-1"))
+        #expect(refuses("shop/pr-1", after: 5, in: "shop/pr-1", bytes: 64 << 20))
+        #expect(!refuses("shop", after: 999, in: "shop") && !refuses("", after: 999, in: ""))
+    }
+
     @Test func `an image's documents are found without its layers`() async throws {
         func document(_ mediaType: String, _ text: String) -> (Descriptor, [UInt8]) {
             let bytes = Array(text.utf8)

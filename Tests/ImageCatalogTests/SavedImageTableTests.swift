@@ -177,4 +177,25 @@ struct SavedImageTableTests {
             #expect(try Self.tagged(tables[node], at: 50) == Self.tagged(tables[0], at: 50))
         }
     }
+
+    @Test func `untrusted scopes get parts of the quota, and leave that of their parent alone`() throws {
+        var policies = ScopePolicies()
+        policies.tables[try #require(ScopePattern("a")), default: ScopePolicy()].savedImageQuota = 300
+        var (table, number) = (SavedImageTable(), UInt8(0))
+        func save(in scopes: String...) throws -> [Bool] {
+            try scopes.map { scope in
+                number += 1
+                let image = try Self.image(number, tag: "\(number)", scope: scope)
+                guard (try? table.evictions(toSave: [image], quota: 800, policies, at: 0)) != nil else { return false }
+                return !table.merge([table.entry(saving: image, by: Self.nodes[0], atMilliseconds: 0)]).isEmpty
+            }
+        }
+        #expect(try save(in: "a/pr-1", "a/pr-1/x", "a/pr-1/y", "a/pr-2", "a/pr-3") == [true, true, false, true, false])
+        #expect(try save(in: "b/pr-1", "c/pr-1") == [true, false])
+        #expect(try save(in: "a", "a", "a", "a", "b") == [true, true, true, false, true])
+    }
+
+    @Test func `the default quota follows the size of the cache`() {
+        #expect([200, 1 << 40].map(SavedImageSettings().quota(forCacheOf:)) == [50, 20 << 30])
+    }
 }

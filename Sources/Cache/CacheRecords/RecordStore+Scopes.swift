@@ -16,15 +16,14 @@ extension RecordStore {
         return scopes
     }
 
-    /// Returns for each layer the deepest scope that contains all of its records.
-    package func layerScopes() throws(RecordStoreError) -> [Digest: CacheScope] {
-        var scopes: [Digest: CacheScope] = [:]
+    /// Returns for each layer the scopes of its records.
+    package func layerScopes() throws(RecordStoreError) -> [Digest: [CacheScope]] {
+        var scopes: [Digest: [CacheScope]] = [:]
         for row in try reader().run(
             "SELECT DISTINCT layer, scope FROM record_layers LEFT JOIN record_scopes USING (key)")
         {
             guard let layer = row[0].digest else { continue }
-            let scope = row[1].scope ?? .root
-            scopes[layer] = scopes[layer]?.commonAncestor(with: scope) ?? scope
+            scopes[layer, default: []].append(row[1].scope ?? .root)
         }
         return scopes
     }

@@ -97,6 +97,21 @@ package struct DiskLimits: Sendable, Hashable {
         return most > 0 ? min(reserved, most) : reserved
     }
 
+    // MARK: Shares of cache scopes
+
+    /// Returns the space that the default policies allow on a disk of `total` bytes, of which others leave `share`.
+    ///
+    /// On a disk that other programs have filled, work must fail for that reason, so that another node takes it.
+    static func usableBytes(on total: Int64, share: Int64) -> Int64 {
+        DiskSpace.percent(80).bytes(of: min(total, max(share, usableShareMin.bytes(of: total))))
+    }
+
+    /// Returns the size of the cache, from which the defaults for scopes, saved images and the history follow.
+    package func capacity(on total: Int64, share: Int64) -> Int64 {
+        let usable = total > 0 ? Self.usableBytes(on: total, share: share) : Self.defaultBytesMax
+        return min(usable, hardLimit(on: total, share: share).bytesMax ?? .max)
+    }
+
     // MARK: Steps
 
     /// With the default policies, garbage collection keeps half of the cache beside a step that writes up to a third.

@@ -110,6 +110,9 @@ package struct DiskUsageTracker: Sendable {
         return margin > 0 && free <= min(target, plannedFree) - margin
     }
 
+    /// Returns the time until a cache scope at its limit may start a run, so that it cannot keep the node scanning.
+    package func delayOfScopeRun(at now: Int64) -> Int64 { collected.map { max(0, $0 + 2 * cost - now) } ?? 0 }
+
     /// Whether a periodic run is due.
     package func isDue(at now: Int64) -> Bool {
         guard let collected else { return true }

@@ -7,8 +7,21 @@ package import Interfaces
 ///
 /// The least recently used entries are evicted first, and entries that other nodes also hold age faster. Children are
 /// evicted before their parents, so a record never outlives a layer that it needs. Entries in use are kept, with all
-/// their ancestors. Each policy applies to what the earlier ones have left.
+/// their ancestors. Each policy applies to what the earlier ones have left. The limits of a node or a scope evict from
+/// the teams that exceed their `CacheShares` first.
 package struct GCPlan: Sendable {
+    private enum Order {
+        case leastRecentlyUsed
+        case fair
+        /// Like `fair`, but the free space is reached even at the cost of teams that are within their share.
+        case fairUntilFree
+    }
+
+    /// The owners that a fair eviction takes from, in this order.
+    private enum Round: CaseIterable {
+        case overShare, untrusted, all
+    }
+
     /// The entries to evict, children before their parents.
     package private(set) var removals: [CacheUsage] = []
     /// The total size of the remaining entries.
@@ -25,6 +38,8 @@ package struct GCPlan: Sendable {
     private static let idleMax: Int64 = 1 << 60
 
     private let records: [CacheUsage]
+    /// The same entries, but with the owners of saved images.
+    private let owned: [CacheUsage]
     private let graph: UsageGraph
     /// The last-used time of each entry, adjusted for the eviction order.
     private let effectiveLastUsed: [Int64]
@@ -34,7 +49,7 @@ package struct GCPlan: Sendable {
 
     /// Creates an empty plan; `now` is in nanoseconds since 1970.
     package init(_ report: DiskUsageReport, now: Int64) {
-        records = report.withSavedImagesInRoot.records
+        (records, owned) = (report.withSavedImagesInRoot.records, report.records)
         let graph = UsageGraph(report.records)
         self.graph = graph
         effectiveLastUsed = graph.propagatedToParents(
@@ -51,23 +66,37 @@ package struct GCPlan: Sendable {
     /// Adds evictions until the policy is satisfied.
     ///
     /// - Throws: `FilterError` if one of its filters is invalid.
-    package mutating func apply(_ policy: GCPolicy) throws(FilterError) {
+    package mutating func apply(_ policy: GCPolicy) throws(FilterError) { try apply(policy, .leastRecentlyUsed) }
+
+    private mutating func apply(_ policy: GCPolicy, _ order: Order) throws(FilterError) {
         let filter = try UsageFilter(policy.filters)
-        evict(policy) { filter.matches($0) }
+        evict(policy, order) { filter.matches($0) }
     }
 
     /// Evicts the scopes that have expired, and then what exceeds the `max-used-space` of a scope.
-    package mutating func enforce(_ policies: ScopePolicies) {
+    ///
+    /// The defaults for untrusted scopes are parts of `capacity`.
+    package mutating func enforce(_ policies: ScopePolicies, capacity: Int64 = .max) {
         let expired = expiredScopes(policies)
         if !expired.isEmpty { evict(GCPolicy(includesAll: true)) { expired.contains($0.scope) } }
         var sizes = DiskUsageReport(records: records, freeBytes: free).bytesByScope
+        var untrusted: [DiskOwner: Int64] = [:]
+        for scope in sizes.keys where policies.isUntrusted(scope) {
+            untrusted.merge(policies.limits(of: scope, \.bytesMax, within: capacity), uniquingKeysWith: max)
+        }
+        for (owner, limit) in untrusted.sorted(by: { $0.key.scope > $1.key.scope })
+        where sizes[owner.scope] ?? total > limit {
+            var policy = GCPolicy(includesAll: true, bytesMax: max(1, limit))
+            policy.scope = owner.scope
+            evict(policy, .fair, onlyUntrusted: true) { _ in true }
+        }
         sizes[.root] = total
         // Descendants come first, because their evictions may already satisfy an ancestor.
         for (scope, size) in sizes.sorted(by: { $0.key > $1.key }) {
             guard let limit = policies.matching(scope).compactMap(\.bytesMax).min(), size > limit else { continue }
             var policy = GCPolicy(includesAll: true, bytesMax: limit)
             policy.scope = scope
-            evict(policy) { _ in true }
+            evict(policy, .fair) { _ in true }
         }
     }
 
@@ -90,20 +119,48 @@ package struct GCPlan: Sendable {
         return expired
     }
 
-    private mutating func evict(_ policy: GCPolicy, where matches: (CacheUsage) -> Bool) {
-        let foreign = records.indices.reduce(Int64(0)) {
-            $0 + (isRemoved[$1] || policy.scope.contains(records[$1].scope) ? 0 : records[$1].size)
+    /// Evicts what a policy selects among the entries of its scope, or among those that only untrusted scopes need.
+    private mutating func evict(
+        _ policy: GCPolicy, _ order: Order = .leastRecentlyUsed, onlyUntrusted: Bool = false,
+        where matches: (CacheUsage) -> Bool
+    ) {
+        func counts(_ record: CacheUsage) -> Bool {
+            policy.scope.contains(record.scope) && (record.isUntrusted || !onlyUntrusted)
         }
+        let counted = records.indices.filter { !isRemoved[$0] && counts(records[$0]) }
+        let foreign = counted.reduce(total) { $0 - records[$1].size }
         guard !policy.isSatisfied(total: total - foreign, free: free) else { return }
         let kept = graph.withAncestors(
-            of: records.indices.filter { !isRemoved[$0] && !(isEvictable($0, policy) && matches(records[$0])) })
-        let candidates = records.indices.filter { !isRemoved[$0] && !kept.contains($0) }
-        for index in candidates.sorted(by: isEvictedBefore) {
-            guard !policy.isSatisfied(total: total - foreign, free: free) else { return }
-            isRemoved[index] = true
-            removals.append(records[index])
-            total -= records[index].size
-            free += records[index].size
+            of: records.indices.filter {
+                !isRemoved[$0] && !(isEvictable($0, policy) && counts(records[$0]) && matches(records[$0]))
+            })
+        let candidates = counted.filter { !kept.contains($0) }.sorted(by: isEvictedBefore)
+        let target = policy.target(total: total - foreign, free: free)
+        var shares = order == .leastRecentlyUsed ? nil : CacheShares(of: counted.map { owned[$0] }, within: target)
+        for round in shares == nil ? [.all] : Round.allCases {
+            // The cache stays larger while builds exceed their share; only a nearly full disk makes others pay.
+            let excess = round == .overShare ? 0 : shares?.excessInUse ?? 0
+            var needed: Set<Int> = []
+            for index in candidates where !isRemoved[index] {
+                let expectedFree = free + (order == .fairUntilFree ? 0 : excess)
+                guard !policy.isSatisfied(total: total - foreign - excess, free: expectedFree) else { return }
+                let record = records[index]
+                let isSelected =
+                    switch round {
+                    case .overShare: shares?.isExceeded(byOwnerOf: record) == true
+                    case .untrusted: record.isUntrusted
+                    case .all: true
+                    }
+                guard isSelected, !needed.contains(index) else {
+                    needed.formUnion(graph.parents[index])
+                    continue
+                }
+                isRemoved[index] = true
+                removals.append(record)
+                shares?.remove(record)
+                total -= record.size
+                free += record.size
+            }
         }
     }
 
@@ -122,13 +179,13 @@ package struct GCPlan: Sendable {
         // The space that other programs leave, whether it is free or used by the cache.
         let share = total + free
         for policy in limits.policies(on: diskBytes) {
-            try apply(policy.within(share, isConfigured: limits.hasFreeSpaceTarget))
+            try apply(policy.within(share, isConfigured: limits.hasFreeSpaceTarget), .fair)
         }
         let hardLimit = limits.hardLimit(on: diskBytes, share: share)
         for needed in isUrgent || space == 0 ? [space] : [space, 0]
         where !hardLimit.admits(needed, total: total, free: free) {
             var attempt = self
-            try attempt.apply(hardLimit.policy(for: needed))
+            try attempt.apply(hardLimit.policy(for: needed), .fairUntilFree)
             if needed == 0 || isUrgent || hardLimit.admits(needed, total: attempt.total, free: attempt.free) {
                 self = attempt
                 break
@@ -145,7 +202,7 @@ package struct GCPlan: Sendable {
 
     private func isEvictable(_ index: Int, _ policy: GCPolicy) -> Bool {
         let record = records[index]
-        guard !record.isInUse, policy.scope.contains(record.scope) else { return false }
+        guard !record.isInUse else { return false }
         let isExempt = record.kind == "internal" || record.kind == "frontend" || record.isShared
         guard policy.includesAll || !isExempt else { return false }
         return policy.keepDuration == 0 || graph.lastUsed[index] <= now - policy.keepDuration
@@ -160,9 +217,17 @@ package struct GCPlan: Sendable {
     }
 }
 
+extension GCPolicy {
+    /// Returns the size at which a cache of `total` bytes, on a disk with `free` bytes, meets the policy.
+    fileprivate func target(total: Int64, free: Int64) -> Int64 {
+        let sizes = [bytesMax > 0 ? bytesMax : nil, freeBytesMin > 0 ? total + free - freeBytesMin : nil]
+        return max(0, reservedBytes, sizes.compactMap(\.self).min() ?? 0)
+    }
+}
+
 /// The parent relation of usage records, by their index in a list.
 struct UsageGraph {
-    private var parents: [[Int]]
+    let parents: [[Int]]
     /// The number of generations of ancestors.
     ///
     /// Parents may form a cycle, because equal layers are stored once.

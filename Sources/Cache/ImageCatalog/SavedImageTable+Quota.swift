@@ -26,25 +26,42 @@ extension SavedImageTable {
         return usage.bytes
     }
 
+    /// Returns the size of the distinct blobs of a node's images and a further one.
+    package func bytes(with image: SavedImage, heldBy node: PeerID, at now: Int64) -> Int64 {
+        var usage = Usage(scope: .root, limit: .max)
+        usage.count(image, 1)
+        for entry in entries where entry.isLive(at: now) && entry.image.holders.contains(node) {
+            usage.count(entry.image, 1)
+        }
+        return usage.bytes
+    }
+
     /// Returns the tombstones that make room for images of one scope.
     ///
     /// Only images of that scope are evicted, only if they have lost their tag, and the oldest first. A scope
-    /// with a quota gets the same share of the other limits, because further tags of an image cost no bytes.
+    /// with a quota gets the same share of the other limits, because further tags of an image cost no bytes. The
+    /// images of trusted and untrusted scopes count apart, except toward the cluster's quota.
     ///
     /// - Throws: `SavedImageLimitError` if that is not enough.
     package func evictions(
         toSave images: [SavedImage], quota: Int64, _ policies: ScopePolicies, at now: Int64
     ) throws(SavedImageLimitError) -> [SavedImageEntry] {
         guard let scope = images.first?.scope else { return [] }
-        var usages = policies.applying(to: scope).compactMap { scope, policy in
-            policy.savedImageQuota.map { limit in
-                let share = min(1, max(Self.shareMin, Double(limit) / Double(max(1, quota))))
-                return Usage(scope: scope, limit: limit, share: scope.isRoot ? 1 : share)
-            }
+        let owners = Set(entries.map(\.image.scope) + [scope]).map(policies.owner)
+        let limits = policies.limits(of: scope, \.savedImageQuota, within: quota).sorted { $0.key.scope > $1.key.scope }
+        var usages = limits.map { owner, limit in
+            let share = min(1, max(Self.shareMin, Double(limit) / Double(max(1, quota))))
+            return Usage(
+                scope: owner.scope, limit: limit, share: owner == .root ? 1 : share,
+                members: Set(owners.filter(owner.contains).map(\.scope)))
         }
         usages.append(Usage(scope: .root, limit: quota))
         func tally(_ image: SavedImage, _ change: Int) {
             for index in usages.indices { usages[index].count(image, change) }
+        }
+        func error(_ error: SavedImageLimitError, of usage: Usage) -> SavedImageLimitError {
+            let isOfOthers = usage.members != nil && policies.isUntrusted(scope) && !policies.isUntrusted(usage.scope)
+            return isOfOthers ? .untrusted(usage.scope, limit: usage.limit) : error
         }
         let keys = Set(images.map(SavedImageEntry.Key.init))
         let others = live(at: now).filter { !keys.contains($0.entry.key) }
@@ -61,16 +78,18 @@ extension SavedImageTable {
             let full = usages.first { $0.bytes > $0.limit }
             guard let exceeded = full ?? usages.first(where: \.hasTooManyImages) else { break }
             guard let (entry, image) = evictable.popLast() else {
-                throw full.map { .quota($0.scope, limit: $0.limit, excess: $0.bytes - $0.limit) }
-                    ?? .images(exceeded.scope)
+                throw full.map { error(.quota($0.scope, limit: $0.limit, excess: $0.bytes - $0.limit), of: $0) }
+                    ?? error(.images(exceeded.scope), of: exceeded)
             }
             tally(image, -1)
             tombstones.append(entry.removed)
         }
         // The rest is a reserve for concurrent saves, without which tables could not converge.
         for usage in usages {
-            let stored = entries.count { usage.scope.contains($0.image.scope) }
-            guard usage.allows(stored + images.count, of: Self.entriesMax * 3 / 4) else { throw .entries(usage.scope) }
+            let stored = entries.count { usage.contains($0.image) }
+            guard usage.allows(stored + images.count, of: Self.entriesMax * 3 / 4) else {
+                throw error(.entries(usage.scope), of: usage)
+            }
         }
         return tombstones
     }
@@ -80,21 +99,25 @@ extension SavedImageTable {
         let scope: CacheScope
         let limit: Int64
         private(set) var bytes: Int64 = 0
+        /// The scopes whose images count; nil for all.
+        let members: Set<CacheScope>?
         private let share: Double
         private var images = 0
         private var blobs = 0
         private var references: [Digest: Int] = [:]
 
-        init(scope: CacheScope, limit: Int64, share: Double = 1) {
-            (self.scope, self.limit, self.share) = (scope, limit, share)
+        init(scope: CacheScope, limit: Int64, share: Double = 1, members: Set<CacheScope>? = nil) {
+            (self.scope, self.limit, self.share, self.members) = (scope, limit, share, members)
         }
+
+        func contains(_ image: SavedImage) -> Bool { members?.contains(image.scope) ?? true }
 
         var hasTooManyImages: Bool { !allows(images, of: imagesMax) || !allows(blobs, of: referencesMax) }
 
         func allows(_ count: Int, of total: Int) -> Bool { count <= Int((share * Double(total)).rounded()) }
 
         mutating func count(_ image: SavedImage, _ change: Int) {
-            guard scope.contains(image.scope) else { return }
+            guard contains(image) else { return }
             images += change
             blobs += change * image.blobs.count
             for blob in image.blobs {
@@ -111,6 +134,8 @@ package enum SavedImageLimitError: Error, Hashable, CustomStringConvertible {
     case quota(CacheScope, limit: Int64, excess: Int64)
     case images(CacheScope)
     case entries(CacheScope)
+    /// The untrusted scopes below a trusted one have reached their common limit of bytes or images.
+    case untrusted(CacheScope, limit: Int64)
 
     package var description: String {
         switch self {
@@ -119,6 +144,10 @@ package enum SavedImageLimitError: Error, Hashable, CustomStringConvertible {
                 + (scope.isRoot ? "" : " of scope \(scope)")
                 + " by \((excess + 1_023) / 1_024) KiB; remove images with "
                 + "`peerbuild image rm`, or raise \(scope.isRoot ? "--saved-image-quota" : "its saved-image-quota")"
+        case .untrusted(let scope, let limit):
+            "cannot save the image: it would exceed the quota of \(ByteSize.formatExact(limit)) for saved images of "
+                + "\(DiskOwner(scope, isUntrusted: true)), or their number; remove images with `peerbuild image rm`, "
+                + "or have an administrator raise saved-image-quota"
         case .images(let scope) where !scope.isRoot:
             "cannot save the image: scope \(scope) has too many saved images; remove some with `peerbuild image rm`, "
                 + "or raise its saved-image-quota"

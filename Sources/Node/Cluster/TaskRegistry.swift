@@ -1,4 +1,5 @@
 internal import Synchronization
+internal import Tasks
 package import Telemetry
 
 /// Owns a node's unstructured tasks, so that they can be cancelled by name and awaited at shutdown.
@@ -23,6 +24,7 @@ package final class TaskRegistry: Sendable {
     /// Starts `work`; does nothing after `stop`.
     ///
     /// The work belongs to no build unless `scope` names one, because it may outlive its caller's build or serve many.
+    /// For the same reason, it has no disk account.
     package func start(
         _ name: String? = nil, for scope: BuildScope? = nil, _ work: @escaping @Sendable () async -> Void
     ) {
@@ -31,7 +33,7 @@ package final class TaskRegistry: Sendable {
             state.count += 1
             let number = state.count
             let task = Task { [weak self] in
-                await BuildScope.$current.withValue(scope) { await work() }
+                await BuildScope.$current.withValue(scope) { await DiskWrite.charging(nil, work) }
                 self?.ended(number, name)
             }
             state.all[number] = task

@@ -93,7 +93,7 @@ package struct Coordinator: Sendable {
             cluster: .init(
                 replicator: contextReplicator, usesReplicas: replicatesContexts,
                 recycle: { [disk] in await disk.recycle($0) }),
-            integrity: integrity)
+            integrity: integrity, scopes: scopes)
         contents = ContentDigests(snapshots: snapshots, integrity: integrity, dialer: cluster)
         metadata = SourceMetadata(
             images: executing.images, layouts: layouts, downloads: downloads, repositories: executing.repositories)

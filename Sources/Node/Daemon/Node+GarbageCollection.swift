@@ -1,3 +1,4 @@
+internal import Authorization
 internal import CacheMap
 internal import CacheRecords
 internal import Cluster
@@ -55,7 +56,8 @@ extension Node: LocalCache {
             let versions = executing.mounts.snapshotLayers
             let directories = directoryUsage(contexts, repositories)
             let records = try withScopes(
-                layerUsage(awaited: awaited, keepers: keepers) + blobUsage().foldingBlobs(of: saved) + directories
+                layerUsage(awaited: awaited, keepers: keepers) + blobUsage().foldingBlobs(of: saved, settings.scopes)
+                    + directories
                     + pullUsage()
                     + internalUsage())
             let disk = FileSystem.space(at: settings.root)
@@ -68,24 +70,30 @@ extension Node: LocalCache {
 
     /// Gives each layer the scope of the records and directories that need it, and adds an entry for each scope.
     ///
-    /// That entry stands for the records that no eviction of the scope's own layers would delete.
+    /// That entry stands for the records that no eviction of the scope's own layers would delete. Any other layer
+    /// belongs to the scopes that have stored it.
     private func withScopes(_ entries: [CacheUsage]) throws -> [CacheUsage] {
         let scopes = try stores.records.scopes()
-        guard !scopes.isEmpty || entries.contains(where: { !$0.scope.isRoot }) else { return entries }
-        var owners = Dictionary(try stores.records.layerScopes().map { ($0.key.hex, $0.value) }) { first, _ in first }
+        guard !scopes.isEmpty || entries.contains(where: { $0.owner != .root }) else { return entries }
+        let known = Dictionary(uniqueKeysWithValues: scopes.keys.map { ($0, settings.scopes.owner(of: $0)) })
+        var owners: [String: DiskOwner] = [:]
+        for (layer, scopes) in try stores.records.layerScopes() {
+            let all = scopes.map { known[$0] ?? settings.scopes.owner(of: $0) }
+            owners[layer.hex] = all.first.map { all.reduce($0) { $0.sharing(with: $1) } }
+        }
         for directory in entries where directory.isMutable {
             for layer in directory.parents {
-                owners[layer] = owners[layer]?.commonAncestor(with: directory.scope) ?? directory.scope
+                owners[layer] = owners[layer]?.sharing(with: directory.owner) ?? directory.owner
             }
         }
         var entries = entries
         for index in entries.indices where !entries[index].isMutable {
-            if let owner = owners[entries[index].id] { entries[index].scope = owner }
+            if let owner = owners[entries[index].id] { entries[index].owner = owner }
         }
         for (scope, times) in scopes.sorted(by: { $0.key < $1.key }) {
             var usage = CacheUsage(
                 id: Self.scopePrefix + scope.path, kind: "regular", size: 0, created: times.created * Self.second)
-            (usage.scope, usage.lastUsed) = (scope, times.lastUsed * Self.second)
+            (usage.owner, usage.lastUsed) = (settings.scopes.owner(of: scope), times.lastUsed * Self.second)
             usage.text = "cache records of scope \(scope) whose layers other scopes need too"
             entries.append(usage)
         }
@@ -128,6 +136,7 @@ extension Node: LocalCache {
             usage.text = known.text
             usage.parents = known.parent.map { [$0.hex] } ?? []
             usage.keepers = keepers[layer] ?? []
+            usage.owner = PersistentDirectory(path: snapshots.path(of: layer)).owner ?? .root
             usage.isInUse =
                 snapshots.isPinned(layer) || executing.records.isLeasedOrEvicting(layer) || awaited.contains(layer)
             return usage
@@ -194,6 +203,7 @@ extension Node: LocalCache {
                 id: "\(blob)", kind: "regular", size: facts.bytes, created: facts.written)
             usage.lastUsed = facts.read
             usage.text = "blobs of images and downloads"
+            usage.owner = PersistentDirectory(path: stores.blobs.path(of: blob)).owner ?? .root
             usage.isInUse = stores.blobs.isInUse(blob)
             return usage
         }
@@ -218,7 +228,7 @@ extension Node: LocalCache {
             usage.useCount = facts.uses
             usage.text = facts.text
             usage.isMutable = true
-            usage.scope = CacheScope(directory.scopePath) ?? .root
+            usage.owner = settings.scopes.owner(of: CacheScope(directory.scopePath) ?? .root)
             usage.isInUse = isInUse
             // The layer shares the directory's files, which stay on the disk until both are removed.
             usage.parents = layer.map { [$0.hex] } ?? []
@@ -349,7 +359,9 @@ extension Node: CollectedStorage {
         let condemned = executing.records.beginEviction(await unneeded(wanted.map(\.layer)))
         defer { executing.records.finishEviction(of: condemned) }
         // Lookups no longer find these layers, but one may just have done so.
-        if stores.blobs.hasLeases { try await Task.sleep(for: settings.process.evictionDelay) }
+        if stores.blobs.hasLeases || server.drains.own.hasPeerCalls {
+            try await Task.sleep(for: settings.process.evictionDelay)
+        }
         let layers = await unneeded(condemned)
         let usages = Dictionary(wanted) { first, _ in first }
         // Never advertise a record whose layers are gone: withdraw the keys, wait a gossip period, then delete records

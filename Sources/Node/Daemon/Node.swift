@@ -177,9 +177,10 @@ package final class Node: Sendable {
         _ settings: NodeConfiguration, _ stores: NodeStores, _ executing: ExecutionParts, hasClusterKey: Bool,
         cluster: ClusterShell, jobs: TaskRegistry, _ logger: Logger
     ) throws -> ClusterHistory {
-        let store = try HistoryStore(
-            root: stores.root + "/history",
-            limits: settings.history, logger: logger)
+        var limits = settings.history
+        limits.scopes = settings.scopes
+        limits.fit(inCacheOf: executing.disk.capacity)
+        let store = try HistoryStore(root: stores.root + "/history", limits: limits, logger: logger)
         store.observeDamage { [integrity = executing.integrity] in integrity.recordCorruption(.blob, $0) }
         let own = LocalCoordinator(hasClusterKey: hasClusterKey) { [orphans = executing.executor.orphans] in
             orphans.stop(of: $0, within: $1)
@@ -231,7 +232,7 @@ package final class Node: Sendable {
         }
         if let damage = root.recordsDamage { executing.integrity.recordCorruption(.records, damage) }
         builds.observer.fulfil(dashboard)
-        await executing.disk.start(self, scopes: settings.scopes)
+        await executing.disk.start(self)
         await blockPorts()
         jobs.start { [weak self, listeners] in await listeners.forEach { [weak self] in await self?.blockPorts() } }
     }

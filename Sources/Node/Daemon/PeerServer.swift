@@ -184,7 +184,7 @@ struct PeerServer: Sendable {
     }
 
     private func prefetch(_ message: Peerbuild_Peer_V1_Prefetch) throws -> Google_Protobuf_Empty {
-        executing.executor.runner.prefetch([try PeerMessage.prefetch(message)])
+        executing.executor.runner.prefetch(try PeerMessage.prefetch(message), in: try PeerMessage.scope(message.scope))
         return Google_Protobuf_Empty()
     }
 

@@ -48,10 +48,10 @@ package struct ExecutionParts: Sendable {
         shares: NodeShares, jobs: TaskRegistry, logger: Logger
     ) throws {
         let (snapshots, blobs) = (stores.snapshots, stores.blobs)
-        disk = GarbageCollector(diskLimits, at: stores.root, jobs: jobs, logger: logger, meters: counters.meters) {
-            [root = stores.root] in
-            FileSystem.space(at: root)
-        }
+        disk = GarbageCollector(
+            diskLimits, at: stores.root, jobs: jobs, logger: logger, meters: counters.meters,
+            scopes: capabilities.scopes
+        ) { [root = stores.root] in FileSystem.space(at: root) }
         slots = Slots(
             count: slotCount, spare: spareSlots ?? SlotQueue.spareSlots(beside: slotCount),
             clock: cluster.clock,
@@ -78,9 +78,9 @@ package struct ExecutionParts: Sendable {
         sharing = ImageShare(
             content: blobs, registry: registry, resolutions: resolutions, proofs: loader.index.proofs,
             dialer: cluster, counters: counters, reputation: fetcher.reputation, hasClusterKey: hasClusterKey,
-            logger: logger)
+            disk: disk, logger: logger)
         savedBlobs = SavedBlobs(
-            content: blobs, dialer: cluster, counters: counters, reputation: fetcher.reputation, jobs: jobs,
+            content: blobs, disk: disk, dialer: cluster, counters: counters, reputation: fetcher.reputation, jobs: jobs,
             logger: logger)
         images = RegistryImageSource(registry: registry, loader: loader, resolutions: resolutions, sharing: sharing)
         repositories = try GitSource(

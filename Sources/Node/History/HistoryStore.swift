@@ -161,10 +161,8 @@ package final class HistoryStore: Sendable {
     package func pin(_ reference: String, _ isPinned: Bool) throws -> Bool {
         guard var entry = state.withLock({ $0.entries[reference] }), !entry.isDeleted else { return false }
         guard entry.isPinned != isPinned else { return true }
-        let count = isPinned ? state.withLock { $0.entries.values.count(where: \.isPinned) } : 0
-        guard count < HistoryLimits.pinnedMax else {
-            throw BuildError(
-                "\(count) build records are pinned at this node, which is the maximum; unpin or delete some")
+        if isPinned, let refusal = limits.refusal(toPin: entry, among: state.withLock(\.entries).values) {
+            throw BuildError(refusal)
         }
         entry.isPinned = isPinned
         entry.generation &+= 1

@@ -22,6 +22,8 @@ actor SavedImageHolders {
     private let blobs: ContentStore
     private let fetcher: LayerFetcher
     private let disk: GarbageCollector
+    /// The most bytes that this node holds; the default quota of a node with a larger disk is higher.
+    private let bytesMax: Int64
     private let repairDelay: Duration
     private let logger: Logger
     /// When each holder that is not in service was first seen so.
@@ -31,10 +33,10 @@ actor SavedImageHolders {
 
     init(
         exchange: SavedImageExchange, cluster: any ClusterMembership, blobs: ContentStore, fetcher: LayerFetcher,
-        disk: GarbageCollector, repairDelay: Duration, logger: Logger
+        disk: GarbageCollector, bytesMax: Int64, repairDelay: Duration, logger: Logger
     ) {
         (self.exchange, self.cluster, self.blobs, self.fetcher) = (exchange, cluster, blobs, fetcher)
-        (self.disk, self.repairDelay, self.logger) = (disk, repairDelay, logger)
+        (self.disk, self.bytesMax, self.repairDelay, self.logger) = (disk, bytesMax, repairDelay, logger)
     }
 
     /// The current members, none of which counts as lost.
@@ -77,10 +79,17 @@ actor SavedImageHolders {
 
     /// Pins an image's blobs at this node, and fetches those that it lacks.
     nonisolated func hold(_ image: SavedImage) async throws {
-        let lease = blobs.lease()
-        defer { lease.end() }
+        try await fetcher.charging(image.scope) { try await fetchAndReserve(image) }
+    }
+
+    private nonisolated func fetchAndReserve(_ image: SavedImage) async throws {
         let missing = image.blobs.filter { !blobs.contains($0.digest) }
-        if !missing.isEmpty, await !disk.reclaimSpace(forReplicaOf: missing.reduce(0) { $0 + $1.size }) {
+        let bytes = missing.reduce(0) { $0 + $1.size }
+        guard
+            missing.isEmpty
+                || exchange.store.table.bytes(with: image, heldBy: cluster.selfID, at: UnixTime.seconds) <= bytesMax
+        else { throw BuildError("its disk is too small for more saved images; set --saved-image-quota to allow them") }
+        if !missing.isEmpty, await !disk.reclaimSpace(forReplicaOf: bytes) {
             throw BuildError("its disk is full, or --cache-max is too low")
         }
         let source = image.holders.first { $0 != cluster.selfID && cluster.isLive($0) }

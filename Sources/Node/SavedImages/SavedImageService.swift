@@ -39,6 +39,7 @@ package final class SavedImageService: Sendable {
     private static let attempts = 5
 
     package let settings: SavedImageSettings
+    private let quota: Int64
     private let scopes: ScopePolicies
     private let store: SavedImageStore
     private let exchange: SavedImageExchange
@@ -61,12 +62,13 @@ package final class SavedImageService: Sendable {
         (self.settings, self.scopes, self.jobs, self.logger) = (settings, scopes, jobs, logger)
         self.invalidations = invalidations
         selfID = cluster.selfID
+        quota = settings.quota(forCacheOf: disk.capacity)
         store = try SavedImageStore(
             directory: stores.root + "/saved-images", selfID: selfID, blobs: stores.blobs, logger: logger)
         exchange = SavedImageExchange(store: store, dialer: cluster)
         holders = SavedImageHolders(
             exchange: exchange, cluster: cluster, blobs: stores.blobs, fetcher: fetcher, disk: disk,
-            repairDelay: settings.repairDelay, logger: logger)
+            bytesMax: settings.quota == nil ? quota : .max, repairDelay: settings.repairDelay, logger: logger)
         if !expectsPeers { started.fulfil(()) }
     }
 
@@ -198,7 +200,7 @@ package final class SavedImageService: Sendable {
         let copies = table.images(below: .root, at: now).map { $0.holders.count(where: live.contains) }
         return Usage(
             images: copies.count, underReplicated: copies.count { $0 < min(SavedImageTable.copies, live.count) },
-            unavailable: copies.count { $0 == 0 }, bytes: table.bytes(at: now), quota: settings.quota)
+            unavailable: copies.count { $0 == 0 }, bytes: table.bytes(at: now), quota: quota)
     }
 
     private func currentTable() async -> SavedImageTable {
@@ -288,7 +290,7 @@ extension SavedImageService: SavedImageWriter {
     }
 
     private func evictions(toSave images: [SavedImage], in table: SavedImageTable) throws -> [SavedImageEntry] {
-        do { return try table.evictions(toSave: images, quota: settings.quota, scopes, at: UnixTime.seconds) } catch {
+        do { return try table.evictions(toSave: images, quota: quota, scopes, at: UnixTime.seconds) } catch {
             throw BuildError(error.description)
         }
     }

@@ -146,8 +146,8 @@ package final class GitSource: Sendable {
             try await WaitNotice.during("reading the submodules of \(request.remote.shownURL)", context.progress) { _ in
                 try await store.withScratch { scratch in
                     try await self.userInfo(request, context).use(in: scratch) { program in
-                        try await SubmoduleAccessCheck(program: program, scratch: scratch, cache: submodules).run(
-                            on: place)
+                        let check = SubmoduleAccessCheck(program: program, scratch: scratch, cache: submodules)
+                        return try await withDiskShare(of: [scratch]) { try await check.run(on: place) }
                     }
                 }
             }
@@ -200,10 +200,12 @@ package final class GitSource: Sendable {
         try await withObject(revision, request, context) { [snapshots] program, repository, scratch in
             let work = try await BlockingThread.run { try snapshots.prepare(over: .scratch) }
             do {
-                try await GitCheckout(
-                    program: program, request: request, revision: revision, repository: repository, scratch: scratch,
-                    root: work.path
-                ).run()
+                try await withDiskShare(of: [scratch, work.path]) {
+                    try await GitCheckout(
+                        program: program, request: request, revision: revision, repository: repository,
+                        scratch: scratch, root: work.path
+                    ).run()
+                }
                 return try await BlockingThread.run {
                     LayerChain(try snapshots.commit(work).map { [$0] } ?? [])
                 }
@@ -227,10 +229,10 @@ package final class GitSource: Sendable {
                 let need = RepositoryStore.FetchRequest(
                     remote: request.remote, kind: kind, scope: context.scope,
                     isPresent: { GitFetch.has(revision.object, in: $0) },
-                    fetch: {
-                        try await GitFetch(
-                            program: program, remote: request.remote, object: revision.object, repository: $0
-                        ).run()
+                    fetch: { repository in
+                        let fetch = GitFetch(
+                            program: program, remote: request.remote, object: revision.object, repository: repository)
+                        try await withDiskShare(of: [scratch, repository]) { try await fetch.run() }
                     }, progress: context.progress)
                 return try await store.withRepository(for: need, scratch: scratch) {
                     try await body(program, $0, scratch)

@@ -1,10 +1,12 @@
 internal import Dispatch
 package import OCI
 internal import Synchronization
+internal import Tasks
 
 /// Reads a blob while it is being downloaded, from the file of the first writer that makes progress.
 ///
-/// The bytes are unverified until `read` returns 0, which it does only if they have the blob's digest.
+/// The bytes are unverified until `read` returns 0, which it does only if they have the blob's digest. So it reads
+/// only from writers of its own cache scope: another one could make it unpack anything.
 package final class BlobFollower: Sendable {
     /// The state of a download.
     enum Status {
@@ -15,6 +17,7 @@ package final class BlobFollower: Sendable {
 
     private let store: ContentStore
     private let digest: Digest
+    let scopePath = DiskWrite.account?.scopePath
     private let state = Mutex<(reader: BlobReader?, status: Status)>((nil, .growing))
     private let changed = DispatchSemaphore(value: 0)
 

@@ -1,60 +1,79 @@
 package import OCI
 internal import Synchronization
+package import Tasks
 
 /// Tracks the blobs that were accessed while a lease was open; they are protected from garbage collection.
+///
+/// A lease covers only the accesses of its own cache scope, or a build that never ends would pin everybody's blobs.
 struct BlobLeases {
+    private struct Scope {
+        var open: Set<UInt64> = []
+        /// The number of the newest lease at each blob's last access.
+        var touched: [Digest: UInt64] = [:]
+    }
+
     private var begun: UInt64 = 0
-    private var open: Set<UInt64> = []
-    /// The number of the newest lease at each blob's last access.
-    private var touched: [Digest: UInt64] = [:]
+    /// The scopes with open leases, by their paths.
+    private var scopes: [String: Scope] = [:]
     /// The blobs that are protected without a lease.
     var pinned: Set<Digest> = []
 
-    mutating func begin() -> UInt64 {
+    mutating func begin(in scope: String) -> UInt64 {
         begun += 1
-        open.insert(begun)
+        scopes[scope, default: Scope()].open.insert(begun)
         return begun
     }
 
-    mutating func end(_ number: UInt64) {
-        open.remove(number)
-        if open.isEmpty { touched = [:] }
+    mutating func end(_ number: UInt64, in scope: String) {
+        scopes[scope]?.open.remove(number)
+        if scopes[scope]?.open.isEmpty == true { scopes[scope] = nil }
     }
 
-    mutating func touch(_ blob: Digest) {
-        if !open.isEmpty { touched[blob] = begun }
-    }
+    mutating func touch(_ blob: Digest, in scope: String) { scopes[scope]?.touched[blob] = begun }
 
-    var isEmpty: Bool { open.isEmpty }
+    var isEmpty: Bool { scopes.isEmpty }
 
     func isInUse(_ blob: Digest) -> Bool {
-        if pinned.contains(blob) { return true }
-        guard let touched = touched[blob] else { return false }
-        return open.contains { $0 <= touched }
+        pinned.contains(blob)
+            || scopes.values.contains { scope in
+                scope.touched[blob].map { touched in scope.open.contains { $0 <= touched } } ?? false
+            }
     }
 }
 
 /// Protects blobs from garbage collection.
 ///
-/// Every blob accessed while the lease is open is kept until the lease ends or is deallocated.
+/// Every blob that its cache scope accesses while the lease is open is kept until the lease ends or is deallocated.
 package final class BlobLease: Sendable {
     private let store: ContentStore
+    private let scope: String
     private let number: UInt64
 
-    fileprivate init(_ store: ContentStore) {
-        self.store = store
-        number = store.leases.withLock { $0.begin() }
+    fileprivate init(_ store: ContentStore, scope: String) {
+        (self.store, self.scope) = (store, scope)
+        number = store.leases.withLock { $0.begin(in: scope) }
     }
 
     deinit { end() }
 
     /// Ends the lease; further calls have no effect.
-    package func end() { store.leases.withLock { $0.end(number) } }
+    package func end() { store.leases.withLock { $0.end(number, in: scope) } }
 }
 
 extension ContentStore {
-    /// Opens a lease, during which no accessed blob is evicted.
-    package func lease() -> BlobLease { BlobLease(self) }
+    /// Opens a lease, during which no blob is evicted that the work of an account accesses; by default the current one.
+    package func lease(for account: (any DiskAccount)? = DiskWrite.account) -> BlobLease {
+        BlobLease(self, scope: account?.scopePath ?? "")
+    }
+
+    /// Runs `body` with an account and a lease.
+    package func charging<Value>(
+        _ account: (any DiskAccount)?, _ body: () async throws -> Value
+    ) async rethrows -> Value {
+        let lease = lease(for: account)
+        defer { lease.end() }
+        return try await DiskWrite.charging(account, body)
+    }
 
     package func isInUse(_ blob: Digest) -> Bool { leases.withLock { $0.isInUse(blob) } }
 
@@ -63,7 +82,7 @@ extension ContentStore {
 
     package func isPinned(_ blob: Digest) -> Bool { leases.withLock { $0.pinned.contains(blob) } }
 
-    /// Whether any lease is open, such as for a build, or for a step or export of another node.
+    /// Whether any lease is open, such as for a build.
     package var hasLeases: Bool { leases.withLock { !$0.isEmpty } }
 
     /// Deletes a blob unless a lease or a pin protects it; returns whether it was deleted.

@@ -2,6 +2,7 @@ internal import Files
 internal import Glibc
 package import OCI
 internal import Synchronization
+internal import Tasks
 
 /// Writes a blob to a temporary file and hashes it on the way.
 package final class BlobWriter: Sendable {
@@ -18,6 +19,8 @@ package final class BlobWriter: Sendable {
     /// The digest under which followers find the writer.
     private let announced: Digest?
     private let state: Mutex<State>
+    private let account = DiskWrite.account
+    private let charged = DiskWrite()
 
     init(store: ContentStore, path: String, announced: Digest?) throws(ContentStoreError) {
         let file = try ContentStoreError.converting(FileDescriptor.open(path, O_RDWR | O_CREAT | O_EXCL, mode: 0o600))
@@ -42,10 +45,11 @@ package final class BlobWriter: Sendable {
 
     /// Appends bytes.
     ///
-    /// - Throws: `.diskFull`, after which the writer must be discarded.
+    /// - Throws: `.diskFull` or `.shareExceeded`, after which the writer must be discarded.
     package func write(_ bytes: UnsafeRawBufferPointer) throws(ContentStoreError) {
         try state.withLock { state throws(ContentStoreError) in
             guard let file = state.file else { preconditionFailure("a blob writer was used after commit or abort") }
+            do throws(DiskShareError) { try charged.add(Int64(bytes.count)) } catch { throw .shareExceeded(error) }
             try ContentStoreError.converting(file.writeAll(bytes, name: path))
             state.hasher.update(bytes)
             state.checksum = ChecksumCache.checksum(bytes, after: state.checksum)
@@ -88,6 +92,8 @@ package final class BlobWriter: Sendable {
         try state.withLock { state throws(ContentStoreError) in
             guard let file = state.file else { preconditionFailure("a blob writer was used after commit or abort") }
             guard store.disk.sync(file.number) == 0 else { throw .last("fsync", path) }
+            charged.end()
+            account?.stored(path, bytes: state.written)
             try store.adopt(path, as: digest)
             state.file = nil
         }
@@ -99,6 +105,7 @@ package final class BlobWriter: Sendable {
         state.withLock { state in
             guard state.file != nil else { return }
             unlink(path)
+            charged.end()
             state.file = nil
         }
         notifyFollowers(.abandoned)
@@ -106,6 +113,8 @@ package final class BlobWriter: Sendable {
 
     private func notifyFollowers(_ status: BlobFollower.Status) {
         guard let announced else { return }
-        for follower in store.followers.withLock({ $0 }) { follower.update(announced, at: path, to: status) }
+        for follower in store.followers.withLock({ $0 }) where follower.scopePath == account?.scopePath {
+            follower.update(announced, at: path, to: status)
+        }
     }
 }

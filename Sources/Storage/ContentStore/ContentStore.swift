@@ -2,6 +2,7 @@ internal import Files
 internal import Glibc
 package import OCI
 internal import Synchronization
+internal import Tasks
 
 /// A content-addressed store of blobs on disk.
 ///
@@ -36,8 +37,15 @@ package final class ContentStore: Sendable {
 
     package func contains(_ digest: Digest) -> Bool {
         // Touch first, so that a blob found here is not evicted afterwards.
-        leases.withLock { $0.touch(digest) }
+        touch(digest)
         return access(path(of: digest), F_OK) == 0
+    }
+
+    /// Records an access for the leases and the account of the current cache scope.
+    private func touch(_ digest: Digest) {
+        let account = DiskWrite.account
+        leases.withLock { $0.touch(digest, in: account?.scopePath ?? "") }
+        account?.used(path(of: digest))
     }
 
     /// Returns a blob's size in bytes.
@@ -72,7 +80,7 @@ package final class ContentStore: Sendable {
 
     /// Opens a blob for reading; it can be read to its end even if it is deleted meanwhile.
     package func reader(of digest: Digest) throws(ContentStoreError) -> BlobReader {
-        leases.withLock { $0.touch(digest) }
+        touch(digest)
         return try BlobReader(path: path(of: digest), digest: digest)
     }
 
@@ -117,7 +125,7 @@ package final class ContentStore: Sendable {
     /// Moves a verified, synced file into place and syncs the directory.
     func adopt(_ file: String, as digest: Digest) throws(ContentStoreError) {
         let target = path(of: digest)
-        leases.withLock { $0.touch(digest) }
+        touch(digest)
         // A second writer of the same blob replaces identical bytes; open readers keep their inode.
         guard disk.rename(file, target) == 0 else { throw .last("rename", target) }
         let blobs = root + "/blobs/sha256"

@@ -1,6 +1,7 @@
 internal import Files
 internal import Glibc
 package import OCI
+package import Tasks
 
 /// An error of the content store.
 package enum ContentStoreError: Error, Hashable, CustomStringConvertible {
@@ -9,6 +10,7 @@ package enum ContentStoreError: Error, Hashable, CustomStringConvertible {
     case digestMismatch(expected: Digest, actual: Digest)
     case tooLarge(Digest, size: Int64, maximum: Int64)
     case diskFull(path: String)
+    case shareExceeded(DiskShareError)
     /// A system call failed, with its `errno`.
     case system(call: String, path: String, code: Int32)
 
@@ -20,6 +22,7 @@ package enum ContentStoreError: Error, Hashable, CustomStringConvertible {
         case .tooLarge(let digest, let size, let maximum):
             "blob \(digest) has \(size) bytes, more than the \(maximum) that can be read into memory"
         case .diskFull(let path): "no space left on the file system of \(path); free disk space or move --root"
+        case .shareExceeded(let share): share.description
         case .system(let call, let path, let code): "\(call) \(path): \(String(cString: strerror(code)))"
         }
     }

@@ -55,7 +55,7 @@ package final class RegistryClient: Sendable {
         var configuration = configuration
         configuration.limits = limits(in: credentials.scope, egress: credentials.egress)
         let transport = HTTPTransport(
-            client: client.with(configuration.limits), waiting: waiting,
+            client: client.with(configuration.limits, for: credentials.scope.path), waiting: waiting,
             mayUseKeyPairs: allowsNodeCredentials(in: credentials.scope))
         if isInsecure {
             configuration.hosts[reference.host, default: RegistryHostConfiguration()].insecure = true

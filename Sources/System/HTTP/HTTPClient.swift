@@ -3,12 +3,14 @@ internal import Synchronization
 /// Sends concurrent HTTP requests with libcurl on a dedicated thread.
 package final class HTTPClient: Sendable {
     private static let pieceBytes = 512 << 10
+    /// The most variants that keep their thread and connections between uses.
+    private static let variantsMax = 32
 
     private let thread: CurlThread
     private let limits: HTTPLimits
     private let environment: HTTPEnvironment
-    /// The clients with other limits; nil after `shutdown`.
-    private let variants = Mutex<[HTTPLimits: HTTPClient]?>([:])
+    /// The clients with other limits or users, the most recently requested one last; nil after `shutdown`.
+    private let variants = Mutex<[(user: String, client: HTTPClient)]?>([])
 
     /// Starts the client's thread.
     package init(limits: HTTPLimits = HTTPLimits(), environment: HTTPEnvironment = .process) {
@@ -21,19 +23,21 @@ package final class HTTPClient: Sendable {
     /// Cancels all transfers and closes all connections; later requests fail.
     package func shutdown() {
         thread.stop()
-        for client in variants.withLock({ $0.take() ?? [:] }).values { client.shutdown() }
+        for (_, client) in variants.withLock({ $0.take() ?? [] }) { client.shutdown() }
     }
 
-    /// Returns the client for other limits, which lasts as long as this one.
+    /// Returns the client for other limits or another user, which the caller must retain until it has read its responses.
     ///
-    /// It has connections of its own, because an address is checked only when a connection is opened. The limits must
-    /// come from the configuration, which thereby bounds the number of clients.
-    package func with(_ limits: HTTPLimits) -> HTTPClient {
-        guard limits != self.limits else { return self }
+    /// It has connections of its own: an address is checked only when a connection is opened, and a user's slow requests
+    /// must not occupy the connections that others need to a host.
+    package func with(_ limits: HTTPLimits, for user: String = "") -> HTTPClient {
+        guard limits != self.limits || !user.isEmpty else { return self }
         return variants.withLock { variants in
-            guard variants != nil else { return self }
-            let client = variants?[limits] ?? HTTPClient(limits: limits, environment: environment)
-            variants?[limits] = client
+            guard var known = variants else { return self }
+            let index = known.firstIndex { $0.user == user && $0.client.limits == limits }
+            let client =
+                index.map { known.remove(at: $0).client } ?? HTTPClient(limits: limits, environment: environment)
+            variants = known.suffix(Self.variantsMax - 1) + [(user, client)]
             return client
         }
     }

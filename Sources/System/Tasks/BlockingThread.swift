@@ -27,8 +27,11 @@ package enum BlockingThread {
     package static func runPooled<Value: Sendable>(
         _ body: @escaping @Sendable () throws -> Value
     ) async throws -> Value {
-        try await withCheckedThrowingContinuation { continuation in
-            DispatchQueue.global().async { continuation.resume(with: Result(catching: body)) }
+        let account = DiskWrite.account
+        return try await withCheckedThrowingContinuation { continuation in
+            DispatchQueue.global().async {
+                continuation.resume(with: DiskWrite.$account.withValue(account) { Result(catching: body) })
+            }
         }
     }
 
@@ -65,7 +68,8 @@ package enum BlockingThread {
 
     /// Starts a thread; if that fails, runs `body` on the calling thread and returns nil.
     private static func start(_ body: @escaping () -> Void) -> pthread_t? {
-        let job = Unmanaged.passRetained(Job(body))
+        let account = DiskWrite.account
+        let job = Unmanaged.passRetained(Job { DiskWrite.$account.withValue(account, operation: body) })
         var thread = pthread_t()
         let code = pthread_create(
             &thread, nil,

@@ -1,6 +1,8 @@
 internal import Files
 internal import Glibc
 internal import Interfaces
+internal import Synchronization
+internal import Tasks
 
 /// Measures what a running container has written to the node's disk.
 ///
@@ -16,6 +18,7 @@ struct DiskUsageMeter: Sendable {
     private static let scanInterval = Duration.seconds(10)
     /// Pauses between scans, as multiples of the last scan's duration: at least, and for periodic scans.
     private static let pauseFactor = (minimum: 4, periodic: 50)
+    private static let unchargedDivisor: Int64 = 64
     /// Bounds the descriptors that a scan holds.
     private static let depthMax = 512
 
@@ -23,7 +26,9 @@ struct DiskUsageMeter: Sendable {
     private let root: String
     private let upperDirectories: [String]
     private let cacheDirectories: [String]
-    private let cgroup: Cgroup
+    private let cgroup: Cgroup?
+    /// Adds the result of each scan to what the other work of the cache scope is writing.
+    private let charged: DiskWrite
     private let started: (seconds: Int, nanoseconds: Int)
     private var freeBytes: Int64
     /// The result of the last scan, plus every loss of free space since.
@@ -35,13 +40,14 @@ struct DiskUsageMeter: Sendable {
     /// Starts to measure; `root` is a path on the node's disk.
     init(
         _ limit: StepDiskLimit, root: String, upperDirectories: [String], cacheDirectories: [String],
-        cgroup: Cgroup
+        cgroup: Cgroup?, charged: DiskWrite = DiskWrite()
     ) {
         self.limit = limit
         self.root = root
         self.upperDirectories = upperDirectories
         self.cacheDirectories = cacheDirectories
         self.cgroup = cgroup
+        self.charged = charged
         // The clock of file times.
         var now = timespec()
         clock_gettime(CLOCK_REALTIME_COARSE, &now)
@@ -66,7 +72,7 @@ struct DiskUsageMeter: Sendable {
             ? lastScan.duration * Self.pauseFactor.minimum
             : max(Self.scanInterval, lastScan.duration * Self.pauseFactor.periodic)
         guard lastScan.end.duration(to: .now) >= pause else { return nil }
-        return scan() > limit.bytes ? limit : nil
+        return scanForExceededLimit()
     }
 
     /// The limit, if the container was over it when it exited.
@@ -75,7 +81,15 @@ struct DiskUsageMeter: Sendable {
         // It may have filled the disk since its processes were last seen, also with space that others freed meanwhile.
         let isFull = freeBytes < FreeSpaceMonitor.fullBytes
         if isFull { processBytes = nil }
-        return (isFull || estimate > limit.bytes) && scan() > limit.bytes ? limit : nil
+        // The files of a gateway container or a repository stay, so more than a little of a scope's share must count.
+        let threshold = limit.shareMessage == nil ? limit.bytes : limit.bytes / Self.unchargedDivisor
+        return isFull || estimate > threshold ? scanForExceededLimit() : nil
+    }
+
+    private mutating func scanForExceededLimit() -> StepDiskLimit? {
+        guard scan() <= limit.bytes else { return limit }
+        do { try charged.measure(estimate) } catch { return StepDiskLimit(error) }
+        return nil
     }
 
     /// Deletes the largest files that changed in the cache mounts, until the rest of them is a tenth of the limit.
@@ -105,7 +119,7 @@ struct DiskUsageMeter: Sendable {
 
     private mutating func scan() -> Int64 {
         let start = SuspendingClock.now
-        let processes = cgroup.processes
+        let processes = cgroup?.processes ?? []
         var seen: Set<ino_t> = []
         func count(_ status: stat) -> Int64 {
             status.st_nlink == 1 || seen.insert(status.st_ino).inserted ? Self.bytes(of: status) : 0
@@ -170,4 +184,36 @@ struct DiskUsageMeter: Sendable {
     }
 
     private static func bytes(of status: stat) -> Int64 { max(entryBytes, Int64(status.st_blocks) * 512) }
+}
+
+/// Runs work that writes to directories outside a container, and stops it when they exceed its scope's disk share.
+///
+/// The first directory must exist.
+///
+/// - Throws: `DiskShareError`, or the error of `work`.
+package func withDiskShare<Value: Sendable>(
+    of directories: [String], _ work: @escaping @Sendable () async throws -> Value
+) async throws -> Value {
+    guard let share = DiskWrite.account?.limit, let root = directories.first else { return try await work() }
+    try DiskWrite.requireRoom(for: 0)
+    let charged = DiskWrite()
+    defer { charged.end() }
+    let meter = Mutex(
+        DiskUsageMeter(
+            StepDiskLimit(share), root: root, upperDirectories: directories, cacheDirectories: [], cgroup: nil,
+            charged: charged))
+    let check = { @Sendable (isOver: Bool) async throws in
+        let limit = try await BlockingThread.runPooled {
+            meter.withLock { isOver ? $0.exceededLimitAtExit() : $0.exceededLimit() }
+        }
+        if let limit { throw DiskShareError(limitBytes: limit.bytes, description: limit.shareMessage ?? "") }
+    }
+    let value = try await firstToEnd(work) {
+        while true {
+            try await Task.sleep(for: meter.withLock(\.interval))
+            try await check(false)
+        }
+    }
+    try await check(true)
+    return value
 }

@@ -29,7 +29,8 @@ package enum LimitViolation: Hashable, Sendable, CustomStringConvertible {
                 + "steps need it; make the step use less, or raise the node's --step-memory-untrusted"
         case .ownMemory(let bytes): "out of memory: the build allows \(bytes >> 20) MiB for each step; raise --memory"
         case .disk(let limit):
-            "the step wrote more than the disk limit of \(limit.bytes >> 20) MiB; make it write less, "
+            limit.shareMessage
+                ?? "the step wrote more than the disk limit of \(limit.bytes >> 20) MiB; make it write less, "
                 + "or raise the node's --step-disk-limit"
         case .pids(let count):
             "the step could not create a process or thread: it reached the PID limit of \(count); make it start fewer, "

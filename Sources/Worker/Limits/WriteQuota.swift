@@ -2,17 +2,20 @@ internal import Files
 internal import Glibc
 internal import Interfaces
 internal import Synchronization
+internal import Tasks
 
-/// Counts the bytes that a file operation writes, and stops it at the step disk limit.
+/// Counts the bytes that a file operation writes, and stops it at the step disk limit or its scope's share.
 final class WriteQuota: Sendable {
     private let limit: StepDiskLimit?
     private let bytes = Atomic<Int64>(0)
+    private let charged = DiskWrite()
+    private let exceeded = Mutex<StepDiskLimit?>(nil)
 
     /// Nil is no limit.
     init(_ limit: StepDiskLimit?) { self.limit = limit }
 
     /// The limit, once `charge` has failed.
-    var exceededLimit: StepDiskLimit? { limit.flatMap { bytes.load(ordering: .relaxed) > $0.bytes ? $0 : nil } }
+    var exceededLimit: StepDiskLimit? { exceeded.withLock(\.self) }
 
     func hasRoom(for count: Int64) -> Bool { limit.map { bytes.load(ordering: .relaxed) <= $0.bytes - count } ?? true }
 
@@ -20,7 +23,11 @@ final class WriteQuota: Sendable {
     ///
     /// - Throws: `EDQUOT` if they exceed the limit.
     func charge(_ count: Int64, for path: @autoclosure () -> String) throws(SystemError) {
-        guard let limit, bytes.add(count, ordering: .relaxed).newValue > limit.bytes else { return }
+        guard var limit else { return }
+        if bytes.add(count, ordering: .relaxed).newValue <= limit.bytes {
+            do { return try charged.add(count) } catch { limit = StepDiskLimit(error) }
+        }
+        exceeded.withLock { [limit] in $0 = limit }
         throw SystemError("write", path(), code: EDQUOT)
     }
 }

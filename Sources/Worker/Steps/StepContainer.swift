@@ -19,6 +19,8 @@ final class StepContainer {
 
     private let executor: ContainerExecutor
     private let bundle: String
+    /// What the container has written, until it is released.
+    private let charged = DiskWrite()
     private let cgroup: Cgroup
     private let account: Account
     /// Yields nil if the runtime creates the cgroup, as for steps with resource limits or devices.
@@ -161,7 +163,7 @@ final class StepContainer {
             DiskUsageMeter(
                 limit, root: executor.configuration.root, upperDirectories: mounts.upperDirectories,
                 cacheDirectories: mounts.mounts.filter { cacheMounts.contains($0.destination) }.map(\.source),
-                cgroup: cgroup)
+                cgroup: cgroup, charged: charged)
         }
         return ResourceMonitor.Subject(
             cgroup: cgroup, limiter: executor.limiter, account: account, isNested: isNested,
@@ -190,5 +192,6 @@ final class StepContainer {
         mounts.release()
         if cleanup == nil { beginCleanup() }
         cleanup?.wait()
+        charged.end()
     }
 }

@@ -145,4 +145,17 @@ import Testing
         #expect(try files.contentsOfDirectory(atPath: root + "/to").sorted() == ["deep", "up"])
         #expect(try files.destinationOfSymbolicLink(atPath: root + "/to/up") == root)
     }
+
+    @Test func `a guest's many contexts do not evict that of its team`() async throws {
+        try await Self.with { sources, _, directory in
+            let (main, client) = (try #require(CacheScope("shop/main")), Self.client(of: directory, sharedKey: "key"))
+            _ = try await Self.tree(sources, client, ["small"], scope: main)
+            let guest = try #require(CacheScope("shop/main/pr-1"))
+            for number in 0..<LocalSources.entriesMax {
+                _ = try await Self.tree(sources, client, ["small"], name: "\(number)", scope: guest)
+            }
+            _ = try await Self.tree(sources, client, ["small"], scope: main)
+            #expect(client.syncs.last?.sent == [])
+        }
+    }
 }

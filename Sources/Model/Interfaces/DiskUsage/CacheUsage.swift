@@ -1,3 +1,4 @@
+package import Authorization
 package import ClusterModel
 
 /// One cache entry of a node, as `du` lists it.
@@ -13,6 +14,12 @@ package struct CacheUsage: Sendable, Hashable {
     package var parents: [String] = []
     /// The deepest cache scope that contains all scopes which need it.
     package var scope = CacheScope.root
+    /// Whether only untrusted scopes need it.
+    package var isUntrusted = false
+    package var owner: DiskOwner {
+        get { DiskOwner(scope, isUntrusted: isUntrusted) }
+        set { (scope, isUntrusted) = (newValue.scope, newValue.isUntrusted) }
+    }
     /// The bytes on disk that removing it frees.
     package var size: Int64
     /// Whether a build may still write to it, as to a cache mount.
@@ -56,7 +63,7 @@ package struct DiskUsageReport: Sendable {
     package var withSavedImagesInRoot: DiskUsageReport {
         var report = self
         for index in records.indices where records[index].kind == CacheUsage.savedImageKind {
-            report.records[index].scope = .root
+            report.records[index].owner = .root
         }
         return report
     }

@@ -1,4 +1,5 @@
 package import ClusterModel
+package import Tasks
 
 /// The parts of the requesting build that an operation may use, besides its inputs.
 package struct OperationContext: Sendable {
@@ -58,9 +59,16 @@ package struct StepDiskLimit: Hashable, Sendable {
     package var bytes: Int64
     /// Whether the limit is this low because other programs have filled the disk; another node may then run the step.
     package var isReducedByFullDisk: Bool
+    /// The message for a limit that is the share of the step's cache scope; nil for the node's own limit.
+    package var shareMessage: String?
 
     package init(bytes: Int64, isReducedByFullDisk: Bool = false) {
         self.bytes = bytes
         self.isReducedByFullDisk = isReducedByFullDisk
+    }
+
+    package init(_ share: DiskShareError) {
+        self.init(bytes: share.limitBytes)
+        shareMessage = share.description
     }
 }

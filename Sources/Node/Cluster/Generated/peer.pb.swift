@@ -841,6 +841,9 @@ package nonisolated struct Peerbuild_Peer_V1_InputsRequest: Sendable {
   /// Clears the value of `estimate`. Subsequent reads from it will return its default value.
   package mutating func clearEstimate() {self._estimate = nil}
 
+  /// The cache scope that the inputs are charged to.
+  package var scope: String = String()
+
   package var unknownFields = SwiftProtobuf.UnknownStorage()
 
   package init() {}
@@ -1221,6 +1224,9 @@ package nonisolated struct Peerbuild_Peer_V1_Prefetch: Sendable {
 
   /// If empty, the whole snapshot.
   package var selections: [Peerbuild_Peer_V1_Selection] = []
+
+  /// For the service "prefetch": the cache scope that the snapshot is charged to.
+  package var scope: String = String()
 
   package var unknownFields = SwiftProtobuf.UnknownStorage()
 
@@ -2259,6 +2265,12 @@ package nonisolated struct Peerbuild_Peer_V1_ContextRequest: @unchecked Sendable
   package var hasSynced: Bool {_storage._synced != nil}
   /// Clears the value of `synced`. Subsequent reads from it will return its default value.
   package mutating func clearSynced() {_uniqueStorage()._synced = nil}
+
+  /// The cache scope that the replica is charged to.
+  package var scope: String {
+    get {_storage._scope}
+    set {_uniqueStorage()._scope = newValue}
+  }
 
   package var unknownFields = SwiftProtobuf.UnknownStorage()
 
@@ -4549,7 +4561,7 @@ nonisolated extension Peerbuild_Peer_V1_OfferResponse: SwiftProtobuf.Message, Sw
 
 nonisolated extension Peerbuild_Peer_V1_InputsRequest: SwiftProtobuf.Message, SwiftProtobuf._MessageImplementationBase, SwiftProtobuf._ProtoNameProviding {
   package static let protoMessageName: String = _protobuf_package + ".InputsRequest"
-  package static let _protobuf_nameMap = SwiftProtobuf._NameMap(bytecode: "\0\u{1}inputs\0\u{1}estimate\0")
+  package static let _protobuf_nameMap = SwiftProtobuf._NameMap(bytecode: "\0\u{1}inputs\0\u{1}estimate\0\u{1}scope\0")
 
   package mutating func decodeMessage<D: SwiftProtobuf.Decoder>(decoder: inout D) throws {
     while let fieldNumber = try decoder.nextFieldNumber() {
@@ -4559,6 +4571,7 @@ nonisolated extension Peerbuild_Peer_V1_InputsRequest: SwiftProtobuf.Message, Sw
       switch fieldNumber {
       case 1: try { try decoder.decodeRepeatedMessageField(value: &self.inputs) }()
       case 2: try { try decoder.decodeSingularMessageField(value: &self._estimate) }()
+      case 3: try { try decoder.decodeSingularStringField(value: &self.scope) }()
       default: break
       }
     }
@@ -4575,12 +4588,16 @@ nonisolated extension Peerbuild_Peer_V1_InputsRequest: SwiftProtobuf.Message, Sw
     try { if let v = self._estimate {
       try visitor.visitSingularMessageField(value: v, fieldNumber: 2)
     } }()
+    if !self.scope.isEmpty {
+      try visitor.visitSingularStringField(value: self.scope, fieldNumber: 3)
+    }
     try unknownFields.traverse(visitor: &visitor)
   }
 
   package static func ==(lhs: Peerbuild_Peer_V1_InputsRequest, rhs: Peerbuild_Peer_V1_InputsRequest) -> Bool {
     if lhs.inputs != rhs.inputs {return false}
     if lhs._estimate != rhs._estimate {return false}
+    if lhs.scope != rhs.scope {return false}
     if lhs.unknownFields != rhs.unknownFields {return false}
     return true
   }
@@ -5240,7 +5257,7 @@ nonisolated extension Peerbuild_Peer_V1_ExecuteRequest: SwiftProtobuf.Message, S
 
 nonisolated extension Peerbuild_Peer_V1_Prefetch: SwiftProtobuf.Message, SwiftProtobuf._MessageImplementationBase, SwiftProtobuf._ProtoNameProviding {
   package static let protoMessageName: String = _protobuf_package + ".Prefetch"
-  package static let _protobuf_nameMap = SwiftProtobuf._NameMap(bytecode: "\0\u{1}input\0\u{1}selections\0")
+  package static let _protobuf_nameMap = SwiftProtobuf._NameMap(bytecode: "\0\u{1}input\0\u{1}selections\0\u{1}scope\0")
 
   package mutating func decodeMessage<D: SwiftProtobuf.Decoder>(decoder: inout D) throws {
     while let fieldNumber = try decoder.nextFieldNumber() {
@@ -5250,6 +5267,7 @@ nonisolated extension Peerbuild_Peer_V1_Prefetch: SwiftProtobuf.Message, SwiftPr
       switch fieldNumber {
       case 1: try { try decoder.decodeSingularMessageField(value: &self._input) }()
       case 2: try { try decoder.decodeRepeatedMessageField(value: &self.selections) }()
+      case 3: try { try decoder.decodeSingularStringField(value: &self.scope) }()
       default: break
       }
     }
@@ -5266,12 +5284,16 @@ nonisolated extension Peerbuild_Peer_V1_Prefetch: SwiftProtobuf.Message, SwiftPr
     if !self.selections.isEmpty {
       try visitor.visitRepeatedMessageField(value: self.selections, fieldNumber: 2)
     }
+    if !self.scope.isEmpty {
+      try visitor.visitSingularStringField(value: self.scope, fieldNumber: 3)
+    }
     try unknownFields.traverse(visitor: &visitor)
   }
 
   package static func ==(lhs: Peerbuild_Peer_V1_Prefetch, rhs: Peerbuild_Peer_V1_Prefetch) -> Bool {
     if lhs._input != rhs._input {return false}
     if lhs.selections != rhs.selections {return false}
+    if lhs.scope != rhs.scope {return false}
     if lhs.unknownFields != rhs.unknownFields {return false}
     return true
   }
@@ -7234,12 +7256,13 @@ nonisolated extension Peerbuild_Peer_V1_ReconcileRequest: SwiftProtobuf.Message,
 
 nonisolated extension Peerbuild_Peer_V1_ContextRequest: SwiftProtobuf.Message, SwiftProtobuf._MessageImplementationBase, SwiftProtobuf._ProtoNameProviding {
   package static let protoMessageName: String = _protobuf_package + ".ContextRequest"
-  package static let _protobuf_nameMap = SwiftProtobuf._NameMap(bytecode: "\0\u{1}directory\0\u{1}replicate\0\u{1}synced\0")
+  package static let _protobuf_nameMap = SwiftProtobuf._NameMap(bytecode: "\0\u{1}directory\0\u{1}replicate\0\u{1}synced\0\u{1}scope\0")
 
   fileprivate class _StorageClass {
     var _directory: Data = Data()
     var _replicate: Peerbuild_Peer_V1_Layer? = nil
     var _synced: Peerbuild_Peer_V1_Layer? = nil
+    var _scope: String = String()
 
       // This property is used as the initial default value for new instances of the type.
       // The type itself is protecting the reference to its storage via CoW semantics.
@@ -7253,6 +7276,7 @@ nonisolated extension Peerbuild_Peer_V1_ContextRequest: SwiftProtobuf.Message, S
       _directory = source._directory
       _replicate = source._replicate
       _synced = source._synced
+      _scope = source._scope
     }
   }
 
@@ -7274,6 +7298,7 @@ nonisolated extension Peerbuild_Peer_V1_ContextRequest: SwiftProtobuf.Message, S
         case 1: try { try decoder.decodeSingularBytesField(value: &_storage._directory) }()
         case 2: try { try decoder.decodeSingularMessageField(value: &_storage._replicate) }()
         case 3: try { try decoder.decodeSingularMessageField(value: &_storage._synced) }()
+        case 4: try { try decoder.decodeSingularStringField(value: &_storage._scope) }()
         default: break
         }
       }
@@ -7295,6 +7320,9 @@ nonisolated extension Peerbuild_Peer_V1_ContextRequest: SwiftProtobuf.Message, S
       try { if let v = _storage._synced {
         try visitor.visitSingularMessageField(value: v, fieldNumber: 3)
       } }()
+      if !_storage._scope.isEmpty {
+        try visitor.visitSingularStringField(value: _storage._scope, fieldNumber: 4)
+      }
     }
     try unknownFields.traverse(visitor: &visitor)
   }
@@ -7307,6 +7335,7 @@ nonisolated extension Peerbuild_Peer_V1_ContextRequest: SwiftProtobuf.Message, S
         if _storage._directory != rhs_storage._directory {return false}
         if _storage._replicate != rhs_storage._replicate {return false}
         if _storage._synced != rhs_storage._synced {return false}
+        if _storage._scope != rhs_storage._scope {return false}
         return true
       }
       if !storagesAreEqual {return false}

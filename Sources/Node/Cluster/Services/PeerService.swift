@@ -56,11 +56,11 @@ extension PeerService {
     /// Grants the slots of a cache scope.
     package static let scopeSlots = Self("scopeSlots")
     /// Runs a step.
-    package static let execute = Self("execute", delaysDrain: true, pinsBlobs: true)
+    package static let execute = Self("execute", delaysDrain: true)
     /// Exports a result from the node that holds it.
-    package static let export = Self("export", delaysDrain: true, pinsBlobs: true)
+    package static let export = Self("export", delaysDrain: true)
     /// Writes layers to a remote cache from the node that holds them.
-    package static let cachePush = Self("cachePush", delaysDrain: true, pinsBlobs: true)
+    package static let cachePush = Self("cachePush", delaysDrain: true)
     /// Forwards a step's requests to the client's session at the coordinator.
     package static let session = Self("session")
 
@@ -95,7 +95,7 @@ extension PeerService {
     /// Sends a registry blob, which one node pulls for the whole cluster.
     ///
     /// It has no keepalive: two nodes that pull for each other would both wait forever.
-    package static let image = Self("image", priority: .pull, pinsBlobs: true)
+    package static let image = Self("image", priority: .pull)
     /// Asks a node to fetch a snapshot that a later step reads.
     package static let prefetch = Self("prefetch")
     /// Reports that a holder sent wrong bytes; it replies after it has verified its copy.

@@ -1,6 +1,6 @@
 package import Authorization
 package import Cluster
-internal import ClusterModel
+package import ClusterModel
 internal import ContentStore
 internal import Files
 package import GarbageCollection
@@ -9,7 +9,8 @@ package import Interfaces
 package import Logging
 package import OCI
 package import Snapshots
-internal import Tasks
+internal import Synchronization
+package import Tasks
 package import Telemetry
 internal import Worker
 
@@ -77,7 +78,8 @@ package actor GarbageCollector {
     let disk: @Sendable () -> (free: Int64, total: Int64)?
     private weak var backend: (any CollectedStorage)?
     private var tracker = DiskUsageTracker()
-    private var scopes = ScopePolicies()
+    private let scopes: ScopePolicies
+    nonisolated let ledger = Mutex(DiskLedger())
     /// Fulfilled when the current run ends; nil while none is in progress.
     private var currentRun: Promise<Void>?
     /// Fulfilled when the current run starts to evict, or ends without evicting; nil afterwards.
@@ -93,7 +95,7 @@ package actor GarbageCollector {
     /// Messages use `path` to name the disk that `disk` measures.
     package init(
         _ limits: DiskLimits, at path: String, jobs: TaskRegistry, logger: Logger,
-        meters: MetricCounters = MetricCounters(),
+        meters: MetricCounters = MetricCounters(), scopes: ScopePolicies = ScopePolicies(),
         disk: @escaping @Sendable () -> (free: Int64, total: Int64)?
     ) {
         self.limits = limits
@@ -101,14 +103,12 @@ package actor GarbageCollector {
         self.jobs = jobs
         self.logger = logger
         self.meters = meters
+        self.scopes = scopes
         self.disk = disk
     }
 
     /// Enables eviction.
-    package func start(_ backend: any CollectedStorage, scopes: ScopePolicies = ScopePolicies()) {
-        self.backend = backend
-        self.scopes = scopes
-    }
+    package func start(_ backend: any CollectedStorage) { self.backend = backend }
 
     /// Evicts an unused layer of a build context ahead of time, and returns its files; nil if it must stay.
     package func recycle(_ layer: Digest) async -> RecycledLayer? { await backend?.recycle(layer) }
@@ -119,7 +119,8 @@ package actor GarbageCollector {
     /// Applies the policies periodically, and frees space while work writes, until the task is cancelled.
     package func run() async {
         while !Task.isCancelled {
-            if tracker.isDue(at: Self.now) || needsEarlyRun || needsSpace(for: 0) { begin() }
+            let isScopeAtLimit = ledger.withLock(\.needsScan) && tracker.delayOfScopeRun(at: Self.now) == 0
+            if tracker.isDue(at: Self.now) || isScopeAtLimit || needsEarlyRun || needsSpace(for: 0) { begin() }
             do { try await Task.sleep(for: Self.pollInterval) } catch { return }
         }
     }
@@ -132,10 +133,46 @@ package actor GarbageCollector {
             above: limits.hardLimit(on: total, share: own + free), now: Self.now)
     }
 
+    // MARK: Shares of cache scopes
+
+    /// The size of the cache on a disk that no other program uses.
+    package nonisolated var capacity: Int64 {
+        let total = disk()?.total ?? 0
+        return limits.capacity(on: total, share: total)
+    }
+
+    /// Returns the account for work of a scope that starts now.
+    ///
+    /// Without `isLimited`, it only marks what is stored, for work that other scopes may wait for.
+    package nonisolated func account(of scope: CacheScope, isLimited: Bool = true) -> any DiskAccount {
+        let total = disk()?.total ?? 0
+        let limits = isLimited ? ledger.withLock { $0.limits(of: scope, scopes, self.limits, on: total) } : [:]
+        return ScopeDiskAccount(owner: scopes.owner(of: scope), limits: limits, collector: self)
+    }
+
+    /// Waits for a run that began after this call, unless an earlier one finds the work within its limits.
+    func scan(for limits: DiskLedger.Limits) async {
+        _ = try? await withTimeout(Self.reclaimTimeout) { try await self.runIfUncertain(limits) }
+    }
+
+    private func runIfUncertain(_ limits: DiskLedger.Limits) async throws {
+        await waitForCurrentRun()
+        guard ledger.withLock({ $0.isUncertain(limits) }) else { return }
+        try await Task.sleep(for: .nanoseconds(tracker.delayOfScopeRun(at: Self.now)))
+        begin()
+        await waitForCurrentRun()
+    }
+
     // MARK: Disk space
 
-    /// The disk limit for a step that starts now; nil if there is none.
+    /// The disk limit for a step of the current account that starts now; nil if there is none.
     package var stepLimit: StepDiskLimit? {
+        let own = nodeStepLimit
+        guard let share = DiskWrite.account?.limit, share.limitBytes < own?.bytes ?? .max else { return own }
+        return StepDiskLimit(share)
+    }
+
+    private var nodeStepLimit: StepDiskLimit? {
         guard let (free, total) = disk() else { return limits.stepLimit(on: 0, share: 0) }
         // The first scan of a large store takes a while.
         let cache = tracker.total(whenFree: free) ?? backend?.layerBytes ?? 0
@@ -147,6 +184,7 @@ package actor GarbageCollector {
     /// It returns at once unless the disk is near its limits. Requests that exceed the disk's size evict nothing,
     /// because layer sizes reported by peers are untrusted.
     package func reclaimSpace(for bytes: Int64 = 0) async {
+        let bytes = min(bytes, DiskWrite.account?.limit?.limitBytes ?? .max)
         tracker.recordActivity()
         guard needsSpace(for: bytes) else {
             if needsEarlyRun { begin() }
@@ -178,7 +216,7 @@ package actor GarbageCollector {
         // Work that has written more than the size of the whole cache would fill that space too, at the cost of other
         // builds.
         guard before.free < tracker.total(whenFree: before.free) ?? .max else { return false }
-        let most = min(before.total, isForStep ? stepLimit?.bytes ?? .max : .max)
+        let most = min(before.total, (isForStep ? stepLimit?.bytes : DiskWrite.account?.limit?.limitBytes) ?? .max)
         let bytes = isLast ? most : min(most, Self.retryGrowthFactor * max(before.free, Self.gainMin))
         _ = try? await withTimeout(Self.urgentReclaimTimeout) {
             // A run that is in progress started with a smaller request.
@@ -238,10 +276,8 @@ package actor GarbageCollector {
         for round in 0..<Self.roundsMax {
             tracker.record(layerBytes: backend.layerBytes)
             tracker.beginScan()
-            var report = withoutRunningWrites(try await backend.diskUsage())
-            if round == 0, try await enforceScopeLimits(report, backend) {
-                report = withoutRunningWrites(try await backend.diskUsage())
-            }
+            var report = try await scan(backend)
+            if round == 0, try await enforceScopeLimits(report, backend) { report = try await scan(backend) }
             // Computed before the first lease request, so every lease lasts longer than this.
             let leasedUntil = ContinuousClock.now + Self.peerLeaseTTL
             let (plan, canReclaim) = try await Self.plan(limits, report, request, backend)
@@ -273,14 +309,21 @@ package actor GarbageCollector {
         return hasSpace
     }
 
+    private func scan(_ backend: any CollectedStorage) async throws -> DiskUsageReport {
+        ledger.withLock { $0.beginScan() }
+        let report = try await backend.diskUsage()
+        let counted = DiskLedger.Scan(report, now: UnixTime.now())
+        ledger.withLock { $0.record(counted) }
+        return withoutRunningWrites(report)
+    }
+
     /// Evicts the scopes that have expired and what exceeds a scope's disk limit; returns whether there was any.
     @concurrent private nonisolated func enforceScopeLimits(
         _ report: DiskUsageReport, _ backend: any CollectedStorage
     ) async throws -> Bool {
-        let scopes = await scopes
         guard !scopes.tables.isEmpty || report.records.contains(where: { !$0.scope.isRoot }) else { return false }
         var plan = GCPlan(report, now: UnixTime.now())
-        plan.enforce(scopes)
+        plan.enforce(scopes, capacity: limits.capacity(on: report.diskBytes, share: plan.total + plan.free))
         guard !plan.removals.isEmpty else { return false }
         try await backend.removeUsage(plan.removals, leasedUntil: nil) { _ in }
         logger.notice(

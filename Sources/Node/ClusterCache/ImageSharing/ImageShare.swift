@@ -13,6 +13,8 @@ internal import Synchronization
 internal import Tasks
 
 /// Pulls each registry blob once per cluster, and streams it to other nodes while it is still downloading.
+///
+/// Cache scopes share a download only if they name the same repository, so no client's registry can delay another scope.
 package final class ImageShare: ImageSharing {
     /// The idle timeout for a blob's owner, which sends a keepalive every `keepaliveInterval`.
     ///
@@ -48,13 +50,16 @@ package final class ImageShare: ImageSharing {
     /// The blobs in flight.
     ///
     /// Only a transfer's leader removes or replaces its entry.
-    private let transfers = Mutex<[Digest: InFlightBlob]>([:])
+    private let transfers = Mutex<[InFlightBlob]>([])
+    /// Nil outside a node.
+    private let disk: GarbageCollector?
 
     package init(
         content: ContentStore, registry: RegistryClient, resolutions: ResolutionCache, proofs: BlobProofs,
         dialer: any PeerDialer, counters: RuntimeCounters, reputation: PeerReputation, hasClusterKey: Bool,
-        logger: Logger
+        disk: GarbageCollector? = nil, logger: Logger
     ) {
+        self.disk = disk
         self.content = content
         self.registry = registry
         self.resolutions = resolutions
@@ -66,19 +71,22 @@ package final class ImageShare: ImageSharing {
         self.logger = logger
     }
 
-    private func transfer(of blob: Digest) -> InFlightBlob? { transfers.withLock { $0[blob] } }
-
     package func fetchBlob(_ blob: Descriptor, from source: SharedSource) async throws {
+        let origin = InFlightBlob.Origin(
+            scope: source.credentials.scope, source: [source.reference.name] + (blob.urls ?? []))
+        var joinsOtherScopes = true
         while !content.contains(blob.digest) {
             try Task.checkCancellation()
             // An owner on another machine would connect to its own loopback interface instead of this registry.
             let isPrivate = RegistryClient.isLoopback(source.reference.host) && !dialer.sharesLoopback
             let plan = plan(for: blob.digest, skipsOwners: isPrivate)
-            let (transfer, isLeader) = try begin(blob, plan)
+            let (transfer, isLeader) = try begin(blob, plan, origin, joinsOtherScopes: joinsOtherScopes)
             // If the other pull fails, this build tries itself, because it may have credentials that the other one
             // lacked.
             guard isLeader else {
-                _ = try await transfer.outcome()
+                _ = try? await transfer.follow(in: origin.scope) { try await transfer.outcome() }
+                // Another scope could fail again and again on purpose.
+                if transfer.origin.scope != origin.scope { joinsOtherScopes = false }
                 continue
             }
             try await lead(transfer, blob, plan, source)
@@ -92,12 +100,18 @@ package final class ImageShare: ImageSharing {
     }
 
     /// Returns the blob's transfer, and whether the caller must lead it.
-    private func begin(_ blob: Descriptor, _ plan: SharePlan) throws -> (transfer: InFlightBlob, isLeader: Bool) {
-        let fresh = InFlightBlob(writer: try content.ingest(blob.digest), blob: blob)
+    private func begin(
+        _ blob: Descriptor, _ plan: SharePlan, _ origin: InFlightBlob.Origin, joinsOtherScopes: Bool = true
+    ) throws -> (transfer: InFlightBlob, isLeader: Bool) {
+        let fresh = InFlightBlob(writer: try content.ingest(blob.digest), blob: blob, origin: origin)
         if plan.leadsToRegistry { fresh.enter(.holders) }
         return transfers.withLock { transfers in
-            if let known = transfers[blob.digest] { return (known, false) }
-            transfers[blob.digest] = fresh
+            let known = transfers.first {
+                $0.blob.digest == blob.digest && $0.serves(origin)
+                    && (joinsOtherScopes || $0.origin.scope == origin.scope)
+            }
+            if let known { return (known, false) }
+            transfers.append(fresh)
             return (fresh, true)
         }
     }
@@ -161,7 +175,7 @@ package final class ImageShare: ImageSharing {
         var transfer = first
         var isStored = false
         defer {
-            transfers.withLock { $0[blob.digest] = nil }
+            transfers.withLock { [transfer] in $0.removeAll { $0 === transfer } }
             transfer.writer.abort()
             transfer.end(isStored)
         }
@@ -176,6 +190,7 @@ package final class ImageShare: ImageSharing {
                 if isSingleSource, transfer.written > 0 { transfer = try restart(transfer, of: blob) }
                 isSoleSource = transfer.written == 0
                 guard try await pull(blob, attempt, into: transfer, source) else { continue }
+                transfer.complete()
                 _ = try await BlockingThread.run { [writer = transfer.writer] in
                     try writer.commit(expected: blob.digest)
                 }
@@ -216,9 +231,9 @@ package final class ImageShare: ImageSharing {
     ///
     /// Followers of the old one see a failure.
     private func restart(_ transfer: InFlightBlob, of blob: Descriptor) throws -> InFlightBlob {
-        let fresh = InFlightBlob(writer: try content.ingest(blob.digest), blob: blob)
+        let fresh = InFlightBlob(writer: try content.ingest(blob.digest), blob: blob, origin: transfer.origin)
         fresh.enter(.holders)
-        transfers.withLock { $0[blob.digest] = fresh }
+        transfers.withLock { $0 = $0.map { $0 === transfer ? fresh : $0 } }
         transfer.writer.abort()
         transfer.end(false)
         return fresh
@@ -376,20 +391,36 @@ package final class ImageShare: ImageSharing {
             return try await refuse("offset \(fetch.offset) exceeds the blob's \(blob.size) bytes", stream)
         }
         if content.contains(blob.digest) { return try await send(blob.digest, from: offset, on: stream) }
-        if let transfer = transfer(of: blob.digest) {
-            guard fetch.pull ? await becomesFollowable(transfer) : transfer.isFromRegistry else {
-                return try await refuse("it is still waiting for the blob", stream)
+        let origin = InFlightBlob.Origin(scope: try PeerMessage.scope(fetch.scope), source: [fetch.repository])
+        if let transfer = transfers.withLock({ $0.first { $0.blob.digest == blob.digest && $0.serves(origin) } }) {
+            let isArriving = transfer.isFromRegistry && (transfer.written > 0 || transfer.origin.scope == origin.scope)
+            // After a stall, the requester tries its next source.
+            return try await transfer.follow(in: origin.scope) { [self] in
+                guard fetch.pull ? await becomesFollowable(transfer) : isArriving else {
+                    return try await refuse("it is still waiting for the blob", stream)
+                }
+                try await follow(transfer, blob.digest, from: offset, stream)
             }
-            return try await follow(transfer, blob.digest, from: offset, stream)
         }
         guard fetch.pull else { return try await refuse("it does not have the blob", stream) }
         guard !isBusy else { return try await refuse("it is busy", stream) }
+        let hasPulled = try await content.charging(disk?.account(of: origin.scope)) {
+            try await pull(blob, for: fetch, origin, from: offset, stream)
+        }
+        if !hasPulled { try await serve(fetch, stream) }
+    }
+
+    /// Pulls a blob as its owner and sends it; returns false if another transfer has just begun.
+    private func pull(
+        _ blob: Descriptor, for fetch: Peerbuild_Peer_V1_ImageMessage.Fetch, _ origin: InFlightBlob.Origin,
+        from offset: Int64, _ stream: any PeerStream
+    ) async throws -> Bool {
         let reference = try Reference(parsing: "\(fetch.repository)@\(blob.digest)")
         let credentials = RequesterCredentials(
-            stream: stream, scope: try PeerMessage.scope(fetch.scope), egress: PeerMessage.egress(fetch.egress))
+            stream: stream, scope: origin.scope, egress: PeerMessage.egress(fetch.egress))
         let plan = plan(for: blob.digest, skipsOwners: true)
-        let (transfer, isLeader) = try begin(blob, plan)
-        guard isLeader else { return try await serve(fetch, stream) }
+        let (transfer, isLeader) = try begin(blob, plan, origin)
+        guard isLeader else { return false }
         let source = SharedSource(
             reference: reference,
             provider: RegistryBlobs(registry.repository(of: reference, credentials: credentials)),
@@ -399,6 +430,7 @@ package final class ImageShare: ImageSharing {
         async let followed: Void = follow(transfer, blob.digest, from: offset, stream)
         do { try await led } catch { logger.debug("cannot pull a blob for a peer", metadata: ["error": "\(error)"]) }
         try await followed
+        return true
     }
 
     /// Whether a transfer can be followed within `followTimeout`.

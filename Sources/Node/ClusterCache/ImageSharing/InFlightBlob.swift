@@ -1,7 +1,9 @@
+internal import ClusterModel
 internal import ContentStore
 internal import Interfaces
 internal import OCI
 internal import Synchronization
+internal import Tasks
 
 /// A blob that is being downloaded to this node.
 ///
@@ -11,6 +13,8 @@ final class InFlightBlob: Sendable {
         var phase = Phase.owner
         var written: Int64 = 0
         var outcome: Bool?
+        /// The time at which the last bytes arrived; nil once all have.
+        var lastArrival: ContinuousClock.Instant? = .now
         /// Fulfilled at the next change; nil while nobody waits for one.
         var changed: Promise<Void>?
     }
@@ -25,11 +29,25 @@ final class InFlightBlob: Sendable {
         case registry
     }
 
+    /// The build for which a blob is downloaded, and where it comes from.
+    struct Origin {
+        var scope = CacheScope.root
+        /// The repository's name, followed by the URLs that replace it if it lacks the blob.
+        var source: [String] = []
+    }
+
+    /// The time without data after which other scopes stop waiting for a transfer.
+    ///
+    /// The client of its own scope can hold it up by not sending credentials, but cannot slow down the registry's data.
+    static let stallTimeout = Duration.seconds(3)
+
     let writer: BlobWriter
-    private let blob: Descriptor
+    let blob: Descriptor
+    let origin: Origin
     private let state = Mutex(State())
 
-    init(writer: BlobWriter, blob: Descriptor) {
+    init(writer: BlobWriter, blob: Descriptor, origin: Origin = Origin()) {
+        self.origin = origin
         self.writer = writer
         self.blob = blob
     }
@@ -58,7 +76,33 @@ final class InFlightBlob: Sendable {
             throw ShareError.malformed("more than the \(blob.size) bytes of the blob")
         }
         try writer.write(bytes)
-        update { $0.written += Int64(bytes.count) }
+        update { ($0.written, $0.lastArrival) = ($0.written + Int64(bytes.count), .now) }
+    }
+
+    /// Records that all bytes have arrived.
+    func complete() { update { $0.lastArrival = nil } }
+
+    /// Whether a build may wait for the transfer instead of starting its own.
+    ///
+    /// The source must be the same even within a scope, because other scopes may in turn wait for that build.
+    func serves(_ other: Origin) -> Bool {
+        guard other.scope == origin.scope else { return other.source == origin.source && timeUntilStall > .zero }
+        return other.source == origin.source || origin.scope.isRoot
+    }
+
+    private var timeUntilStall: Duration { Self.stallTimeout - (.now - (state.withLock(\.lastArrival) ?? .now)) }
+
+    /// Runs work that waits for the transfer in a scope.
+    ///
+    /// - Throws: `ShareError.stalled` if the transfer belongs to another scope and stalls.
+    func follow<Value: Sendable>(
+        in scope: CacheScope, _ work: @escaping @Sendable () async throws -> Value
+    ) async throws -> Value {
+        guard scope != origin.scope else { return try await work() }
+        return try await firstToEnd(work) {
+            while case let time = self.timeUntilStall, time > .zero { try await Task.sleep(for: time) }
+            throw ShareError.stalled
+        }
     }
 
     /// Ends the transfer; `isStored` says whether it succeeded.

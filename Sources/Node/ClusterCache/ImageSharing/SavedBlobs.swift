@@ -40,6 +40,7 @@ package final class SavedBlobs: SavedBlobReader {
     }
 
     private let content: ContentStore
+    private let disk: GarbageCollector
     private let dialer: any PeerDialer
     private let counters: RuntimeCounters
     private let reputation: PeerReputation
@@ -49,10 +50,12 @@ package final class SavedBlobs: SavedBlobReader {
     private let verifications = Mutex<[Digest: Verification]>([:])
 
     package init(
-        content: ContentStore, dialer: any PeerDialer, counters: RuntimeCounters, reputation: PeerReputation,
+        content: ContentStore, disk: GarbageCollector, dialer: any PeerDialer, counters: RuntimeCounters,
+        reputation: PeerReputation,
         jobs: TaskRegistry, logger: Logger
     ) {
         self.content = content
+        self.disk = disk
         self.dialer = dialer
         self.counters = counters
         self.reputation = reputation
@@ -145,7 +148,10 @@ package final class SavedBlobs: SavedBlobReader {
         try transfers.withLock { transfers in
             if let running = transfers[blob.digest] { return running }
             guard transfers.count < Self.transfersMax else { throw SavedBlobError.busy(blob.digest) }
-            let writer = try content.ingest(blob.digest)
+            // Readers of other scopes may join, so the first one's limits must not apply. The quota bounds the copies.
+            let writer = try DiskWrite.$account.withValue(disk.account(of: image.scope, isLimited: false)) {
+                try content.ingest(blob.digest)
+            }
             let fresh = Transfer(
                 progress: InFlightBlob(writer: writer, blob: blob), reader: try writer.reader(as: blob.digest))
             transfers[blob.digest] = fresh

@@ -74,8 +74,15 @@ package struct LayerFetcher: Sendable {
         return fetcher
     }
 
+    /// Runs the work of a cache scope: it is charged to the scope's share of the disk, and its blobs are kept meanwhile.
+    package func charging<Value>(_ scope: CacheScope, _ work: () async throws -> Value) async rethrows -> Value {
+        try await blobs.charging(disk.account(of: scope), work)
+    }
+
     /// Fetches a layer without pinning it; use `hold` for layers that are read afterwards.
     func fetch(_ layer: LayerDescriptor, from holders: [PeerID]) async throws {
+        // It counts only once it is stored, because concurrent steps share one pull.
+        try DiskWrite.requireRoom(for: layer.bytes)
         if evicts { await disk.reclaimSpace(for: layer.bytes) }
         let received = Mutex<[PeerID: Int64]>([:])
         let start = ContinuousClock.now
@@ -99,6 +106,7 @@ package struct LayerFetcher: Sendable {
 
     /// Fetches part of a layer, and stores it under the part's own digest.
     package func pull(_ part: PartialLayer, from holders: [PeerID]) async throws {
+        try DiskWrite.requireRoom(for: part.manifest.contentBytes)
         if evicts { await disk.reclaimSpace(for: part.manifest.contentBytes) }
         try await pulling(part.whole, from: holders) { try await puller.pull(part, from: $0, observer: $1) }
     }
@@ -217,6 +225,8 @@ package struct LayerFetcher: Sendable {
                 return true
             } catch is CancellationError {
                 throw CancellationError()
+            } catch ContentStoreError.shareExceeded(let share) {
+                throw share
             } catch TransferError.busy {
                 candidates.append((peer: peer, waitsIfBusy: true))
             } catch TransferError.blobMismatch {

@@ -18,9 +18,10 @@ package final class Prefetcher: Sendable {
     /// The maximum number of snapshots with stored statistics; older ones belong to steps that never ran here.
     private static let prefetchedMax = 256
 
-    /// A prefetch in progress.
+    /// A queued or running prefetch.
     private struct Fetch {
         let selection: SnapshotSelection
+        let account: (any DiskAccount)?
         /// Fulfilled to stop it.
         let stop = Promise<Void>()
         /// Fulfilled when its streams are closed.
@@ -28,7 +29,7 @@ package final class Prefetcher: Sendable {
     }
 
     private struct State {
-        var waiting: [SnapshotSelection] = []
+        var waiting: [Fetch] = []
         var isRunning = false
         var current: Fetch?
         /// The transfer statistics of snapshots that no step has read yet, oldest first.
@@ -36,8 +37,8 @@ package final class Prefetcher: Sendable {
 
         /// Removes and returns the queued snapshots that contain one of these layers.
         mutating func removeWaiting(_ layers: Set<Digest>) -> [SnapshotSelection] {
-            let removed = waiting.filter { $0.hasAny(of: layers) }
-            waiting.removeAll { $0.hasAny(of: layers) }
+            let removed = waiting.map(\.selection).filter { $0.hasAny(of: layers) }
+            waiting.removeAll { $0.selection.hasAny(of: layers) }
             return removed
         }
     }
@@ -60,7 +61,9 @@ package final class Prefetcher: Sendable {
         }
         guard !missing.isEmpty else { return }
         let isFirst = state.withLock { state in
-            state.waiting += missing.prefix(max(0, Self.waitingMax - state.waiting.count))
+            state.waiting += missing.prefix(max(0, Self.waitingMax - state.waiting.count)).map {
+                Fetch(selection: $0, account: DiskWrite.account)
+            }
             defer { state.isRunning = true }
             return !state.isRunning
         }
@@ -123,7 +126,10 @@ package final class Prefetcher: Sendable {
 
     private func work() async {
         while !Task.isCancelled, let current = next() {
-            try? await firstToEnd({ await self.fetch(current.selection) }, or: { try await current.stop.value })
+            // Other scopes' prefetches are queued behind it, so it does not wait for a scan.
+            await DiskWrite.$account.withValue(current.account) {
+                try? await firstToEnd({ await self.fetch(current.selection) }, or: { try await current.stop.value })
+            }
             state.withLock { $0.current = nil }
             current.end.fulfil(())
         }
@@ -132,7 +138,7 @@ package final class Prefetcher: Sendable {
     private func next() -> Fetch? {
         state.withLock { state in
             state.isRunning = !state.waiting.isEmpty
-            if state.isRunning { state.current = Fetch(selection: state.waiting.removeFirst()) }
+            if state.isRunning { state.current = state.waiting.removeFirst() }
             return state.current
         }
     }

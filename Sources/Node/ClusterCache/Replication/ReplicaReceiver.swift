@@ -71,7 +71,9 @@ package struct ReplicaReceiver: Sendable {
         var response = Peerbuild_Peer_V1_ReplicaResponse()
         do {
             if records.local(record.key) == nil {
-                response.bytes = try await pull(record, from: source, bytesMax: offer.bytesMax, into: held)
+                response.bytes = try await fetcher.charging(record.scope) {
+                    try await pull(record, from: source, bytesMax: offer.bytesMax, into: held)
+                }
             }
             try await store(record, aliases)
         } catch {

@@ -57,6 +57,8 @@ final class Build: BuildHandle {
     private let memory: Charge
     /// Protects the blobs that the build has used from garbage collection until it ends.
     private let blobs: BlobLease
+    /// The share of this node's disk that the build is charged to.
+    let diskAccount: any DiskAccount
     /// The warnings about options that were shown; frontends repeat their options in many requests.
     private let optionWarnings = Mutex<Set<String>>([])
     /// The most such warnings per build.
@@ -70,7 +72,8 @@ final class Build: BuildHandle {
         self.onEnd = onEnd
         progress = BuildProgress(logShare: node.shares.share(of: .logBytes, for: request.identity))
         memory = node.shares.share(of: .requestBytes, for: request.identity).charge()
-        blobs = node.blobs.lease()
+        diskAccount = node.disk.account(of: request.identity.scope)
+        blobs = node.blobs.lease(for: diskAccount)
         debugSnapshots = DebugSnapshots(LayerPins(node.snapshots))
         keys = VertexKeys(
             metadata: node.metadata.serving(request.identity), snapshots: node.snapshots, session: request.session)
@@ -189,7 +192,9 @@ final class Build: BuildHandle {
         _ body: @escaping @Sendable () async throws -> Value
     ) async throws -> Value {
         do {
-            return try await firstToEnd(body) { throw BuildError(try await self.stopReason.value) }
+            return try await firstToEnd(
+                { try await DiskWrite.charging(self.diskAccount, body) },
+                or: { throw BuildError(try await self.stopReason.value) })
         } catch {
             // `body` may have failed first, as a consequence of the stop.
             guard let reason = try? stopReason.outcome?.get() else { throw error }
@@ -273,7 +278,7 @@ final class Build: BuildHandle {
         let held = LayerPins(node.snapshots)
         defer { held.release() }
         return try await CorruptDataError.retrying { _ in
-            let chain = try await localTree(of: reference, in: held)
+            let chain = try await DiskWrite.charging(diskAccount) { try await localTree(of: reference, in: held) }
             return try await node.integrity.checking { try body(ResultReader(snapshots: node.snapshots), chain) }
         }
     }
@@ -307,6 +312,10 @@ final class Build: BuildHandle {
     }
 
     private func resolveAdmitted(_ query: SourceQuery, shownBy vertex: Digest?) async throws -> ResolvedSource {
+        try await DiskWrite.charging(diskAccount) { try await metadata(of: query, shownBy: vertex) }
+    }
+
+    private func metadata(of query: SourceQuery, shownBy vertex: Digest?) async throws -> ResolvedSource {
         let source = query.source
         try admit(OptionCheck(source))
         var session = request.session

@@ -123,7 +123,8 @@ package final class BuildController: BuildBackend {
                 findSession: request.findSession, imports: imports.map { [$0] } ?? [],
                 debugSnapshots: build.debugSnapshots, proxy: build.proxy,
                 antiAffinity: StepAntiAffinity(options: request.attributes),
-                ignoresCache: request.attributes["no-cache"] == "", limits: limits, traits: request.client,
+                ignoresCache: request.attributes["no-cache"] == "", limits: limits, diskAccount: build.diskAccount,
+                traits: request.client,
                 link: build.link,
                 checkpoints: request.client.hasOtherNodes
                     ? coordinator.makeCheckpointReplicator(request.reference) : nil,

@@ -98,7 +98,7 @@ package final class ContextReplicator: Sendable {
         guard let replicaNode = ContextReplicaPlacement.owner(of: directory, coordinator: dialer.selfID, among: members)
         else { return }
         do {
-            _ = try await call(replicaNode, about: directory, offering: layer)
+            _ = try await call(replicaNode, about: directory, offering: layer, in: scope)
         } catch {
             logger.debug(
                 "cannot replicate a build context",
@@ -187,11 +187,11 @@ package final class ContextReplicator: Sendable {
 
     /// Offers a replica to the peer, or without `offering` returns the replica that the peer has.
     private func call(
-        _ peer: PeerID, about directory: Digest, offering layer: LayerDescriptor? = nil
+        _ peer: PeerID, about directory: Digest, offering layer: LayerDescriptor? = nil, in scope: CacheScope = .root
     ) async throws -> LayerDescriptor? {
         let request = Peerbuild_Peer_V1_ContextRequest.with {
             $0.directory = Data(directory.bytes)
-            if let layer { $0.replicate = PeerMessage.layer(layer) }
+            if let layer { ($0.replicate, $0.scope) = (PeerMessage.layer(layer), scope.path) }
         }
         let response: Peerbuild_Peer_V1_ContextResponse = try await dialer.call(
             .directories, at: peer, request, timeout: Self.responseTimeout)
@@ -275,7 +275,7 @@ package final class ContextReplicator: Sendable {
         guard layer.bytes <= Self.replicaBytesMax else {
             throw PeerCallError.malformed("a context replica of \(layer.bytes) bytes")
         }
-        try await pull(layer, from: peer)
+        try await fetcher.charging(PeerMessage.scope(request.scope)) { try await pull(layer, from: peer) }
         keep(layer, of: directory)
     }
 

@@ -1,3 +1,4 @@
+internal import Authorization
 internal import ClusterCache
 internal import ClusterModel
 package import Files
@@ -12,7 +13,7 @@ internal import Worker
 
 /// Caches clients' directories between builds, so that only differences are transferred.
 package actor LocalSources {
-    /// The most cached directories; the least recently used one is evicted.
+    /// The most cached directories; the team with the most loses its least recently used one.
     static let entriesMax = 64
     /// The most cached directories per name and pattern set for clients without a shared key.
     ///
@@ -43,6 +44,7 @@ package actor LocalSources {
 
     private let root: String
     private let snapshots: SnapshotStore
+    private let scopes: ScopePolicies
     /// Nil outside a node.
     private let cluster: Cluster?
     /// Receives reports of corrupt files; nil outside a node.
@@ -52,7 +54,11 @@ package actor LocalSources {
     /// The last search for each checkout, until it has unlocked it.
     private var checkoutLocks: [Digest: Promise<Void>] = [:]
 
-    init(root: String, snapshots: SnapshotStore, cluster: Cluster? = nil, integrity: StoreIntegrity? = nil) throws {
+    init(
+        root: String, snapshots: SnapshotStore, cluster: Cluster? = nil, integrity: StoreIntegrity? = nil,
+        scopes: ScopePolicies = ScopePolicies()
+    ) throws {
+        self.scopes = scopes
         self.cluster = cluster
         self.integrity = integrity
         self.root = root
@@ -189,9 +195,11 @@ package actor LocalSources {
         // A new file may get the inode number, size and time of one that this sync removes.
         if let last { try await BlockingThread.runPooled { last.digests.waitUntilSettled() } }
         let writes = try snapshots.beginWrites()
-        let changes = try await session.receiveDirectory(request, into: directory) { bytes in
-            writes.reach(bytes)
-            progress(bytes)
+        let changes = try await withDiskShare(of: [directory]) {
+            try await session.receiveDirectory(request, into: directory) { bytes in
+                writes.reach(bytes)
+                progress(bytes)
+            }
         }
         if changes.entries == 0, let last, snapshots.contains(last.layer.id) {
             directories[name]?.imported = last
@@ -272,7 +280,10 @@ package actor LocalSources {
 
     private func evict() {
         while directories.count > Self.entriesMax {
-            let idle = directories.filter { !$0.value.isBusy }
+            let teams = Dictionary(grouping: directories.filter { !$0.value.isBusy }) {
+                scopes.owner(of: CacheScope(PersistentDirectory(path: root + "/" + $0.key).scopePath) ?? .root).team
+            }
+            let idle = teams.values.max { $0.count < $1.count } ?? []
             guard let oldest = idle.min(by: { ($0.value.lastUsed, $0.key) < ($1.value.lastUsed, $1.key) }) else {
                 return
             }

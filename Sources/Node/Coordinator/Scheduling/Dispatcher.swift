@@ -215,10 +215,12 @@ package final class Dispatcher: Sendable {
     }
 
     /// Asks a node that runs a step to prefetch the input of a later step.
-    func prefetch(_ reading: SnapshotSelection, at node: PeerID) async {
-        guard node != dialer.selfID else { return executor.runner.prefetch([reading]) }
+    func prefetch(_ reading: SnapshotSelection, in scope: CacheScope, at node: PeerID) async {
+        guard node != dialer.selfID else { return executor.runner.prefetch(reading, in: scope) }
+        var request = PeerMessage.prefetch(reading)
+        request.scope = scope.path
         do {
-            let _: Google_Protobuf_Empty = try await dialer.call(.prefetch, at: node, PeerMessage.prefetch(reading))
+            let _: Google_Protobuf_Empty = try await dialer.call(.prefetch, at: node, request)
         } catch {
             logger.debug(
                 "cannot ask a node to prefetch a tree",

@@ -3,6 +3,7 @@ package import ClusterModel
 internal import Execution
 internal import Interfaces
 internal import Provenance
+internal import Tasks
 internal import Telemetry
 
 extension SolverShell {
@@ -28,6 +29,8 @@ extension SolverShell {
         var limits = BuildLimits()
         /// Identifies the build in logs and traces.
         var scope = BuildScope.current
+        /// Nil in a simulation.
+        var diskAccount: (any DiskAccount)?
         var traits = ClientTraits()
         /// Tells steps that the build has migrated to another coordinator.
         var link: RequesterConnection?

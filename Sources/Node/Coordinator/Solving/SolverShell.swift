@@ -243,7 +243,10 @@ package actor SolverShell {
 
     private func start(_ id: VertexID, _ work: @escaping @Sendable (isolated SolverShell) async -> Void) {
         dryRun?.jobCount += 1
-        jobs.start(jobName(of: id), for: owners(of: id).first?.1.scope) { await self.perform(work) }
+        let client = owners(of: id).first?.1
+        jobs.start(jobName(of: id), for: client?.scope) { [account = client?.diskAccount] in
+            await DiskWrite.charging(account) { await self.perform(work) }
+        }
     }
 
     private func perform(_ work: @Sendable (isolated SolverShell) async -> Void) async {
@@ -284,7 +287,8 @@ package actor SolverShell {
     /// Asks the nodes that will read a new result to prefetch it.
     private func announce(_ id: VertexID) {
         for (node, reading) in solver.prefetchTargets(of: id) {
-            jobs.start { [dispatcher] in await dispatcher.prefetch(reading, at: node) }
+            let scope = owners(of: id).first?.1.identity.scope ?? .root
+            jobs.start { [dispatcher] in await dispatcher.prefetch(reading, in: scope, at: node) }
         }
     }
 

@@ -471,8 +471,9 @@ package struct NodeConfiguration: Sendable {
             \.savedImages.ttl, savedImageTTL, .flag("saved-image-ttl"), key: "saved-images.ttl",
             help: "Time after which a saved image expires"),
         Setting(
-            \.savedImages.quota, .size(), .flag("saved-image-quota"), key: "saved-images.quota",
-            help: "Total size of the cluster's saved images, of which two nodes keep a copy each; 0 refuses saves"),
+            \.savedImages.quota, .optional(.size()), .flag("saved-image-quota"), key: "saved-images.quota",
+            help: "Total size of the cluster's saved images, of which two nodes keep a copy each; 0 refuses saves",
+            default: "a quarter of the cache, at most 20GiB"),
     ]
     private static var savedImageTTL: SettingType<Duration> { .duration(min: .seconds(1), max: day * 3_650) }
 
@@ -589,14 +590,16 @@ package struct NodeConfiguration: Sendable {
             default: "no limit; if untrusted, the node's slots and at least 4"),
         Setting(
             \.bytesMax, .optional(.size(min: 1)), .file, key: "max-used-space",
-            help: "Cache that the scope and its descendants keep on each node", default: "no limit"),
+            help: "Disk space that the scope and its descendants use on each node",
+            default: "a fair share; a quarter of the cache if untrusted"),
         Setting(
             \.expiresAfter, .optional(.duration()), .file, key: "expire-after",
             help: "Time without use after which the scope's cache is removed; 0 is never",
             default: "336h; never for a top-level scope; 72h if untrusted"),
         Setting(
             \.savedImageQuota, .optional(.size()), .file, key: "saved-image-quota",
-            help: "Total size of the saved images of the scope and its descendants", default: "the cluster's"),
+            help: "Total size of the saved images of the scope and its descendants",
+            default: "the cluster's; a quarter of it if untrusted"),
         Setting(
             \.savedImageTTL, .optional(savedImageTTL), .file, key: "saved-image-ttl",
             help: "Time after which the scope's saved images expire, if shorter than the node's",

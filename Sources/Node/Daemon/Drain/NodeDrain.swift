@@ -72,6 +72,9 @@ final class NodeDrain: Sendable {
         try await body()
     }
 
+    /// Whether a step or an export of another node's build is here.
+    var hasPeerCalls: Bool { peerCalls.withLock { $0 > 0 } }
+
     /// Drains the node and reports the progress.
     ///
     /// The node stays out of service however the drain ends.

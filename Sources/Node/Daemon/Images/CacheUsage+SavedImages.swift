@@ -1,3 +1,4 @@
+internal import Authorization
 internal import ClusterModel
 internal import Interfaces
 internal import OCI
@@ -6,13 +7,14 @@ extension [CacheUsage] {
     /// Replaces the entries of the images' blobs by one entry for each set of repositories that share blobs.
     ///
     /// An entry belongs to the deepest scope that contains all its images, so it names no image of another scope.
-    func foldingBlobs(of images: [SavedImage]) -> [CacheUsage] {
+    func foldingBlobs(of images: [SavedImage], _ policies: ScopePolicies = ScopePolicies()) -> [CacheUsage] {
         var owners: [String: Owners] = [:]
         for image in images {
+            let own = policies.owner(of: image.scope)
             for id in image.blobs.map(\.digest.description) {
-                let scope = owners[id]?.scope.commonAncestor(with: image.scope) ?? image.scope
-                owners[id, default: Owners(scope: scope)].repositories.insert(image.repository)
-                owners[id]?.scope = scope
+                let owner = owners[id]?.owner.sharing(with: own) ?? own
+                owners[id, default: Owners(owner: owner)].repositories.insert(image.repository)
+                owners[id]?.owner = owner
             }
         }
         var (others, groups) = ([CacheUsage](), [Owners: [CacheUsage]]())
@@ -25,7 +27,7 @@ extension [CacheUsage] {
                 size: blobs.reduce(0) { $0 + $1.size }, created: blobs.map(\.created).min() ?? 0)
             usage.text = "saved images of " + key.repositories.sorted().joined(separator: ", ")
             usage.lastUsed = blobs.compactMap(\.lastUsed).max()
-            (usage.scope, usage.isInUse) = (key.scope, true)
+            (usage.owner, usage.isInUse) = (key.owner, true)
             return usage
         }
         return others + folded.sorted { $0.id < $1.id }
@@ -34,6 +36,6 @@ extension [CacheUsage] {
 
 /// The images that contain a blob.
 private struct Owners: Hashable {
-    var scope: CacheScope
+    var owner: DiskOwner
     var repositories: Set<String> = []
 }

@@ -8,6 +8,7 @@ internal import Interfaces
 internal import Registry
 internal import Snapshots
 internal import Solver
+internal import Tasks
 internal import Worker
 
 /// Classifies errors by their cause.
@@ -19,7 +20,7 @@ extension FailureCause {
     package init(of error: any Error) {
         switch error {
         case let failure as VertexFailure: self = failure.cause
-        case is any ClientCausedError: self = .work
+        case is any ClientCausedError, is DiskShareError, ContentStoreError.shareExceeded: self = .work
         case let error as OperationError: self = Self.of(error)
         case let error as SnapshotError: self = Self.of(error)
         case let error as SystemError: self = Self.of(error)

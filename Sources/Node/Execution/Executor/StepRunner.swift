@@ -4,6 +4,7 @@ package import Interfaces
 package import OCI
 package import Scheduler
 package import Solver
+package import Tasks
 package import Worker
 
 /// The part of running a step that touches the machine: `WorkerStepRunner`, or a simulated machine.
@@ -25,6 +26,8 @@ package protocol StepRunner: Sendable {
     func restrict(_ build: inout BuildIdentity)
     /// Whether the client has registry credentials for the image; true if it does not answer.
     func hasCredentials(for image: Reference, session: (any StepSession)?) async -> Bool
+    /// Returns the share of the disk that a cache scope's work is charged to; nil if the disk is simulated.
+    func diskAccount(of scope: CacheScope) -> (any DiskAccount)?
     /// Prepares for an exec step while its claim is pending.
     func warmUp()
     /// Starts fetching snapshots that later steps will read.
@@ -48,4 +51,13 @@ package protocol StepRunner: Sendable {
     func run(
         _ step: StepRequest, _ observer: StepRequest.Observer, _ share: StepResourceOptions
     ) async throws -> [LayerChain?]
+}
+
+extension StepRunner {
+    package func diskAccount(of scope: CacheScope) -> (any DiskAccount)? { nil }
+
+    /// Fetches a snapshot in the background, at the cost of a cache scope.
+    package func prefetch(_ snapshot: SnapshotSelection, in scope: CacheScope) {
+        DiskWrite.$account.withValue(diskAccount(of: scope)) { prefetch([snapshot]) }
+    }
 }

@@ -15,6 +15,7 @@ package import Scheduler
 internal import Snapshots
 package import Solver
 internal import Synchronization
+package import Tasks
 package import Worker
 
 /// Runs steps with this node's containers, file operations and sources.
@@ -56,6 +57,8 @@ package struct WorkerStepRunner: StepRunner {
         (try? await images.hasCredentials(for: image, credentials: SessionCredentials(session, scope: .root))) ?? true
     }
 
+    package func diskAccount(of scope: CacheScope) -> (any DiskAccount)? { disk.account(of: scope) }
+
     package func warmUp() { steps.warmUp() }
 
     package func prefetch(_ snapshots: [SnapshotSelection]) { prefetcher.add(snapshots) }
@@ -80,8 +83,11 @@ package struct WorkerStepRunner: StepRunner {
                 try steps.checkDevices(
                     of: step, entitlements: execution.build.entitlements, required: execution.constraints.devices)
             }
-            return try await CorruptDataError.retrying { _ in
-                try await disk.retryingOnDiskFull(observer.progress, for: attempt)
+            return try await fetcher.charging(execution.build.scope) {
+                try DiskWrite.requireRoom(for: 0)
+                return try await CorruptDataError.retrying { _ in
+                    try await disk.retryingOnDiskFull(observer.progress, for: attempt)
+                }
             }
         } catch let error as CancellationError {
             throw error

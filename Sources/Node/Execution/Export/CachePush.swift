@@ -57,6 +57,12 @@ package struct CachePush: Sendable {
     package func run(
         _ request: Request, progress: @escaping OperationContext.Progress
     ) async throws -> [Digest: Descriptor] {
+        try await runner.fetcher.charging(request.build.scope) { try await write(request, progress: progress) }
+    }
+
+    private func write(
+        _ request: Request, progress: @escaping OperationContext.Progress
+    ) async throws -> [Digest: Descriptor] {
         let stores = CacheBackends(
             registry: runner.registry, session: request.session, scope: request.build.scope,
             egress: request.build.egress)

@@ -23,7 +23,9 @@ package struct PeerExportService: Sendable {
         let message = try await stream.receive(Peerbuild_Peer_V1_ExportRequest.self)
         let request = try request(message)
         try await stream.respond(for: message.build.id, span: "export from a holder") { progress in
-            let outcome = try await export(request, for: PeerID(rawValue: message.coordinator), progress)
+            let outcome = try await runner.fetcher.charging(request.build.scope) {
+                try await export(request, for: PeerID(rawValue: message.coordinator), progress)
+            }
             return Peerbuild_Peer_V1_ExportEvent.with {
                 $0.done.response = outcome.response
                 PeerMessage.set(outcome.moved, in: &$0.done)

@@ -16,7 +16,7 @@ internal import Tasks
 
 extension PeerService {
     /// Copies a saved image to a registry from a node that holds it.
-    package static let imagePush = Self("imagePush", delaysDrain: true, pinsBlobs: true)
+    package static let imagePush = Self("imagePush", delaysDrain: true)
 }
 
 /// Copies saved images to registries, byte for byte; the client and server of the `imagePush` service.
@@ -55,7 +55,7 @@ package struct SavedImagePush: Sendable {
             }
         }
         progress("pushing from node \(dialer.name(of: dialer.selfID))")
-        try await upload(push, egress: [], progress)
+        try await runner.fetcher.charging(push.clientScope) { try await upload(push, egress: [], progress) }
     }
 
     /// Uploads layers and configs, then manifests, and last the root under its tag.
@@ -65,8 +65,6 @@ package struct SavedImagePush: Sendable {
         _ push: ImagePush, egress: [EgressRules], _ progress: @escaping @Sendable (String) -> Void
     ) async throws {
         let (image, content) = (push.image, runner.loader.content)
-        let use = content.lease()
-        defer { use.end() }
         let repository = runner.registry.repository(
             of: push.destination, credentials: PushCredentials(push: push, egress: egress), isInsecure: push.isInsecure
         ) { text, isOver in if !isOver { progress(text) } }
@@ -115,7 +113,9 @@ package struct SavedImagePush: Sendable {
             push.isInsecure = message.insecure
             if !message.secret.isEmpty { push.credentials = .init(username: message.username, secret: message.secret) }
             if !message.token.isEmpty { push.token = RegistryToken(text: message.token) }
-            try await upload(push, egress: PeerMessage.egress(message.egress)) { progress(ProgressStatus($0)) }
+            try await runner.fetcher.charging(push.clientScope) {
+                try await upload(push, egress: PeerMessage.egress(message.egress)) { progress(ProgressStatus($0)) }
+            }
             return Peerbuild_Peer_V1_ExportEvent.with { $0.done = .init() }
         }
     }

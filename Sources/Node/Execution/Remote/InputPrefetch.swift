@@ -18,6 +18,7 @@ extension Executor {
             for (input, selections) in zip(step.inputs, reads) where selections?.isEmpty != true {
                 request.inputs.append(PeerMessage.prefetch(SnapshotSelection(tree: input, selections: selections)))
             }
+            request.scope = step.build.scope.path
             if let estimate = step.estimate { request.estimate = PeerMessage.estimate(estimate) }
         }
         try await dialer.withStream(.inputs, to: node, timeout: Self.prefetchTimeout) { stream in
@@ -39,10 +40,11 @@ extension ExecutionService {
         }
         let inputs: [SnapshotSelection] = try request.inputs.map(PeerMessage.prefetch)
         let estimate = request.hasEstimate ? PeerMessage.estimate(request.estimate) : nil
+        let account = executor.runner.diskAccount(of: try PeerMessage.scope(request.scope))
         try await firstToEnd(
             {
                 try await executor.waiting.arriving(estimate: estimate) {
-                    try await executor.runner.prefetchNow(inputs)
+                    try await DiskWrite.charging(account) { try await executor.runner.prefetchNow(inputs) }
                 }
                 try await stream.send(Google_Protobuf_Empty())
                 await stream.finish()

@@ -99,7 +99,10 @@ package final class HTTPSource: Sendable {
         try await BlockingThread.run { [self] in
             let work = try snapshots.prepare(over: .scratch)
             defer { snapshots.discard(work) }
+            let charged = DiskWrite()
+            try charged.add(content.size(of: file.digest))
             try write(file, below: work.path)
+            charged.end()
             return LayerChain(try snapshots.commit(work).map { [$0] } ?? [])
         }
     }
@@ -150,9 +153,11 @@ package final class HTTPSource: Sendable {
         let authorization = try await authorization(url, attributes: attributes, context: context)
         if let authorization { request.set("Authorization", authorization) }
         request.waiting = { text, isOver in context.progress(ProgressStatus(text, action: "waiting", isDone: isOver)) }
+        let client = client.with(limits, for: context.scope.path)
+        defer { withExtendedLifetime(client) {} }
         do {
-            if let known, try await isUnchanged(known, request, limits) { return known }
-            var entry = try await download(request, known: known, context: context)
+            if let known, try await isUnchanged(known, request, client) { return known }
+            var entry = try await download(request, with: client, known: known, context: context)
             entry.isPublic = authorization == nil
             try cache.store(entry, for: key, in: context.scope)
             if entry.isPublic == true { try cache.store(entry, for: requestKey, in: context.scope) }
@@ -211,7 +216,7 @@ package final class HTTPSource: Sendable {
     ///
     /// If a server drops or ignores the HEAD request, the result is false and the GET decides.
     private func isUnchanged(
-        _ known: HTTPSourceCache.Entry, _ request: HTTPRequest, _ limits: HTTPLimits
+        _ known: HTTPSourceCache.Entry, _ request: HTTPRequest, _ client: HTTPClient
     ) async throws -> Bool {
         guard let etag = known.etag else { return false }
         var request = request
@@ -219,7 +224,7 @@ package final class HTTPSource: Sendable {
         request.set("If-None-Match", etag)
         let response: HTTPResponse
         do {
-            response = try await client.with(limits).send(request)
+            response = try await client.send(request)
         } catch let failure as HTTPError where failure.retryReason != nil && failure.retryReason != .unknownHost {
             return false
         }
@@ -231,18 +236,17 @@ package final class HTTPSource: Sendable {
     private static func opaque(_ tag: String) -> Substring { tag.hasPrefix("W/") ? tag.dropFirst(2) : tag[...] }
 
     private func download(
-        _ request: HTTPRequest, known: HTTPSourceCache.Entry?, context: OperationContext
+        _ request: HTTPRequest, with client: HTTPClient, known: HTTPSourceCache.Entry?, context: OperationContext
     ) async throws -> HTTPSourceCache.Entry {
         var request = request
         // BuildKit does not send `If-Modified-Since`, which misses a file that is replaced by an older one.
         if let etag = known?.etag { request.set("If-None-Match", etag) }
         request.transfersBlob = true
-        let limits = limits(context.build)
-        var backoff = Backoff(limits)
+        var backoff = Backoff(limits(context.build))
         let (text, notice) = ("retrying " + request.url, request.waiting)
         while true {
             do {
-                let response = try await client.with(limits).send(request)
+                let response = try await client.send(request)
                 if try await backoff.wait(after: response.retryReason, text: text, notice: notice) { continue }
                 return try await store(response, to: request, known: known, context: context)
             } catch let failure as HTTPError {

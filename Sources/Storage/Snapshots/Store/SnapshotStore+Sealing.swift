@@ -1,5 +1,6 @@
 internal import Files
 package import OCI
+internal import Tasks
 internal import Transfer
 
 /// Atomic publication of layers.
@@ -17,6 +18,7 @@ extension SnapshotStore {
     ) throws(SnapshotError) {
         guard !contains(manifest.id) else {
             FileTree.remove(directory.path)
+            DiskWrite.account?.used(path(of: manifest.id))
             cache(manifest)
             return
         }
@@ -94,6 +96,8 @@ extension SnapshotStore {
 struct StagedLayer: Sendable {
     private let path: String
     let writes: PendingWrites
+    /// The bytes that are unpacked into it, until it is removed.
+    let charged = DiskWrite()
 
     /// Creates the directories; any that a crash leaves are removed at the next start.
     init(at path: String, writes: PendingWrites) throws(SnapshotError) {
@@ -107,5 +111,8 @@ struct StagedLayer: Sendable {
     /// Returns the temporary path for the content of an archive entry.
     func filePath(_ number: Int) -> String { path + "/data/\(number)" }
 
-    func remove() { FileTree.remove(path) }
+    func remove() {
+        FileTree.remove(path)
+        charged.end()
+    }
 }

@@ -4,6 +4,7 @@ internal import Files
 internal import Glibc
 package import OCI
 internal import Synchronization
+internal import Tasks
 package import Transfer
 
 /// The snapshotter: stores layers on disk, and mounts chains of them with overlayfs.
@@ -86,7 +87,10 @@ package final class SnapshotStore: Sendable {
         access(directory(of: layer).manifestPath, F_OK) == 0
     }
 
-    func directory(of layer: Digest) -> LayerDirectory { LayerDirectory(path: root + "/layers/" + layer.hex) }
+    func directory(of layer: Digest) -> LayerDirectory { LayerDirectory(path: path(of: layer)) }
+
+    /// The directory with a layer's content and metadata.
+    package func path(of layer: Digest) -> String { root + "/layers/" + layer.hex }
 
     /// Returns the layer's content directory, in overlayfs format.
     ///
@@ -280,6 +284,7 @@ package final class SnapshotStore: Sendable {
             code = disk.rename(made.path, target)
         }
         guard code == 0 else { throw .last("rename", target) }
+        DiskWrite.account?.stored(target, bytes: manifest.contentBytes)
         state.withLock { if contains(layer) { $0.inventory.add(layer, bytes: manifest.contentBytes) } }
         if isDurable { try syncDirectory(root + "/layers", disk) }
         return true

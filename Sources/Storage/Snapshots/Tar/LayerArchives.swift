@@ -10,6 +10,9 @@ internal import Transfer
 
 /// Imports and exports layers as OCI layer archives.
 package struct LayerArchives: Sendable {
+    /// What a file costs its cache scope in addition to its content: half a block, on average.
+    private static let fileBytesMin: Int64 = 2_048
+
     private let store: SnapshotStore
 
     package init(of store: SnapshotStore) { self.store = store }
@@ -22,14 +25,15 @@ package struct LayerArchives: Sendable {
     ///   - tar: the archive, optionally compressed with gzip or zstd. It may block, and is read to its end.
     ///   - diffID: the expected digest of the uncompressed archive, if known.
     /// - Returns: the input of `plan` and `importLayer`.
-    /// - Throws: `ArchiveError` for a corrupt archive; `SnapshotError` for disk errors; the errors of `tar`.
+    /// - Throws: `ArchiveError` for a corrupt archive; `SnapshotError` for disk errors; `DiskShareError`; the errors of
+    ///   `tar`.
     package func unpack(_ tar: any ByteSource, diffID: Digest?) async throws -> UnpackedArchive {
         try await BlockingThread.run {
             let staging = try store.makeStaging()
             do {
                 let stream = ArchiveStream(tar, .hashed)
                 let entries = try ArchiveEntries(stream) { member, reader, number in
-                    try write(member, from: &reader, to: staging.filePath(number), staging.writes)
+                    try write(member, from: &reader, to: staging.filePath(number), in: staging)
                 }
                 let actual = try stream.digest()
                 if let diffID, diffID != actual { throw ArchiveError.wrongDiffID(expected: diffID, actual: actual) }
@@ -85,25 +89,29 @@ package struct LayerArchives: Sendable {
             case .lower(let layer, let source):
                 let lower = try FileDescriptor.directory(store.contentPath(of: layer))
                 let from = try lower.file(beneath: source, O_RDONLY)
+                try staging.charged.add(size)
                 try FileContent.copy(from: from, to: builder.makeFile(entry), size: size, entry.path)
             }
         }
         try builder.finish()
+        staging.charged.end()
         try store.seal(staging.layer, as: plan.manifest, staging.writes)
     }
 
     /// Writes an entry's content to its own file, chunking and hashing it on the way.
     private func write(
-        _ member: TarEntry, from reader: inout TarReader, to path: String, _ writes: PendingWrites
+        _ member: TarEntry, from reader: inout TarReader, to path: String, in staging: StagedLayer
     ) throws -> ChunkedContent {
+        try staging.charged.add(Self.fileBytesMin)
         let file = try FileDescriptor.file(path, O_RDWR | O_CREAT | O_EXCL, mode: 0o600)
         var cutter = ContentChunker(size: member.size, hashRanges: store.checksums.recording(ContentChunker.hash))
         var position: Int64 = 0
         try reader.content(of: member) { piece, offset in
             cutter.update(zeros: offset - position)
             cutter.update(piece)
+            try staging.charged.add(Int64(piece.count))
             try file.writeSparse(piece, at: offset, path)
-            writes.add(Int64(piece.count))
+            staging.writes.add(Int64(piece.count))
             position = offset + Int64(piece.count)
         }
         cutter.update(zeros: member.size - position)

@@ -1,0 +1,77 @@
+internal import Synchronization
+
+/// The share of a node's disk that the work of one cache scope is charged to.
+package protocol DiskAccount: Sendable {
+    /// The path of the scope; empty for the root.
+    var scopePath: String { get }
+    /// The lowest of its limits; nil if it has none.
+    var limit: DiskShareError? { get }
+    /// Counts bytes of a running write, unless they exceed a limit.
+    func charge(_ bytes: Int64) throws(DiskShareError)
+    /// Returns bytes that `charge` has counted.
+    func release(_ bytes: Int64)
+    /// Records that the scope has stored a blob or a layer at `path`.
+    func stored(_ path: String, bytes: Int64)
+    /// Records that the scope needs an existing blob or layer, which another scope may have stored.
+    func used(_ path: String)
+    /// Waits for a scan of the disk if the scope may be at a limit, because its builds may have released data.
+    func refresh() async
+}
+
+/// A limit on what a cache scope uses of a node's disk at a time, and the error of work that exceeds it.
+package struct DiskShareError: Error, Hashable, CustomStringConvertible {
+    package let limitBytes: Int64
+    package let description: String
+
+    package init(limitBytes: Int64, description: String) {
+        (self.limitBytes, self.description) = (limitBytes, description)
+    }
+}
+
+/// The bytes of one unfinished download, archive or step, which count toward the account of the task that began it.
+package final class DiskWrite: Sendable {
+    /// The account of the current work; nil for the node's own work.
+    ///
+    /// `BlockingThread` passes it on. Work that outlives its caller must clear it, as `TaskRegistry` does.
+    @TaskLocal package static var account: (any DiskAccount)?
+
+    private let account = DiskWrite.account
+    private let bytes = Mutex<Int64>(0)
+
+    package init() {}
+
+    deinit { end() }
+
+    /// Runs `body` with an account.
+    package static func charging<Value>(
+        _ account: (any DiskAccount)?, _ body: () async throws -> Value
+    ) async rethrows -> Value {
+        if account?.scopePath != Self.account?.scopePath { await account?.refresh() }
+        return try await $account.withValue(account) { try await body() }
+    }
+
+    /// Throws unless the current account has room for `bytes`.
+    package static func requireRoom(for bytes: Int64) throws(DiskShareError) {
+        try account?.charge(bytes)
+        account?.release(bytes)
+    }
+
+    /// Counts `count` more bytes before they are written.
+    package func add(_ count: Int64) throws(DiskShareError) {
+        guard let account else { return }
+        try account.charge(count)
+        bytes.withLock { $0 += count }
+    }
+
+    /// Replaces the count with a measurement.
+    package func measure(_ total: Int64) throws(DiskShareError) {
+        end()
+        try add(total)
+    }
+
+    /// Returns the bytes to the account, once they are stored or deleted.
+    package func end() {
+        let count = bytes.withLock { exchange(&$0, with: 0) }
+        if count > 0 { account?.release(count) }
+    }
+}
