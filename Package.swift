@@ -403,7 +403,7 @@ let package = Package(
             ]),
         tests(
             "ProvenanceTests", ["ClusterModel", "GoFormats", "LLB", "OCI", "Provenance", "SourcePolicies", protobuf]),
-        target("RegistryFixtures", in: "Tests", []),
+        target("RegistryFixtures", in: "Tests", ["OCI"]),
         tests("RegistryTests", ["HTTP", "Interfaces", "OCI", "Registry", "RegistryFixtures", logging]),
         tests(
             "RemoteCacheTests",

@@ -29,6 +29,7 @@ final class MemoryImages: SavedImageBackend, SavedImageIndex, SavedBlobReader {
     func image(in repository: String, tagged tag: String, for reader: CacheScope) -> SavedImage? { nil }
     func images(in repository: String, containing digest: Digest, for reader: CacheScope) -> [SavedImage] { [] }
     func images(in repository: String, for reader: CacheScope) -> [SavedImage] { [] }
+    func restrictedImages(in repository: String, for reader: CacheScope) -> [SavedImage] { [] }
 
     func document(_ blob: Descriptor, of image: SavedImage) throws -> [UInt8] { throw BuildError("no holder") }
     func write(_ blob: Descriptor, of image: SavedImage, range: Range<Int64>, to sink: any ByteSink) {}

@@ -52,25 +52,37 @@ struct SavedImageTableTests {
         #expect(table.count == 0 && table.checksum == 0 && table.entries.isEmpty)
     }
 
-    @Test func `a reader finds the nearest scope's tag, and no secret image of an ancestor`() throws {
+    @Test func `a reader finds the nearest scope's tag, and only what its ancestors share`() throws {
         var (main, pull) = (try Self.image(1, scope: "main"), try Self.image(2, scope: "main/pr"))
-        let table = Self.table([main, pull])
+        let (table, pattern) = (Self.table([main, pull]), try #require(ScopePattern("main")))
+        var (images, secrets) = (ScopePolicies(), ScopePolicies())
+        images.tables[pattern, default: ScopePolicy()].sharesSavedImages = true
+        images.tables[try #require(ScopePattern("/"))] = images.tables[pattern]
+        secrets.tables[pattern, default: ScopePolicy()].sharesSecretResults = true
         #expect(try Self.tagged(table, for: "main") == [main])
-        #expect(try Self.tagged(table, for: "main/pr") == [pull])
-        #expect(try Self.tagged(table, for: "main/other") == [main])
-        #expect(table.images(in: "app", for: .root, ScopePolicies(), at: 0).isEmpty)
+        #expect(try Self.tagged(table, for: "main/pr", images) == [pull])
+        #expect(try Self.tagged(table, for: "main/other", images) == [main])
+        #expect(try Self.tagged(table, for: "main/other").isEmpty)
+        #expect(try Self.tagged(table, for: "main/other", secrets).isEmpty)
+        #expect(table.images(in: "app", for: .root, images, at: 0).isEmpty)
         #expect(table.images(below: pull.scope, at: 0) == [pull])
 
-        main.isSecret = true
-        var (policies, sharing) = (ScopePolicies(), ScopePolicy())
-        sharing.sharesSecretResults = true
-        policies.tables[try #require(ScopePattern("main"))] = sharing
-        #expect(Self.table([main]).images(in: "app", for: pull.scope, ScopePolicies(), at: 0).isEmpty)
+        func restricted(_ policies: ScopePolicies) -> [SavedImage] {
+            Self.table([main]).restrictedImages(in: "app", for: pull.scope, policies, at: 0)
+        }
+        main.privateImages = [try Reference(parsing: "registry.example/base:1")]
+        #expect(try Self.tagged(Self.table([main]), for: "main/pr", images).isEmpty)
+        #expect(restricted(images) == [main] && restricted(ScopePolicies()).isEmpty)
+
+        (main.isSecret, main.privateImages) = (true, [])
+        secrets.tables[pattern]?.sharesSavedImages = true
+        #expect(Self.table([main]).images(in: "app", for: pull.scope, images, at: 0).isEmpty)
+        #expect(restricted(images).isEmpty)
         #expect(try Self.tagged(Self.table([main]), for: "main") == [main])
-        #expect(try Self.tagged(Self.table([main]), for: "main/pr", policies) == [main])
-        #expect(try Self.tagged(Self.table([Self.image(3), main]), for: "main/pr").isEmpty)
+        #expect(try Self.tagged(Self.table([main]), for: "main/pr", secrets) == [main])
+        #expect(try Self.tagged(Self.table([Self.image(3), main]), for: "main/pr", images).isEmpty)
         pull.tag = nil
-        #expect(try Self.tagged(Self.table([main, pull]), for: "main/pr", policies) == [main])
+        #expect(try Self.tagged(Self.table([main, pull]), for: "main/pr", secrets) == [main])
     }
 
     @Test func `the quota counts shared blobs once, and evicts only old untagged images of the saving scope`() throws {

@@ -5,10 +5,9 @@ import Testing
 
 /// Which names of an image are pushed, and which are saved.
 @Suite struct ImageDestinationsTests {
-    private static func destinations(_ attributes: [String: String], isSecret: Bool = false) throws -> ImageDestinations
-    {
+    private static func destinations(_ attributes: [String: String]) throws -> ImageDestinations {
         var input = ExportInput(items: [], attributes: attributes)
-        try ImageDestinations.prepare(&input, isSecret: isSecret) { $0 == "own.example:8443" }
+        try ImageDestinations.prepare(&input) { $0 == "own.example:8443" }
         return try ImageDestinations(input)
     }
 
@@ -36,7 +35,8 @@ import Testing
     }
 
     @Test func `a client cannot remove the secret marker`() throws {
-        #expect(
-            try Self.destinations(["name": "app", "save": "", "peerbuild.secret": "false"], isSecret: true).isSecret)
+        let forged = ["name": "app", "save": "", "peerbuild.secret": "false", "peerbuild.private-images": "a"]
+        let found = try Self.destinations(forged)
+        #expect(found.isSecret && found.privateImages.isEmpty)
     }
 }

@@ -81,18 +81,36 @@ import Transfer
         #expect(child.files == ["changed": "2", "untouched": "3", "new": "3"])
     }
 
-    @Test(arguments: [WriteStamp.writer(7, isSecret: true), 0x1234_5678_9abc_def0])
-    func `a secret write, or one of release 0.1.0, is remembered after any number of writers`(writer: UInt64) throws {
+    @Test(arguments: [WriteStamp.writer(7, isSecret: true), 0x1234_5678_9abc_def0, 0x7075_6200_0000_0007])
+    func `a secret write, or one of a node that did not track marks, is remembered after any number of writers`(
+        writer: UInt64
+    ) throws {
         var (first, clean) = (Node(writer: writer), Node(writer: WriteStamp.writer(0, isSecret: false)))
         try first.write(at: 1) { $0["f"] = "1" }
         try clean.write(at: 2) { $0["f"] = "2" }
-        #expect(first.replica.vector.isSecret && !clean.replica.vector.isSecret)
+        #expect(first.replica.vector.mark.isSecret && !clean.replica.vector.mark.isSecret)
         var replica = first.replica
         for id in UInt64(1)...1_050 {
             let stamp = replica.vector.nextStamp(writer: WriteStamp.writer(id, isSecret: false), unixMilliseconds: 0)
             _ = replica.record(try Self.tree(["f": "\(id + 1)"]), at: stamp)
         }
-        #expect(replica.vector.isSecret)
+        #expect(replica.vector.mark.isSecret)
+    }
+
+    @Test func `the marks of writes survive merges and encoding, and too many become secret`() throws {
+        var merged = VersionVector()
+        for number in 0...UInt64(AccessMark.sourcesMax) {
+            #expect(merged.mark.sources.count == number)
+            var node = Node(writer: WriteStamp.writer(number, isSecret: false))
+            try node.write(at: 1) { $0["f"] = "1" }
+            var (replica, writer) = (node.replica, ByteWriter())
+            replica.add(AccessMark(sources: [SourceID(high: number, low: 1)]))
+            merged.merging(replica.vector).encode(to: &writer)
+            var reader = ByteReader(writer.bytes)
+            merged = try VersionVector(from: &reader)
+            #expect(reader.remaining == 0 && merged.covers(replica.vector))
+        }
+        #expect(merged.mark == .secret)
     }
 
     @Test func `disjoint changes are all kept, and the later step wins every conflict`() throws {

@@ -81,21 +81,40 @@ package struct SavedImageTable: Sendable {
 
     /// Returns the images of a repository that a scope may read: those of the nearest scope first, then the newest.
     ///
-    /// An image whose tag a nearer scope has too is returned without it, even if the nearer image is secret: the
+    /// An image whose tag a nearer scope has too is returned without it, even if the nearer image is hidden: the
     /// reader must not get another image than the one that its parent means by the tag.
     package func images(
         in repository: String, for reader: CacheScope, _ policies: ScopePolicies, at now: Int64
     ) -> [SavedImage] {
+        Self.distinct(shared(in: repository, with: reader, policies, at: now).readable)
+    }
+
+    /// Like `images`, for those that the reader may use only if it has access to their private images.
+    package func restrictedImages(
+        in repository: String, for reader: CacheScope, _ policies: ScopePolicies, at now: Int64
+    ) -> [SavedImage] {
+        Self.distinct(shared(in: repository, with: reader, policies, at: now).restricted)
+    }
+
+    private func shared(
+        in repository: String, with reader: CacheScope, _ policies: ScopePolicies, at now: Int64
+    ) -> (readable: [SavedImage], restricted: [SavedImage]) {
         let all = live(in: repository, at: now).map(\.image)
-        var (visible, tags) = ([SavedImage](), Set<String>())
+        var (readable, restricted, tags) = ([SavedImage](), [SavedImage](), Set<String>())
         for scope in reader.readable {
+            let seesImages = scope == reader || policies.sharesSavedImages(of: scope)
             let seesSecrets = scope == reader || policies.sharesSecretResults(of: scope)
             for var image in all where image.scope == scope {
                 if let tag = image.tag, !tags.insert(tag).inserted { image.tag = nil }
-                if seesSecrets || !image.isSecret { visible.append(image) }
+                guard seesImages else { continue }
+                if seesSecrets || image.isPublic {
+                    readable.append(image)
+                } else if !image.isSecret {
+                    restricted.append(image)
+                }
             }
         }
-        return Self.distinct(visible)
+        return (readable, restricted)
     }
 
     /// Returns the images of a scope and its descendants, newest first.

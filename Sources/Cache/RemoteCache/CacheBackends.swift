@@ -2,7 +2,7 @@ package import ClusterModel
 internal import HTTP
 package import ImageSource
 package import Interfaces
-internal import OCI
+package import OCI
 package import Registry
 
 /// Opens the remote cache backends of one build.
@@ -69,6 +69,13 @@ package struct CacheBackends: Sendable {
             return BlobAccess(to: reader, repository: nil, in: scope, loader: loader)
         }
         return BlobAccess(to: reader, repository: reference, in: scope, loader: loader)
+    }
+
+    /// Whether a client without any credentials can read the registry cache at `reference`.
+    package func isPublic(_ reference: Reference, isInsecure: Bool) async -> Bool {
+        let anonymous = registry.repository(
+            of: reference, credentials: NoCredentials(scope: scope), isInsecure: isInsecure)
+        return (try? await anonymous.resolve()) != nil
     }
 
     /// Opens the backend of a `--cache-to`.

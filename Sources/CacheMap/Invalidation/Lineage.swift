@@ -112,12 +112,34 @@ extension Lineage {
     }
 
     /// Whether the result was made with a secret or an SSH agent, or derives from one that was.
-    package var isSecret: Bool { self[Self.secretMarker] != nil }
+    package var isSecret: Bool { self[Self.secretMarker] != nil || !markers(Self.unmarkedMountTag).isEmpty }
 
     package mutating func markSecret() { mark(Self.secretMarker) }
 
+    /// The secrets and private sources that the result derives from in ways that its cache key does not cover.
+    ///
+    /// The sources of its graph are not among them: a client must read those to derive the key.
+    package var accessMark: AccessMark {
+        let sources = markers(Self.sourceTag).map { SourceID(high: $0.key.word(1), low: $0.key.word(2)) }
+        return AccessMark(isSecret: isSecret, sources: Set(sources))
+    }
+
+    package mutating func add(_ access: AccessMark) {
+        if access.isSecret { markSecret() }
+        for source in access.sources { mark(CacheKey(words: [Self.sourceTag, source.high, source.low])) }
+    }
+
+    /// Returns the markers whose keys start with a word.
+    private func markers(_ tag: UInt64) -> ArraySlice<Run> {
+        runs[position(of: CacheKey(words: [tag]))...].prefix { $0.key.word(0) == tag }
+    }
+
+    /// The first word of the markers of private sources.
+    private static let sourceTag = marker("private source").word(0)
     /// The first word of the markers of cache mounts.
-    private static let cacheMountTag = marker("cache mount").word(0)
+    private static let cacheMountTag = marker("cache mount with access marks").word(0)
+    /// The same for the records of nodes that did not track private sources, whose mounts may have contained any.
+    private static let unmarkedMountTag = marker("cache mount").word(0)
 
     /// Returns the key of the marker of the steps that write to a cache mount in a scope.
     ///
@@ -141,5 +163,5 @@ extension Lineage {
     }
 
     /// The markers of the cache mounts that the result's steps wrote to, and of those steps.
-    package var cacheMountMarkers: [Run] { runs.filter { $0.key.word(0) == Self.cacheMountTag } }
+    package var cacheMountMarkers: [Run] { Array(markers(Self.cacheMountTag)) }
 }

@@ -4,8 +4,10 @@ package import ClusterModel
 package struct ScopePolicy: Sendable, Hashable {
     /// The maximum age of the cached results that builds use; zero for no limit.
     package var cacheTTL = Duration.zero
-    /// Whether descendants may read what the scope's steps made with a secret or an SSH agent.
+    /// Whether descendants may read what the scope's builds fetched or made with credentials.
     package var sharesSecretResults = false
+    /// Whether descendants may read the scope's saved images.
+    package var sharesSavedImages = false
     package var egress = EgressRules()
     /// Whether the scope's builds may use the node's AWS credentials and registry client certificates.
     package var usesNodeCredentials = false
@@ -104,7 +106,12 @@ package struct ScopePolicies: Sendable, Hashable {
         scope.isRoot || granting(to: scope).contains(where: \.usesNodeCredentials)
     }
 
-    /// Whether the descendants of `scope` may read what its steps made with a secret or an SSH agent.
+    /// Whether the descendants of `scope` may read its saved images, as far as their access marks allow.
+    package func sharesSavedImages(of scope: CacheScope) -> Bool {
+        matching(scope).contains(where: \.sharesSavedImages)
+    }
+
+    /// Whether the descendants of `scope` may read what its builds fetched or made with credentials.
     package func sharesSecretResults(of scope: CacheScope) -> Bool {
         tables.contains { $0.value.sharesSecretResults && $0.key.matches(scope) }
     }

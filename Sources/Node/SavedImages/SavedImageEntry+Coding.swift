@@ -30,6 +30,7 @@ extension PeerMessage {
             .with { ($0.mediaType, $0.digest, $0.size) = (blob.mediaType, Data(blob.digest.bytes), blob.size) }
         }
         (message.build, message.secret) = (image.build, image.isSecret)
+        (message.privateImages, message.hasAccessMark_p) = (image.privateImages.map(\.description), true)
         (message.created, message.expires) = (image.created, image.expires)
         (message.client, message.origins) = (image.client, Data(image.origins))
         message.holders = image.holders.map(\.rawValue)
@@ -41,7 +42,8 @@ extension PeerMessage {
         let numbers = [message.created, message.expires, message.stamp] + message.blobs.map(\.size)
         guard message.blobs.count <= SavedImageTable.blobsPerImageMax,
             message.holders.count <= SavedImageTable.holdersMax, Set(message.holders).count == message.holders.count,
-            !message.repository.isEmpty, numbers.allSatisfy(savedNumberRange.contains)
+            message.privateImages.count <= SavedImage.privateImagesMax, !message.repository.isEmpty,
+            numbers.allSatisfy(savedNumberRange.contains)
         else { throw PeerCallError.malformed("a saved image with a field that is out of range") }
         let blobs = try message.blobs.map {
             Descriptor(
@@ -55,11 +57,15 @@ extension PeerMessage {
         var image = SavedImage(
             scope: try scope(message.scope), repository: try text(message.repository, bytesMax: savedTextBytesMax),
             tag: message.tag.isEmpty ? nil : try text(message.tag, bytesMax: savedTextBytesMax), root: root,
-            blobs: blobs, build: try text(message.build, bytesMax: 4 * savedTextBytesMax), isSecret: message.secret,
+            blobs: blobs, build: try text(message.build, bytesMax: 4 * savedTextBytesMax),
+            isSecret: message.secret || !message.hasAccessMark_p,
             created: message.created, expires: message.expires)
         image.client = try text(message.client, bytesMax: savedClientBytesMax)
         image.origins = try lineage(message.origins).origins.encoded
         image.holders = message.holders.map(PeerID.init(rawValue:))
+        image.privateImages = try message.privateImages.map {
+            try Reference(parsing: try text($0, bytesMax: 4 * savedTextBytesMax))
+        }
         return SavedImageEntry(
             image, stamp: message.stamp, writer: PeerID(rawValue: message.writer), isRemoved: message.removed,
             generation: message.generation)

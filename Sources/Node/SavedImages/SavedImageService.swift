@@ -224,6 +224,10 @@ extension SavedImageService: SavedImageIndex {
         await currentTable().images(in: repository, for: reader, scopes, at: UnixTime.seconds)
     }
 
+    package func restrictedImages(in repository: String, for reader: CacheScope) async -> [SavedImage] {
+        await currentTable().restrictedImages(in: repository, for: reader, scopes, at: UnixTime.seconds)
+    }
+
     package func images(below scope: CacheScope) async -> [SavedImage] {
         await currentTable().images(below: scope, at: UnixTime.seconds)
     }

@@ -109,7 +109,8 @@ struct ImageCommand: ParsableCommand {
             let fields = [
                 ("Name", image.name), ("Digest", image.digest), ("Media type", image.mediaType),
                 ("Size", ByteSize.format(image.size)), ("Scope", image.scopeText), ("Build", image.build),
-                ("Secret", image.secret ? "made with a secret or an SSH agent" : ""), ("Saved", image.created.text),
+                ("Secret", image.secret ? "made with a secret, an SSH agent or a private source" : ""),
+                ("Saved", image.created.text),
                 ("Expires", image.expires.text), ("Holders", image.holdersText),
             ]
             return TextTable.fields(

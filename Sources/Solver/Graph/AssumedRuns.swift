@@ -59,7 +59,7 @@ package struct AssumedRuns {
 extension LiveVertex {
     /// Returns the lineage of the inputs that count by key (`inherited`), and of those that count by content (`reads`).
     ///
-    /// Only the vertex's alias, its definition key, depends on the runs of the latter. Their secret marker is inherited
+    /// Only the vertex's alias, its definition key, depends on the runs of the latter. Their access mark is inherited
     /// all the same, because the files that were read may contain the secret. So are their markers of cache mounts,
     /// because a step may rely on what an earlier stage has left in a mount.
     func inputLineages(in live: [VertexID: LiveVertex]) -> (inherited: Lineage, reads: Lineage) {
@@ -73,7 +73,8 @@ extension LiveVertex {
             }
         }
         var lineage = Lineage(merging: inherited)
-        if isSecret || reads.contains(where: \.isSecret) { lineage.markSecret() }
+        if isSecret { lineage.markSecret() }
+        for read in reads { lineage.add(read.accessMark) }
         for run in reads.flatMap(\.cacheMountMarkers) { lineage.mark(run.key, generation: run.generation) }
         return (lineage, Lineage(merging: reads))
     }

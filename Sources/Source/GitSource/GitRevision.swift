@@ -7,7 +7,7 @@ package struct GitRevision: Sendable, Hashable {
     /// The commit of an annotated tag; nil for a commit.
     package var commit: String?
     /// The clients that may share the submodules' files; nil if there are no submodules or they are skipped.
-    var submoduleScope: String?
+    package internal(set) var submoduleScope: String?
 
     package init(ref: String, object: String, commit: String? = nil) {
         self.ref = ref

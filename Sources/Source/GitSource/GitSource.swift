@@ -36,6 +36,8 @@ package final class GitSource: Sendable {
     private let revisionsByKey = Mutex<[String: GitRevision]>([:])
     private static let revisionsByKeyMax = 10_000
     private let submodules = SubmoduleCache()
+    /// The submodule scope of a client that may read all submodules.
+    private static let readableSubmodules = "all who may read them"
     /// The submodule scope of each commit that a session has read.
     private let submoduleScope = Mutex(SessionCache<CommitLocation, String>())
 
@@ -97,7 +99,14 @@ package final class GitSource: Sendable {
     private func lookUp(_ request: GitRequest, _ context: OperationContext) async throws -> GitRevision {
         let ref = request.ref.isEmpty || request.pinned != nil ? "HEAD" : request.ref
         let patterns = ref == "HEAD" ? [ref] : [ref, ref + "^{}"]
-        let listing = try await store.withScratch { scratch in
+        let listing = try await list(patterns, request, context)
+        if let pinned = request.pinned { return GitRevision(ref: pinned, object: pinned) }
+        return try GitRevision(listing: String(decoding: listing, as: UTF8.self), request: request)
+    }
+
+    private func list(_ patterns: [String], _ request: GitRequest, _ context: OperationContext) async throws -> [UInt8]
+    {
+        try await store.withScratch { scratch in
             try await userInfo(request, context).use(in: scratch) { program in
                 var program = program
                 // Ignore the configuration of any repository that contains this directory.
@@ -107,8 +116,32 @@ package final class GitSource: Sendable {
                     .query("fetch remote", request.remote))
             }
         }
-        if let pinned = request.pinned { return GitRevision(ref: pinned, object: pinned) }
-        return try GitRevision(listing: String(decoding: listing, as: UTF8.self), request: request)
+    }
+
+    /// Whether a client without credentials may read `remote`, which is that of a request or one of its submodules.
+    ///
+    /// The server is queried only if the context's client has credentials.
+    package func isPublic(_ remote: GitRemote, of request: GitRequest, context: OperationContext) async -> Bool {
+        if (try? await userInfo(request, context).credentialsHash()) == GitAuthentication.anonymous { return true }
+        guard remote.scheme != "ssh",
+            let anonymous = try? GitRequest(identifier: "", attributes: ["git.fullurl": remote.shownURL])
+        else { return false }
+        return (try? await list(["HEAD"], anonymous, OperationContext(build: context.build))) != nil
+    }
+
+    /// Returns the submodules, also nested ones, that `identify` has read with a client's credentials.
+    ///
+    /// Nil if it could not check all of them.
+    package func submoduleRemotes(of revision: GitRevision, _ request: GitRequest) -> [GitRemote]? {
+        guard let scope = revision.submoduleScope else { return [] }
+        guard scope == Self.readableSubmodules else { return nil }
+        var pending = [CommitLocation(remote: request.remote, object: revision.object)]
+        var found: Set<CommitLocation> = []
+        while let place = pending.popLast() {
+            guard let nested = submodules[place] else { return nil }
+            pending += nested.filter { found.insert($0).inserted }
+        }
+        return Set(found.map(\.remote)).sorted { $0.shownURL < $1.shownURL }
     }
 
     /// Resolves the ref and determines which clients may share its checkout, by checking access to its submodules.
@@ -132,7 +165,7 @@ package final class GitSource: Sendable {
         }
         switch try await checkSubmodules(place, revision, request, context) {
         case .none: return revision
-        case .readable: revision.submoduleScope = "all who may read them"
+        case .readable: revision.submoduleScope = Self.readableSubmodules
         case .unknown: revision.submoduleScope = try await userInfo(request, context).credentialsHash()
         }
         submoduleScope.withLock { [revision] in $0[anyOf: sessions, place] = revision.submoduleScope }

@@ -13,6 +13,8 @@ package protocol CredentialSource: Sendable {
     var session: (any AnyObject & Sendable)? { get }
     /// The scope of the build, which decides whether the node adds its own credentials.
     var scope: CacheScope { get }
+    /// Whether the node may add its own credentials at all.
+    var acceptsNodeCredentials: Bool { get }
     /// The egress rules of the build's coordinator, which apply in addition to this node's rules for `scope`.
     var egress: [EgressRules] { get }
 }
@@ -20,6 +22,7 @@ package protocol CredentialSource: Sendable {
 extension CredentialSource {
     package var session: (any AnyObject & Sendable)? { nil }
     package var scope: CacheScope { .root }
+    package var acceptsNodeCredentials: Bool { true }
     package var egress: [EgressRules] { [] }
 
     /// Provides no tokens.
@@ -29,6 +32,15 @@ extension CredentialSource {
 /// A source without credentials, for anonymous access.
 package struct AnonymousCredentials: CredentialSource {
     package init() {}
+    package func credentials(forHost host: String) async throws -> RegistryCredentials? { nil }
+}
+
+/// A source that withholds the node's credentials too, to find out whether something is public.
+package struct NoCredentials: CredentialSource {
+    package let scope: CacheScope
+    package let acceptsNodeCredentials = false
+
+    package init(scope: CacheScope) { self.scope = scope }
     package func credentials(forHost host: String) async throws -> RegistryCredentials? { nil }
 }
 
@@ -75,6 +87,7 @@ package final class RecordingCredentials: CredentialSource {
 
     package var session: (any AnyObject & Sendable)? { base.session }
     package var scope: CacheScope { base.scope }
+    package var acceptsNodeCredentials: Bool { base.acceptsNodeCredentials }
     package var egress: [EgressRules] { base.egress }
 
     /// The hashes of all credentials that were returned; empty after anonymous access.

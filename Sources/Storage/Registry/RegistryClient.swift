@@ -56,7 +56,7 @@ package final class RegistryClient: Sendable {
         configuration.limits = limits(in: credentials.scope, egress: credentials.egress)
         let transport = HTTPTransport(
             client: client.with(configuration.limits, for: credentials.scope.path), waiting: waiting,
-            mayUseKeyPairs: allowsNodeCredentials(in: credentials.scope))
+            mayUseKeyPairs: credentials.acceptsNodeCredentials && allowsNodeCredentials(in: credentials.scope))
         if isInsecure {
             configuration.hosts[reference.host, default: RegistryHostConfiguration()].insecure = true
             configuration.hosts[reference.host]?.http = true

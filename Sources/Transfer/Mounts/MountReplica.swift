@@ -138,6 +138,9 @@ package struct MountReplica: Sendable {
         return record(try LayerManifest(entries: kept), at: stamp, unfinished: paths)
     }
 
+    /// Adds the access mark of the writes that were just recorded.
+    package mutating func add(_ mark: AccessMark) { vector.add(mark) }
+
     /// Returns the writes that a replica with the `other` vector has not seen.
     package func writes(unseenBy other: VersionVector) -> MountWrites {
         var found = MountWrites()

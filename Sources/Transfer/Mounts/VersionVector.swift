@@ -7,8 +7,8 @@ package struct WriteStamp: Hashable, Comparable, Sendable {
 
     /// The upper bits of a writer that had no access to secrets.
     ///
-    /// The writers of release 0.1.0, which does not track secrets, are random in all bits and so count as secret.
-    private static let withoutSecrets: UInt64 = 0x70_7562
+    /// The writers of nodes that did not track secrets or private sources have other bits, and so count as secret.
+    private static let withoutSecrets: UInt64 = 0x70_7563
     private static let randomBits = 40
 
     /// Returns the writer under which a replica with a random id records its writes.
@@ -48,10 +48,14 @@ package struct VersionVector: Hashable, Sendable {
     ///
     /// The least recent writers are dropped, except the last one with access to secrets.
     static let writersMax = 1_024
+    /// Added to the encoded number of writers if marks follow them.
+    private static let marksFlag = writersMax + 1
     /// The time that each level of a cache scope adds to its writes: about 9,000 years.
     private static let millisecondsPerDepth: UInt64 = 1 << 48
 
     private var times: [UInt64: UInt64] = [:]
+    /// The marks of the writes; it grows only together with `times`.
+    private var marks = AccessMark()
 
     package init() {}
 
@@ -61,8 +65,8 @@ package struct VersionVector: Hashable, Sendable {
     /// The last write of each writer, the newest first.
     private var stamps: [WriteStamp] { times.map { WriteStamp(time: $1, writer: $0) }.sorted(by: >) }
 
-    /// Whether one of the writes may contain a secret.
-    package var isSecret: Bool { times.contains { WriteStamp(time: $1, writer: $0).isSecret } }
+    /// The secrets and private sources from which the writes may derive.
+    package var mark: AccessMark { times.contains { WriteStamp(time: $1, writer: $0).isSecret } ? .secret : marks }
 
     /// The time of the newest write; 0 if there is none.
     package var latest: UInt64 { times.values.max() ?? 0 }
@@ -80,6 +84,7 @@ package struct VersionVector: Hashable, Sendable {
     package func merging(_ other: VersionVector) -> VersionVector {
         var merged = self
         merged.times.merge(other.times, uniquingKeysWith: max)
+        merged.marks.formUnion(other.marks)
         if merged.times.count > Self.writersMax {
             var stamps = merged.stamps
             if let index = stamps.firstIndex(where: \.isSecret) { stamps.insert(stamps.remove(at: index), at: 0) }
@@ -103,17 +108,23 @@ package struct VersionVector: Hashable, Sendable {
         self = merging(one)
     }
 
+    mutating func add(_ mark: AccessMark) { marks.formUnion(mark) }
+
     /// Appends the vector to a message or an index.
     package func encode(to writer: inout ByteWriter) {
-        writer.appendVarint(times.count)
+        let hasMarks = marks != AccessMark()
+        writer.appendVarint(times.count + (hasMarks ? Self.marksFlag : 0))
         for stamp in stamps { stamp.encode(to: &writer) }
+        if hasMarks { marks.encode(to: &writer) }
     }
 
     /// Reads what `encode(to:)` wrote.
     package init(from reader: inout ByteReader) throws(CodecError) {
-        for _ in 0..<(try reader.readVarint("writers", limit: Self.writersMax)) {
+        let count = try reader.readVarint("writers", limit: Self.marksFlag + Self.writersMax)
+        for _ in 0..<count % Self.marksFlag {
             let stamp = try WriteStamp(from: &reader)
             times[stamp.writer] = stamp.time
         }
+        if count >= Self.marksFlag { marks = try AccessMark(from: &reader) }
     }
 }

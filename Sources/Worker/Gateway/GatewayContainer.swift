@@ -278,7 +278,7 @@ extension ContainerExecutor {
             op.mounts.append(mount)
         }
         // The client may pass secrets to any later process, and the origin of the trees is not tracked.
-        context.secretUse.mark()
+        context.secretUse.receive(.secret)
         let request = try await resolveRequest(op, resources: nil, inputs: inputs, context: context)
         do {
             return try await BlockingThread.run { [self] in

@@ -1,3 +1,4 @@
+import Authorization
 import ClusterCache
 import ClusterModel
 import ContentStore
@@ -22,8 +23,12 @@ import Testing
 
     private static func withCluster(_ count: Int, _ body: @Sendable (TestCluster) async throws -> Void) async throws {
         let key = try ClusterKey.generate()
-        try await TestCluster.with(
-            count, keys: { _ in ClusterKeyRing(primary: key) }, change: { $0.savedImages.registryNames = [host] }, body)
+        let sharing = try #require(ScopePattern("main"))
+        let change = { (settings: inout NodeConfiguration) in
+            settings.savedImages.registryNames = [host]
+            settings.scopes.tables[sharing, default: ScopePolicy()].sharesSavedImages = true
+        }
+        try await TestCluster.with(count, keys: { _ in ClusterKeyRing(primary: key) }, change: change, body)
     }
 
     /// Runs a script on an image, or else on the client's directory, and returns `/o` with the exporter response.
@@ -147,7 +152,7 @@ import Testing
         }
     }
 
-    @Test func `a scope builds on its own and its ancestors' images only`() async throws {
+    @Test func `a scope builds on its own images and on those that its ancestors share`() async throws {
         try await Self.withCluster(2) { cluster in
             let name = "peerbuild.internal/app:1"
             try await Self.build("echo main > /o", exporting: Self.saving(name), in: "main", cluster)
@@ -158,6 +163,7 @@ import Testing
             let pinned = try #require(own.response["peerbuild.saved"])
             await Self.expectError("not found") { try await Self.build(from: pinned, in: "main", cluster) }
             await Self.expectError("not found") { try await Self.build(from: name, in: "other", cluster) }
+            await Self.expectError("not found") { try await Self.build(from: pinned, in: "main/pr/x", cluster) }
         }
     }
 

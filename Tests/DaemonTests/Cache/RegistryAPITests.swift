@@ -210,7 +210,9 @@ import Wire
     }
 
     @Test func `unknown, hidden and foreign content is not found, and uploads are refused`() async throws {
-        try await TestCluster.with(1) { cluster in
+        let pattern = try #require(ScopePattern("shop"))
+        try await TestCluster.with(1, change: { $0.scopes.tables[pattern, default: .init()].sharesSavedImages = true })
+        { cluster in
             let node = cluster.nodes[0]
             let sample = try await Sample(savedAt: node, scope: try #require(CacheScope("shop")))
             let (stranger, shop) = (try node.stores.blobs.put([1]), ["Authorization": "shop/pr"])

@@ -156,9 +156,9 @@ import Testing
                     credentials: credentials, progress: { _ in })
             }
             let victim = Authorized(scope: try #require(CacheScope("a")))
-            try await verify(victim)
+            #expect(try await !verify(victim))
             let count = owner.requests.count
-            try await verify(victim)
+            #expect(try await !verify(victim))
             #expect(owner.requests.count == count)
             let error = await #expect(throws: RegistryError.self) { try await verify(try Self.credentials("b")) }
             #expect(error?.kind == .unauthorized)
@@ -260,6 +260,8 @@ import Testing
                 let granted = [digest != nil, direct != nil, reader != nil, writer != nil]
                 #expect(granted.allSatisfy { $0 == isAllowed }, "\(scope): \(granted)")
             }
+            let pinned = try Reference(parsing: "\(reference.name)@\(Digest.of(manifest))")
+            #expect(await !node.parts.metadata.images.isPublic(pinned, in: .root))
         }
     }
 }

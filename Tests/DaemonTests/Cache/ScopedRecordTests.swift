@@ -53,7 +53,7 @@ import Testing
         }
     }
 
-    private static func copy(_ path: String, of input: Pb_Input) -> Pb_Op {
+    static func copy(_ path: String, of input: Pb_Input) -> Pb_Op {
         var action = Pb_FileAction()
         (action.input, action.secondaryInput) = (-1, 0)
         action.copy = .with {

@@ -193,12 +193,12 @@ struct ScopedMountTests {
             let (main, pull) = (try Client("a", at: 0, cluster), try Client("a/pr", at: 2, cluster))
             let (elsewhere, reader, clean) = (try Client("a", at: 1, cluster), SecretUse(), SecretUse())
             try await Client("", at: 0, cluster).run("echo root > r")
-            try await main.run("echo TOKEN > t", secretUse: SecretUse(isMarked: true))
+            try await main.run("echo TOKEN > t", secretUse: SecretUse(inputs: .secret))
             try await elsewhere.run("cat t > /tmp/t", other: "copy", secretUse: reader)
-            #expect(reader.isMarked)
+            #expect(reader.received.isSecret)
             #expect(try await pull.files(secretUse: clean) == ["r:root"])
             #expect(try await pull.files(id: "copy", secretUse: clean).isEmpty)
-            #expect(!clean.isMarked)
+            #expect(!clean.received.isSecret)
             // The executor's own tables must agree with the coordinator.
             var allowed = pull
             allowed.build.secretSharingScopes = [main.build.scope]
@@ -212,10 +212,10 @@ struct ScopedMountTests {
             let script = "echo begun; until [ -s t ]; do sleep 0.02; done; cat t > /tmp/t"
             async let copied = main.run(script, other: "copy", secretUse: reader, output: output)
             try await TestCluster.wait("the step runs") { output.text.contains("begun") }
-            #expect(!reader.isMarked)
-            try await main.run("echo TOKEN > t", secretUse: SecretUse(isMarked: true))
+            #expect(!reader.received.isSecret)
+            try await main.run("echo TOKEN > t", secretUse: SecretUse(inputs: .secret))
             _ = try await copied
-            #expect(reader.isMarked)
+            #expect(reader.received.isSecret)
             #expect(try await Client("a/pr", at: 0, cluster).files(id: "copy").isEmpty)
         }
     }
@@ -227,13 +227,13 @@ struct ScopedMountTests {
         try await Mounts.with(2, change: { $0.scopes.tables = tables }) { cluster in
             let main = try Client("a", at: 0, cluster)
             var pull = try Client("a/pr", at: 1, cluster)
-            try await main.run("echo TOKEN > t", secretUse: SecretUse(isMarked: true))
+            try await main.run("echo TOKEN > t", secretUse: SecretUse(inputs: .secret))
             #expect(try await pull.files().isEmpty)
             pull.build.secretSharingScopes = [main.build.scope]
             let reader = SecretUse()
             #expect(try PeerMessage.identity(PeerMessage.identity(pull.build)) == pull.build)
             #expect(try await pull.files(secretUse: reader) == ["t:TOKEN"])
-            #expect(reader.isMarked)
+            #expect(reader.received.isSecret)
         }
     }
 
@@ -290,10 +290,11 @@ struct ScopedMountTests {
             let mounts = main.node.executing.mounts
             let directory = try #require(mounts.all.first).directory
             let (note, found) = (directory.note, TrackedMount(found: directory, layers: mounts.layers).state)
-            #expect(found.scope == main.build.scope && !found.isSecret)
-            for changed in [note.dropLast() + [1], note.dropLast(), []] {
-                directory.write(note: Array(changed))
-                #expect(TrackedMount(found: directory, layers: mounts.layers).state.isSecret)
+            #expect(found.scope == main.build.scope && !found.mark.isSecret)
+            let start: [UInt8] = note.dropLast(2)
+            for changed: [UInt8] in [start + [1, 0], start + [0], start, []] {
+                directory.write(note: changed)
+                #expect(TrackedMount(found: directory, layers: mounts.layers).state.mark.isSecret)
             }
         }
     }

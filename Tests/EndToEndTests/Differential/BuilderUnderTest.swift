@@ -15,7 +15,7 @@ struct BuilderUnderTest: Sendable {
     /// Every export copies the base image, so it has no others.
     private static let applets = ["sh", "wget", "grep", "mkdir", "mv", "rm"]
 
-    private let workspace: Workspace
+    let workspace: Workspace
     private let registry: DockerRegistry
     private let base: BaseImage
     private let baseDigest: String
@@ -29,9 +29,14 @@ struct BuilderUnderTest: Sendable {
     static func start(buildkitd: String?, in workspace: Workspace, registry: DockerRegistry) async throws -> Self {
         let base = try await BaseImage.make(in: workspace, applets: applets)
         guard let buildkitd else {
+            let sharing = "[scope.\"\(ReadHistory.team)\"]\nshare-saved-images = true\n"
+            let config = ["--config", try workspace.write(sharing, to: "peerbuild.toml")]
+            // An older executable does not know the key, and shares all saved images.
+            let check = try await workspace.run([try TestNode.binary(), "node", "--check-config"] + config)
             let cluster = try await TestCluster.start(
                 (0..<History.nodeCount).map { "n\($0)" }, in: workspace,
-                more: ["--network-mode", "host", "--http", "off"])
+                more: ["--network-mode", "host", "--http", "off"]
+                    + (check.errors.contains("not a known key") ? [] : config))
             return try Self(workspace, registry, base, cluster.nodes.map(\.address), isCluster: true)
         }
         let address = try await workspace.startBuildkitd(buildkitd)
@@ -112,37 +117,53 @@ struct BuilderUnderTest: Sendable {
     ) async throws -> (Int, Trace.Outcome, [Int: Int]) {
         let output = workspace.path + server.directory + "/output\(build.id)"
         let request = try request(for: build, of: history, server, output: output)
-        let (failure, nodes) = try await withThrowingTaskGroup(of: (String?, [Int: Int]).self) { group in
-            group.addTask { try await Self.submit(request, to: addresses[build.node]) }
+        let nodes = Mutex<[Int: Int]>([:])
+        let failure = try await submit(request, at: build.node) { update in
+            for name in update.vertexes.map(\.name) {
+                guard let instruction = StepServer.instruction(in: name),
+                    let suffix = name.range(of: " @n", options: .backwards)
+                else { continue }
+                nodes.withLock { $0[instruction] = Int(name[suffix.upperBound...]) }
+            }
+        }
+        let outcome: Trace.Outcome =
+            failure.map { .failed(StepServer.abbreviatingCommand(in: $0)) }
+            ?? .succeeded(files(in: output + server.directory))
+        return (build.id, outcome, nodes.withLock { $0 })
+    }
+
+    /// Runs a build, and returns its error if it fails.
+    func submit(
+        _ request: SolveOptions, at node: Int, progress: @escaping @Sendable (ProgressUpdate) -> Void
+    ) async throws -> String? {
+        try await withThrowingTaskGroup(of: String?.self) { group in
+            group.addTask {
+                do {
+                    _ = try await NodeConnection.with(anyOf: [addresses[node]]) { connection in
+                        try await ClientBuild(request, on: connection).run { progress($0) }
+                    }
+                    return nil
+                } catch let failure as SolveError {
+                    return failure.message
+                }
+            }
             group.addTask {
                 try await Task.sleep(for: Self.buildTimeout)
-                return ("no answer within \(Self.buildTimeout)", [:])
+                return "no answer within \(Self.buildTimeout)"
             }
             defer { group.cancelAll() }
             guard let first = try await group.next() else { throw CancellationError() }
             return first
         }
-        return (build.id, failure.map { .failed($0) } ?? .succeeded(files(in: output + server.directory)), nodes)
     }
 
-    /// Returns the error of the build, if it fails, and the node of each `RUN`.
-    private static func submit(_ request: SolveOptions, to address: NodeAddress) async throws -> (String?, [Int: Int]) {
-        let nodes = Mutex<[Int: Int]>([:])
-        do {
-            _ = try await NodeConnection.with(anyOf: [address]) { connection in
-                try await ClientBuild(request, on: connection).run { update in
-                    for name in update.vertexes.map(\.name) {
-                        guard let instruction = StepServer.instruction(in: name),
-                            let suffix = name.range(of: " @n", options: .backwards)
-                        else { continue }
-                        nodes.withLock { $0[instruction] = Int(name[suffix.upperBound...]) }
-                    }
-                }
-            }
-            return (nil, nodes.withLock { $0 })
-        } catch let failure as SolveError {
-            return (StepServer.abbreviatingCommand(in: failure.message), nodes.withLock { $0 })
-        }
+    /// Returns a request for the Dockerfile in a directory, which can start from the image `base`.
+    func baseRequest(context: String) -> SolveOptions {
+        var request = SolveOptions()
+        request.directories = ["context": context, "dockerfile": context]
+        request.layouts = ["base": base.directory]
+        request.attributes["context:base"] = "oci-layout://base:latest@" + baseDigest
+        return request
     }
 
     private func files(in directory: String) -> Files {
@@ -169,12 +190,9 @@ struct BuilderUnderTest: Sendable {
                 places.add(command: ["/bin/sh", "-c", server.command(instruction, of: build)], node: "n\(node)")
             }
         }
-        var request = SolveOptions()
-        request.directories = ["context": workspace.path + context, "dockerfile": workspace.path + context]
+        var request = baseRequest(context: workspace.path + context)
         request.sharedKey = "client\(build.id % 2)"
-        request.layouts = ["base": base.directory]
-        request.attributes = places.options
-        request.attributes["context:base"] = "oci-layout://base:latest@" + baseDigest
+        request.attributes.merge(places.options) { $1 }
         request.attributes["target"] = "s\(build.target)"
         if !build.scope.isEmpty { request.attributes["build-arg:PEERBUILD_SCOPE"] = build.scope }
         if build.id >= History.hostileIDMin {

@@ -32,7 +32,7 @@ final class DifferentialRun: Sendable {
             features = try settings.value("FEATURES", parseFeatures) ?? features
             jobs = try settings.count("JOBS") ?? jobs
             buildkitd = try settings.executable("BUILDKITD")
-            if buildkitd != nil { features.remove(.scopes) }
+            if buildkitd != nil { features.subtract([.scopes, .reads]) }
             violationsMax = try settings.count("VIOLATIONS") ?? violationsMax
             shrinkTimeout = try settings.value("SHRINK") { Int($0).map { .seconds($0) } } ?? shrinkTimeout
         }
@@ -45,6 +45,9 @@ final class DifferentialRun: Sendable {
         /// Steps for which the history chose a node and the progress showed one, and those where the two agree.
         var placements = 0
         var placementsFollowed = 0
+        /// Hostile builds that had to be denied something of the team's, and those that had to get it.
+        var denied = 0
+        var reused = 0
         /// For each violation, the seed and the shrunk history.
         var reports: [String] = []
         var violations: [Violation.Requirement: Int] = [:]
@@ -57,6 +60,7 @@ final class DifferentialRun: Sendable {
             let kinds = violations.map { " \($0.key.rawValue)=\($0.value)" }.sorted().joined()
             var parts = ["\(histories) histories", "\(builds) builds", "\(executions) executions"]
             if placements > 0 { parts.append("\(placementsFollowed) of \(placements) steps on the chosen node") }
+            if denied + reused > 0 { parts.append("\(denied) reads denied and \(reused) allowed") }
             if tolerated > 0 { parts.append("\(tolerated) histories with buildkitd's missing invalidation") }
             return "differential: " + (parts + ["\(reports.count) violations\(kinds)"]).joined(separator: ", ")
         }
@@ -71,19 +75,36 @@ final class DifferentialRun: Sendable {
     func run() async throws -> Summary {
         let registry = try await DockerRegistry.start()
         defer { registry.stop() }
+        let sources = try await MarkedSources()
+        do { try await run(registry, sources) } catch {
+            try await sources.stop()
+            throw error
+        }
+        try await sources.stop()
+        return state.withLock { $0.summary }
+    }
+
+    private func run(_ registry: DockerRegistry, _ sources: MarkedSources) async throws {
         try await withThrowingTaskGroup(of: Void.self) { group in
             for _ in 0..<options.jobs {
                 group.addTask { [self] in
                     try await withWorkspace { workspace in
                         let builder = try await BuilderUnderTest.start(
                             buildkitd: options.buildkitd, in: workspace, registry: registry)
-                        while let seed = nextSeed() { try await check(seed, on: builder) }
+                        while let seed = nextSeed() {
+                            if options.features != [.reads] { try await check(seed, on: builder) }
+                            if options.features.contains(.reads) { try await checkReads(seed, on: builder, sources) }
+                            let done = state.withLock {
+                                $0.summary.histories += 1
+                                return $0.summary.histories
+                            }
+                            if done.isMultiple(of: 50) { Self.log("\(done) histories done") }
+                        }
                     }
                 }
             }
             for try await _ in group {}
         }
-        return state.withLock { $0.summary }
     }
 
     private func nextSeed() -> UInt64? {
@@ -107,23 +128,34 @@ final class DifferentialRun: Sendable {
         let followed = history.builds.flatMap { build in
             build.placement.compactMap { instruction, node in trace.nodes[build.id]?[instruction].map { $0 == node } }
         }
-        let summary = state.withLock { state in
-            state.summary.histories += 1
+        state.withLock { state in
             if isTolerated { state.summary.tolerated += 1 }
             state.summary.builds += history.builds.count + history.hostileBuilds.count
             state.summary.executions += trace.executions.count + trace.hostileExecutions.count
             state.summary.placements += followed.count
             state.summary.placementsFollowed += followed.count { $0 }
             if let violation { state.summary.violations[violation.requirement, default: 0] += 1 }
-            return state.summary
         }
-        if summary.histories.isMultiple(of: 50) { Self.log("\(summary.histories) histories done") }
         guard let violation else { return }
         Self.log("seed \(seed): \(violation)")
         let report = try await shrink(history, trace, violation, on: builder)
         let features = options.features.map(\.rawValue).sorted().joined(separator: ",")
         let command = "scripts/soak differential --seed \(seed) --histories 1 --features \(features)"
         state.withLock { $0.summary.reports.append("seed \(seed) violates \(report)\nto repeat: \(command)") }
+    }
+
+    private func checkReads(_ seed: UInt64, on builder: BuilderUnderTest, _ sources: MarkedSources) async throws {
+        let history = ReadHistoryGenerator.history(seed: seed)
+        let (model, violation) = try await builder.run(history, from: sources)
+        state.withLock { state in
+            state.summary.builds += history.builds.count
+            state.summary.denied += model.denied
+            state.summary.reused += model.reused
+            guard let violation else { return }
+            state.summary.violations[violation.requirement, default: 0] += 1
+            let command = "scripts/soak differential --seed \(seed) --histories 1 --features reads"
+            state.summary.reports.append("seed \(seed) violates \(violation)\n\(history)\nto repeat: \(command)")
+        }
     }
 
     /// Returns the smallest history found that violates the same requirement, with its trace, as text.

@@ -18,6 +18,8 @@ struct DifferentialTests {
         DifferentialRun.log("\(summary)")
         // Steps that share a cache mount may be kept together, but most must run where the history puts them.
         #expect(options.buildkitd != nil || summary.placementsFollowed * 2 >= summary.placements)
-        #expect(options.buildkitd != nil || summary.histories < 5 || summary.placements > 0)
+        #expect(
+            options.buildkitd != nil || options.features == [.reads] || summary.histories < 5 || summary.placements > 0)
+        #expect(!options.features.contains(.reads) || summary.histories < 10 || min(summary.denied, summary.reused) > 0)
     }
 }

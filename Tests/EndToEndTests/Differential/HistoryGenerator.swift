@@ -10,6 +10,8 @@ struct HistoryGenerator: SeededGenerator {
         case mounts
         case noCache = "no-cache"
         case concurrency, failures, prune, scopes
+        /// Adds a `ReadHistory` to each seed.
+        case reads
     }
 
     var random: SplitMix64
@@ -23,7 +25,9 @@ struct HistoryGenerator: SeededGenerator {
     /// The same seed and features always give the same history.
     static func history(seed: UInt64, features: Set<Feature> = Set(Feature.allCases)) -> History {
         var generator = HistoryGenerator(random: SplitMix64(seed: seed))
-        for feature in Feature.allCases where feature != .scopes && generator.chance(55) && features.contains(feature) {
+        let features = features.subtracting([.reads])
+        for feature in Feature.allCases
+        where ![.scopes, .reads].contains(feature) && generator.chance(55) && features.contains(feature) {
             generator.features.insert(feature)
         }
         if generator.features.isEmpty { generator.features = features }

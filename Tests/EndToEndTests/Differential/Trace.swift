@@ -101,6 +101,8 @@ struct Violation: Error, Hashable, Sendable, CustomStringConvertible {
         case mounts
         /// Nothing that a step or build reads was written outside its own scope and its ancestors.
         case scopes
+        /// A client gets what another scope fetched with credentials if, and only if, it has access itself.
+        case reads
     }
 
     var requirement: Requirement

@@ -68,7 +68,9 @@ extension SimulatedCache: RecordProvider {
 extension SimulatedCache: SourceResolver {
     func serving(_ build: BuildIdentity) -> Self { self }
 
-    func authorize(_ graph: DefinitionGraph, session: (any ClientSession)?, progress: BuildProgress) {}
+    func authorize(_ graph: DefinitionGraph, session: (any ClientSession)?, progress: BuildProgress) -> [SourceID] {
+        []
+    }
 
     func identify(
         _ vertex: Vertex, for reader: SourceClients, progress: @escaping OperationContext.Progress

@@ -133,7 +133,7 @@ struct ImagesService: Peerbuild_V1_Images.SimpleServiceProtocol {
         try .with {
             ($0.scope, $0.repository, $0.tag) = (image.scope.path, image.repository, image.tag ?? "")
             ($0.digest, $0.mediaType, $0.size) = (image.root.digest.description, image.root.mediaType, image.bytes)
-            ($0.build, $0.secret) = (image.build, image.isSecret)
+            ($0.build, $0.secret) = (image.build, !image.isPublic)
             $0.created.seconds = image.created
             $0.expires.seconds = image.expires
             $0.holders = try backend.holderNames(of: image)

@@ -44,7 +44,7 @@ package nonisolated struct Peerbuild_V1_Image: Sendable {
   /// The reference of the build that saved it.
   package var build: String = String()
 
-  /// It derives from a step that had a secret or an SSH agent.
+  /// It derives from a secret, an SSH agent or a source that needs credentials.
   package var secret: Bool = false
 
   package var created: SwiftProtobuf.Google_Protobuf_Timestamp {

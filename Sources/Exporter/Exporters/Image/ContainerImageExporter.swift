@@ -92,6 +92,7 @@ extension ImageWriter {
                 scope: build.scope, repository: $0.repository, tag: $0.tag, root: root, blobs: blobs,
                 build: build.id.rawValue, isSecret: destinations.isSecret, created: 0, expires: 0)
             (image.client, image.origins) = (build.client, destinations.origins)
+            image.privateImages = destinations.privateImages
             return image
         }
         for warning in try await client.save(images) { progress(.done("warning: " + warning)) }

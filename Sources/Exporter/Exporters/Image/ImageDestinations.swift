@@ -1,6 +1,6 @@
 internal import Foundation
 internal import Interfaces
-internal import OCI
+package import OCI
 
 /// The names under which the `image` exporter pushes an image to registries, and saves it in the cluster.
 package struct ImageDestinations: Sendable {
@@ -17,14 +17,16 @@ package struct ImageDestinations: Sendable {
     /// The attributes in which the coordinator passes its decisions to the node that exports.
     private static let (ownHostsKey, secretKey) = ("peerbuild.own-hosts", "peerbuild.secret")
     private static let originsKey = "peerbuild.origins"
+    private static let privateImagesKey = "peerbuild.private-images"
 
     private(set) var pushed: [Reference] = []
     private(set) var saved: [SavedName] = []
     let isByDigest: Bool
-    /// Whether the image may derive from a secret.
+    /// See the properties of `SavedImage`.
     let isSecret: Bool
     /// See `SavedImage.origins`.
     let origins: [UInt8]
+    let privateImages: [Reference]
 
     /// Whether the export saves an image.
     package var saves: Bool { !saved.isEmpty }
@@ -37,6 +39,9 @@ package struct ImageDestinations: Sendable {
         isByDigest = try (pushes || saves) && input.flag("push-by-digest", default: false)
         isSecret = input.attributes[Self.secretKey] != "false"
         origins = Array(Data(base64Encoded: input.attributes[Self.originsKey] ?? "") ?? Data())
+        privateImages = try input.attributes[Self.privateImagesKey, default: ""].split(separator: ",").map {
+            try Reference(parsing: String($0))
+        }
         let names = try input.names()
         guard !names.isEmpty || !pushes else {
             throw ExportError.result(
@@ -60,11 +65,17 @@ package struct ImageDestinations: Sendable {
         input.attributes[originsKey] = Data(origins).base64EncodedString()
     }
 
-    /// Records which hosts of the names are the cluster's own, and whether the build has used a secret.
+    /// Records which hosts of the names are the cluster's own, and that the image is secret.
     ///
     /// It replaces whatever the client has sent in these attributes.
-    package static func prepare(_ input: inout ExportInput, isSecret: Bool, isOwn: (String) -> Bool) throws {
+    package static func prepare(_ input: inout ExportInput, isOwn: (String) -> Bool) throws {
         input.attributes[ownHostsKey] = try input.names().map(\.host).filter(isOwn).joined(separator: ",")
+        mark(&input, isSecret: true, privateImages: [])
+    }
+
+    /// Records what the saved image derives from.
+    package static func mark(_ input: inout ExportInput, isSecret: Bool, privateImages: [Reference]) {
         input.attributes[secretKey] = "\(isSecret)"
+        input.attributes[privateImagesKey] = privateImages.map(\.description).joined(separator: ",")
     }
 }

@@ -3,6 +3,9 @@ package import OCI
 
 /// An image that the cluster keeps for pulls, under a name in a cache scope.
 package struct SavedImage: Hashable, Sendable {
+    /// The most private images; with more, the image is secret. It bounds the size of the index.
+    package static let privateImagesMax = 8
+
     package var scope: CacheScope
     /// The name without a registry host, such as `team/app`.
     package var repository: String
@@ -18,8 +21,10 @@ package struct SavedImage: Hashable, Sendable {
     package var client = ""
     /// The encoded `Lineage.origins` of that build and of all that it used, by which `cache revoke` selects the image.
     package var origins: [UInt8] = []
-    /// Whether it derives from a step that had a secret or an SSH agent.
+    /// Whether it derives from a secret, an SSH agent, or another private source than `privateImages`.
     package var isSecret: Bool
+    /// The registry images that it derives from and that need credentials, each with its digest.
+    package var privateImages: [Reference] = []
     /// The Unix time in seconds at which it was saved.
     package var created: Int64
     /// The Unix time in seconds from which it is no longer served.
@@ -45,14 +50,17 @@ package struct SavedImage: Hashable, Sendable {
     /// `SCOPE:REPOSITORY[:TAG]@DIGEST`, for the audit log.
     package var auditText: String { "\(scope):\(repository)\(tag.map { ":" + $0 } ?? "")@\(root.digest)" }
 
+    /// Whether nothing that it derives from needed credentials.
+    package var isPublic: Bool { !isSecret && privateImages.isEmpty }
+
     /// The total size of its blobs in bytes.
     package var bytes: Int64 { blobs.reduce(0) { $0 + $1.size } }
 }
 
 /// The cluster's index of saved images, which omits those that have expired or were removed.
 ///
-/// A `reader` sees the images of its scope and of its ancestors. It sees an ancestor's secret image only if the
-/// ancestor shares its secret results. Of equal tags, that of the nearest scope hides the others.
+/// A `reader` sees the images of its scope and of those ancestors that share them. It sees one that is not public only
+/// if the ancestor also shares its secret results. Of equal tags, that of the nearest scope hides the others.
 package protocol SavedImageIndex: Sendable {
     /// Returns the image that has a tag; it reflects every save and removal that has returned.
     func image(in repository: String, tagged tag: String, for reader: CacheScope) async -> SavedImage?
@@ -62,6 +70,9 @@ package protocol SavedImageIndex: Sendable {
 
     /// Returns all images of a repository, with and without tags.
     func images(in repository: String, for reader: CacheScope) async -> [SavedImage]
+
+    /// Returns the further images of a repository that the reader may use if it has access to their `privateImages`.
+    func restrictedImages(in repository: String, for reader: CacheScope) async -> [SavedImage]
 
     /// Returns the images of a scope and of its descendants, newest first.
     func images(below scope: CacheScope) async -> [SavedImage]

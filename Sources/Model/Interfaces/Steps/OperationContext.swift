@@ -30,8 +30,10 @@ package struct OperationContext: Sendable {
     package var diskLimit: StepDiskLimit?
     /// Receives the CPU time that a container has used since the last call; nil if nobody counts it.
     package var reportCPUTime: (@Sendable (Duration) -> Void)?
-    /// Marked from the start if the operation declares a secret or an SSH agent, or if an input was made with one.
+    /// Passes access marks between the operation and its cache mounts.
     package var secretUse = SecretUse()
+    /// The sources to which its clients have proved their access; an ancestor's cache mount may derive from these.
+    package var provenSources: Set<SourceID> = []
     /// Returns whether the operation's inputs derive from a step that wrote to the cache mount with an id in a scope.
     package var dependsOnCacheMount: @Sendable (_ id: String, _ scope: CacheScope) -> Bool = { _, _ in false }
     /// Receives each node whose writes to a cache mount the operation could not get.

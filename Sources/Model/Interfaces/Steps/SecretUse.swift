@@ -1,14 +1,21 @@
+package import ClusterModel
 internal import Synchronization
 
-/// Records whether an operation had access to a secret, an SSH agent or anything that was made with one.
-///
-/// The result of such an operation is readable only in its own cache scope.
+/// Records the secrets and private sources to which one run of an operation has had access.
 package final class SecretUse: Sendable {
-    private let state: Atomic<Bool>
+    private let inputs: AccessMark
+    private let state = Mutex(AccessMark())
 
-    package init(isMarked: Bool = false) { state = Atomic(isMarked) }
+    /// `inputs` is the mark of all that the operation has from its start.
+    package init(inputs: AccessMark = AccessMark()) { self.inputs = inputs }
 
-    package var isMarked: Bool { state.load(ordering: .acquiring) }
+    /// The mark of what it could read besides its inputs, such as the files in its cache mounts.
+    ///
+    /// No cache key covers that, so the result carries this mark.
+    package var received: AccessMark { state.withLock { $0 } }
 
-    package func mark() { state.store(true, ordering: .releasing) }
+    /// The mark of what it may write.
+    package var mark: AccessMark { inputs.union(received) }
+
+    package func receive(_ mark: AccessMark) { state.withLock { $0.formUnion(mark) } }
 }

@@ -79,50 +79,112 @@ package nonisolated struct Peerbuild_Peer_V1_Blob: Sendable {
 
 /// An entry of the index of saved images. Also the request of service "holdImage", which replies with a
 /// google.protobuf.StringValue: empty, or the reason why the node does not hold the image.
-package nonisolated struct Peerbuild_Peer_V1_SavedImage: Sendable {
+package nonisolated struct Peerbuild_Peer_V1_SavedImage: @unchecked Sendable {
   // SwiftProtobuf.Message conformance is added in an extension below. See the
   // `Message` and `Message+*Additions` files in the SwiftProtobuf library for
   // methods supported on all messages.
 
-  package var scope: String = String()
+  package var scope: String {
+    get {_storage._scope}
+    set {_uniqueStorage()._scope = newValue}
+  }
 
-  package var repository: String = String()
+  package var repository: String {
+    get {_storage._repository}
+    set {_uniqueStorage()._repository = newValue}
+  }
 
-  package var tag: String = String()
+  package var tag: String {
+    get {_storage._tag}
+    set {_uniqueStorage()._tag = newValue}
+  }
 
   /// The digest of one of the blobs.
-  package var root: Data = Data()
+  package var root: Data {
+    get {_storage._root}
+    set {_uniqueStorage()._root = newValue}
+  }
 
-  package var blobs: [Peerbuild_Peer_V1_Blob] = []
+  package var blobs: [Peerbuild_Peer_V1_Blob] {
+    get {_storage._blobs}
+    set {_uniqueStorage()._blobs = newValue}
+  }
 
-  package var build: String = String()
+  package var build: String {
+    get {_storage._build}
+    set {_uniqueStorage()._build = newValue}
+  }
 
-  package var secret: Bool = false
+  package var secret: Bool {
+    get {_storage._secret}
+    set {_uniqueStorage()._secret = newValue}
+  }
 
   /// Unix seconds.
-  package var created: Int64 = 0
+  package var created: Int64 {
+    get {_storage._created}
+    set {_uniqueStorage()._created = newValue}
+  }
 
-  package var expires: Int64 = 0
+  package var expires: Int64 {
+    get {_storage._expires}
+    set {_uniqueStorage()._expires = newValue}
+  }
 
-  package var holders: [UInt64] = []
+  package var holders: [UInt64] {
+    get {_storage._holders}
+    set {_uniqueStorage()._holders = newValue}
+  }
 
-  package var stamp: Int64 = 0
+  package var stamp: Int64 {
+    get {_storage._stamp}
+    set {_uniqueStorage()._stamp = newValue}
+  }
 
-  package var writer: UInt64 = 0
+  package var writer: UInt64 {
+    get {_storage._writer}
+    set {_uniqueStorage()._writer = newValue}
+  }
 
-  package var removed: Bool = false
+  package var removed: Bool {
+    get {_storage._removed}
+    set {_uniqueStorage()._removed = newValue}
+  }
 
-  package var generation: UInt32 = 0
+  package var generation: UInt32 {
+    get {_storage._generation}
+    set {_uniqueStorage()._generation = newValue}
+  }
 
   /// The verified name of the client that saved it.
-  package var client: String = String()
+  package var client: String {
+    get {_storage._client}
+    set {_uniqueStorage()._client = newValue}
+  }
 
   /// An encoded lineage.
-  package var origins: Data = Data()
+  package var origins: Data {
+    get {_storage._origins}
+    set {_uniqueStorage()._origins = newValue}
+  }
+
+  /// The private registry images that it derives from, each with its digest.
+  package var privateImages: [String] {
+    get {_storage._privateImages}
+    set {_uniqueStorage()._privateImages = newValue}
+  }
+
+  /// Without it, the node that saved the image did not track private sources, and the image counts as secret.
+  package var hasAccessMark_p: Bool {
+    get {_storage._hasAccessMark_p}
+    set {_uniqueStorage()._hasAccessMark_p = newValue}
+  }
 
   package var unknownFields = SwiftProtobuf.UnknownStorage()
 
   package init() {}
+
+  fileprivate var _storage = _StorageClass.defaultInstance
 }
 
 /// Service "savedImages": request and response.
@@ -1157,6 +1219,18 @@ package nonisolated struct Peerbuild_Peer_V1_ExecuteRequest: @unchecked Sendable
   package var resetMounts: [String] {
     get {_storage._resetMounts}
     set {_uniqueStorage()._resetMounts = newValue}
+  }
+
+  /// For a step with cache mounts: the encoded access mark of its sources. Empty if they are public.
+  package var sourceMark: Data {
+    get {_storage._sourceMark}
+    set {_uniqueStorage()._sourceMark = newValue}
+  }
+
+  /// The IDs of the sources to which its clients have proved their access, each as two words.
+  package var provenSources: [UInt64] {
+    get {_storage._provenSources}
+    set {_uniqueStorage()._provenSources = newValue}
   }
 
   /// Existing inputs of later vertices of the segment.
@@ -3157,104 +3231,184 @@ nonisolated extension Peerbuild_Peer_V1_Blob: SwiftProtobuf.Message, SwiftProtob
 
 nonisolated extension Peerbuild_Peer_V1_SavedImage: SwiftProtobuf.Message, SwiftProtobuf._MessageImplementationBase, SwiftProtobuf._ProtoNameProviding {
   package static let protoMessageName: String = _protobuf_package + ".SavedImage"
-  package static let _protobuf_nameMap = SwiftProtobuf._NameMap(bytecode: "\0\u{1}scope\0\u{1}repository\0\u{1}tag\0\u{1}root\0\u{1}blobs\0\u{1}build\0\u{1}secret\0\u{1}created\0\u{1}expires\0\u{1}holders\0\u{1}stamp\0\u{1}writer\0\u{1}removed\0\u{1}generation\0\u{2}\u{6}client\0\u{1}origins\0")
+  package static let _protobuf_nameMap = SwiftProtobuf._NameMap(bytecode: "\0\u{1}scope\0\u{1}repository\0\u{1}tag\0\u{1}root\0\u{1}blobs\0\u{1}build\0\u{1}secret\0\u{1}created\0\u{1}expires\0\u{1}holders\0\u{1}stamp\0\u{1}writer\0\u{1}removed\0\u{1}generation\0\u{2}\u{6}client\0\u{1}origins\0\u{4}\u{9}private_images\0\u{3}has_access_mark\0")
+
+  fileprivate class _StorageClass {
+    var _scope: String = String()
+    var _repository: String = String()
+    var _tag: String = String()
+    var _root: Data = Data()
+    var _blobs: [Peerbuild_Peer_V1_Blob] = []
+    var _build: String = String()
+    var _secret: Bool = false
+    var _created: Int64 = 0
+    var _expires: Int64 = 0
+    var _holders: [UInt64] = []
+    var _stamp: Int64 = 0
+    var _writer: UInt64 = 0
+    var _removed: Bool = false
+    var _generation: UInt32 = 0
+    var _client: String = String()
+    var _origins: Data = Data()
+    var _privateImages: [String] = []
+    var _hasAccessMark_p: Bool = false
+
+      // This property is used as the initial default value for new instances of the type.
+      // The type itself is protecting the reference to its storage via CoW semantics.
+      // This will force a copy to be made of this reference when the first mutation occurs;
+      // hence, it is safe to mark this as `nonisolated(unsafe)`.
+      static nonisolated(unsafe) let defaultInstance = _StorageClass()
+
+    private init() {}
+
+    init(copying source: _StorageClass) {
+      _scope = source._scope
+      _repository = source._repository
+      _tag = source._tag
+      _root = source._root
+      _blobs = source._blobs
+      _build = source._build
+      _secret = source._secret
+      _created = source._created
+      _expires = source._expires
+      _holders = source._holders
+      _stamp = source._stamp
+      _writer = source._writer
+      _removed = source._removed
+      _generation = source._generation
+      _client = source._client
+      _origins = source._origins
+      _privateImages = source._privateImages
+      _hasAccessMark_p = source._hasAccessMark_p
+    }
+  }
+
+  fileprivate mutating func _uniqueStorage() -> _StorageClass {
+    if !isKnownUniquelyReferenced(&_storage) {
+      _storage = _StorageClass(copying: _storage)
+    }
+    return _storage
+  }
 
   package mutating func decodeMessage<D: SwiftProtobuf.Decoder>(decoder: inout D) throws {
-    while let fieldNumber = try decoder.nextFieldNumber() {
-      // The use of inline closures is to circumvent an issue where the compiler
-      // allocates stack space for every case branch when no optimizations are
-      // enabled. https://github.com/apple/swift-protobuf/issues/1034
-      switch fieldNumber {
-      case 1: try { try decoder.decodeSingularStringField(value: &self.scope) }()
-      case 2: try { try decoder.decodeSingularStringField(value: &self.repository) }()
-      case 3: try { try decoder.decodeSingularStringField(value: &self.tag) }()
-      case 4: try { try decoder.decodeSingularBytesField(value: &self.root) }()
-      case 5: try { try decoder.decodeRepeatedMessageField(value: &self.blobs) }()
-      case 6: try { try decoder.decodeSingularStringField(value: &self.build) }()
-      case 7: try { try decoder.decodeSingularBoolField(value: &self.secret) }()
-      case 8: try { try decoder.decodeSingularInt64Field(value: &self.created) }()
-      case 9: try { try decoder.decodeSingularInt64Field(value: &self.expires) }()
-      case 10: try { try decoder.decodeRepeatedFixed64Field(value: &self.holders) }()
-      case 11: try { try decoder.decodeSingularInt64Field(value: &self.stamp) }()
-      case 12: try { try decoder.decodeSingularFixed64Field(value: &self.writer) }()
-      case 13: try { try decoder.decodeSingularBoolField(value: &self.removed) }()
-      case 14: try { try decoder.decodeSingularUInt32Field(value: &self.generation) }()
-      case 20: try { try decoder.decodeSingularStringField(value: &self.client) }()
-      case 21: try { try decoder.decodeSingularBytesField(value: &self.origins) }()
-      default: break
+    _ = _uniqueStorage()
+    try withExtendedLifetime(_storage) { (_storage: _StorageClass) in
+      while let fieldNumber = try decoder.nextFieldNumber() {
+        // The use of inline closures is to circumvent an issue where the compiler
+        // allocates stack space for every case branch when no optimizations are
+        // enabled. https://github.com/apple/swift-protobuf/issues/1034
+        switch fieldNumber {
+        case 1: try { try decoder.decodeSingularStringField(value: &_storage._scope) }()
+        case 2: try { try decoder.decodeSingularStringField(value: &_storage._repository) }()
+        case 3: try { try decoder.decodeSingularStringField(value: &_storage._tag) }()
+        case 4: try { try decoder.decodeSingularBytesField(value: &_storage._root) }()
+        case 5: try { try decoder.decodeRepeatedMessageField(value: &_storage._blobs) }()
+        case 6: try { try decoder.decodeSingularStringField(value: &_storage._build) }()
+        case 7: try { try decoder.decodeSingularBoolField(value: &_storage._secret) }()
+        case 8: try { try decoder.decodeSingularInt64Field(value: &_storage._created) }()
+        case 9: try { try decoder.decodeSingularInt64Field(value: &_storage._expires) }()
+        case 10: try { try decoder.decodeRepeatedFixed64Field(value: &_storage._holders) }()
+        case 11: try { try decoder.decodeSingularInt64Field(value: &_storage._stamp) }()
+        case 12: try { try decoder.decodeSingularFixed64Field(value: &_storage._writer) }()
+        case 13: try { try decoder.decodeSingularBoolField(value: &_storage._removed) }()
+        case 14: try { try decoder.decodeSingularUInt32Field(value: &_storage._generation) }()
+        case 20: try { try decoder.decodeSingularStringField(value: &_storage._client) }()
+        case 21: try { try decoder.decodeSingularBytesField(value: &_storage._origins) }()
+        case 30: try { try decoder.decodeRepeatedStringField(value: &_storage._privateImages) }()
+        case 31: try { try decoder.decodeSingularBoolField(value: &_storage._hasAccessMark_p) }()
+        default: break
+        }
       }
     }
   }
 
   package func traverse<V: SwiftProtobuf.Visitor>(visitor: inout V) throws {
-    if !self.scope.isEmpty {
-      try visitor.visitSingularStringField(value: self.scope, fieldNumber: 1)
-    }
-    if !self.repository.isEmpty {
-      try visitor.visitSingularStringField(value: self.repository, fieldNumber: 2)
-    }
-    if !self.tag.isEmpty {
-      try visitor.visitSingularStringField(value: self.tag, fieldNumber: 3)
-    }
-    if !self.root.isEmpty {
-      try visitor.visitSingularBytesField(value: self.root, fieldNumber: 4)
-    }
-    if !self.blobs.isEmpty {
-      try visitor.visitRepeatedMessageField(value: self.blobs, fieldNumber: 5)
-    }
-    if !self.build.isEmpty {
-      try visitor.visitSingularStringField(value: self.build, fieldNumber: 6)
-    }
-    if self.secret != false {
-      try visitor.visitSingularBoolField(value: self.secret, fieldNumber: 7)
-    }
-    if self.created != 0 {
-      try visitor.visitSingularInt64Field(value: self.created, fieldNumber: 8)
-    }
-    if self.expires != 0 {
-      try visitor.visitSingularInt64Field(value: self.expires, fieldNumber: 9)
-    }
-    if !self.holders.isEmpty {
-      try visitor.visitPackedFixed64Field(value: self.holders, fieldNumber: 10)
-    }
-    if self.stamp != 0 {
-      try visitor.visitSingularInt64Field(value: self.stamp, fieldNumber: 11)
-    }
-    if self.writer != 0 {
-      try visitor.visitSingularFixed64Field(value: self.writer, fieldNumber: 12)
-    }
-    if self.removed != false {
-      try visitor.visitSingularBoolField(value: self.removed, fieldNumber: 13)
-    }
-    if self.generation != 0 {
-      try visitor.visitSingularUInt32Field(value: self.generation, fieldNumber: 14)
-    }
-    if !self.client.isEmpty {
-      try visitor.visitSingularStringField(value: self.client, fieldNumber: 20)
-    }
-    if !self.origins.isEmpty {
-      try visitor.visitSingularBytesField(value: self.origins, fieldNumber: 21)
+    try withExtendedLifetime(_storage) { (_storage: _StorageClass) in
+      if !_storage._scope.isEmpty {
+        try visitor.visitSingularStringField(value: _storage._scope, fieldNumber: 1)
+      }
+      if !_storage._repository.isEmpty {
+        try visitor.visitSingularStringField(value: _storage._repository, fieldNumber: 2)
+      }
+      if !_storage._tag.isEmpty {
+        try visitor.visitSingularStringField(value: _storage._tag, fieldNumber: 3)
+      }
+      if !_storage._root.isEmpty {
+        try visitor.visitSingularBytesField(value: _storage._root, fieldNumber: 4)
+      }
+      if !_storage._blobs.isEmpty {
+        try visitor.visitRepeatedMessageField(value: _storage._blobs, fieldNumber: 5)
+      }
+      if !_storage._build.isEmpty {
+        try visitor.visitSingularStringField(value: _storage._build, fieldNumber: 6)
+      }
+      if _storage._secret != false {
+        try visitor.visitSingularBoolField(value: _storage._secret, fieldNumber: 7)
+      }
+      if _storage._created != 0 {
+        try visitor.visitSingularInt64Field(value: _storage._created, fieldNumber: 8)
+      }
+      if _storage._expires != 0 {
+        try visitor.visitSingularInt64Field(value: _storage._expires, fieldNumber: 9)
+      }
+      if !_storage._holders.isEmpty {
+        try visitor.visitPackedFixed64Field(value: _storage._holders, fieldNumber: 10)
+      }
+      if _storage._stamp != 0 {
+        try visitor.visitSingularInt64Field(value: _storage._stamp, fieldNumber: 11)
+      }
+      if _storage._writer != 0 {
+        try visitor.visitSingularFixed64Field(value: _storage._writer, fieldNumber: 12)
+      }
+      if _storage._removed != false {
+        try visitor.visitSingularBoolField(value: _storage._removed, fieldNumber: 13)
+      }
+      if _storage._generation != 0 {
+        try visitor.visitSingularUInt32Field(value: _storage._generation, fieldNumber: 14)
+      }
+      if !_storage._client.isEmpty {
+        try visitor.visitSingularStringField(value: _storage._client, fieldNumber: 20)
+      }
+      if !_storage._origins.isEmpty {
+        try visitor.visitSingularBytesField(value: _storage._origins, fieldNumber: 21)
+      }
+      if !_storage._privateImages.isEmpty {
+        try visitor.visitRepeatedStringField(value: _storage._privateImages, fieldNumber: 30)
+      }
+      if _storage._hasAccessMark_p != false {
+        try visitor.visitSingularBoolField(value: _storage._hasAccessMark_p, fieldNumber: 31)
+      }
     }
     try unknownFields.traverse(visitor: &visitor)
   }
 
   package static func ==(lhs: Peerbuild_Peer_V1_SavedImage, rhs: Peerbuild_Peer_V1_SavedImage) -> Bool {
-    if lhs.scope != rhs.scope {return false}
-    if lhs.repository != rhs.repository {return false}
-    if lhs.tag != rhs.tag {return false}
-    if lhs.root != rhs.root {return false}
-    if lhs.blobs != rhs.blobs {return false}
-    if lhs.build != rhs.build {return false}
-    if lhs.secret != rhs.secret {return false}
-    if lhs.created != rhs.created {return false}
-    if lhs.expires != rhs.expires {return false}
-    if lhs.holders != rhs.holders {return false}
-    if lhs.stamp != rhs.stamp {return false}
-    if lhs.writer != rhs.writer {return false}
-    if lhs.removed != rhs.removed {return false}
-    if lhs.generation != rhs.generation {return false}
-    if lhs.client != rhs.client {return false}
-    if lhs.origins != rhs.origins {return false}
+    if lhs._storage !== rhs._storage {
+      let storagesAreEqual: Bool = withExtendedLifetime((lhs._storage, rhs._storage)) { (_args: (_StorageClass, _StorageClass)) in
+        let _storage = _args.0
+        let rhs_storage = _args.1
+        if _storage._scope != rhs_storage._scope {return false}
+        if _storage._repository != rhs_storage._repository {return false}
+        if _storage._tag != rhs_storage._tag {return false}
+        if _storage._root != rhs_storage._root {return false}
+        if _storage._blobs != rhs_storage._blobs {return false}
+        if _storage._build != rhs_storage._build {return false}
+        if _storage._secret != rhs_storage._secret {return false}
+        if _storage._created != rhs_storage._created {return false}
+        if _storage._expires != rhs_storage._expires {return false}
+        if _storage._holders != rhs_storage._holders {return false}
+        if _storage._stamp != rhs_storage._stamp {return false}
+        if _storage._writer != rhs_storage._writer {return false}
+        if _storage._removed != rhs_storage._removed {return false}
+        if _storage._generation != rhs_storage._generation {return false}
+        if _storage._client != rhs_storage._client {return false}
+        if _storage._origins != rhs_storage._origins {return false}
+        if _storage._privateImages != rhs_storage._privateImages {return false}
+        if _storage._hasAccessMark_p != rhs_storage._hasAccessMark_p {return false}
+        return true
+      }
+      if !storagesAreEqual {return false}
+    }
     if lhs.unknownFields != rhs.unknownFields {return false}
     return true
   }
@@ -5033,7 +5187,7 @@ nonisolated extension Peerbuild_Peer_V1_Requester: SwiftProtobuf.Message, SwiftP
 
 nonisolated extension Peerbuild_Peer_V1_ExecuteRequest: SwiftProtobuf.Message, SwiftProtobuf._MessageImplementationBase, SwiftProtobuf._ProtoNameProviding {
   package static let protoMessageName: String = _protobuf_package + ".ExecuteRequest"
-  package static let _protobuf_nameMap = SwiftProtobuf._NameMap(bytecode: "\0\u{1}requester\0\u{1}coordinator\0\u{1}operation\0\u{1}name\0\u{1}key\0\u{1}aliases\0\u{1}inputs\0\u{2}\u{2}resources\0\u{3}ignores_cache\0\u{3}has_session\0\u{1}build\0\u{2}\u{1c}lineage\0\u{1}debuggable\0\u{1}reads\0\u{1}generation\0\u{1}refreshes\0\u{3}reset_mounts\0\u{2}\u{f}prefetch\0\u{1}movable\0\u{3}excluded_nodes\0\u{1}constraints\0\u{2}%estimate\0\u{4}\u{a}key_in_build\0")
+  package static let _protobuf_nameMap = SwiftProtobuf._NameMap(bytecode: "\0\u{1}requester\0\u{1}coordinator\0\u{1}operation\0\u{1}name\0\u{1}key\0\u{1}aliases\0\u{1}inputs\0\u{2}\u{2}resources\0\u{3}ignores_cache\0\u{3}has_session\0\u{1}build\0\u{2}\u{1c}lineage\0\u{1}debuggable\0\u{1}reads\0\u{1}generation\0\u{1}refreshes\0\u{3}reset_mounts\0\u{3}source_mark\0\u{3}proven_sources\0\u{2}\u{d}prefetch\0\u{1}movable\0\u{3}excluded_nodes\0\u{1}constraints\0\u{2}%estimate\0\u{4}\u{a}key_in_build\0")
 
   fileprivate class _StorageClass {
     var _requester: Peerbuild_Peer_V1_Requester? = nil
@@ -5053,6 +5207,8 @@ nonisolated extension Peerbuild_Peer_V1_ExecuteRequest: SwiftProtobuf.Message, S
     var _generation: Int64 = 0
     var _refreshes: Bool = false
     var _resetMounts: [String] = []
+    var _sourceMark: Data = Data()
+    var _provenSources: [UInt64] = []
     var _prefetch: [Peerbuild_Peer_V1_Prefetch] = []
     var _movable: Bool = false
     var _excludedNodes: [UInt64] = []
@@ -5086,6 +5242,8 @@ nonisolated extension Peerbuild_Peer_V1_ExecuteRequest: SwiftProtobuf.Message, S
       _generation = source._generation
       _refreshes = source._refreshes
       _resetMounts = source._resetMounts
+      _sourceMark = source._sourceMark
+      _provenSources = source._provenSources
       _prefetch = source._prefetch
       _movable = source._movable
       _excludedNodes = source._excludedNodes
@@ -5127,6 +5285,8 @@ nonisolated extension Peerbuild_Peer_V1_ExecuteRequest: SwiftProtobuf.Message, S
         case 43: try { try decoder.decodeSingularInt64Field(value: &_storage._generation) }()
         case 44: try { try decoder.decodeSingularBoolField(value: &_storage._refreshes) }()
         case 45: try { try decoder.decodeRepeatedStringField(value: &_storage._resetMounts) }()
+        case 46: try { try decoder.decodeSingularBytesField(value: &_storage._sourceMark) }()
+        case 47: try { try decoder.decodeRepeatedFixed64Field(value: &_storage._provenSources) }()
         case 60: try { try decoder.decodeRepeatedMessageField(value: &_storage._prefetch) }()
         case 61: try { try decoder.decodeSingularBoolField(value: &_storage._movable) }()
         case 62: try { try decoder.decodeRepeatedFixed64Field(value: &_storage._excludedNodes) }()
@@ -5196,6 +5356,12 @@ nonisolated extension Peerbuild_Peer_V1_ExecuteRequest: SwiftProtobuf.Message, S
       if !_storage._resetMounts.isEmpty {
         try visitor.visitRepeatedStringField(value: _storage._resetMounts, fieldNumber: 45)
       }
+      if !_storage._sourceMark.isEmpty {
+        try visitor.visitSingularBytesField(value: _storage._sourceMark, fieldNumber: 46)
+      }
+      if !_storage._provenSources.isEmpty {
+        try visitor.visitPackedFixed64Field(value: _storage._provenSources, fieldNumber: 47)
+      }
       if !_storage._prefetch.isEmpty {
         try visitor.visitRepeatedMessageField(value: _storage._prefetch, fieldNumber: 60)
       }
@@ -5240,6 +5406,8 @@ nonisolated extension Peerbuild_Peer_V1_ExecuteRequest: SwiftProtobuf.Message, S
         if _storage._generation != rhs_storage._generation {return false}
         if _storage._refreshes != rhs_storage._refreshes {return false}
         if _storage._resetMounts != rhs_storage._resetMounts {return false}
+        if _storage._sourceMark != rhs_storage._sourceMark {return false}
+        if _storage._provenSources != rhs_storage._provenSources {return false}
         if _storage._prefetch != rhs_storage._prefetch {return false}
         if _storage._movable != rhs_storage._movable {return false}
         if _storage._excludedNodes != rhs_storage._excludedNodes {return false}

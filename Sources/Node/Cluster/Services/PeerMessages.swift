@@ -105,6 +105,20 @@ package enum PeerMessage {
             reads: try lineage(message.reads), scope: try scope(message.scope))
     }
 
+    package static func accessMark(_ mark: AccessMark) -> Data {
+        var writer = ByteWriter()
+        if mark != AccessMark() { mark.encode(to: &writer) }
+        return Data(writer.bytes)
+    }
+
+    /// Decodes an access mark; throws if it is truncated or too large.
+    package static func accessMark(_ bytes: Data) throws(PeerCallError) -> AccessMark {
+        guard !bytes.isEmpty else { return AccessMark() }
+        var reader = ByteReader([UInt8](bytes))
+        guard let mark = try? AccessMark(from: &reader) else { throw .malformed("an invalid access mark") }
+        return mark
+    }
+
     /// Decodes a lineage; throws if it is truncated.
     package static func lineage(_ bytes: Data) throws(PeerCallError) -> Lineage {
         do { return try Lineage(decoding: [UInt8](bytes)) } catch {

@@ -32,12 +32,13 @@ extension Build {
     }
 
     private func openContainer(_ wanted: ContainerRequest, in held: LayerPins) async throws -> GatewayContainer {
+        if !wanted.isFrontend { await node.solver.noteAccess(of: id) { $0.hasContainer = true } }
         var trees: [LayerChain?] = []
         for mount in wanted.mounts {
             switch mount.tree {
             case .none: trees.append(nil)
             case .reference(let reference):
-                trees.append(reference.isScratch ? nil : try await localTree(of: reference, in: held))
+                trees.append(reference.isScratch ? nil : try await readTree(of: reference, in: held))
             case .ofFailure(let id): trees.append(try await debugSnapshots.localTree(id, in: held, node.fetcher))
             }
         }

@@ -259,6 +259,14 @@ final class Build: BuildHandle {
 
     // MARK: Reading
 
+    /// Like `localTree`, for a frontend or client, whose later definitions may contain what it reads.
+    func readTree(of reference: BuildReference, in held: LayerPins) async throws -> LayerChain {
+        if let target = graph(of: reference)?.target {
+            await node.solver.noteAccess(of: id) { $0.readVertices.insert(target.vertex) }
+        }
+        return try await localTree(of: reference, in: held)
+    }
+
     func readFile(_ reference: BuildReference, path: String, range: Range<Int64>?) async throws -> [UInt8] {
         try await reading(reference) { try $0.readFile(path, range: range, of: $1) }
     }
@@ -278,7 +286,7 @@ final class Build: BuildHandle {
         let held = LayerPins(node.snapshots)
         defer { held.release() }
         return try await CorruptDataError.retrying { _ in
-            let chain = try await DiskWrite.charging(diskAccount) { try await localTree(of: reference, in: held) }
+            let chain = try await DiskWrite.charging(diskAccount) { try await readTree(of: reference, in: held) }
             return try await node.integrity.checking { try body(ResultReader(snapshots: node.snapshots), chain) }
         }
     }
@@ -335,6 +343,9 @@ final class Build: BuildHandle {
         }
         if !query.needsConfig { resolved.config = [] }
         try await metadata.addVerificationData(for: query, to: &resolved, session: session)
+        let sources = try await metadata.remoteSources(of: resolved, session)
+        let version = "\(source.identifier) \(resolved.digest?.hex ?? resolved.commit?.object ?? "")"
+        if !sources.isEmpty { await node.solver.noteAccess(of: id) { $0.resolved[version] = sources } }
         return resolved
     }
 

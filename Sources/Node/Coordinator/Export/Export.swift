@@ -112,10 +112,10 @@ struct Export: Sendable {
                     items: try Self.items(trees, result), metadata: result.metadata, attributes: attributes,
                     isMultiPlatform: result.isMultiPlatform)
                 if exporter.type == .image {
-                    try ImageDestinations.prepare(
-                        &input, isSecret: await node.solver.hasUsedSecrets(build.id),
-                        isOwn: node.metadata.images.saved.isOwn(host:))
+                    try ImageDestinations.prepare(&input, isOwn: node.metadata.images.saved.isOwn(host:))
                     if try ImageDestinations(input).saves {
+                        let (isSecret, images) = await node.solver.savedImageMark(of: build.id)
+                        ImageDestinations.mark(&input, isSecret: isSecret, privateImages: images)
                         ImageDestinations.record(origins: await origins().encoded, in: &input)
                     }
                 }

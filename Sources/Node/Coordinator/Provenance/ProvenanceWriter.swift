@@ -200,11 +200,14 @@ struct ProvenanceWriter: Sendable {
         guard outcomes.count <= Self.stepsMax else { return [:] }
         let secret = await node.solver.secretVertices(of: build.id)
         let readable: @Sendable (Digest) -> ScopedRecords = {
-            node.solver.readable(in: build.request.identity.scope, isSecret: secret.contains($0))
+            node.solver.readable(in: build.request.identity.scope, by: [build.id], isSecret: secret.contains($0))
         }
         var results: [Digest: VertexResult] = [:]
         for (vertex, outcome) in outcomes {
-            results[vertex] = outcome.result ?? outcome.key.flatMap { readable(vertex).local($0)?.result }
+            results[vertex] = outcome.result
+            if outcome.result == nil, let key = outcome.key {
+                results[vertex] = await readable(vertex).local(key)?.result
+            }
         }
         let missing = isRequested ? outcomes.filter { results[$0.key] == nil }.compactMapValues(\.key) : [:]
         let found = await missing.concurrentMap(limit: Self.concurrentLookupsMax) {

@@ -304,7 +304,8 @@ extension RemoteCacheExports {
         let used = Lineage(merging: order.compactMap { views[$0]?.result?.lineage })
         for id in order {
             guard let view = views[id], view.result == nil, !view.inputs.isEmpty, let key = view.key else { continue }
-            let records = node.solver.readable(in: build.request.identity.scope, isSecret: secret.contains(id.digest))
+            let records = node.solver.readable(
+                in: build.request.identity.scope, by: [build.id], isSecret: secret.contains(id.digest))
             views[id]?.result = await records.find(key, queriesAll: true, preferring: used)?.result
         }
         var imported: [VertexID: [Int: RemoteCacheImports.Offer]] = [:]

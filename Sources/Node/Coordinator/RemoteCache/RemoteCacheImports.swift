@@ -20,14 +20,18 @@ actor RemoteCacheImports {
         let reader: any CacheReader
         /// Nil in the root scope.
         let access: BlobAccess?
+        /// Nil for a client's directory.
+        let source: RemoteSource?
         let found: ImportedCache
         /// The creation time of each snapshot's top layer, by the snapshot's name.
         let times: [Digest: Int64]
 
-        init(backend: String, reader: any CacheReader, access: BlobAccess?, found: ImportedCache) {
+        init(backend: String, reader: any CacheReader, access: BlobAccess?, source: RemoteSource?, found: ImportedCache)
+        {
             self.backend = backend
             self.reader = reader
             self.access = access
+            self.source = source
             self.found = found
             var times: [Digest: Int64] = [:]
             for record in found.config.records.indices {
@@ -37,6 +41,11 @@ actor RemoteCacheImports {
                 }
             }
             self.times = times
+        }
+
+        /// The access mark of what was read from the cache so far.
+        var mark: AccessMark {
+            get async { reader.hasUsedForeignCredentials ? .secret : await source?.mark ?? AccessMark() }
         }
 
         /// A name for the snapshot up to each layer.
@@ -109,6 +118,12 @@ actor RemoteCacheImports {
     /// Whether the backends have been read.
     nonisolated var isRead: Bool { caches.outcome != nil }
 
+    /// The sources to which the build has proved its access by reading a cache; without `waiting`, only so far.
+    nonisolated func provenSources(waiting: Bool) async -> [SourceID] {
+        guard waiting || isRead else { return [] }
+        return ((try? await caches.value) ?? []).compactMap(\.source?.proof)
+    }
+
     /// Ends the wait for backends that have not been read, treating them as empty.
     nonisolated func close() { caches.fulfil([]) }
 
@@ -123,7 +138,10 @@ actor RemoteCacheImports {
                 for warning in target.warnings { progress.warn("checking cache imports", warning) }
                 let reader = try backends.reader(of: target)
                 let access = backends.access(to: reader, of: target, loader: loader)
-                return try await reader.caches().map { Cache(backend: name, reader: reader, access: access, found: $0) }
+                let source = RemoteSource(cache: target, backends)
+                return try await reader.caches().map {
+                    Cache(backend: name, reader: reader, access: access, source: source, found: $0)
+                }
             }
             return found ?? []
         }
@@ -364,7 +382,9 @@ actor RemoteCacheImports {
         guard !loader.missing(offer.layers).isEmpty else { return nil }
         var chain = try loader.unpulled(offer.layers, from: offer.cache.reader)
         for index in chain.layers.indices { chain.layers[index].created = offer.times[index] }
-        return (chain, lineages[id] ?? Lineage())
+        var lineage = lineages[id] ?? Lineage()
+        lineage.add(await offer.cache.mark)
+        return (chain, lineage)
     }
 
     /// Loads an offered result to this node.
@@ -378,17 +398,21 @@ actor RemoteCacheImports {
         guard let outputs = offers[id] else { return nil }
         var backend = ""
         var bytes: Int64 = 0
+        var lineage = lineages[id] ?? Lineage()
         do {
             var chains = [LayerChain?](repeating: nil, count: (outputs.keys.max() ?? 0) + 1)
             for (output, offer) in outputs.sorted(by: { $0.key < $1.key }) {
                 backend = offer.cache.backend
                 for blob in loader.missing(offer.layers) { bytes &+= blob.size }
+                // The check whether the cache is public runs during the download.
+                async let mark = offer.cache.mark
                 try await offer.cache.access?.require(layers: offer.layers, progress: show)
                 var chain = try await loader.layers(offer.layers, from: offer.cache.reader, progress: show)
                 for index in chain.layers.indices { chain.layers[index].created = offer.times[index] }
                 chains[output] = chain
+                lineage.add(await mark.union(offer.cache.mark))
             }
-            return (VertexResult(outputs: chains, holders: [node], lineage: lineages[id] ?? Lineage()), backend, bytes)
+            return (VertexResult(outputs: chains, holders: [node], lineage: lineage), backend, bytes)
         } catch {
             failed.insert(id)
             guard !Task.isCancelled else { return nil }

@@ -6,35 +6,44 @@ internal import Solver
 
 /// The cache records that a build may read for one vertex: those of its own scope and of its ancestors.
 ///
-/// A result that was made with a secret stays in its scope, unless that scope shares such results. Both the vertex and
-/// the record decide whether it was: records of release 0.1.0 and imported ones have no marker, and the graph does not
-/// show what a step found in a cache mount.
+/// A result with an access mark stays in its scope, unless that scope shares such results or the build has access to the
+/// private sources in the mark. Both the vertex and the record decide whether it is secret: imported records have no
+/// marker, and the graph does not show what a step found in a cache mount.
 struct ScopedRecords: Sendable {
     private let records: any RecordProvider
     private let scope: CacheScope
     private let policies: ScopePolicies
     /// The scopes to search, nearest first.
     private let scopes: [CacheScope]
+    private let mayRead: @Sendable (AccessMark) async -> Bool
 
     /// `isSecret` says whether the vertex or one of its ancestors declares a secret or an SSH agent.
-    init(_ records: any RecordProvider, in scope: CacheScope, policies: ScopePolicies, isSecret: Bool) {
-        (self.records, self.scope, self.policies) = (records, scope, policies)
+    ///
+    /// `mayRead` tells whether the build has access to the sources of a mark.
+    init(
+        _ records: any RecordProvider, in scope: CacheScope, policies: ScopePolicies, isSecret: Bool,
+        mayRead: @escaping @Sendable (AccessMark) async -> Bool
+    ) {
+        (self.records, self.scope, self.policies, self.mayRead) = (records, scope, policies, mayRead)
         scopes = scope.readable.filter { !isSecret || $0 == scope || policies.sharesSecretResults(of: $0) }
     }
 
     /// Whether the build may use a record of one of its readable scopes.
-    func admits(_ record: FoundRecord) -> Bool {
-        let isSecret = record.result.lineage.isSecret || record.reads.isSecret
-        guard !isSecret || record.scope == scope || policies.sharesSecretResults(of: record.scope) else { return false }
+    func admits(_ record: FoundRecord) async -> Bool {
+        if record.scope != scope, !policies.sharesSecretResults(of: record.scope) {
+            let mark = record.result.lineage.accessMark.union(record.reads.accessMark)
+            guard !mark.isSecret else { return false }
+            if !mark.sources.isEmpty, await !mayRead(mark) { return false }
+        }
         return records.isValid(record, in: scope)
     }
 
     /// Returns this node's own record.
-    func local(_ key: CacheKey) -> FoundRecord? {
+    func local(_ key: CacheKey) async -> FoundRecord? {
         for scope in scopes {
             guard var record = records.local(key.scoped(scope)) else { continue }
             record.scope = scope
-            if admits(record) { return record }
+            if await admits(record) { return record }
         }
         return nil
     }
@@ -55,7 +64,7 @@ struct ScopedRecords: Sendable {
             if let preferred { return preferred }
         }
         return await records.find(key, in: scopes, queriesAll: queriesAll, lookahead: lookahead) {
-            admits($0) ? await accepts($0) : false
+            await admits($0) ? await accepts($0) : false
         }
     }
 }

@@ -19,6 +19,7 @@ extension SolverShell {
         /// The snapshots of failed steps that its client may inspect.
         var debugSnapshots = DebugSnapshots()
         var proxy = BuildProxy()
+        var access = SourceAccess()
         let prefetched = PrefetchedRecords()
         /// The nodes that ran its steps before and are avoided now.
         var antiAffinity = StepAntiAffinity()

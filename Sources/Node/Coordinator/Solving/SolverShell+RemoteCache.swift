@@ -34,7 +34,7 @@ extension SolverShell {
 
     func lookUp(_ id: VertexID, _ key: CacheKey) async {
         guard let (scope, isSecret) = solver.access(of: id) else { return }
-        let records = readable(in: scope, isSecret: isSecret)
+        let records = readable(in: scope, by: solver.builds(of: id), isSecret: isSecret)
         let span = beginSpan("cache request: ", of: id)
         defer { span?.end() }
         // A peer may have just imported this result without its dependencies, which would run until its digest arrives.
@@ -90,10 +90,10 @@ extension SolverShell {
         let broadcaster = broadcaster(of: id)
         let progress: OperationContext.Progress = { broadcaster.status($0) }
         let backend = Promise<String>()
-        let (records, accepts) = (readable(in: scope, isSecret: isSecret), filter(for: id))
+        let (records, accepts) = (readable(in: scope, by: solver.builds(of: id), isSecret: isSecret), filter(for: id))
         let record = try? await dispatcher.executor.importResult(
             key.scoped(scope), expected: offers[id]?.fetchSeconds ?? 0, progress,
-            accepts: { records.admits($0) ? await accepts($0) : false }
+            accepts: { await records.admits($0) ? await accepts($0) : false }
         ) {
             [self] in
             await load(id, vertex, key, backend, progress)

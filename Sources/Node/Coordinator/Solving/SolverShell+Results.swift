@@ -50,10 +50,4 @@ extension SolverShell {
 
     /// The vertices of a running build that declare a secret or an SSH agent, and their descendants.
     func secretVertices(of build: BuildID) -> Set<Digest> { solver.secretVertices(of: build) }
-
-    /// Whether any result of a running build may derive from a secret or an SSH agent.
-    func hasUsedSecrets(_ build: BuildID) -> Bool {
-        !solver.secretVertices(of: build).isEmpty
-            || solver.outcomes(for: build).values.contains { $0.result?.lineage.isSecret == true }
-    }
 }

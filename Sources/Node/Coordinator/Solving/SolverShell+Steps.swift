@@ -30,6 +30,7 @@ extension SolverShell {
             key: assignment.key, aliases: assignment.aliases, inputs: assignment.inputs, session: session(of: id),
             ignoresCache: assignment.ignoresCache, isDebuggable: sharers.contains { $0.debugSnapshots.isOpen })
         (step.lineage, step.reads) = (assignment.lineage, assignment.reads)
+        await addAccess(of: id, to: &step)
         var work = Dispatcher.Work(
             assignment: assignment, vertex: pinned, step: step,
             parallelism: (widest.identity.id, widest.limits.stepsMax), broadcaster: broadcaster(of: id),

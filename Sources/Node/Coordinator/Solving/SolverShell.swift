@@ -22,6 +22,8 @@ package actor SolverShell {
     private var broadcasters: [VertexID: ProgressBroadcaster] = [:]
     /// The remote cache hits of live vertices that were compared with running them.
     private(set) var offers: [VertexID: RemoteCacheHit] = [:]
+    /// The places from which live source vertices were read.
+    var remoteSources: [VertexID: [RemoteSource]] = [:]
     /// For each build, the keys whose results had expired, with the generation of their replacements.
     var expiredKeys: [BuildID: [CacheKey: Int64]] = [:]
     /// The origins of the live sources that are saved images.
@@ -96,6 +98,7 @@ package actor SolverShell {
         broadcasters = broadcasters.filter { solver.vertex($0.key) != nil }
         imageOrigins = imageOrigins.filter { solver.vertex($0.key) != nil }
         offers = offers.filter { solver.vertex($0.key) != nil }
+        remoteSources = remoteSources.filter { solver.vertex($0.key) != nil }
         (lazyRequests[build], unpulledResults[build]) = (nil, nil)
         failRequests(of: build, with: CancellationError())
         if hasRefreshed { await records.invalidations.flush() }
@@ -109,7 +112,9 @@ package actor SolverShell {
         clients[build]?.resetMounts.formUnion(uncached.flatMap(\.operation.cacheMounts).map(\.id))
         if !uncached.isEmpty { clients[build]?.refreshes = true }
         client.progress.announce(graph)
-        try await sources.serving(client.identity).authorize(graph, session: client.session, progress: client.progress)
+        let proofs = try await sources.serving(client.identity).authorize(
+            graph, session: client.session, progress: client.progress)
+        clients[build]?.access.proofs.formUnion(proofs)
         let (seconds, unknown) = await dispatcher.scheduler.expected(of: graph)
         guard clients[build] != nil else { throw CancellationError() }
         return try await withCheckedThrowingContinuation { continuation in
@@ -129,9 +134,11 @@ package actor SolverShell {
         }
     }
 
-    /// Returns the records that a build in `scope` may read for a vertex.
-    nonisolated func readable(in scope: CacheScope, isSecret: Bool) -> ScopedRecords {
-        ScopedRecords(records, in: scope, policies: policies, isSecret: isSecret)
+    /// Records what a running build reads outside its graph.
+    func noteAccess(of build: BuildID, _ change: @Sendable (inout SourceAccess) -> Void) {
+        guard var access = clients[build]?.access else { return }
+        change(&access)
+        clients[build]?.access = access
     }
 
     /// The sessions that a step or export on another node may use; nil if none is left.

@@ -9,8 +9,10 @@ package import Solver
 package protocol SourceResolver: Sendable {
     /// Returns a resolver that keeps contexts, downloads and repositories in a build's cache scope.
     func serving(_ build: BuildIdentity) -> Self
-    /// Checks that the build's client may read the images and repositories of the graph.
-    func authorize(_ graph: DefinitionGraph, session: (any ClientSession)?, progress: BuildProgress) async throws
+    /// Checks that the build's client may read the images and repositories of the graph, and returns those sources.
+    func authorize(
+        _ graph: DefinitionGraph, session: (any ClientSession)?, progress: BuildProgress
+    ) async throws -> [SourceID]
     /// Resolves a source to its cache key.
     func identify(
         _ vertex: Vertex, for reader: SourceClients, progress: @escaping OperationContext.Progress
@@ -29,6 +31,8 @@ package struct SourceIdentity: Sendable {
     var origins = Lineage()
     /// Whether it is a saved image that derives from a secret.
     var isSecret = false
+    /// The places from which it is read, as far as they may need credentials.
+    var remoteSources: [RemoteSource] = []
 
     package init(key: CacheKey, result: VertexResult? = nil) {
         self.key = key

@@ -84,7 +84,7 @@ struct SourceIdentification: SourceResolver {
         let attributes = try ImageAttributes(attributes: source.attrs)
         try attributes.check(digest, of: reference.description)
         // The key finds results of the image from any repository, so it must not be known any earlier.
-        try await disk.retryingOnDiskFull(progress) {
+        let isSupplied = try await disk.retryingOnDiskFull(progress) {
             try await metadata.images.verifyLayers(
                 digest, of: reference, platform: platform, attributes: attributes,
                 credentials: metadata.credentials(of: reader.clients), progress: progress)
@@ -93,11 +93,12 @@ struct SourceIdentification: SourceResolver {
         // The layers of a saved image name no registry, so its results must not replace those of a pushed copy.
         let kind = metadata.images.saved.isOwn(host: reference.host) ? "saved-image" : "image"
         var found = SourceIdentity(key: CacheKeyDerivation.sourceKey(kind: kind, identity: identity))
-        let saved = try await metadata.images.savedImage(
-            Reference(host: reference.host, repository: reference.repository, digest: digest),
-            credentials: metadata.credentials(of: reader.owner))
+        let pinned = Reference(host: reference.host, repository: reference.repository, digest: digest)
+        let saved = try await metadata.images.savedImage(pinned, credentials: metadata.credentials(of: reader.owner))
         found.isSecret = saved?.isSecret ?? false
         found.origins = try Lineage(decoding: saved?.origins ?? [])
+        found.remoteSources = metadata.remoteSources(ofImage: pinned, saved: saved)
+        if !isSupplied { found.remoteSources.append(RemoteSource(nil)) }
         return found
     }
 
@@ -211,16 +212,19 @@ struct SourceIdentification: SourceResolver {
         _ source: Pb_SourceOp, _ reader: SourceClients, _ progress: @escaping OperationContext.Progress
     ) async throws -> SourceIdentity {
         let isUpload = source.identifier.hasPrefix("http://buildkit-session/")
-        let file = try await metadata.downloads.resolve(
-            source.identifier, attributes: try HTTPAttributes(attributes: source.attrs),
+        let attributes = try HTTPAttributes(attributes: source.attrs)
+        let (file, hadCredentials) = try await metadata.downloads.identify(
+            source.identifier, attributes: attributes,
             context: OperationContext(
                 session: isUpload ? reader.owner : reader.clients, build: metadata.build, progress: progress),
             sessions: reader.sessions)
         let chain = try await pinnedSnapshot(for: reader, progress) { try await metadata.downloads.tree(of: file) }
-        records.recordUse(of: chain, .regular, "http url \(source.identifier)")
+        records.recordUse(of: chain, .regular, "http url \(HTTPSource.withoutCredentials(source.identifier))")
         // The time is not content: a `COPY` of the same bytes still hits the cache, a use of the whole snapshot does
         // not.
-        return try contentIdentity(of: chain, kind: "http", time: file.modified)
+        var found = try contentIdentity(of: chain, kind: "http", time: file.modified)
+        if hadCredentials { found.remoteSources = [metadata.remoteSource(of: file, at: source.identifier, attributes)] }
+        return found
     }
 
     private func blob(
@@ -233,7 +237,9 @@ struct SourceIdentification: SourceResolver {
             filename: HTTPFile.name(attribute: attributes.filename, disposition: nil, url: "file:///" + digest.hex),
             mode: attributes.mode, uid: attributes.uid, gid: attributes.gid)
         let chain = try await pinnedSnapshot(for: reader, progress) { try await metadata.downloads.tree(of: file) }
-        return try contentIdentity(of: chain, kind: "http")
+        var found = try contentIdentity(of: chain, kind: "http")
+        found.remoteSources = try metadata.remoteSources(ofBlob: digest, source.identifier)
+        return found
     }
 
     private static func list(_ json: String?) throws -> [String] {
@@ -250,32 +256,39 @@ extension SourceIdentification {
     /// Resolves all images and git refs of a graph with the build's own credentials, except those that its session has
     /// resolved already.
     ///
+    /// - Returns: the repositories that have admitted the build.
     /// - Throws: `SolveFailure` for the first source that is denied.
-    func authorize(_ graph: DefinitionGraph, session: (any ClientSession)?, progress: BuildProgress) async throws {
+    func authorize(
+        _ graph: DefinitionGraph, session: (any ClientSession)?, progress: BuildProgress
+    ) async throws -> [SourceID] {
         let sources = graph.vertices.filter { $0.source?.imageName != nil || Self.repository(of: $0) != nil }
-        guard !sources.isEmpty else { return }
-        try await withThrowingTaskGroup(of: Void.self) { group in
+        guard !sources.isEmpty else { return [] }
+        return try await withThrowingTaskGroup(of: [SourceID].self) { group in
             for vertex in sources {
                 group.addTask { try await authorize(vertex, session: session, progress: progress) }
             }
-            try await group.waitForAll()
+            return try await group.reduce(into: []) { $0 += $1 }
         }
     }
 
-    private func authorize(_ vertex: Vertex, session: (any ClientSession)?, progress: BuildProgress) async throws {
+    private func authorize(
+        _ vertex: Vertex, session: (any ClientSession)?, progress: BuildProgress
+    ) async throws -> [SourceID] {
         let report: OperationContext.Progress = { status in
             progress.begin(vertex.digest)
             progress.status(of: vertex.digest, status)
         }
         do {
             if let source = Self.repository(of: vertex) {
-                _ = try await metadata.revision(of: source, session, report)
-            } else if let source = vertex.source, let name = source.imageName {
-                _ = try await metadata.images.digest(
-                    of: try Reference(parsing: name),
-                    mode: ImageResolveMode(attribute: source.attrs["image.resolvemode"]),
-                    credentials: metadata.credentials(of: session), progress: report)
+                let (request, revision) = try await metadata.revision(of: source, session, report)
+                return try metadata.remoteSources(of: revision, request, session).compactMap(\.proof)
             }
+            guard let source = vertex.source, let name = source.imageName else { return [] }
+            let reference = try Reference(parsing: name)
+            _ = try await metadata.images.digest(
+                of: reference, mode: ImageResolveMode(attribute: source.attrs["image.resolvemode"]),
+                credentials: metadata.credentials(of: session), progress: report)
+            return try await metadata.proofs(ofImage: reference, session)
         } catch {
             try Task.checkCancellation()
             progress.begin(vertex.digest)
@@ -312,13 +325,16 @@ extension SourceIdentification {
     private func repository(
         _ source: Pb_SourceOp, _ reader: SourceClients, _ progress: @escaping OperationContext.Progress
     ) async throws -> SourceIdentity {
+        let request = try GitRequest(identifier: source.identifier, attributes: source.attrs)
         let found = try await metadata.repositories.identify(
-            try GitRequest(identifier: source.identifier, attributes: source.attrs),
+            request,
             context: OperationContext(session: reader.clients, build: metadata.build, progress: progress),
             sessions: reader.sessions)
         let key = try Self.key(of: found, source)
         metadata.repositories.cache(found, as: "\(key.scoped(scope))")
-        return SourceIdentity(key: key)
+        var identity = SourceIdentity(key: key)
+        identity.remoteSources = try metadata.remoteSources(of: found, request, reader.clients)
+        return identity
     }
 
     private static func key(of revision: GitRevision, _ source: Pb_SourceOp) throws -> CacheKey {

@@ -606,7 +606,10 @@ package struct NodeConfiguration: Sendable {
             default: "the node's; 72h if untrusted"),
         Setting(
             \.sharesSecretResults, .boolean, .file, key: "share-secret-results",
-            help: "Let child scopes read the results and cache mounts of steps that used a secret or an SSH agent"),
+            help: "Let child scopes read what derives from a secret, an SSH agent or a private source"),
+        Setting(
+            \.sharesSavedImages, .boolean, .file, key: "share-saved-images",
+            help: "Let child scopes pull the scope's saved images and build on them"),
     ]
 
     /// The keys of a `[[worker.oci.gcpolicy]]` table.

@@ -41,22 +41,20 @@ extension ClusterMounts {
             holders: holders.filter { $0.status.generation.id == current.id })
     }
 
-    /// Marks every running step that can read a secret from a mount, and every mount that such a step can write to.
+    /// Gives every running step the marks of its mounts, and every mount those of the steps that can write to it.
     ///
-    /// Call it before a step starts or a secret appears in a directory.
+    /// Call it before a step starts or marked files appear in a directory.
     func propagateSecrets() {
         var hasChanged = true
         while hasChanged {
             hasChanged = false
             for mount in all {
                 let state = mount.state
-                if state.isSecret {
-                    for step in state.steps where !step.use.secretUse.isMarked {
-                        step.use.secretUse.mark()
-                        hasChanged = true
-                    }
-                } else if state.steps.contains(where: { $0.use.writes && $0.use.secretUse.isMarked }) {
-                    mount.change { $0.isSecret = true }
+                let writers = state.steps.filter(\.use.writes).map(\.use.secretUse.mark)
+                let mark = writers.reduce(state.mark) { $0.union($1) }
+                if mark != state.mark { mount.change { $0.mark.formUnion(mark) } }
+                for step in state.steps where !step.use.secretUse.received.covers(mark) {
+                    step.use.secretUse.receive(mark)
                     hasChanged = true
                 }
             }

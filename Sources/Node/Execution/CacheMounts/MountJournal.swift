@@ -1,3 +1,4 @@
+internal import ClusterModel
 internal import OCI
 internal import Snapshots
 internal import Worker
@@ -18,7 +19,7 @@ struct MountJournal: Sendable {
         let scan: DirectoryScan
         /// The time of the writes in Unix milliseconds; nil for the initial content.
         let time: UInt64?
-        let isSecret: Bool
+        let mark: AccessMark
         /// The paths that a running step may have been writing when they were first recorded.
         let unfinished: Set<[UInt8]>
         /// Whether steps were writing during the scan.
@@ -61,7 +62,7 @@ struct MountJournal: Sendable {
         var next = self
         next.entries.append(
             Entry(
-                scan: scan, time: state.written, isSecret: state.isSecret, unfinished: state.unfinished,
+                scan: scan, time: state.written, mark: state.mark, unfinished: state.unfinished,
                 hasWriters: false, spool: spool))
         (next.status, next.ended) = (current, state.ended + 1)
         (next.paths, next.bytes) = (paths + changes.paths.count, bytes + changes.bytes)

@@ -118,16 +118,17 @@ struct MountPreparation: Sendable {
             let allowsSecrets =
                 context.build?.secretSharingScopes.contains(ancestor.scope) == true
                 && mounts.settings.scopes.sharesSecretResults(of: ancestor.scope)
-            guard allowsSecrets || !ancestor.holders.contains(where: \.status.vector.isSecret) else {
+            update.source = MountSync.Source(
+                key: ancestor.key, generation: ancestor.generation.id, allowsSecrets: allowsSecrets,
+                provenSources: context.provenSources)
+            guard ancestor.holders.allSatisfy({ update.source.admits($0.status.vector) }) else {
                 guard !mount.directory.exists else { continue }
                 warn(
-                    "does not start from that of scope \(ancestor.scope), which may contain secrets: a step with "
-                        + "access to one, a debug shell or release 0.1.0 wrote it. Empty that mount with --no-cache, "
-                        + "or set share-secret-results for that scope")
+                    "does not start from that of scope \(ancestor.scope), which may contain secrets, or files of a "
+                        + "private source that this build does not read. Empty that mount with --no-cache, or set "
+                        + "share-secret-results for that scope")
                 continue
             }
-            update.source = MountSync.Source(
-                key: ancestor.key, generation: ancestor.generation.id, allowsSecrets: allowsSecrets)
             for (node, status) in ancestor.holders {
                 if let failure = status.failure { warn(missing: node, failure.reason) }
                 do { try await update.pull(status.vector, from: node) } catch let diverged as MountSync.Diverged {

@@ -71,10 +71,10 @@ struct MountSnapshotter: Sendable {
             let scan = try DirectoryScan(
                 of: mount.directory.path, known: state.snapshot == nil ? FileDigests() : state.digests,
                 spool: spool?.path, bytesMax: limit, entriesMax: Self.entriesMax, isStopped: isStopped)
-            // `isSecret` is read after the scan, because a running step may have seen a secret meanwhile.
+            // The mark is read after the scan, because a running step may have seen a secret meanwhile.
             let entry = MountJournal.Entry(
                 scan: scan, time: isInitial ? nil : hasWriters ? UnixTime.milliseconds : state.written,
-                isSecret: mount.state.isSecret, unfinished: state.unfinished, hasWriters: hasWriters, spool: spool)
+                mark: mount.state.mark, unfinished: state.unfinished, hasWriters: hasWriters, spool: spool)
             return MountDraft(
                 entry: entry, steps: state.steps.filter(\.hasEnded), access: state.accesses, ended: state.ended,
                 status: status,
@@ -136,7 +136,7 @@ struct MountSnapshotter: Sendable {
             var applied = MountDraft.Applied(replica: replica, old: replica.entries)
             applied.hasChanged = try applied.replica.removeLocks(
                 among: FilesInUse.missing(among: state.unfinished, in: mount.directory.path),
-                at: Self.nextStamp(of: replica, state, at: UnixTime.milliseconds, isSecret: state.isSecret))
+                at: Self.nextStamp(of: replica, state, at: UnixTime.milliseconds, isSecret: state.mark.isSecret))
             return try store(applied, of: [], after: previous, state, pinnedIn: held, isStopped)
         }
         adopt(snapshot, in: mount, status: nil, ended: state.saved, digests: FileDigests())
@@ -179,12 +179,13 @@ struct MountSnapshotter: Sendable {
         var applied = MountDraft.Applied(replica: MountReplica(), old: replica.entries)
         var (vector, before) = (replica.vector, MountReplica?.none)
         for entry in entries {
-            let stamp = entry.time.map { Self.nextStamp(of: replica, state, at: $0, isSecret: entry.isSecret) }
+            let stamp = entry.time.map { Self.nextStamp(of: replica, state, at: $0, isSecret: entry.mark.isSecret) }
             (vector, before) = (replica.vector, entry.hasWriters ? replica : nil)
             let hasChanged = replica.record(
                 entry.scan.manifest, only: entry.scan.paths, at: stamp ?? .initial,
-                always: entry.isSecret && !replica.vector.isSecret, unfinished: entry.unfinished,
+                always: !replica.vector.mark.covers(entry.mark), unfinished: entry.unfinished,
                 read: entry.scan.content)
+            if hasChanged, stamp != nil { replica.add(entry.mark) }
             applied.hasChanged = applied.hasChanged || hasChanged
         }
         (applied.replica, applied.writes) = (replica, replica.writes(unseenBy: vector))
@@ -308,7 +309,7 @@ struct MountSnapshotter: Sendable {
         let (old, merged, missing) = try await BlockingThread.run {
             var merged = own.merging(other.replica)
             if let winner {
-                let stamp = Self.nextStamp(of: merged, state, at: UnixTime.milliseconds, isSecret: state.isSecret)
+                let stamp = Self.nextStamp(of: merged, state, at: UnixTime.milliseconds, isSecret: state.mark.isSecret)
                 _ = merged.record(try LayerManifest(entries: winner.entries), at: stamp, always: true)
             }
             // A patch leaves alone what differs from `old`, but a file that a step has only touched must be replaced.

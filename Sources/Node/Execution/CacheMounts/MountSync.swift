@@ -25,6 +25,12 @@ struct MountSync: Sendable {
         let key: String
         let generation: UInt64
         let allowsSecrets: Bool
+        /// The private sources from which the snapshots may derive.
+        var provenSources: Set<SourceID> = []
+
+        func admits(_ vector: VersionVector) -> Bool {
+            allowsSecrets || vector.mark.isReadable(withAccessTo: provenSources)
+        }
     }
 
     /// A node whose snapshots had unfinished files when a running step merged them.
@@ -163,7 +169,7 @@ struct MountSync: Sendable {
     }
 
     private func merge(_ snapshot: TrackedMount.Snapshot, _ holder: PeerID) async throws -> Bool {
-        guard source.allowsSecrets || !snapshot.vector.isSecret else { return false }
+        guard source.admits(snapshot.vector) else { return false }
         // After the timeout, the files are those of a step that was killed.
         if snapshot.isLocked, ContinuousClock.now < lockDeadline { throw InUse.atHolder }
         let line = "cache mount \(mount.state.id): merging the changes of \(mounts.dialer.name(of: holder))"
@@ -178,8 +184,8 @@ struct MountSync: Sendable {
             if waits || mount.state.conflict == nil { try await restoreIfNeeded() }
             await snapshotter.flushJournal(of: mount)
             if mount.directory.exists, !mount.state.isRecorded { try await mounts.saveLocked(mount) }
-            if snapshot.vector.isSecret {
-                mount.change { $0.isSecret = true }
+            if !mount.state.mark.covers(snapshot.vector.mark) {
+                mount.change { $0.mark.formUnion(snapshot.vector.mark) }
                 mounts.propagateSecrets()
             }
             try await snapshotter.open(snapshot.layer, from: holder) { try await merge($0) }

@@ -84,8 +84,8 @@ final class TrackedMount: Sendable {
         var id = ""
         var scope = CacheScope.root
         var generation: MountGeneration
-        /// Whether the directory may contain a secret; it stays set until the directory is removed.
-        var isSecret = false
+        /// The secrets and private sources that the directory may contain; it only grows.
+        var mark = AccessMark()
         var snapshot: Snapshot?
         /// Identifies this replica in version stamps.
         ///
@@ -163,7 +163,7 @@ final class TrackedMount: Sendable {
     init(found directory: CacheMountDirectory, layers: MountSnapshotLayers) {
         (self.directory, self.layers) = (directory, layers)
         var state =
-            (try? Self.read(directory.note, layers)) ?? State(generation: MountGeneration(), isSecret: true, ended: 1)
+            (try? Self.read(directory.note, layers)) ?? State(generation: MountGeneration(), mark: .secret, ended: 1)
         state.scope = CacheScope(PersistentDirectory(path: directory.path).scopePath) ?? .root
         current = Mutex(state)
     }
@@ -298,7 +298,7 @@ final class TrackedMount: Sendable {
         // Uncommitted writes are discarded: their steps run again elsewhere, and would conflict with them.
         writer.append(UInt8(state.needsRestore || state.writers > 0 ? 1 : 0))
         writer.appendBlock(state.snapshot?.layer.id.bytes ?? [])
-        writer.append(UInt8(state.isSecret ? 1 : 0))
+        state.mark.encode(to: &writer)
         return writer.bytes
     }
 
@@ -313,8 +313,8 @@ final class TrackedMount: Sendable {
         state.needsRestore = try (reader.read(UInt8.self) != 0 || !isSameBoot) && !state.hasUnsavedWrites
         let snapshots = layers.snapshots
         let layer = Digest(bytes: try reader.readBlock("layer", limit: Digest.byteCount))
-        // Release 0.1.0 does not track secrets, and its note ends here.
-        state.isSecret = (try? reader.read(UInt8.self)) != 0
+        // The note of a node that did not track private sources ends early.
+        state.mark = (try? AccessMark(from: &reader)) ?? .secret
         guard let layer,
             let replica = try? snapshots.replica(of: snapshots.manifest(of: layer), indexIn: layer),
             let descriptor = try? snapshots.descriptor(of: layer), layers.pin(layer)
@@ -322,7 +322,7 @@ final class TrackedMount: Sendable {
             state.dropSnapshot()
             return state
         }
-        if replica.vector.isSecret { state.isSecret = true }
+        state.mark.formUnion(replica.vector.mark)
         (state.snapshot, state.sources) = (Snapshot(layer: descriptor, vector: replica.vector), replica.sources)
         return state
     }

@@ -249,7 +249,8 @@ package struct Executor: Sendable {
             let newest = records.invalidations.table.newest(of: execution.key, in: execution.build.scope)
             execution.generation = max(execution.generation, newest?.generation ?? 0)
         }
-        execution.secretUse = SecretUse(isMarked: execution.lineage.isSecret || execution.operation.usesSecrets)
+        if execution.operation.usesSecrets { execution.lineage.markSecret() }
+        execution.secretUse = SecretUse(inputs: execution.sourceMark.union(execution.lineage.accessMark))
         // The fetch replaces inputs with the parts that the step reads, which only this node has.
         let requested = execution
         let lost = try await waiting.arriving(execution) {
@@ -296,7 +297,7 @@ package struct Executor: Sendable {
         let (key, now) = (execution.commonKey ?? execution.key, clock.unixNanoseconds)
         let scope = execution.build.scope
         var lineage = execution.lineage
-        if execution.secretUse.isMarked { lineage.markSecret() }
+        lineage.add(execution.secretUse.received)
         for mount in execution.operation.exec.mounts where mount.mountType == .cache && !mount.readonly {
             let written = Lineage.marker(ofCacheMount: mount.cacheOpt.id, in: scope)
             for marker in [written, Lineage.marker(ofWriter: key, to: written, on: dialer.selfID)] {

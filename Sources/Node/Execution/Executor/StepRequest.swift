@@ -35,6 +35,10 @@ package struct StepRequest: Sendable {
     /// See `Assignment.lineage`.
     package var lineage = Lineage()
     package var reads = Lineage()
+    /// For a step with cache mounts: the mark of the sources that it derives from, which its lineage lacks.
+    package var sourceMark = AccessMark()
+    /// See `OperationContext.provenSources`.
+    package var provenSources: Set<SourceID> = []
     /// The build-specific key of a step that ignores the cache, under which a later coordinator of the build finds the
     /// run.
     package var keyInBuild: CacheKey?

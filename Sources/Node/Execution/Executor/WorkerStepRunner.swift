@@ -171,7 +171,7 @@ package struct WorkerStepRunner: StepRunner {
             session: execution.session, build: execution.build, log: observer.log,
             progress: observer.progress)
         context.ignoresCache = execution.refreshes
-        context.secretUse = execution.secretUse
+        (context.secretUse, context.provenSources) = (execution.secretUse, execution.provenSources)
         context.dependsOnCacheMount = { [lineage = execution.lineage] id, scope in
             lineage[Lineage.marker(ofCacheMount: id, in: scope)] != nil
         }

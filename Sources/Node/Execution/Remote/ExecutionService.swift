@@ -137,6 +137,10 @@ package struct ExecutionService: Sendable {
         execution.reads = try PeerMessage.lineage(request.reads)
         execution.constraints = try PeerMessage.constraints(request.constraints)
         execution.resetMounts = Set(request.resetMounts)
+        execution.sourceMark = try PeerMessage.accessMark(request.sourceMark)
+        let words = request.provenSources
+        execution.provenSources = Set(
+            (0..<words.count / 2).map { SourceID(high: words[2 * $0], low: words[2 * $0 + 1]) })
         if request.movable {
             execution.excludedNodes = request.excludedNodes.prefix(excludedNodesMax).map { PeerID(rawValue: $0) }
         }

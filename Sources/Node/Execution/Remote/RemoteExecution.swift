@@ -135,6 +135,8 @@ package final class RemoteExecution: Sendable {
         if let estimate = execution.estimate { request.estimate = PeerMessage.estimate(estimate) }
         request.debuggable = execution.failedMounts != nil
         request.resetMounts = execution.resetMounts.sorted()
+        request.sourceMark = PeerMessage.accessMark(execution.sourceMark)
+        request.provenSources = execution.provenSources.sorted().flatMap { [$0.high, $0.low] }
         request.movable = execution.excludedNodes != nil
         request.excludedNodes = execution.excludedNodes?.map(\.rawValue) ?? []
         request.constraints = PeerMessage.constraints(execution.constraints)

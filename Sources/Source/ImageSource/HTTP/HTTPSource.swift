@@ -59,6 +59,13 @@ package final class HTTPSource: Sendable {
     package func resolve(
         _ url: String, attributes: HTTPAttributes, context: OperationContext, sessions: [any StepSession] = []
     ) async throws -> HTTPFile {
+        try await identify(url, attributes: attributes, context: context, sessions: sessions).file
+    }
+
+    /// Like `resolve`, and also tells whether the request had credentials.
+    package func identify(
+        _ url: String, attributes: HTTPAttributes, context: OperationContext, sessions: [any StepSession]
+    ) async throws -> (file: HTTPFile, hadCredentials: Bool) {
         let sessions = sessions.isEmpty ? [context.session].compactMap(\.self) : sessions
         let requestKey = HTTPSourceCache.requestKey(url, attributes)
         let known = sessionCache.withLock { $0[anyOf: sessions, requestKey] }
@@ -78,7 +85,58 @@ package final class HTTPSource: Sendable {
         if let signature = attributes.signature {
             try await signature.verify(content.path(of: entry.digest), url: url)
         }
-        return entry.file(url: url, attributes: attributes)
+        let isAnonymous = entry.isPublic == true && Self.withoutCredentials(url) == url
+        return (entry.file(url: url, attributes: attributes), Self.uploadPath(url) == nil && !isAnonymous)
+    }
+
+    /// Whether a client without credentials gets the same content from a URL, or once did.
+    ///
+    /// The file is downloaded again, because a server may answer such a client with a login page.
+    package func isPublic(
+        _ file: HTTPFile, at url: String, attributes: HTTPAttributes, for build: BuildIdentity?
+    ) async -> Bool {
+        let url = Self.withoutCredentials(url)
+        var attributes = attributes
+        attributes.authHeaderSecret = nil
+        let (key, scope) = (HTTPSourceCache.requestKey(url, attributes), build?.scope ?? .root)
+        let known = cache.entry(for: key, in: scope)
+        if known?.isPublic == true, known?.digest == file.digest { return true }
+        let client = client.with(limits(build), for: scope.path)
+        defer { withExtendedLifetime(client) {} }
+        guard let size = try? content.size(of: file.digest),
+            let response = try? await client.send(Self.request(url, attributes)),
+            response.status == 200
+        else { return false }
+        var (hasher, received) = (DigestHasher(), Int64(0))
+        do {
+            for try await piece in response.body {
+                received += Int64(piece.count)
+                guard received <= size else { return false }
+                hasher.update(piece)
+            }
+        } catch { return false }
+        guard hasher.finish() == file.digest else { return false }
+        var entry = HTTPSourceCache.Entry(digest: file.digest, response)
+        entry.isPublic = true
+        try? cache.store(entry, for: key, in: scope)
+        return true
+    }
+
+    /// Removes the user and password from a URL.
+    package static func withoutCredentials(_ url: String) -> String {
+        guard let start = url.firstRange(of: "://")?.upperBound,
+            let at = url[start...].prefix(while: { !"/?#".contains($0) }).lastIndex(of: "@")
+        else { return url }
+        return String(url[..<start] + url[url.index(after: at)...])
+    }
+
+    /// Returns the request for a URL, without an `Authorization` header.
+    private static func request(_ url: String, _ attributes: HTTPAttributes) -> HTTPRequest {
+        var request = HTTPRequest(url: url)
+        request.acceptsGzip = true
+        request.set("User-Agent", userAgent)
+        for (name, value) in attributes.headers.sorted(by: { $0.key < $1.key }) { request.set(name, value) }
+        return request
     }
 
     /// Hashes a downloaded file in the way that its signature requires.
@@ -138,7 +196,7 @@ package final class HTTPSource: Sendable {
             try cache.store(entry, for: key, in: context.scope)
             return entry
         }
-        var request = HTTPRequest(url: url)
+        var request = Self.request(url, attributes)
         let limits = limits(context.build)
         let needsRequest = !limits.egressLists.isEmpty || !limits.mayConnect(to: url)
         // A public download that matches the checksum is reusable with any file name, mode or owner. Egress lists
@@ -147,9 +205,6 @@ package final class HTTPSource: Sendable {
         where !needsRequest && entry.isPublic == true && entry.digest == attributes.checksum {
             if try await content.hasIntact(entry.digest) { return entry }
         }
-        request.acceptsGzip = true
-        request.set("User-Agent", Self.userAgent)
-        for (name, value) in attributes.headers.sorted(by: { $0.key < $1.key }) { request.set(name, value) }
         let authorization = try await authorization(url, attributes: attributes, context: context)
         if let authorization { request.set("Authorization", authorization) }
         request.waiting = { text, isOver in context.progress(ProgressStatus(text, action: "waiting", isDone: isOver)) }
@@ -275,7 +330,13 @@ package final class HTTPSource: Sendable {
         }
         let digest = try writer.commit()
         context.progress(ProgressStatus(id, current: writer.written, total: writer.written, isDone: true))
-        return HTTPSourceCache.Entry(
+        return HTTPSourceCache.Entry(digest: digest, response)
+    }
+}
+
+extension HTTPSourceCache.Entry {
+    fileprivate init(digest: Digest, _ response: HTTPResponse) {
+        self.init(
             digest: digest, etag: response.header("ETag"), lastModified: response.header("Last-Modified"),
             disposition: response.header("Content-Disposition"))
     }

@@ -35,18 +35,23 @@ package struct BlobAccess: Sendable {
     private var proofs: BlobProofs { loader.index.proofs }
 
     /// Requires proof of the documents and layers of an image.
+    ///
+    /// - Returns: false if the source has supplied some of them only with the credentials for another host.
+    @discardableResult
     func require(
         image root: Descriptor, platform: Platform, limit: Int?, from documents: any BlobProvider,
         progress: @escaping OperationContext.Progress
-    ) async throws {
+    ) async throws -> Bool {
         let selection = "\(platform) \(limit ?? 0)"
         let proof = BlobProof.image(root.digest, selection: selection, by: supplier)
         // What only this build's credentials could fetch counts for its scope alone.
         let scoped = BlobProof.image(root.digest, selection: selection, by: "\(supplier) for scope \(scope)")
-        guard !proofs.contains(scoped), await !has([proof]) else { return }
+        guard !proofs.contains(scoped) else { return false }
+        guard await !has([proof]) else { return true }
         let image = try await loader.load(root, for: platform, from: documents, access: self)
         try await require(layers: image.layers(limit: limit, of: provider.name), progress: progress)
         proofs.insert(provider.hasUsedForeignCredentials ? scoped : proof)
+        return !provider.hasUsedForeignCredentials
     }
 
     /// Requires proof of a manifest, config or other document.

@@ -31,7 +31,8 @@ package enum ImageError: Error, Sendable, CustomStringConvertible {
         case .missing(let image, let digest): "\(image): blob \(digest) not found"
         case .notSaved(let image):
             "\(image): not found; it has expired or was removed, or was never saved for this scope; "
-                + "save it with `peerbuild build --save`"
+                + "save it with `peerbuild build --save`. An ancestor scope's image needs share-saved-images, and a "
+                + "login for its private base images"
         }
     }
 }

@@ -22,7 +22,7 @@ extension RegistryImageSource {
     ) async throws -> AttestationChain {
         try await Self.wrappingErrors(reference) {
             let access = access(reference, credentials) { _ in }
-            let savedImage = try await saved.open(reference, credentials)
+            let savedImage = try await openSaved(reference, credentials)
             let root = if let savedImage { savedImage.root } else { try await self.root(mode, access).0 }
             // Nothing can be attached to a saved image.
             func referrers(of digest: Digest) async throws -> [Descriptor] {

@@ -39,7 +39,7 @@ package final class RegistryImageSource: Sendable {
         let span = Span.begin("resolving \(reference)")
         defer { span?.end() }
         return try await Self.wrappingErrors(reference) {
-            if let image = try await saved.open(reference, credentials) {
+            if let image = try await openSaved(reference, credentials) {
                 let loaded = try await loader.load(image.root, for: platform, from: image)
                 return ResolvedImage(digest: image.root.digest, config: loaded.config)
             }
@@ -56,28 +56,65 @@ package final class RegistryImageSource: Sendable {
         progress: @escaping OperationContext.Progress = { _ in }
     ) async throws -> Digest {
         try await Self.wrappingErrors(reference) {
-            if let image = try await saved.open(reference, credentials) { return image.root.digest }
+            if let image = try await openSaved(reference, credentials) { return image.root.digest }
             return try await root(mode, access(reference, credentials, progress)).0.digest
         }
     }
 
     /// Returns the saved image that a reference names; nil if it names a registry.
     package func savedImage(_ reference: Reference, credentials: any CredentialSource) async throws -> SavedImage? {
-        try await saved.open(reference, credentials)?.image
+        try await openSaved(reference, credentials)?.image
+    }
+
+    /// Opens a saved image; with `isAuthorized`, the coordinator has checked the access to its private images.
+    func openSaved(
+        _ reference: Reference, _ credentials: any CredentialSource, isAuthorized: Bool = false
+    ) async throws -> SavedImageBlobs? {
+        try await saved.open(reference, credentials) { [self] base in
+            if isAuthorized { return true }
+            return (try? await root(.pull, access(base, credentials) { _ in })) != nil
+        }
+    }
+
+    /// Whether the registry itself has resolved the reference for this session, which proves access to its repository.
+    ///
+    /// An earlier resolution that stands in for the registry proves none: the repository may have become private.
+    package func hasAdmitted(_ credentials: any CredentialSource, to reference: Reference) async -> Bool {
+        await resolutions.answer(to: credentials.session, reference) != nil
+    }
+
+    /// Whether a client without any credentials can pull an image, or once could; `reference` has its digest.
+    package func isPublic(_ reference: Reference, in scope: CacheScope) async -> Bool {
+        let anonymous = ResolutionCache.Client(credentialHashes: [], scope: scope, hasNodeCredentials: false)
+        if await resolutions.known(reference, to: anonymous) != nil { return true }
+        let repository = registry.repository(of: reference, credentials: NoCredentials(scope: scope))
+        guard let root = try? await repository.resolve() else { return false }
+        await resolutions.set(reference, root, session: nil, client: anonymous)
+        return true
+    }
+
+    /// Whether the repository has supplied a blob itself, and offers it to a client without any credentials.
+    package func isPublic(blob: Digest, of reference: Reference, in scope: CacheScope) async -> Bool {
+        guard loader.index.proofs.contains(.supplied(blob, by: reference.name)) else { return false }
+        return (try? await registry.repository(of: reference, credentials: NoCredentials(scope: scope)).blob(blob))
+            != nil
     }
 
     /// Verifies that the repository has supplied all blobs of an image, and pulls those that it has not.
     ///
     /// Only then may a scoped build use cached results of the image. The build must have resolved `digest` there.
+    ///
+    /// - Returns: false if that needed credentials for another host, so that access to the repository is not enough.
+    @discardableResult
     package func verifyLayers(
         _ digest: Digest, of reference: Reference, platform: Platform, attributes: ImageAttributes,
         credentials: any CredentialSource, progress: @escaping OperationContext.Progress
-    ) async throws {
-        guard !saved.isOwn(host: reference.host) else { return }
+    ) async throws -> Bool {
+        guard !saved.isOwn(host: reference.host) else { return true }
         let access = access(reference, credentials, progress)
-        try await access.blobs?.require(
+        return try await access.blobs?.require(
             image: ImageLoader.root(digest), platform: platform, limit: attributes.layerLimit, from: access.provider,
-            progress: progress)
+            progress: progress) ?? true
     }
 
     /// Whether there are credentials for the reference's registry or one of its mirrors.
@@ -135,7 +172,7 @@ package final class RegistryImageSource: Sendable {
         credentials: any CredentialSource, isAuthorized: Bool = false, blobFetcher: BlobFetcher? = nil,
         progress: @escaping OperationContext.Progress = { _ in }
     ) async throws -> LayerChain {
-        if let image = try await saved.open(reference, credentials) {
+        if let image = try await openSaved(reference, credentials, isAuthorized: isAuthorized) {
             // The coordinator could not pin the tag, so it now names another image than that of the cache key.
             guard reference.digest != nil || !isAuthorized else { throw ImageError.notSaved(reference.description) }
             try attributes.check(image.root.digest, of: reference.description)

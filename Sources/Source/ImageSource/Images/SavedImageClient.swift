@@ -45,13 +45,17 @@ package final class SavedImageClient: Sendable {
     /// Resolves a reference in the scope of `credentials`; nil if it names a registry.
     ///
     /// A tag keeps its digest for the rest of the session, but access to that digest is checked each time.
-    func open(_ reference: Reference, _ credentials: any CredentialSource) async throws -> SavedImageBlobs? {
+    /// `mayPull` tells whether the client has access to a private image that an ancestor's saved image derives from.
+    func open(
+        _ reference: Reference, _ credentials: any CredentialSource, mayPull: @Sendable (Reference) async -> Bool
+    ) async throws -> SavedImageBlobs? {
         guard isOwn(host: reference.host) else { return nil }
         let services = try connected()
         let (repository, scope, session) = (reference.repository, credentials.scope, credentials.session)
+        let readable = await services.images.images(in: repository, for: scope)
+        let restricted = scope.isRoot ? [] : await services.images.restrictedImages(in: repository, for: scope)
         var resolved = reference.digest ?? resolutions.withLock { $0[session, reference] }
-        if resolved == nil, let tag = reference.tag,
-            let image = await services.images.image(in: repository, tagged: tag, for: scope)
+        if resolved == nil, let tag = reference.tag, let image = (readable + restricted).first(where: { $0.tag == tag })
         {
             resolved = resolutions.withLock {
                 let first = $0[session, reference] ?? image.root.digest
@@ -60,13 +64,18 @@ package final class SavedImageClient: Sendable {
             }
         }
         guard let digest = resolved else { throw ImageError.notSaved(reference.description) }
-        let images = await services.images.images(in: repository, containing: digest, for: scope)
         // A build controls the bytes of configs and layers, so they must not pass for manifests.
         let isRoot = { (blob: Descriptor) in
             blob.digest == digest && ImageDocument.manifestTypes.contains(blob.mediaType)
         }
-        let candidates = images.filter { $0.blobs.contains(where: isRoot) }
-        guard let image = candidates.first(where: { !$0.isSecret }) ?? candidates.first,
+        var candidates = readable.filter { $0.blobs.contains(where: isRoot) }
+        if candidates.isEmpty, let image = restricted.first(where: { $0.blobs.contains(where: isRoot) }) {
+            for base in image.privateImages {
+                guard await mayPull(base) else { throw ImageError.notSaved(reference.description) }
+            }
+            candidates = [image]
+        }
+        guard let image = candidates.first(where: \.isPublic) ?? candidates.first,
             let root = image.blobs.first(where: isRoot)
         else { throw ImageError.notSaved(reference.description) }
         return SavedImageBlobs(name: reference.description, root: root, image: image, reader: services.reader)

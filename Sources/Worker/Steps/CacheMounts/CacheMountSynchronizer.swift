@@ -19,7 +19,7 @@ package struct CacheMountUse: Sendable {
     package let resetBy: String?
     /// The step's command and source files.
     package let sources: StepSources
-    /// Whether the step has access to a secret; the synchronizer marks it if the mount may contain one.
+    /// The step's access mark, which the synchronizer exchanges with the mount's.
     package let secretUse: SecretUse
     /// For the step's scope and its ancestors, the generation of the newest revocation that affects them, or 0.
     package let revocations: [CacheScope: Int64]

@@ -1,0 +1,251 @@
+import Authorization
+import CacheMap
+import Cluster
+import ClusterModel
+import Foundation
+import ImageCatalog
+import ImageSource
+import Interfaces
+import LLB
+import OCI
+import RegistryFixtures
+import SavedImages
+import Sodium
+import SwiftProtobuf
+import Testing
+
+@testable import Coordinator
+@testable import Daemon
+
+/// What a child scope gets of the things that its parent has fetched with credentials.
+@Suite(.serialized, .timeLimit(.minutes(5))) struct AccessMarkTests {
+    private typealias Kind = MarkedSources.Kind
+
+    /// Prints the markers of the side input and the cache mount, and a text that differs in every run.
+    private static let list = "busybox grep -rhs MARK /side /c > /o; cat /proc/sys/kernel/random/uuid >> /o"
+
+    /// The clients of the scope `main`, which shares its saved images, and of its children.
+    private struct Team {
+        let cluster: TestCluster
+        let sources: MarkedSources
+
+        /// Runs a build at the node without slots, so that its steps run at the other one.
+        ///
+        /// All clients but those of `main/guest` have the credentials.
+        @discardableResult
+        func build(
+            in scope: String, saving name: String? = nil, change: (inout BuildRequest) -> Void = { _ in },
+            _ frontend: (any BuildHandle) async throws -> Pb_Definition
+        ) async throws -> String {
+            let isMember = !scope.hasPrefix("main/guest")
+            let session = DirectorySession(
+                id: UUID().uuidString, directory: cluster.context, secrets: isMember ? MarkedSources.secrets : [:],
+                registryCredentials: isMember
+                    ? .init(username: MarkedSources.user, secret: MarkedSources.password) : nil)
+            var request = BuildRequest(reference: UUID().uuidString, session: session)
+            request.identity.scope = try #require(CacheScope(scope))
+            if let name {
+                request.exporters = [
+                    ExporterRequest(type: .image, attributes: ["save": "true", "name": name.lowercased()])
+                ]
+            }
+            change(&request)
+            let handle = try await cluster.nodes[1].builds.beginBuild(request)
+            do {
+                let result = try await handle.load(try await frontend(handle))
+                let output = try await handle.readFile(result, path: "/o", range: nil)
+                _ = try await handle.run(exporting: BuildResult(references: .single(result)))
+                return String(decoding: output, as: UTF8.self)
+            } catch {
+                await handle.abandon(reason: "\(error)")
+                throw error
+            }
+        }
+
+        func source(_ kind: Kind) -> Pb_SourceOp {
+            let location = sources.location(of: kind, knowsPassword: true)
+            return .with {
+                $0.identifier = kind.isImage ? "docker-image://" + location : location
+                guard kind.isGit else { return }
+                $0.identifier = "git" + location.dropFirst("http".count)
+                $0.attrs = ["git.fullurl": location, "git.authtokensecret": "GIT_AUTH_TOKEN"]
+            }
+        }
+
+        func saved(_ name: String) -> Pb_SourceOp {
+            .with { $0.identifier = "docker-image://peerbuild.internal/\(name.lowercased()):latest" }
+        }
+
+        /// Whether `/v2/` serves a saved image of `main` to a child.
+        func serves(_ name: String) async throws -> Bool {
+            let child = try #require(CacheScope("main/guest"))
+            return await !cluster.nodes[0].savedImages.images(in: name.lowercased(), for: child).isEmpty
+        }
+    }
+
+    private static func withTeam(_ body: @Sendable (Team) async throws -> Void) async throws {
+        let (key, main) = (try ClusterKey.generate(), try #require(ScopePattern("main")))
+        let change = { (settings: inout NodeConfiguration) in
+            settings.scopes.tables[main, default: ScopePolicy()].sharesSavedImages = true
+            if settings.name == "n1" { settings.worker.slots = 0 }
+        }
+        let sources = try await MarkedSources()
+        do {
+            try await TestCluster.with(2, keys: { _ in ClusterKeyRing(primary: key) }, change: change) {
+                try await body(Team(cluster: $0, sources: sources))
+            }
+        } catch { Issue.record(error) }
+        try await sources.stop()
+    }
+
+    /// A step with a source at `/side` and a cache mount at `/c`.
+    private static func step(
+        _ script: String = list, reading source: Pb_SourceOp? = nil, mount: String? = nil
+    ) throws -> Pb_Definition {
+        var graph = TestGraph()
+        let root = graph.directory()
+        let side = source.map { source in graph.add(.with { $0.source = source }) }
+        let step = graph.run(script + "; : \(mount ?? "")", on: root, reading: side) {
+            if let mount { $0.exec.mounts.append(ClusterMountTests.step("", id: mount).mounts[1]) }
+        }
+        return try graph.definition(for: step)
+    }
+
+    private static func definition(of source: Pb_SourceOp) throws -> Pb_Definition {
+        var graph = TestGraph()
+        let input = graph.add(.with { $0.source = source })
+        return try graph.definition(for: input)
+    }
+
+    @Test func `a private source marks saved images, cache mounts and their readers, and a public one nothing`()
+        async throws
+    {
+        try await Self.withTeam { team in
+            for kind in Kind.allCases {
+                let (name, source) = ("\(kind)", team.source(kind))
+                let writer = try Self.step(Self.list + "; cat /o > /c/f", reading: source, mount: name)
+                let (reader, saved) = (try Self.step(mount: name), try Self.definition(of: team.saved(name)))
+                try await team.build(in: "main", saving: name) { _ in try Self.step(reading: source) }
+                let written = try await team.build(in: "main") { _ in writer }
+                let read = try await team.build(in: "main") { _ in reader }
+                #expect(written.contains(kind.marker) && read.contains(kind.marker), "\(kind)")
+
+                // The guest's step runs, and on an empty mount, unless it may have main's result.
+                let stolen = try await team.build(in: "main/guest") { _ in reader }
+                #expect(kind.isPublic ? stolen == read : !stolen.contains("MARK"), "\(kind)")
+                let pulled = try? await team.build(in: "main/guest") { _ in saved }
+                #expect((pulled != nil) == kind.isPublic, "\(kind)")
+                #expect(try await team.serves(name) == kind.isPublic, "\(kind)")
+
+                // A client with access of its own has main's result and main's mount.
+                #expect(try await team.build(in: "main/member") { _ in writer } == written, "\(kind)")
+                let inherited = try await team.build(in: "main/member") { _ in
+                    try Self.step("cat /c/f > /o", reading: source, mount: name)
+                }
+                #expect(inherited == written, "\(kind)")
+                let based = try? await team.build(in: "main/member") { _ in saved }
+                #expect((based != nil) == (kind.isPublic || kind.isImage), "\(kind)")
+            }
+
+            // A login page with status 200 proves no access to the download.
+            let page = try await team.build(in: "main/guest/other") { _ in
+                try Self.step(reading: team.source(.loginPage), mount: "loginPage")
+            }
+            #expect(!page.contains("MARK"))
+
+            // The mark passes through a saved image.
+            try await team.build(in: "main", saving: "derived") { _ in try Self.step(reading: team.saved("image")) }
+            #expect(try await !team.serves("derived"))
+            try await team.build(in: "main/member") { _ in try Self.definition(of: team.saved("derived")) }
+            // And through a cache mount into the image of a build that has no private source.
+            try await team.build(in: "main", saving: "mounted") { _ in try Self.step(mount: "image") }
+            #expect(try await !team.serves("mounted"))
+        }
+    }
+
+    @Test func `what a frontend reads marks the steps and the image that it defines`() async throws {
+        try await Self.withTeam { team in
+            try await team.build(in: "main", saving: "plain") { _ in try Self.step() }
+            #expect(try await team.serves("plain"))
+            try await team.build(in: "main", saving: "config") { build in
+                _ = try await build.resolveSource(SourceQuery(team.source(.image)), policies: [])
+                return try Self.step()
+            }
+            #expect(try await !team.serves("config"))
+            try await team.build(in: "main", saving: "container") { build in
+                var mount = Pb_Mount()
+                mount.dest = "/"
+                let root = try await build.load(try Self.step())
+                try await build.newContainer(ContainerRequest(mounts: [.init(mount, tree: .reference(root))])).release()
+                return try Self.step()
+            }
+            #expect(try await !team.serves("container"))
+            // Like a Dockerfile in a private Git context, which no step copies.
+            try await team.build(in: "main", saving: "file") { build in
+                let context = try await build.load(try Self.definition(of: team.source(.git)))
+                let text = String(
+                    decoding: try await build.readFile(context, path: "/marker", range: nil).dropLast(), as: UTF8.self)
+                return try Self.step("echo \(text) > /c/f; echo > /o", mount: "m")
+            }
+            #expect(try await !team.serves("file"))
+            #expect(try await team.build(in: "main") { _ in try Self.step(mount: "m") }.contains("MARK"))
+            #expect(try await !team.build(in: "main/guest") { _ in try Self.step(mount: "m") }.contains("MARK"))
+        }
+    }
+
+    @Test(.enabled(if: DockerRegistry.canAuthenticate))
+    func `a result of a private remote cache is only for the children that read that cache`() async throws {
+        let registry = try await DockerRegistry.start(user: MarkedSources.user, password: MarkedSources.password)
+        defer { registry.stop() }
+        let cache = CacheOption(type: "registry", attributes: ["ref": registry.host + "/cache:1"])
+        try await Self.withTeam { team in
+            // Remote caches can match a copy of the client's directory, but not the directory itself.
+            var graph = TestGraph()
+            let directory = graph.directory()
+            let root = graph.add(ScopedRecordTests.copy("/", of: directory))
+            let first = graph.run(Self.list, on: root)
+            let exported = try graph.definition(for: first)
+            let second = graph.run("cat /proc/sys/kernel/random/uuid >> /o", on: first)
+            let derived = try graph.definition(for: second)
+            let foreign = try await team.build(in: "blog", change: { $0.cacheExports = [cache] }, { _ in exported })
+            let imported = try await team.build(in: "main", change: { $0.cacheImports = [cache] }, { _ in derived })
+            #expect(imported.hasPrefix(foreign))
+            #expect(try await !team.build(in: "main/guest") { _ in derived }.hasPrefix(foreign))
+            #expect(
+                try await team.build(in: "main/member", change: { $0.cacheImports = [cache] }, { _ in derived })
+                    == imported)
+        }
+    }
+
+    @Test func `an earlier resolution of an image proves no access to its repository`() async throws {
+        try await Self.withTeam { team in
+            let metadata = team.cluster.nodes[0].parts.metadata
+            let image = try Reference(parsing: team.sources.location(of: .publicImage, knowsPassword: false))
+            for (mode, proofs) in [(ImageResolveMode.standard, [SourceID.repository(image)]), (.local, [])] {
+                let session = team.cluster.session(UUID().uuidString)
+                _ = try await metadata.images.digest(
+                    of: image, mode: mode, credentials: metadata.credentials(of: session))
+                #expect(try await metadata.proofs(ofImage: image, session) == proofs)
+            }
+        }
+    }
+
+    @Test func `saved images and cache mount results of nodes that did not track private sources are secret`() throws {
+        let root = Descriptor(mediaType: MediaType.ociManifest, digest: Digest.of([1]), size: 1)
+        var image = SavedImage(
+            scope: .root, repository: "app", tag: "1", root: root, blobs: [root], build: "b", isSecret: false,
+            created: 0, expires: 1)
+        image.privateImages = [try Reference(parsing: "registry.example/base@\(root.digest)")]
+        var message = PeerMessage.savedImage(image)
+        #expect(try PeerMessage.savedImageEntry(message).image == image)
+        message.hasAccessMark_p = false
+        #expect(try PeerMessage.savedImageEntry(message).image.isSecret)
+
+        var lineage = Lineage()
+        lineage.mark(Lineage.marker(ofCacheMount: "/c", in: .root))
+        #expect(lineage.accessMark == AccessMark())
+        let former = Lineage.marker("cache mount").digest.bytes.prefix(8) + root.digest.bytes.dropFirst(8)
+        lineage.mark(CacheKey(try #require(Digest(bytes: Array(former)))))
+        #expect(lineage.accessMark == .secret)
+    }
+}
