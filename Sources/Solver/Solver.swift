@@ -118,6 +118,12 @@ package struct Solver: Sendable {
         live[id].map { ($0.scope, $0.isSecret) }
     }
 
+    /// Returns the access mark of a vertex, of its result and of the files that it has read; not that of its sources.
+    package func accessMark(of id: VertexID) -> AccessMark {
+        guard let vertex = live[id], !vertex.isSecret else { return .secret }
+        return vertex.reads.accessMark.union(vertex.result?.lineage.accessMark ?? AccessMark())
+    }
+
     /// Returns the vertices of a build that declare a secret or an SSH agent, and their descendants.
     package func secretVertices(of build: BuildID) -> Set<Digest> {
         Set((verticesByBuild[build] ?? []).filter { live[$0]?.isSecret == true }.map(\.digest))

@@ -163,6 +163,33 @@ import Testing
         }
     }
 
+    @Test func `a copy that hits by content still passes its mark on to a cache mount`() async throws {
+        try await Self.withTeam { team in
+            /// Copies the file `/f` of a step to a snapshot, which a second step reads.
+            func copying(
+                _ script: String, reading source: Pb_SourceOp? = nil, from mount: String? = nil, to other: String
+            ) throws -> Pb_Definition {
+                var graph = TestGraph()
+                let root = graph.directory()
+                let side = source.map { source in graph.add(.with { $0.source = source }) }
+                let first = graph.run(script, on: root, reading: side) {
+                    if let mount { $0.exec.mounts.append(ClusterMountTests.step("", id: mount).mounts[1]) }
+                }
+                let copy = graph.add(ScopedRecordTests.copy("/f", of: first))
+                let second = graph.run("cat /side/f > /c/f; echo \(other) > /o", on: root, reading: copy) {
+                    $0.exec.mounts.append(ClusterMountTests.step("", id: other).mounts[1])
+                }
+                return try graph.definition(for: second)
+            }
+            try await team.build(in: "main") { _ in
+                try copying("cat /side/marker > /f", reading: team.source(.image), to: "a")
+            }
+            try await team.build(in: "main") { _ in try copying("cat /c/f > /f", from: "a", to: "b") }
+            #expect(try await team.build(in: "main") { _ in try Self.step(mount: "b") }.contains("MARK"))
+            #expect(try await !team.build(in: "main/guest") { _ in try Self.step(mount: "b") }.contains("MARK"))
+        }
+    }
+
     @Test func `what a frontend reads marks the steps and the image that it defines`() async throws {
         try await Self.withTeam { team in
             try await team.build(in: "main", saving: "plain") { _ in try Self.step() }

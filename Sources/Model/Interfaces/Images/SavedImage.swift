@@ -3,7 +3,7 @@ package import OCI
 
 /// An image that the cluster keeps for pulls, under a name in a cache scope.
 package struct SavedImage: Hashable, Sendable {
-    /// The most private images; with more, the image is secret. It bounds the size of the index.
+    /// The most private images, which bounds the size of the index; with more, the image is secret.
     package static let privateImagesMax = 8
 
     package var scope: CacheScope

@@ -58,16 +58,14 @@ extension SolverShell {
     /// Gives a step with cache mounts the mark for its writes, and the proofs for the mounts of ancestor scopes.
     func addAccess(of id: VertexID, to step: inout StepRequest) async {
         guard !step.operation.cacheMounts.isEmpty else { return }
-        var (views, mark) = (Solver.View.lineage(of: id, in: solver), AccessMark())
+        // Not only its inputs: a hit by content has the lineage of another build, which may have had no mark.
+        var vertices = Set(Solver.View.lineage(of: id, in: solver).map(\.id))
         for (build, client) in owners(of: id) {
-            let read = client.access.readVertices.flatMap { lineage(of: $0, for: build) }
-            for view in read { mark.formUnion(view.result?.lineage.accessMark ?? AccessMark()) }
-            if client.access.hasContainer || read.contains(where: { solver.access(of: $0.id)?.isSecret == true }) {
-                mark = .secret
-            }
-            views += read
+            vertices.formUnion(client.access.readVertices.flatMap { lineage(of: $0, for: build) }.map(\.id))
         }
-        let sources = Set(views.map(\.id)).flatMap { remoteSources[$0] ?? [] }
+        let hasContainer = owners(of: id).contains(where: \.1.access.hasContainer)
+        let mark = vertices.reduce(AccessMark(isSecret: hasContainer)) { $0.union(solver.accessMark(of: $1)) }
+        let sources = vertices.flatMap { remoteSources[$0] ?? [] }
         step.sourceMark = await marks(of: sources).reduce(mark) { $0.union($1) }
         guard !step.build.scope.isRoot else { return }
         step.provenSources = Set(await provenSources(of: solver.builds(of: id)).sorted().prefix(Self.proofsMax))
