@@ -7,10 +7,16 @@ final class CgroupLimiter: Sendable {
     /// The `cpu.shares` of all untrusted steps together: a quarter of a team's.
     private static let untrustedCPUShares: UInt64 = 256
 
+    /// The `cpu.shares` of the parent cgroup while only untrusted steps run, and otherwise.
+    ///
+    /// It competes with the node's own threads, which copy, hash and export files for the teams.
+    private static let parentCPUShares: (untrusted: UInt64, usual: UInt64) = (64, 1_024)
+
     let limits: CgroupLimits
     private let parent: Cgroup
     private let warn: @Sendable (String) -> Void
     private let isParentLimited = Mutex(false)
+    private let isParentYielding = Mutex(false)
     /// The running steps, and those that were ended for their memory, by the paths of their cgroups.
     private let steps = Mutex<(running: [String: CgroupLimits.Usage], evicted: Set<String>)>(([:], []))
 
@@ -36,13 +42,10 @@ final class CgroupLimiter: Sendable {
     func add(_ cgroup: Cgroup, of account: Account, expectedBytes: Int64?, hasOwnMemoryLimit: Bool) {
         if cgroup.path.hasPrefix(parent.path + "/") { limitParent() }
         if !account.tenant.isEmpty { Self.write(limits.totalPids(of: account), to: parent(of: account).pidsLimitFile) }
-        if account.isUntrusted {
-            untrusted.setCPUWeight(1, shares: Self.untrustedCPUShares, isUnified: Cgroup.isUnified) {
-                StepCgroup.write([$0], to: $1)
-            }
-        }
+        if account.isUntrusted { Self.setCPUShares(Self.untrustedCPUShares, of: untrusted) }
         Self.write(limits.pids(of: account), to: cgroup.pidsLimitFile)
         steps.withLock { $0.running[cgroup.path] = CgroupLimits.Usage(account: account, bytes: 0) }
+        weighParent()
         update(
             cgroup, unreclaimableBytes: 0, expectedBytes: expectedBytes ?? limits.totalMemoryBytes ?? 0,
             hasOwnMemoryLimit: hasOwnMemoryLimit)
@@ -80,6 +83,19 @@ final class CgroupLimiter: Sendable {
             $0.running[cgroup.path] = nil
             $0.evicted.remove(cgroup.path)
         }
+        weighParent()
+    }
+
+    private func weighParent() {
+        isParentYielding.withLock { isYielding in
+            let yields = steps.withLock { !$0.running.isEmpty && $0.running.values.allSatisfy(\.account.isUntrusted) }
+            guard exchange(&isYielding, with: yields) != yields else { return }
+            Self.setCPUShares(yields ? Self.parentCPUShares.untrusted : Self.parentCPUShares.usual, of: parent)
+        }
+    }
+
+    private static func setCPUShares(_ shares: UInt64, of cgroup: Cgroup) {
+        cgroup.setCPUWeight(1, shares: shares, isUnified: Cgroup.isUnified) { StepCgroup.write([$0], to: $1) }
     }
 
     /// The parent is created with the first step.

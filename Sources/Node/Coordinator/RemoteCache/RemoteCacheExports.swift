@@ -1,3 +1,4 @@
+internal import Admission
 internal import CacheMap
 internal import Cluster
 internal import ClusterCache
@@ -82,7 +83,10 @@ struct RemoteCacheExports: Sendable {
 
     private func run(_ destination: CacheDestination, _ result: BuildResult) async throws -> [String: String] {
         try await build.progress.around(destination.target.backend.exportTitle) { vertex in
-            try await CorruptDataError.retrying { isRetry in
+            let charge = try await node.shares.share(of: .exports, for: build.request.identity)
+                .waitForOne(showing: build.progress.reporter(for: vertex))
+            defer { charge.end() }
+            return try await CorruptDataError.retrying { isRetry in
                 let held = LayerPins(node.snapshots)
                 defer { held.release() }
                 var trees = try await build.trees(of: result)
