@@ -340,7 +340,7 @@ let package = Package(
         tests("ClientTests", ["Client", "LLB", "Protos", grpcCore, protobuf]),
         tests("ClusterKeysTests", ["ClusterKeys", "ClusterModel"]),
         tests("ClusterModelTests", ["ClusterModel", "OCI"]),
-        tests("ContentStoreTests", ["ContentStore", "OCI"]),
+        tests("ContentStoreTests", ["ContentStore", "OCI", "Tasks"]),
         tests(
             "ControlAPITests",
             [

@@ -1,9 +1,33 @@
 import ContentStore
 import Foundation
 import OCI
+import Tasks
 import Testing
 
 @Suite struct BlobProofsTests {
+    private struct Guest: DiskAccount {
+        let scopePath = "shop/guest-1"
+        let isUntrusted = true
+        let limit: DiskShareError? = nil
+
+        func charge(_ bytes: Int64) {}
+        func release(_ bytes: Int64) {}
+        func stored(_ path: String, bytes: Int64) {}
+        func used(_ path: String) {}
+        func refresh() {}
+    }
+
+    @Test func `the proofs of untrusted builds count for all, and displace only each other`() throws {
+        let directory = NSTemporaryDirectory() + "peerbuild-proofs-" + UUID().uuidString
+        try FileManager.default.createDirectory(atPath: directory, withIntermediateDirectories: true)
+        defer { try? FileManager.default.removeItem(atPath: directory) }
+        let all = (0..<20).map { BlobProof.supplied(Digest.of([]), by: "registry/\($0)") }
+        let proofs = BlobProofs(path: directory + "/proofs", generationMax: 4)
+        proofs.insert(all[0])
+        DiskWrite.$account.withValue(Guest()) { for proof in all.dropFirst() { proofs.insert(proof) } }
+        #expect([0, 1, 19].map { proofs.contains(all[$0]) } == [true, false, true])
+    }
+
     @Test func `proofs survive a restart and an interrupted write, and unused ones are dropped`() throws {
         let path = NSTemporaryDirectory() + "peerbuild-proofs-" + UUID().uuidString
         defer { for file in [path, path + ".old"] { try? FileManager.default.removeItem(atPath: file) } }

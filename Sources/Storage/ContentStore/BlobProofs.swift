@@ -3,6 +3,7 @@ internal import Foundation
 internal import Glibc
 package import OCI
 internal import Synchronization
+internal import Tasks
 
 /// A fact that a node has verified by reading a blob, in the form of a hash.
 package struct BlobProof: Hashable, Sendable {
@@ -28,11 +29,37 @@ package struct BlobProof: Hashable, Sendable {
     }
 }
 
-/// The proofs that a node has, bounded by keeping two generations.
+/// The proofs that a node has.
+///
+/// Those of untrusted builds have a table of their own, so that they cannot displace the others. Both count for all builds.
+package final class BlobProofs: Sendable {
+    private let trusted: ProofTable
+    private let untrusted: ProofTable
+
+    /// Reads the proofs in the files whose names start with `path`; the default size is 1 MiB for each of the four.
+    package init(path: String, generationMax: Int = 1 << 15) {
+        trusted = ProofTable(path: path, generationMax: generationMax)
+        untrusted = ProofTable(path: path + ".untrusted", generationMax: generationMax)
+    }
+
+    package func contains(_ proof: BlobProof) -> Bool {
+        if trusted.contains(proof) { return true }
+        guard untrusted.contains(proof) else { return false }
+        insert(proof)
+        return true
+    }
+
+    /// Adds a proof to the table of the current work's account.
+    package func insert(_ proof: BlobProof) {
+        (DiskWrite.account?.isUntrusted == true ? untrusted : trusted).insert(proof)
+    }
+}
+
+/// A set of proofs, bounded by keeping two generations.
 ///
 /// Each generation is a file of hashes. A proof that is used moves to the current generation, and the previous one is
 /// dropped when that is full. A lost or damaged entry grants nothing and costs one download, so writes are not synced.
-package final class BlobProofs: Sendable {
+private final class ProofTable: Sendable {
     private struct Generations {
         var current: Set<BlobProof>
         var previous: Set<BlobProof>
@@ -42,8 +69,8 @@ package final class BlobProofs: Sendable {
     private let generationMax: Int
     private let generations: Mutex<Generations>
 
-    /// Reads the proofs in the files `path` and `path.old`; the default size is 1 MiB for each.
-    package init(path: String, generationMax: Int = 1 << 15) {
+    /// Reads the proofs in the files `path` and `path.old`.
+    init(path: String, generationMax: Int) {
         self.path = path
         self.generationMax = generationMax
         generations = Mutex(Generations(current: Self.read(path), previous: Self.read(path + ".old")))
@@ -58,14 +85,14 @@ package final class BlobProofs: Sendable {
         return Set(starts.compactMap { Digest(bytes: Array(bytes[$0..<$0 + Digest.byteCount])) }.map(BlobProof.init))
     }
 
-    package func contains(_ proof: BlobProof) -> Bool {
+    func contains(_ proof: BlobProof) -> Bool {
         generations.withLock {
             if $0.previous.contains(proof) { insert(proof, into: &$0) }
             return $0.current.contains(proof)
         }
     }
 
-    package func insert(_ proof: BlobProof) { generations.withLock { insert(proof, into: &$0) } }
+    func insert(_ proof: BlobProof) { generations.withLock { insert(proof, into: &$0) } }
 
     private func insert(_ proof: BlobProof, into generations: inout Generations) {
         guard !generations.current.contains(proof) else { return }

@@ -4,6 +4,8 @@ internal import Synchronization
 package protocol DiskAccount: Sendable {
     /// The path of the scope; empty for the root.
     var scopePath: String { get }
+    /// Whether the scope runs the code of strangers.
+    var isUntrusted: Bool { get }
     /// The lowest of its limits; nil if it has none.
     var limit: DiskShareError? { get }
     /// Counts bytes of a running write, unless they exceed a limit.

@@ -13,6 +13,7 @@ struct ScopeDiskAccount: DiskAccount {
     let collector: GarbageCollector
 
     var scopePath: String { owner.scope.path }
+    var isUntrusted: Bool { owner.isUntrusted }
 
     var limit: DiskShareError? {
         limits.min { ($0.value, $1.key.scope) < ($1.value, $0.key.scope) }.map { error(of: $0.key) }
