@@ -10,6 +10,8 @@ extension EndToEnd {
                 let count = request.target == "/huge" ? 30_000_000 : 5_000_000
                 return .init(200, body: Array(request.target.utf8) + [UInt8](repeating: 1, count: count))
             }
+            let repository = try await ServedRepository.start()
+            try repository.commit(["huge": String(repeating: "x", count: 30_000_000)])
             try await withWorkspace { workspace in
                 let table = try workspace.write("[scope.\"shop/main/pr-*\"]\nallow-loopback = true\n", to: "c.toml")
                 let cluster = try await TestCluster.start(
@@ -28,7 +30,7 @@ extension EndToEnd {
                 let large = try workspace.context("FROM scratch\nCOPY large /\n")
                 try Data(repeating: 1, count: 30_000_000).write(to: URL(fileURLWithPath: large + "/large"))
                 let steps = [
-                    "ADD http://\(server.host)/huge /\n", write(30, to: "huge"),
+                    "ADD http://\(server.host)/huge /\n", "ADD \(repository.url) /\n", write(30, to: "huge"),
                     (0..<5).map { write(8, to: "step\($0)") }.joined(),
                 ]
                 for context in try steps.map({ try workspace.context("FROM base\n" + $0) }) + [large] {
@@ -48,6 +50,7 @@ extension EndToEnd {
                 #expect(try await cluster.stopAndFindLeftovers(in: workspace) == [])
             }
             try await server.stop()
+            try await repository.stop()
         }
     }
 }

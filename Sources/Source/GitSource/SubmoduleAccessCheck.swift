@@ -124,27 +124,35 @@ struct SubmoduleAccessCheck: Sendable {
 final class SubmoduleCache: Sendable {
     private static let commitsMax = 10_000
 
+    private struct Load: Hashable {
+        let place: CommitLocation
+        let scopePath = DiskWrite.account?.scopePath
+    }
+
     private struct State {
         var known: [CommitLocation: [CommitLocation]] = [:]
-        var loading: [CommitLocation: Promise<Void>] = [:]
+        var loading: [Load: Promise<Void>] = [:]
     }
 
     private let state = Mutex(State())
 
     subscript(place: CommitLocation) -> [CommitLocation]? { state.withLock { $0.known[place] } }
 
-    /// Returns the cached list or loads it with `body`; concurrent calls for one commit share the load.
+    /// Returns the cached list or loads it with `body`; concurrent calls of one cache scope share the load.
+    ///
+    /// Another scope's client could hold it up with its SSH agent.
     func load(
         _ place: CommitLocation, _ body: @Sendable () async throws -> [CommitLocation]
     ) async throws -> [CommitLocation] {
+        let key = Load(place: place)
         let other = state.withLock { state -> Promise<Void>? in
-            if let other = state.loading[place] { return other }
-            state.loading[place] = Promise()
+            if let other = state.loading[key] { return other }
+            state.loading[key] = Promise()
             return nil
         }
         try await other?.value
         defer {
-            if other == nil { state.withLock { $0.loading.removeValue(forKey: place) }?.fulfil(()) }
+            if other == nil { state.withLock { $0.loading.removeValue(forKey: key) }?.fulfil(()) }
         }
         if let known = self[place] { return known }
         let found = try await body()

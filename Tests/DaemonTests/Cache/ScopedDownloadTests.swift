@@ -14,6 +14,7 @@ import Testing
 @testable import Coordinator
 @testable import Daemon
 @testable import Execution
+@testable import GitSource
 
 /// A scope's downloads delay no other scope, and are charged to its own share of the disk.
 @Suite(.serialized, .timeLimit(.minutes(2))) struct ScopedDownloadTests {
@@ -123,6 +124,24 @@ import Testing
                 try await started.value
                 // The wait within a scope is ten seconds.
                 #expect(try await withTimeout(.seconds(9)) { try await unpack(Self.fast, Self.bank) } != nil)
+            }
+        }
+    }
+
+    @Test func `a team does not wait for a guest that is reading the same submodules`() async throws {
+        let place = CommitLocation(remote: try GitRemote("https://public.test/r.git"), object: "1")
+        try await TestCluster.with(1) { cluster in
+            let (fetcher, cache, started) = (cluster.nodes[0].executing.fetcher, SubmoduleCache(), Promise<Void>())
+            try await Self.during {
+                _ = try await fetcher.charging(Self.guest) {
+                    try await cache.load(place) {
+                        started.fulfil(())
+                        return try await Promise<[CommitLocation]>().value
+                    }
+                }
+            } _: {
+                try await started.value
+                _ = try await fetcher.charging(Self.bank) { try await cache.load(place) { [] } }
             }
         }
     }
