@@ -220,11 +220,11 @@ let package = Package(
             "Daemon", in: "Sources/Node",
             [
                 "Admission", "Authorization", "CacheMap", "CacheRecords", "Cluster", "ClusterCache", "ClusterKeys",
-                "ClusterModel",
-                "ContentStore", "Coordinator", "Dashboard", "DashboardAssets", "DashboardModel", "Execution", "Files",
-                "GarbageCollection", "GitSource", "GoFormats", "Gossip", "History", "HTTP", "HTTPServing",
-                "ImageSource", "Interfaces", "OCI", "Processes", "Registry", "SavedImages", "Scheduler", "Signatures",
-                "Snapshots", "Sodium", "Solver", "Tasks", "Telemetry", "Transfer", "Wire", "Worker", logging, protobuf,
+                "ClusterModel", "ContentStore", "Coordinator", "Dashboard", "DashboardAssets", "DashboardModel",
+                "Execution", "Files", "GarbageCollection", "GitSource", "GoFormats", "Gossip", "History", "HTTP",
+                "HTTPServing", "ImageSource", "Interfaces", "OCI", "Processes", "Registry", "SavedImages", "Scheduler",
+                "Signatures", "Snapshots", "Sodium", "Solver", "Tasks", "Telemetry", "Transfer", "Wire", "Worker",
+                logging, protobuf,
             ]),
         target(
             "Dashboard", in: "Sources/Node",

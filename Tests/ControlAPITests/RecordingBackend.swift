@@ -244,9 +244,7 @@ struct LoneNode: ClusterView {
     }
     func builds(for viewer: BuildViewer) async -> [BuildView] { [] }
     func scopes(within scope: CacheScope) async -> [ScopeView] { [] }
-    func policy(of scope: CacheScope) -> (isUntrusted: Bool, limits: [LimitView]) {
-        (ScopePolicies().isUntrusted(scope), [.with { $0.scope = scope.description }])
-    }
+    func policy(of identity: ClientIdentity) -> (isUntrusted: Bool, limits: [LimitView]) { (false, []) }
     func counters() async -> NodeCounters { NodeCounters() }
     func gossip(for viewer: BuildViewer) async -> GossipView { GossipView() }
     func links() async -> LinksView { LinksView() }

@@ -29,7 +29,7 @@ extension EndToEnd {
             touch before.sh after.sh
             env -i HOME="$PWD" PATH="$PWD/bin:$PATH" PEERBUILD_CONFIG="$PWD/mirror.toml" \
                 bash -ec 'trap "jobs -pr | xargs -r kill || true; wait" EXIT
-                    . ./before.sh; . ./tutorial.sh; . ~/after.sh' 2>&1
+                    . ./before.sh; . ~/tutorial.sh; . ~/after.sh' 2>&1
             """#
 
         private static let separator = "=== end of block ==="

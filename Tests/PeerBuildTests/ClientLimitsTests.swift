@@ -22,8 +22,10 @@ struct ClientLimitsTests {
             [scope."bank"]
             slots = 1
             """
-        return try LoadedConfiguration(toml: toml).configuration.limits(of: #require(CacheScope(scope)))
-            .filter { keys.contains($0.key) }.map { "\($0.key)=\($0.values.joined()) \($0.scope)" }.sorted()
+        return try LoadedConfiguration(toml: toml).configuration.limits(
+            of: #require(CacheScope(scope)), cacheBytes: 32 << 30
+        )
+        .filter { keys.contains($0.key) }.map { "\($0.key)=\($0.values.joined()) \($0.scope)" }.sorted()
     }
 
     @Test func `a client sees the strictest limits and its shared budgets, but no grant of an ancestor`() throws {
@@ -35,8 +37,16 @@ struct ClientLimitsTests {
             ])
         #expect(
             try limits(of: "shop/main/pr-7", keys: keys) == [
-                "egress-allow= shop/main/pr-7", "entitlements=none shop/main/pr-7", "slots=16 shop",
+                "egress-allow= shop/main/pr-7", "entitlements=none shop/main/pr-7", "slots=12 shop",
                 "slots=4 shop/main/pr-7", "step-timeout=1h shop/main/pr-7",
+            ])
+    }
+
+    @Test func `an untrusted client sees the defaults that follow the size of the cache`() throws {
+        #expect(
+            try limits(of: "shop/main/pr-7", keys: ["max-used-space", "saved-image-quota"]) == [
+                "max-used-space=12GiB shop", "max-used-space=16GiB /", "max-used-space=8GiB shop/main/pr-7",
+                "saved-image-quota=2GiB shop/main/pr-7", "saved-image-quota=3GiB shop", "saved-image-quota=4GiB /",
             ])
     }
 }

@@ -21,7 +21,7 @@ package struct AssignedScopes: Sendable {
                 name.first == "{" ? Self.claim : name.contains("{") ? name.prefix { $0 != "{" } + "*" : String(name)
             }
             let hasEvents = rule.provider == .github || rule.provider == .gitlab
-            let children = hasEvents ? ["pr-*", "run-*"] : rule.isUntrusted == true ? ["run-*"] : []
+            let children = hasEvents ? ["pr-*", "run-*", "tag-*"] : rule.isUntrusted == true ? ["run-*"] : []
             templates += [names] + children.map { names + [$0] }
         }
     }

@@ -34,9 +34,14 @@ struct WhoAmICommand: AsyncParsableCommand {
                 ]))
             guard !client.limits.isEmpty else { return }
             let rows = client.limits.map {
-                [$0.key, $0.values.isEmpty ? "none" : $0.values.joined(separator: ", "), $0.scope]
+                [$0.key, $0.values.isEmpty ? "none" : $0.values.map(Self.rounded).joined(separator: ", "), $0.scope]
             }
             Terminal.printResult("\n" + TextTable.format(["LIMIT", "VALUE", "SCOPE"], rows))
         }
+    }
+
+    /// Shortens a size in bytes, such as a part of the disk.
+    private static func rounded(_ value: String) -> String {
+        value.hasSuffix("B") ? Int64(value.dropLast()).map { ByteSize.format($0) } ?? value : value
     }
 }

@@ -23,12 +23,18 @@ package struct FairShares: Sendable {
         guard amount <= capacity - total else { return ("all clients", capacity) }
         var (limit, heldByParent) = (capacity, total)
         for (level, held) in zip(account.levels, held(by: account)) {
-            let left = max(0, limit - (heldByParent - held))
-            limit = left - left / 8 * level.reservedEighths - left % 8 * level.reservedEighths / 8
+            limit = Self.part(of: max(0, limit - (heldByParent - held)), at: level)
             guard amount <= limit - held else { return (level.name, limit) }
             heldByParent = held
         }
         return nil
+    }
+
+    /// Returns what an account may hold while no other holds anything.
+    package func most(for account: Account) -> Int { account.levels.reduce(capacity, Self.part) }
+
+    private static func part(of left: Int, at level: Account.Level) -> Int {
+        left - left / 8 * level.reservedEighths - left % 8 * level.reservedEighths / 8
     }
 
     /// Charges an amount without checking the limits; a negative one is returned.

@@ -44,6 +44,8 @@ package final class ResourcePool: Sendable {
     /// Returns the part of the pool that an account may use.
     package func share(of account: Account) -> Share { Share(pool: self, account: account) }
 
+    fileprivate func most(for account: Account) -> Int { state.withLock { $0.shares.most(for: account) } }
+
     fileprivate func take(_ amount: Int, for account: Account) throws(ShareExceeded) {
         let excess = state.withLock { state in
             let excess = state.shares.excess(of: amount, for: account)
@@ -103,6 +105,9 @@ package struct Share: Sendable {
 
     fileprivate let pool: ResourcePool?
     fileprivate let account: Account
+
+    /// What the account may hold while no other holds anything; nil for no limit.
+    package var most: Int? { pool?.most(for: account) }
 
     /// Returns a charge of nothing, which can grow.
     package func charge() -> Charge { Charge(0, to: self) }

@@ -1,3 +1,4 @@
+package import Admission
 package import ClusterModel
 internal import Files
 package import Interfaces
@@ -81,6 +82,9 @@ package final class ContainerExecutor: Sendable {
 
     /// The memory of the machine, or of the node's cgroup; nil if it is unknown.
     package var machineMemoryBytes: Int64? { limiter.limits.machineBytes }
+
+    /// Returns the memory that an account's steps share with others; nil for no limit.
+    package func memoryBytes(of account: Account) -> Int64? { limiter.limits.memoryBytes(of: account) }
 
     /// Whether cgroups for steps can currently be created.
     var canCreateCgroups: Bool {

@@ -96,6 +96,7 @@ enum TeamsSandbox {
         as ~/.peerbuild whoami --format json | grep -F '"scope":"shop/main/tag-v1.0","untrusted":false'
         job shop 1001 pull_request pull/8/merge
         build pull login
+        as ~/.peerbuild whoami | grep -E '^builds +392 +shop/main/pr-8$'
         job bank 1002 push heads/main
         build bank login
         build alice peerbuild cert issue --ca-dir /etc/peerbuild/ca --name Alice@acme --role build --scope shop/main \
@@ -109,7 +110,8 @@ enum TeamsSandbox {
             curl -s -o /dev/null -w '%{http_code} ' --cacert peerbuild-ca.pem --cert ~/monitor/cert.pem \
                 --key ~/monitor/key.pem https://build-1.example:7980/$path
         done | grep '200 200 403'
-        peerbuild doctor >~/doctor || true
+        peerbuild node --check-config --config /etc/peerbuild/peerbuild.toml 2>~/warnings >/dev/null
+        [ "$(grep warning ~/warnings)" = "" ]
         set +x
         echo all checks passed
         """#

@@ -168,7 +168,7 @@ struct ClusterService: Peerbuild_V1_Cluster.SimpleServiceProtocol {
         request: Peerbuild_V1_WhoAmIRequest, context: ServerContext
     ) async throws -> Peerbuild_V1_WhoAmIResponse {
         let client = try context.client
-        let policy = cluster.policy(of: client.scope)
+        let policy = cluster.policy(of: client)
         return .with {
             ($0.name, $0.role, $0.scope) = (client.name, client.role.rawValue, client.scope.description)
             if client.expiry != .max { $0.expires = Int64(client.expiry) }

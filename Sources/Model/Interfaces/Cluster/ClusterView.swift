@@ -10,8 +10,8 @@ package protocol ClusterView: Sendable {
     func counters() async -> NodeCounters
     /// Returns what a cache scope and its descendants have used on all live nodes.
     func scopes(within scope: CacheScope) async -> [ScopeView]
-    /// Returns what this node's configuration means for the builds of a scope.
-    func policy(of scope: CacheScope) -> (isUntrusted: Bool, limits: [LimitView])
+    /// Returns what this node's configuration means for the builds of a client.
+    func policy(of identity: ClientIdentity) -> (isUntrusted: Bool, limits: [LimitView])
     func gossip(for viewer: BuildViewer) async -> GossipView
     func links() async -> LinksView
     /// Changes the cluster keys on all live members, and returns the key ring once all have the change.

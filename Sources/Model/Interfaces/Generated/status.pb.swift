@@ -28,7 +28,7 @@ package nonisolated struct Peerbuild_V1_Limit: Sendable {
   // `Message` and `Message+*Additions` files in the SwiftProtobuf library for
   // methods supported on all messages.
 
-  /// A key of the scope tables, such as slots.
+  /// A key of the scope tables, such as slots; or step-memory, builds or containers.
   package var key: String = String()
 
   /// As in the configuration file; the elements of a list are separate values.

@@ -1,3 +1,4 @@
+internal import Admission
 package import Authorization
 internal import Cluster
 internal import ClusterCache
@@ -5,9 +6,11 @@ package import ClusterModel
 internal import Coordinator
 internal import Execution
 internal import Foundation
+internal import GoFormats
 internal import Gossip
 package import Interfaces
 internal import OCI
+internal import SwiftProtobuf
 internal import Wire
 internal import Worker
 
@@ -96,8 +99,19 @@ extension Node: ClusterView {
         return await ScopeUsageService(counters: usage, dialer: peers.cluster).total(within: scope)
     }
 
-    package func policy(of scope: CacheScope) -> (isUntrusted: Bool, limits: [LimitView]) {
-        (settings.scopes.isUntrusted(scope), settings.limits(of: scope))
+    package func policy(of identity: ClientIdentity) -> (isUntrusted: Bool, limits: [LimitView]) {
+        let (scope, client) = (identity.scope, identity.verifiedName)
+        let (shares, isUntrusted) = (executing.executor.shares, settings.scopes.isUntrusted(scope))
+        // These follow the machine, and no table of a scope sets them.
+        let sizes: [(key: String, scope: CacheScope, value: String?)] = [
+            ("step-memory", .root, steps.memoryBytes(of: shares.account(of: scope)).map(ByteSize.formatExact)),
+            ("builds", scope, shares.share(of: .builds, for: scope, client: client).most.map(String.init)),
+            ("containers", scope, shares.share(of: .containers, for: scope, client: client).most.map(String.init)),
+        ]
+        let limits = sizes.compactMap { key, scope, value in
+            value.map { value in LimitView.with { ($0.key, $0.values, $0.scope) = (key, [value], scope.description) } }
+        }
+        return (isUntrusted, settings.limits(of: scope, cacheBytes: executing.disk.capacity) + limits)
     }
 
     package func gossip(for viewer: BuildViewer = .unrestricted) async -> GossipView {

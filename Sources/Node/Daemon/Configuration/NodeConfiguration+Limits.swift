@@ -8,14 +8,16 @@ extension NodeConfiguration {
     /// Returns the limits on the builds of a scope, for `peerbuild whoami`, under the keys of `scopeSettings`.
     ///
     /// A limit on one build appears once, with its strictest value. Any other key appears for each scope that sets it,
-    /// because it holds for that scope's builds together.
-    func limits(of scope: CacheScope) -> [LimitView] {
+    /// because it holds for that scope's builds together. The defaults for disk space are parts of `cacheBytes`.
+    func limits(of scope: CacheScope, cacheBytes: Int64) -> [LimitView] {
         let (limits, tables) = (ScopeLimits(of: scope, in: scopes), scopes.applying(to: scope))
         func shortest(_ durations: [Duration?]) -> Duration? {
             durations.compactMap(\.self).filter { $0 > .zero }.min()
         }
         var own = ScopePolicy()
-        var combined: Set<AnyKeyPath> = [\ScopePolicy.isUntrusted, \ScopePolicy.sharesSecretResults]
+        var combined: Set<AnyKeyPath> = [
+            \ScopePolicy.isUntrusted, \ScopePolicy.sharesSecretResults, \ScopePolicy.sharesSavedImages,
+        ]
         func set<Value>(_ key: WritableKeyPath<ScopePolicy, Value>, _ value: Value) {
             own[keyPath: key] = value
             combined.insert(key)
@@ -31,10 +33,25 @@ extension NodeConfiguration {
         set(\.cacheTTL, shortest([cacheTTL] + tables.map(\.policy.cacheTTL)) ?? .zero)
         set(\.savedImageTTL, shortest([savedImages.ttl] + tables.map(\.policy.savedImageTTL)))
 
-        var cluster = ScopePolicy()
-        cluster.savedImageQuota = savedImages.quota
+        var budgets: [AnyKeyPath: [(scope: CacheScope, policy: ScopePolicy)]] = [:]
+        func setBudgets<Value: Comparable>(_ key: WritableKeyPath<ScopePolicy, Value?>, _ values: [(CacheScope, Value)])
+        {
+            budgets[key] = Dictionary(values, uniquingKeysWith: min).sorted { $0.key < $1.key }.map { scope, value in
+                var policy = ScopePolicy()
+                policy[keyPath: key] = value
+                return (scope, policy)
+            }
+        }
+        func parts(_ key: KeyPath<ScopePolicy, Int64?>, of total: Int64) -> [(CacheScope, Int64)] {
+            scopes.limits(of: scope, key, within: total).map { ($0.key.scope, $0.value) }
+        }
+        let quota = savedImages.quota(forCacheOf: cacheBytes)
+        setBudgets(\.slots, [limits.slots, limits.untrustedSlots].flatMap { $0.map { ($0.key, $0.value) } })
+        setBudgets(\.bytesMax, parts(\.bytesMax, of: cacheBytes))
+        setBudgets(\.savedImageQuota, parts(\.savedImageQuota, of: quota) + [(.root, quota)])
+
         return Self.scopeSettings.flatMap { setting in
-            let sources = combined.contains(setting.property) ? [(scope, own)] : [(.root, cluster)] + tables
+            let sources = combined.contains(setting.property) ? [(scope, own)] : budgets[setting.property] ?? tables
             return sources.compactMap { scope, policy -> LimitView? in
                 let values = setting.texts(policy)
                 // An empty egress-allow is a limit.

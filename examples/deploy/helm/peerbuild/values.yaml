@@ -128,7 +128,8 @@ roles:
   build: []
   read: []
   metrics: []
-  # The role of other certificates: build, read, metrics or none. Empty is build.
+  # The role of other certificates: build, read, metrics or none. Empty is build. With login.enabled and the chart's
+  # own CA it is none, and only logins and the chart's client certificate can build.
   default: ""
   # For example: ["shop/main:OU=shop"]
   scopes: []

@@ -160,8 +160,12 @@ guest-scope = {{ quote . }}
 {{- end }}
 {{- end }}
 
+{{- define "peerbuild.hasExternalCA" -}}
+{{- if or .Values.tls.existingSecret (and .Values.tls.certManager.enabled .Values.tls.certManager.issuerRef) }}true{{ end }}
+{{- end }}
+
 {{- define "peerbuild.caSecret" -}}
-{{- if or .Values.tls.existingSecret (and .Values.tls.certManager.enabled .Values.tls.certManager.issuerRef) -}}
+{{- if include "peerbuild.hasExternalCA" . -}}
 {{ required "set login.caSecret: the chart does not have the key of your certificate authority" .Values.login.caSecret }}
 {{- else -}}
 {{ .Values.login.caSecret | default (printf "%s-ca" .Release.Name) }}

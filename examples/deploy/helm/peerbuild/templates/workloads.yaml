@@ -132,6 +132,13 @@ spec:
             {{- end }}
             {{- with .roles.default }}
             - --default-role={{ . }}
+            {{- else }}
+            {{- /* Among teams, no other certificate of the release's CA, such as the server's, may build in the root scope. */}}
+            {{- if and ($.Values.login).enabled (not (include "peerbuild.hasExternalCA" $)) }}
+            - --default-role=none
+            - --role-build=CN={{ $.Release.Name }}-client
+            - --role-build=URI=peerbuild:client?*
+            {{- end }}
             {{- end }}
             {{- range $.Values.registryNames }}
             - {{ printf "--registry-name=%s" . | quote }}
