@@ -26,7 +26,7 @@ package enum OptionRules {
             .value
     }
 
-    /// Fields are written as in the protobuf definition: `NAME=NUMBER`. The fields of a nested message have own rows.
+    /// Fields as `NAME=NUMBER`; those of a nested message have their own rows.
     private typealias Row = (message: String, rule: OptionRule, fields: String)
 
     /// The default of `cpu.shares`; more takes CPU time from the steps of other builds.
@@ -35,7 +35,7 @@ package enum OptionRules {
     private static let boundedUlimits: Set<String> = [
         "core", "cpu", "data", "fsize", "locks", "memlock", "nofile", "nproc", "rss", "rttime", "stack",
     ]
-    /// Exempts `NetMode.NONE`. The default mode is not sent.
+    /// Exempts `NetMode.NONE`; the default mode is not sent.
     private static let network = OptionRule.entitlement(.networkHost) { $0 == "2" }
 
     private static let llb: [Row] = [
