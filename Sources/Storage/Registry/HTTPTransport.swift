@@ -63,7 +63,7 @@ final class HTTPTransport: Sendable {
             case .connect, .broken: .unreachable
             case .timedOut: .timedOut
             case .tls: .tls
-            case .request: .invalid
+            case .request: .notSent
             }
         var mapped = RegistryError(kind, subject: subject, host: host, detail: failure.description)
         mapped.cause = failure.retryReason

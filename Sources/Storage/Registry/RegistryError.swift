@@ -18,6 +18,8 @@ package struct RegistryError: Error, Sendable, CustomStringConvertible {
         case tls
         /// The response violates the protocol, or its content does not match its digest.
         case invalid
+        /// The request was not sent, for example because the build may not reach the host.
+        case notSent
         /// The registry is overloaded or failing (429, 5xx), or rejected the request for another reason.
         case refused
     }
@@ -47,7 +49,7 @@ package struct RegistryError: Error, Sendable, CustomStringConvertible {
         switch kind {
         case .unreachable, .timedOut: true
         case .refused: status.map { $0 == 408 || $0 == 429 || $0 >= 500 } ?? false
-        case .notFound, .unauthorized, .denied, .tls, .invalid: false
+        case .notFound, .unauthorized, .denied, .tls, .invalid, .notSent: false
         }
     }
 
@@ -74,6 +76,7 @@ package struct RegistryError: Error, Sendable, CustomStringConvertible {
                 + "with a private certificate set ca or insecure = true under [registry.\"\(host)\"], "
                 + "and keypair if it requires a client certificate"
         case .invalid: "\(host) sent an invalid response: \(detail)"
+        case .notSent: "cannot send a request to \(host): \(detail)"
         case .refused: "\(host) failed (\(response))"
         }
     }

@@ -215,7 +215,9 @@ package final class Repository: Sendable {
     /// Sends a request and follows redirects; each host on the way gets only the credentials for that host.
     func send(_ request: HTTPRequest, to target: RequestTarget) async throws -> HTTPResponse {
         guard !isDenied else {
-            throw target.invalid("\(reference.host) is blocked: it is in egress-deny of the build's scope")
+            throw RegistryError(
+                .notSent, subject: target.subject, host: reference.host,
+                detail: "it is in egress-deny of the build's scope")
         }
         var (request, current) = (request, target)
         request.followsRedirects = false
