@@ -18,24 +18,26 @@ import Testing
 
 /// The requests that nodes send for a build follow the egress rules of its scope.
 @Suite(.serialized, .timeLimit(.minutes(3))) struct ScopeEgressTests {
-    /// Runs a build of one source, or else of a directory, and returns its error.
+    /// Runs a build of one source, or else of an empty directory, and returns its error.
     @discardableResult
     private static func build(
-        _ source: String = "local://context", in scope: String, _ cluster: TestCluster,
+        _ source: String? = nil, in scope: String, _ cluster: TestCluster,
         _ change: (inout BuildRequest) -> Void = { _ in }
     ) async throws -> String {
         var request = BuildRequest(reference: UUID().uuidString, session: cluster.session(UUID().uuidString))
         request.identity.scope = try #require(CacheScope(scope))
         change(&request)
         var graph = TestGraph()
-        let input = graph.add(.with { $0.source.identifier = source })
-        let output = graph.add(
-            .with {
-                $0.inputs = [input]
-                $0.file.actions = [
-                    .with { ($0.secondaryInput, $0.mkdir.path, $0.mkdir.mode) = (-1, "/" + request.reference, 0o755) }
-                ]
-            })
+        let name = request.reference
+        func mkdir(_ path: String, on inputs: [Pb_Input]) -> Pb_Input {
+            let action = Pb_FileAction.with {
+                ($0.input, $0.secondaryInput, $0.mkdir.path) = (inputs.isEmpty ? -1 : 0, -1, path)
+            }
+            return graph.add(.with { ($0.inputs, $0.file.actions) = (inputs, [action]) })
+        }
+        let input =
+            source.map { source in graph.add(.with { $0.source.identifier = source }) } ?? mkdir("/base", on: [])
+        let output = mkdir("/" + name, on: [input])
         let handle = try await cluster.nodes[0].builds.beginBuild(request)
         do {
             let reference = try await handle.load(try graph.definition(for: output))
