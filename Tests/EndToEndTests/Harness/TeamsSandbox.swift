@@ -32,7 +32,9 @@ enum TeamsSandbox {
         END
         stop() {
             [ $? = 0 ] || tail -n 20 ~/build-?.log || true
-            kill $(cat ~/nodes) $(jobs -pr) || true
+            kill $(cat ~/nodes) || true
+            # The test runner starts programs with SIGTERM blocked.
+            kill -KILL $(jobs -pr) || true
             for node in $(cat ~/nodes); do while grep -qs '^State:.[^Z]' /proc/$node/status; do sleep 0.1; done; done
             wait
         }
