@@ -62,6 +62,14 @@ import Testing
             }
         }
 
+        @discardableResult
+        func build(
+            _ definition: Pb_Definition, in scope: String, saving name: String? = nil,
+            change: (inout BuildRequest) -> Void = { _ in }
+        ) async throws -> String {
+            try await build(in: scope, saving: name, change: change) { _ in definition }
+        }
+
         func source(_ kind: Kind) -> Pb_SourceOp {
             let location = sources.location(of: kind, knowsPassword: true)
             return .with {
@@ -125,40 +133,38 @@ import Testing
                 let (name, source) = ("\(kind)", team.source(kind))
                 let writer = try Self.step(Self.list + "; cat /o > /c/f", reading: source, mount: name)
                 let (reader, saved) = (try Self.step(mount: name), try Self.definition(of: team.saved(name)))
-                try await team.build(in: "main", saving: name) { _ in try Self.step(reading: source) }
-                let written = try await team.build(in: "main") { _ in writer }
-                let read = try await team.build(in: "main") { _ in reader }
+                try await team.build(try Self.step(reading: source), in: "main", saving: name)
+                let written = try await team.build(writer, in: "main")
+                let read = try await team.build(reader, in: "main")
                 #expect(written.contains(kind.marker) && read.contains(kind.marker), "\(kind)")
 
                 // The guest's step runs, and on an empty mount, unless it may have main's result.
-                let stolen = try await team.build(in: "main/guest") { _ in reader }
+                let stolen = try await team.build(reader, in: "main/guest")
                 #expect(kind.isPublic ? stolen == read : !stolen.contains("MARK"), "\(kind)")
-                let pulled = try? await team.build(in: "main/guest") { _ in saved }
+                let pulled = try? await team.build(saved, in: "main/guest")
                 #expect((pulled != nil) == kind.isPublic, "\(kind)")
                 #expect(try await team.serves(name) == kind.isPublic, "\(kind)")
 
                 // A client with access of its own has main's result and main's mount.
-                #expect(try await team.build(in: "main/member") { _ in writer } == written, "\(kind)")
-                let inherited = try await team.build(in: "main/member") { _ in
-                    try Self.step("cat /c/f > /o", reading: source, mount: name)
-                }
+                #expect(try await team.build(writer, in: "main/member") == written, "\(kind)")
+                let inherited = try await team.build(
+                    try Self.step("cat /c/f > /o", reading: source, mount: name), in: "main/member")
                 #expect(inherited == written, "\(kind)")
-                let based = try? await team.build(in: "main/member") { _ in saved }
+                let based = try? await team.build(saved, in: "main/member")
                 #expect((based != nil) == (kind.isPublic || kind.isImage), "\(kind)")
             }
 
             // A login page with status 200 proves no access to the download.
-            let page = try await team.build(in: "main/guest/other") { _ in
-                try Self.step(reading: team.source(.loginPage), mount: "loginPage")
-            }
+            let page = try await team.build(
+                try Self.step(reading: team.source(.loginPage), mount: "loginPage"), in: "main/guest/other")
             #expect(!page.contains("MARK"))
 
             // The mark passes through a saved image.
-            try await team.build(in: "main", saving: "derived") { _ in try Self.step(reading: team.saved("image")) }
+            try await team.build(try Self.step(reading: team.saved("image")), in: "main", saving: "derived")
             #expect(try await !team.serves("derived"))
-            try await team.build(in: "main/member") { _ in try Self.definition(of: team.saved("derived")) }
+            try await team.build(try Self.definition(of: team.saved("derived")), in: "main/member")
             // And through a cache mount into the image of a build that has no private source.
-            try await team.build(in: "main", saving: "mounted") { _ in try Self.step(mount: "image") }
+            try await team.build(try Self.step(mount: "image"), in: "main", saving: "mounted")
             #expect(try await !team.serves("mounted"))
         }
     }
@@ -181,18 +187,17 @@ import Testing
                 }
                 return try graph.definition(for: second)
             }
-            try await team.build(in: "main") { _ in
-                try copying("cat /side/marker > /f", reading: team.source(.image), to: "a")
-            }
-            try await team.build(in: "main") { _ in try copying("cat /c/f > /f", from: "a", to: "b") }
-            #expect(try await team.build(in: "main") { _ in try Self.step(mount: "b") }.contains("MARK"))
-            #expect(try await !team.build(in: "main/guest") { _ in try Self.step(mount: "b") }.contains("MARK"))
+            try await team.build(
+                try copying("cat /side/marker > /f", reading: team.source(.image), to: "a"), in: "main")
+            try await team.build(try copying("cat /c/f > /f", from: "a", to: "b"), in: "main")
+            #expect(try await team.build(try Self.step(mount: "b"), in: "main").contains("MARK"))
+            #expect(try await !team.build(try Self.step(mount: "b"), in: "main/guest").contains("MARK"))
         }
     }
 
     @Test func `what a frontend reads marks the steps and the image that it defines`() async throws {
         try await Self.withTeam { team in
-            try await team.build(in: "main", saving: "plain") { _ in try Self.step() }
+            try await team.build(try Self.step(), in: "main", saving: "plain")
             #expect(try await team.serves("plain"))
             try await team.build(in: "main", saving: "config") { build in
                 _ = try await build.resolveSource(SourceQuery(team.source(.image)), policies: [])
@@ -215,8 +220,8 @@ import Testing
                 return try Self.step("echo \(text) > /c/f; echo > /o", mount: "m")
             }
             #expect(try await !team.serves("file"))
-            #expect(try await team.build(in: "main") { _ in try Self.step(mount: "m") }.contains("MARK"))
-            #expect(try await !team.build(in: "main/guest") { _ in try Self.step(mount: "m") }.contains("MARK"))
+            #expect(try await team.build(try Self.step(mount: "m"), in: "main").contains("MARK"))
+            #expect(try await !team.build(try Self.step(mount: "m"), in: "main/guest").contains("MARK"))
         }
     }
 
@@ -234,13 +239,12 @@ import Testing
             let exported = try graph.definition(for: first)
             let second = graph.run("cat /proc/sys/kernel/random/uuid >> /o", on: first)
             let derived = try graph.definition(for: second)
-            let foreign = try await team.build(in: "blog", change: { $0.cacheExports = [cache] }, { _ in exported })
-            let imported = try await team.build(in: "main", change: { $0.cacheImports = [cache] }, { _ in derived })
+            let foreign = try await team.build(exported, in: "blog") { $0.cacheExports = [cache] }
+            let imported = try await team.build(derived, in: "main") { $0.cacheImports = [cache] }
             #expect(imported.hasPrefix(foreign))
-            #expect(try await !team.build(in: "main/guest") { _ in derived }.hasPrefix(foreign))
-            #expect(
-                try await team.build(in: "main/member", change: { $0.cacheImports = [cache] }, { _ in derived })
-                    == imported)
+            #expect(try await !team.build(derived, in: "main/guest").hasPrefix(foreign))
+            let reused = try await team.build(derived, in: "main/member") { $0.cacheImports = [cache] }
+            #expect(reused == imported)
         }
     }
 
