@@ -347,15 +347,16 @@ struct ClientScopeTests {
             let leaving = Peerbuild_V1_HandOverRequest.with { ($0.ref, $0.leaves) = ("large", true) }
             let left = await Self.failure { _ = try await Builds(wrapping: guest.client).handOver(leaving) }
             #expect(left?.code == .failedPrecondition)
+            _ = try await guest.control.updateBuildHistory(.with { ($0.ref, $0.delete) = ("large", true) })
             try await cancelOnceListed("large")
             try await cancelOnceListed("idle")
             #expect(await [large?.code, idle?.code] == [.cancelled, .cancelled])
 
             let listed = ["cache", "idle", "image", "large", "session"]
             #expect(try await Self.records(admin).map(\.ref).sorted() == listed)
-            #expect(clients.audit.changes.sorted() == listed.map { "pr building " + $0 })
-            _ = try await guest.control.updateBuildHistory(.with { ($0.ref, $0.delete) = ("image", true) })
-            #expect(clients.audit.changes.contains("pr allowed delete:image"))
+            #expect(
+                clients.audit.changes.filter { $0.contains("building") }.sorted() == listed.map { "pr building " + $0 })
+            #expect(clients.audit.changes.contains("pr allowed delete:large"))
         }
     }
 

@@ -30,8 +30,10 @@ struct VisibleHistory: BuildRecords {
         return try await all.pin(reference, isPinned)
     }
 
+    /// Keeps the record of a running build, which is no error, because `buildctl prune-histories` names those too.
     func delete(_ reference: String) async throws -> Bool {
         guard let scope = await scope(of: reference) else { return false }
+        if await entries(of: [reference]).contains(where: \.isRunning) { return true }
         return try await all.delete(reference, in: scope)
     }
 
