@@ -95,6 +95,17 @@ import Testing
         }
     }
 
+    @Test func `a job in a scope that a table marks as untrusted has its own name`() throws {
+        var (policies, policy) = (ScopePolicies(), ScopePolicy())
+        policy.isUntrusted = true
+        policies.tables[try #require(ScopePattern("shop/bot-*"))] = policy
+        let names = try ["main", "bot-1"].map { branch in
+            let token = ["repository": "a/b", "event_name": "push", "ref": "refs/heads/" + branch, "run_id": "9"]
+            return try rule(.github, ["repository": "a/b"]).identity(for: token, policies: policies)?.name
+        }
+        #expect(names == ["github:a/b", "github:a/b#bot-1"])
+    }
+
     @Test func `no rule gives a tag the scope of a branch`() throws {
         let releases = rule(.github, ["repository": "acme/shop", "tag": "v*"], scope: "shop/main")
         let release = try githubJob("release", "refs/tags/v1.2", releases)

@@ -183,6 +183,7 @@ build_with_service_account() {
     in_namespace delete job build
     in_pod peerbuild-0 test ! -e /etc/peerbuild/ca
     on client helm --namespace peerbuild upgrade peerbuild examples/deploy/helm/peerbuild --reuse-values --set login.enabled=false
+    in_namespace rollout status statefulset/peerbuild
     await 120 "three members" has_pods 3
 }
 

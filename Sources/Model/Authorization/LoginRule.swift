@@ -90,9 +90,10 @@ package struct LoginRule: Sendable, Hashable {
 
     /// Returns the identity for the claims of a verified token of this rule's issuer; nil if the rule does not match.
     ///
-    /// A job with a scope of its own also gets a name of its own, so that it can be revoked alone.
+    /// A job with a child scope, or one that `policies` mark as untrusted, gets a name of its own,
+    /// so that it can be revoked alone.
     package func identity(
-        for token: [String: String], arrays: [String: [String]] = [:]
+        for token: [String: String], arrays: [String: [String]] = [:], policies: ScopePolicies = ScopePolicies()
     ) throws(LoginError) -> ClientIdentity? {
         guard problem == nil, let job = provider?.job(token) else { return nil }
         let isMatch = conditions.allSatisfy { claim, pattern in
@@ -113,7 +114,8 @@ package struct LoginRule: Sendable, Hashable {
         guard let scope = CacheScope(path) else {
             throw .denied("the scope \(path.prefix(300)) must be \(CacheScope.syntax); use a shorter branch or tag")
         }
-        let child = names.drop { !Self.isChild($0) }.joined(separator: "/")
+        let trusted = policies.untrustedAncestor(of: scope)?.parent?.components ?? names
+        let child = names.dropFirst(trusted.prefix { !Self.isChild($0) }.count).joined(separator: "/")
         let full = job.name + rest + (child.isEmpty ? "" : "\(BuildIdentity.jobSeparator)\(child)")
         guard job.name.utf8.count + rest.utf8.count <= RevocationList.nameBytesMax else {
             throw .denied(

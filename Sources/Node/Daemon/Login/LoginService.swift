@@ -32,6 +32,7 @@ final class LoginService: Sendable {
     ]
 
     private let settings: LoginSettings
+    private let policies: ScopePolicies
     private let sign: CertificateSigner?
     private let hasClusterKey: Bool
     private let dialer: any PeerDialer
@@ -44,6 +45,7 @@ final class LoginService: Sendable {
         _ node: NodeConfiguration, dialer: any PeerDialer, revocations: Revocations, jobs: TaskRegistry, logger: Logger
     ) {
         settings = node.login
+        policies = node.scopes
         sign = node.process.signCertificate
         hasClusterKey = node.process.hasClusterKey
         self.dialer = dialer
@@ -161,7 +163,9 @@ final class LoginService: Sendable {
                 continue
             }
             for claim in Self.auditedClaims { details[claim] = token.values[claim].map(ClientIdentity.escaped) }
-            if let identity = try rule.identity(for: token.values, arrays: token.arrays) { return identity }
+            if let identity = try rule.identity(for: token.values, arrays: token.arrays, policies: policies) {
+                return identity
+            }
         }
         if let failure { throw failure }
         guard verified.values.contains(true) else { throw .denied("no key of \(token.issuer) has signed the token") }
