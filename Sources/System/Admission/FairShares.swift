@@ -5,7 +5,7 @@
 ///     limit(level) = (limit(parent) - held(siblings)) * (1 - reserved(level)), rounded up
 ///
 /// These are the dynamic thresholds of Choudhury and Hahne (IEEE/ACM Transactions on Networking 6(2), 1998), applied to a
-/// tree. They need no list of accounts and take nothing back, and a newcomer finds room whatever another account does.
+/// tree. They need no list of accounts and take nothing back, and no account can take the room of its siblings.
 package struct FairShares: Sendable {
     package let capacity: Int
     /// The amount that all accounts hold.
