@@ -59,6 +59,7 @@ final class ClusterItems: DashboardStream {
                 }
                 samples += 1
                 try await Task.sleep(for: LocalItems.sampleInterval)
+                try await shares.pace(viewer.scope)
             }
         } work: { [self] in
             await aggregate()

@@ -107,6 +107,16 @@ struct ShareNodeTests {
         }
     }
 
+    @Test func `the updates of untrusted scopes take turns, and those of a team do not wait`() async throws {
+        let (shares, start) = (NodeShares(), ContinuousClock.now)
+        let (guest, team) = (try #require(CacheScope(Self.guest)), try #require(CacheScope("shop")))
+        async let other: Void = shares.pace(guest)
+        for _ in 0..<1_000 { try await shares.pace(team) }
+        try await shares.pace(guest)
+        try await other
+        #expect(start.duration(to: .now) >= .seconds(2))
+    }
+
     @Test(arguments: [(NodeShares.Resource.sources, "sources in progress"), (.vertices, "steps in progress")])
     func `a guest's work waits for its share, and says so`(resource: NodeShares.Resource, unit: String) async throws {
         try await TestCluster.with(1) { cluster in

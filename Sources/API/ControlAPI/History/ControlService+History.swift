@@ -1,3 +1,4 @@
+internal import Authorization
 internal import ClusterModel
 internal import FoundationEssentials
 internal import GRPCCore
@@ -20,7 +21,7 @@ extension ControlService {
         }
         let filter = try RPCError.validatingFilter { try HistoryFilter(request.filter, now: UnixTime.now()) }
         let reference = request.ref.isEmpty ? nil : request.ref
-        let history = VisibleHistory(history, to: try context.viewer)
+        let (history, scope) = (VisibleHistory(history, to: try context.viewer), try context.client.scope)
         let metadata: Metadata = ["buildkit-current-timestamp": .string(Date().ISO8601Format())]
         return StreamingServerResponse(metadata: metadata) { writer in
             try await cancelledByClient(context, shutdown) {
@@ -34,6 +35,7 @@ extension ControlService {
                 guard !request.earlyExit else { return }
                 try await withTicks(every: Self.historyPollInterval, and: changes) { ticks in
                     for await _ in ticks {
+                        try await backend.shares.pace(scope)
                         let next = listener.next(await history.builds(reference, noOlderThan: Self.historyPollInterval))
                         listener.missed(try await send(next, of: history, filter, atMost: .max, to: writer))
                     }
