@@ -132,7 +132,8 @@ struct HistoryGenerator: SeededGenerator {
     /// Gives the team a scope, and adds hostile builds that run the team's steps before, with and after it.
     private mutating func addScopes() {
         let team = pick(["", "shop/main", "shop/main"])
-        let others = team.isEmpty ? ["pr-1", "pr-2"] : [team + "/pr-1", team + "/pr-1", team + "/pr-2", "shop/other"]
+        // Not the names of untrusted scopes, whose steps may not use the host's network.
+        let others = team.isEmpty ? ["one", "two"] : [team + "/one", team + "/one", team + "/two", "shop/other"]
         let originals = history.builds
         for round in history.rounds.indices {
             for index in history.rounds[round].builds.indices { history.rounds[round].builds[index].scope = team }
