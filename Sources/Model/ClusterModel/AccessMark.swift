@@ -21,6 +21,8 @@ package struct SourceID: Hashable, Comparable, Sendable {
     package static func git(_ url: String) -> Self { Self("git", url) }
     /// The objects of a remote cache in a bucket.
     package static func bucket(_ location: String) -> Self { Self("bucket", location) }
+    /// A proxy URL with credentials, which a client proves by passing the same URL.
+    package static func proxy(_ url: String) -> Self { Self("proxy", url) }
     /// A download; its URL would prove nothing, because a server may send each client other content.
     package static func content(_ digest: Digest) -> Self { Self("content", digest.description) }
 

@@ -1,4 +1,5 @@
 package import CacheMap
+package import ClusterModel
 package import LLB
 
 /// The runs that a cache hit derives from, for those of its ancestors that have no result in the live graph.
@@ -73,7 +74,7 @@ extension LiveVertex {
             }
         }
         var lineage = Lineage(merging: inherited)
-        if isSecret { lineage.markSecret() }
+        lineage.add(AccessMark(isSecret: isSecret, sources: Set(vertex.operation.privateProxies)))
         for read in reads { lineage.add(read.accessMark) }
         for run in reads.flatMap(\.cacheMountMarkers) { lineage.mark(run.key, generation: run.generation) }
         return (lineage, Lineage(merging: reads))
@@ -85,6 +86,14 @@ extension Pb_Op {
     package var usesSecrets: Bool {
         guard case .exec(let exec) = op else { return false }
         return !exec.secretenv.isEmpty || exec.mounts.contains { $0.mountType == .secret || $0.mountType == .ssh }
+    }
+
+    /// The proxy URLs with credentials in a step's environment, which are not part of its cache key.
+    package var privateProxies: [SourceID] {
+        guard case .exec(let exec) = op, exec.meta.hasProxyEnv else { return [] }
+        let proxy = exec.meta.proxyEnv
+        return [proxy.httpProxy, proxy.httpsProxy, proxy.ftpProxy, proxy.allProxy, proxy.noProxy]
+            .filter { $0.utf8.contains(UInt8(ascii: "@")) }.map(SourceID.proxy)
     }
 
     /// Returns the run that this operation adds to its inputs' lineage.

@@ -199,11 +199,20 @@ import Testing
         try await Self.withTeam { team in
             try await team.build(try Self.step(), in: "main", saving: "plain")
             #expect(try await team.serves("plain"))
-            try await team.build(in: "main", saving: "config") { build in
+            // Like the variables of a base image without layers, which is not in the graph.
+            let configured = try Self.step("echo MARK > /c/f; " + Self.list, mount: "config")
+            let frontend = { (build: any BuildHandle) in
                 _ = try await build.resolveSource(SourceQuery(team.source(.image)), policies: [])
+                return configured
+            }
+            let written = try await team.build(in: "main", frontend)
+            #expect(try await team.build(in: "main/member", frontend) == written)
+            #expect(try await !team.build(try Self.step(mount: "config"), in: "main/guest").contains("MARK"))
+            try await team.build(in: "main", saving: "resolved") { build in
+                _ = try await frontend(build)
                 return try Self.step()
             }
-            #expect(try await !team.serves("config"))
+            #expect(try await !team.serves("resolved"))
             try await team.build(in: "main", saving: "container") { build in
                 var mount = Pb_Mount()
                 mount.dest = "/"
@@ -245,6 +254,24 @@ import Testing
             #expect(try await !team.build(derived, in: "main/guest").hasPrefix(foreign))
             let reused = try await team.build(derived, in: "main/member") { $0.cacheImports = [cache] }
             #expect(reused == imported)
+        }
+    }
+
+    @Test func `a result that was made with a proxy's password is only for the children that know it`() async throws {
+        try await Self.withTeam { team in
+            func step(proxy: String) throws -> Pb_Definition {
+                var graph = TestGraph()
+                let root = graph.directory()
+                let step = graph.run(Self.list + "; echo $HTTPS_PROXY >> /o", on: root) {
+                    $0.exec.meta.proxyEnv.httpsProxy = proxy
+                }
+                return try graph.definition(for: step)
+            }
+            let main = try await team.build(try step(proxy: "http://me:MARK@proxy.example"), in: "main")
+            #expect(main.contains("MARK"))
+            #expect(try await team.build(try step(proxy: "http://me:MARK@proxy.example"), in: "main/member") == main)
+            #expect(
+                try await !team.build(try step(proxy: "http://me:x@proxy.example"), in: "main/guest").contains("MARK"))
         }
     }
 

@@ -32,7 +32,9 @@ extension Build {
     }
 
     private func openContainer(_ wanted: ContainerRequest, in held: LayerPins) async throws -> GatewayContainer {
-        if !wanted.isFrontend { await node.solver.noteAccess(of: id) { $0.hasContainer = true } }
+        await node.solver.noteAccess(of: id) { [isFrontend = wanted.isFrontend] in
+            if isFrontend { $0.hasFrontendImage = true } else { $0.hasContainer = true }
+        }
         var trees: [LayerChain?] = []
         for mount in wanted.mounts {
             switch mount.tree {

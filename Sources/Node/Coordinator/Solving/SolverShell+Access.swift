@@ -14,14 +14,39 @@ internal import Tasks
 extension SolverShell {
     /// What a build has read, besides the sources of its vertices.
     struct SourceAccess: Sendable {
-        /// The repositories that have admitted its client.
+        /// The repositories that have admitted its client, and the proxies whose credentials it knows.
         var proofs: Set<SourceID> = []
-        /// The sources whose metadata its frontend has read, by identifier and version.
+        /// The sources whose metadata its frontend has read, by `name(of:version:)`.
         var resolved: [String: [RemoteSource]] = [:]
+        /// The names of the images in its graphs.
+        private var imagesInGraphs: Set<String> = []
+        var hasFrontendImage = false
         /// The vertices whose files its frontend has read or run; any later step may contain parts of them.
         var readVertices: Set<Digest> = []
         /// Whether its frontend or client has had a gateway container, which can read secrets and any cache mount.
         var hasContainer = false
+
+        /// The resolved sources whose metadata may be in any step.
+        ///
+        /// The built-in frontend uses an image's config only for the steps on that image, but omits an image without
+        /// layers from the graph.
+        var resolvedForAllSteps: [RemoteSource] {
+            resolved.filter { hasFrontendImage || !imagesInGraphs.contains($0.key) }.flatMap(\.value)
+        }
+
+        /// Adds a graph for which the client has been authorized.
+        mutating func add(_ graph: DefinitionGraph, proofs: [SourceID]) {
+            self.proofs.formUnion(proofs + graph.vertices.flatMap(\.operation.privateProxies))
+            for source in graph.vertices.compactMap(\.source) where source.imageName != nil {
+                imagesInGraphs.insert(Self.name(of: source, version: nil))
+            }
+        }
+
+        /// Names a version of a source; without `version`, that of an image is the digest in its name.
+        static func name(of source: Pb_SourceOp, version: String?) -> String {
+            let image = source.imageName.flatMap { try? Reference(parsing: $0) }
+            return "\(image?.name ?? source.identifier) \(version ?? image?.digest?.hex ?? "")"
+        }
     }
 
     /// The most concurrent checks of whether a source is public.
@@ -65,7 +90,8 @@ extension SolverShell {
         }
         let hasContainer = owners(of: id).contains(where: \.1.access.hasContainer)
         let mark = vertices.reduce(AccessMark(isSecret: hasContainer)) { $0.union(solver.accessMark(of: $1)) }
-        let sources = vertices.flatMap { remoteSources[$0] ?? [] }
+        let sources =
+            vertices.flatMap { remoteSources[$0] ?? [] } + owners(of: id).flatMap(\.1.access.resolvedForAllSteps)
         step.sourceMark = await marks(of: sources).reduce(mark) { $0.union($1) }
         guard !step.build.scope.isRoot else { return }
         step.provenSources = Set(await provenSources(of: solver.builds(of: id)).sorted().prefix(Self.proofsMax))

@@ -114,7 +114,7 @@ package actor SolverShell {
         client.progress.announce(graph)
         let proofs = try await sources.serving(client.identity).authorize(
             graph, session: client.session, progress: client.progress)
-        clients[build]?.access.proofs.formUnion(proofs)
+        clients[build]?.access.add(graph, proofs: proofs)
         let (seconds, unknown) = await dispatcher.scheduler.expected(of: graph)
         guard clients[build] != nil else { throw CancellationError() }
         return try await withCheckedThrowingContinuation { continuation in
