@@ -57,10 +57,12 @@ extension EndToEnd {
                 let tls = try await workspace.check([peerbuild, "cert", "init", "localhost", "--ca-dir", path + "/ca"])
                 let namespace = URL(filePath: path).lastPathComponent
                 try await workspace.addNamespace(namespace)
+                let config = try workspace.write("[scope.\"shop\"]\nshare-saved-images = true\n", to: "peerbuild.toml")
                 let node = try TestNode(
                     "a", in: workspace, keyFile: try await TestCluster.writeKey(in: workspace), namespace: namespace,
                     more: tls.split(whereSeparator: \.isWhitespace).map(String.init) + [
                         "--addr", "tcp://0.0.0.0:1234", "--http", "0.0.0.0:7980", "--registry-name", "localhost:7980",
+                        "--config", config,
                     ])
                 try await node.start()
                 let output = try await workspace.check(
