@@ -101,11 +101,13 @@ struct SavedImageTableTests {
         #expect(throws: SavedImageLimitError.self) { try evicted(quota: 500, at: 3_600) }
     }
 
-    @Test func `a scope cannot escape its quota through a child scope`() throws {
+    @Test(arguments: ["a/b", "a/pr-1"]) func `a scope cannot escape its quota through a child scope`(
+        path: String
+    ) throws {
         var (policies, limited) = (ScopePolicies(), ScopePolicy())
         limited.savedImageQuota = 100
         policies.tables[try #require(ScopePattern("a"))] = limited
-        let (first, child) = (try Self.image(1, scope: "a"), try Self.image(2, scope: "a/b"))
+        let (first, child) = (try Self.image(1, scope: "a"), try Self.image(2, scope: path))
         let (table, other) = (Self.table([first]), try Self.image(3, scope: "b"))
         #expect(throws: SavedImageLimitError.quota(first.scope, limit: 100, excess: 100)) {
             try table.evictions(toSave: [child], quota: .max, policies, at: 0)

@@ -40,7 +40,7 @@ extension SavedImageTable {
     ///
     /// Only images of that scope are evicted, only if they have lost their tag, and the oldest first. A scope
     /// with a quota gets the same share of the other limits, because further tags of an image cost no bytes. The
-    /// images of trusted and untrusted scopes count apart, except toward the cluster's quota.
+    /// images of untrusted scopes do not count against trusted ones, except toward the cluster's quota.
     ///
     /// - Throws: `SavedImageLimitError` if that is not enough.
     package func evictions(
@@ -54,6 +54,10 @@ extension SavedImageTable {
             return Usage(
                 scope: owner.scope, limit: limit, share: owner == .root ? 1 : share,
                 members: Set(owners.filter(owner.contains).map(\.scope)))
+        }
+        // A team that has used up its quota must gain nothing by narrowing its scope to an untrusted name.
+        for (limited, policy) in policies.applying(to: scope) where policies.isUntrusted(scope) {
+            if let limit = policy.savedImageQuota { usages.append(Usage(scope: limited, limit: limit)) }
         }
         usages.append(Usage(scope: .root, limit: quota))
         func tally(_ image: SavedImage, _ change: Int) {
@@ -99,7 +103,7 @@ extension SavedImageTable {
         let scope: CacheScope
         let limit: Int64
         private(set) var bytes: Int64 = 0
-        /// The scopes whose images count; nil for all.
+        /// The scopes whose images count; nil for `scope` and all its descendants.
         let members: Set<CacheScope>?
         private let share: Double
         private var images = 0
@@ -110,7 +114,7 @@ extension SavedImageTable {
             (self.scope, self.limit, self.share, self.members) = (scope, limit, share, members)
         }
 
-        func contains(_ image: SavedImage) -> Bool { members?.contains(image.scope) ?? true }
+        func contains(_ image: SavedImage) -> Bool { members?.contains(image.scope) ?? scope.contains(image.scope) }
 
         var hasTooManyImages: Bool { !allows(images, of: imagesMax) || !allows(blobs, of: referencesMax) }
 
