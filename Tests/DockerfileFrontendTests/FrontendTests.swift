@@ -17,6 +17,27 @@ struct FrontendTests {
         try output.results[0].definition.def.map { try DefinitionBuilder.decode([UInt8]($0)) }
     }
 
+    /// Each line is short, and copies or searches a value of 16 KiB.
+    @Test(arguments: [
+        "RUN true", "ENV b=$a", "ARG a", "LABEL b=$a", "FROM base", "ENV b=${a##*y}", "WORKDIR $a", "COPY $a /",
+    ])
+    func `every instruction that multiplies a long value counts against the budget`(line: String) async throws {
+        struct Spent: Error {}
+        let long = String(repeating: "x", count: 16 << 10)
+        let start = "ARG a=\(long)\nFROM scratch AS base\nENV a=\(long)\n"
+        func convert(_ count: Int) async throws {
+            let text = start + (0..<count).map { _ in line + "\n" }.joined()
+            try await ConversionBudget.$current.withValue(ConversionBudget { if $0 > 1 << 20 { throw Spent() } }) {
+                let output = try await run(["Dockerfile": text], ["requestid": "frontend.lint"])
+                if "\(output.metadata.mapValues { String(decoding: $0, as: UTF8.self) })".contains("Spent") {
+                    throw Spent()
+                }
+            }
+        }
+        try await convert(1)
+        await #expect(throws: Spent.self) { try await convert(100) }
+    }
+
     @Test func `the error for a missing Dockerfile names the file`() async {
         await #expect(
             throws: DockerfileError(

@@ -5,6 +5,8 @@ internal import OCI
 package struct DockerfileBuild {
     /// The supported release of `docker/dockerfile`, as reported to clients and in provenance.
     package static let version = "1.26"
+    /// The repositories of Docker's own frontend images, which have the same releases under the same tags.
+    package static let repositories = ["docker.io/docker/dockerfile", "docker.io/docker/dockerfile-upstream"]
 
     private var loader: ContextLoader
     private let loaded: ContextLoader.Loaded

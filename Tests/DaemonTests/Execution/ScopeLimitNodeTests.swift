@@ -1,3 +1,4 @@
+import Admission
 import Authorization
 import CacheMap
 import CacheRecords
@@ -5,6 +6,7 @@ import Cluster
 import ClusterCache
 import ClusterModel
 import Coordinator
+import Foundation
 import HTTPServing
 import Interfaces
 import LLB
@@ -102,6 +104,7 @@ struct ScopeLimitNodeTests {
     @Test func `one setting confines pull requests to their nodes, and keeps their parent off them`() async throws {
         func change(_ node: inout NodeConfiguration) {
             node.scopes.untrustedNodes = "pool=untrusted"
+            Self.set("shop/dev", in: &node) { $0.egress.allow = [] }
             if node.name == "n0" { node.worker.slots = 0 }
             if node.name == "n1" { node.worker.labels = ["pool": "untrusted"] }
         }
@@ -122,12 +125,42 @@ struct ScopeLimitNodeTests {
                 _ = try await pull.newContainer(ContainerRequest(mounts: []))
             }
             #expect(error?.message.contains("confined to nodes with pool=untrusted") == true)
+            // Docker's own frontend is exempt, and gets as far as its pull.
+            for (image, expected) in [("docker/dockerfile:1.7", "egress-allow"), ("other/dockerfile:1.7", "confined")] {
+                var builder = DefinitionBuilder()
+                let root = builder.add(.source(.with { $0.identifier = "docker-image://docker.io/" + image }))
+                let tree = try await pull.load(try builder.definition(of: root))
+                var frontend = ContainerRequest(mounts: [.init(.with { $0.dest = "/" }, tree: .reference(tree))])
+                frontend.isFrontend = true
+                let failure = await #expect(throws: (any Error).self) { _ = try await pull.newContainer(frontend) }
+                #expect("\(String(describing: failure))".contains(expected))
+            }
             error = await #expect(throws: BuildError.self) {
                 _ = try await cluster.nodes[1].builds.beginBuild(BuildRequest(reference: "f"))
             }
             #expect(error?.message.contains("reserved for untrusted builds") == true)
             let trusted = cluster.nodes.map { cluster.nodes[0].cluster.mayGetCredentials($0.selfID) }
             #expect(trusted == [true, false, true])
+        }
+    }
+
+    @Test func `the expansion of a Dockerfile is charged to its scope's memory`() async throws {
+        try await TestCluster.with(1) { cluster in
+            let long = "ENV a=0123456789abcdef\n" + String(repeating: "ENV a=$a$a\n", count: 12)
+            let text = "FROM scratch\n" + long + String(repeating: "RUN true\n", count: 40)
+            try Data(text.utf8).write(to: URL(fileURLWithPath: cluster.context + "/Dockerfile"))
+            let pull = try await Self.begin("a", in: "shop/main/pr-7", cluster)
+            // Leaves 4 MiB of the share.
+            let scope = try #require(CacheScope("shop/main/pr-7"))
+            let held = cluster.nodes[0].builds.shares.share(of: .requestBytes, for: scope).charge()
+            while (try? held.add(1 << 20)) != nil {}
+            try held.add(-4 << 20)
+            let error = await #expect(throws: BuildError.self) {
+                try await pull.runFrontend("dockerfile.v0", attributes: [:], inputs: [:])
+            }
+            #expect(error?.message.contains("cannot convert the Dockerfile: untrusted scope shop/main/pr-7") == true)
+            held.end()
+            _ = try await pull.runFrontend("dockerfile.v0", attributes: [:], inputs: [:])
         }
     }
 

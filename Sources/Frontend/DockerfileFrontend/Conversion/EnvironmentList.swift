@@ -15,5 +15,8 @@ struct EnvironmentList: Sendable {
     /// The variables as `key=value`.
     var texts: [String] { entries.map { $0.key + "=" + $0.value } }
 
+    /// The size of `texts`, and the cost of each entry.
+    var bytes: Int { entries.reduce(0) { $0 + $1.key.utf8.count + $1.value.utf8.count + ConversionBudget.stepBytes } }
+
     var keys: [String] { entries.map(\.key) }
 }

@@ -1,3 +1,4 @@
+internal import FoundationEssentials
 internal import GoFormats
 package import LLB
 
@@ -30,7 +31,9 @@ package struct ScanTargets: Sendable {
         for index in try stages.reachable().sorted() where index != stages.target {
             let stage = stages.plans[index]
             guard stage.isStage, Self.isSet(Self.stageArgument, for: stage, globals) else { continue }
-            extras[stage.displayName] = try builder.definition(of: stage.root)
+            let definition = try builder.definition(of: stage.root)
+            try ConversionBudget.spend(definition.def.reduce(0) { $0 + $1.count })
+            extras[stage.displayName] = definition
             ignoresCache = ignoresCache || stage.ignoresCache
         }
     }

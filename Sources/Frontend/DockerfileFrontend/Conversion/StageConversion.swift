@@ -27,6 +27,7 @@ struct StageConversion {
         stage = stages.plans[number]
         if let base = stage.base { stage.inherit(stages.plans[base]) }
         begin()
+        try ConversionBudget.spend(stage.variables.environment.bytes)
         for step in stage.steps {
             stage.isInTrigger = step.isTrigger
             draft.linter.comments = step.instruction.comments
@@ -58,6 +59,8 @@ struct StageConversion {
 
     private mutating func convert(_ step: StagePlan.Step) throws(DockerfileError) {
         let instruction = step.instruction
+        // The history is copied for each entry.
+        try ConversionBudget.spend(stage.image.history?.count ?? 0)
         switch instruction.body {
         case .arg(let arguments): try setArguments(arguments, instruction)
         case .env(let pairs, let isLegacy):
@@ -70,7 +73,9 @@ struct StageConversion {
             for pair in try record("LABEL", pairs, isLegacy: isLegacy, instruction) {
                 stage.image.config.labels = (stage.image.config.labels ?? [:]).merging([pair.key: pair.value]) { $1 }
             }
-        case .run(let run): try convertRun(run, step)
+        case .run(let run):
+            try ConversionBudget.spend(stage.variables.environment.bytes)
+            try convertRun(run, step)
         case .copy(let copy): try convertCopy(copy, step)
         case .workdir(let path): try setDirectory(path, instruction)
         default: try configure(instruction)
@@ -92,6 +97,7 @@ struct StageConversion {
             } else {
                 argument.value = globals.variables[argument.name]
             }
+            try ConversionBudget.spend((argument.value?.utf8.count ?? 0) + stage.variables.arguments.count)
             stage.outline.record(written, argument.value, isGlobal: globals.provides(written), instruction)
             stage.variables.declare(argument)
             texts.append(argument.name + (argument.value.map { "=" + $0 } ?? ""))

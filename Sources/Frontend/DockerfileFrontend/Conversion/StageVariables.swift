@@ -25,7 +25,9 @@ struct StageVariables {
     }
 
     func expand(_ text: String) throws(DockerfileError) -> WordExpander.Outcome {
-        try WordExpander.expand(text, options: .init(escape: escape)) { environment[$0] }
+        // Each variable is searched for, and so is the one that the word may set.
+        try ConversionBudget.spend((1 + text.utf8.count { $0 == UInt8(ascii: "$") }) * environment.entries.count)
+        return try WordExpander.expand(text, options: .init(escape: escape)) { environment[$0] }
     }
 
     /// Expands a heredoc, in which quotes have no meaning.

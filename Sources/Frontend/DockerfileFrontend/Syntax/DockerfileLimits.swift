@@ -14,6 +14,8 @@ package enum DockerfileLimits {
     package static let expansionBytesMax = 1 << 20
     /// The maximum nesting of `${a:-${b:-…}}`.
     package static let expansionDepthMax = 64
+    /// The maximum that `ConversionBudget` counts; BuildKit's messages limit the LLB of one platform to 16 MiB.
+    package static let conversionBytesMax = 256 << 20
     package static let platformsMax = 64
     /// The maximum number of automaton steps for the patterns of one word, such as `${a#pattern}`.
     package static let patternStepsMax = 10_000_000

@@ -5,8 +5,6 @@ internal import OCI
 /// Every other image runs as itself, including older releases: they convert the same Dockerfile differently. See
 /// docs/dev/decisions/011-frontend-versions.md.
 struct SelectedFrontend: Sendable {
-    /// Both repositories have the same releases under the same tags.
-    private static let repositories = ["docker.io/docker/dockerfile", "docker.io/docker/dockerfile-upstream"]
     private static let version = DockerfileBuild.version
 
     private let image: String
@@ -27,7 +25,8 @@ struct SelectedFrontend: Sendable {
             DockerfileError(
                 .frontendImage(image, line: line), "using the frontend image \(image)" + reason, lines: lines)
         }
-        guard let reference = try? Reference(parsing: image), Self.repositories.contains(reference.name) else {
+        guard let reference = try? Reference(parsing: image), DockerfileBuild.repositories.contains(reference.name)
+        else {
             throw runsImage("")
         }
         let tag = reference.tag ?? ""

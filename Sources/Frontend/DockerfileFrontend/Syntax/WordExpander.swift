@@ -53,13 +53,20 @@ struct WordExpander {
     static func expand(
         _ text: String, options: Options, lookUp: @escaping (String) -> String?
     ) throws(DockerfileError) -> Outcome {
+        try ConversionBudget.spend(text.utf8.count)
         var expander = WordExpander(text, options: options, lookUp: lookUp)
-        do {
-            let result = try expander.run(until: nil, keepsEscapes: options.keepsEscapes)
+        let result = Result { () throws(DockerfileError) in
+            try expander.run(until: nil, keepsEscapes: options.keepsEscapes)
+        }
+        // A failure counts too, because the names of steps ignore it.
+        let steps = DockerfileLimits.patternStepsMax - expander.steps
+        try ConversionBudget.spend(expander.outputCount + steps * ConversionBudget.stepBytes)
+        switch result {
+        case .success(let expanded):
             expander.endWord()
             return Outcome(
-                text: String(result), words: expander.words, unknown: expander.unknown, used: expander.used)
-        } catch {
+                text: String(expanded), words: expander.words, unknown: expander.unknown, used: expander.used)
+        case .failure(let error):
             throw DockerfileError(error.code, "failed to process \(GoText.quoted(text)): \(error.message)")
         }
     }

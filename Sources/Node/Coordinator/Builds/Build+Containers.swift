@@ -3,9 +3,11 @@ internal import Authorization
 internal import Cluster
 internal import ClusterCache
 internal import ClusterModel
+internal import DockerfileFrontend
 internal import Execution
 internal import Interfaces
 internal import LLB
+internal import OCI
 internal import Synchronization
 internal import Worker
 
@@ -16,7 +18,7 @@ extension Build {
     func newContainer(_ wanted: ContainerRequest) async throws -> any BuildContainer {
         if request.isDryRun, !wanted.isFrontend { throw await node.solver.refusal() }
         // The API has checked the options.
-        if let denial = node.capabilities.denial(ofProgramIn: request.identity.scope) {
+        if let denial = node.capabilities.denial(ofProgramIn: request.identity.scope), !isDockerfileFrontend(wanted) {
             throw BuildError(
                 "frontend images and gateway containers run on the build's coordinator, but \(denial); "
                     + "connect to such a node")
@@ -29,6 +31,17 @@ extension Build {
                 throw error
             }
         }
+    }
+
+    /// Whether a container is a release of `docker/dockerfile`, which like the built-in frontend only reads the build.
+    ///
+    /// The graph has the image that named contexts and source policies have left.
+    private func isDockerfileFrontend(_ container: ContainerRequest) -> Bool {
+        guard container.isFrontend, container.mounts.count == 1, case .reference(let root) = container.mounts[0].tree,
+            let vertices = graph(of: root)?.vertices, vertices.count == 1, let name = vertices[0].source?.imageName,
+            let image = try? Reference(parsing: name)
+        else { return false }
+        return DockerfileBuild.repositories.contains(image.name)
     }
 
     private func openContainer(_ wanted: ContainerRequest, in held: LayerPins) async throws -> GatewayContainer {

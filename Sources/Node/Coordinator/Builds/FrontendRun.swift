@@ -1,9 +1,12 @@
+internal import Admission
+internal import ClusterModel
 internal import DockerfileFrontend
 internal import Interfaces
 internal import LLB
 internal import OCI
 internal import SwiftProtobuf
 internal import Synchronization
+internal import Tasks
 
 /// Runs the built-in Dockerfile frontend for a build.
 ///
@@ -28,9 +31,12 @@ struct FrontendRun: Sendable {
         let output: FrontendOutput
         let environment = Environment(build: build)
         do {
-            output = try await DockerfileBuild.run(
-                attributes: attributes, environment: environment, inputs: inputs, image: image)
+            output = try await limited {
+                try await DockerfileBuild.run(
+                    attributes: attributes, environment: environment, inputs: inputs, image: image)
+            }
         } catch let error as DockerfileError {
+            try Task.checkCancellation()
             for warning in error.warnings { await build.warn(Self.warning(warning)) }
             var failure = Self.buildError(error)
             if case .frontendImage(let needed, _) = error.code {
@@ -58,6 +64,22 @@ struct FrontendRun: Sendable {
         return try await SBOMScan(build: build).added(
             to: BuildResult(references: form, metadata: output.metadata), attributes: attributes,
             targets: Dictionary(output.results.map { ($0.id, $0.scanTargets) }) { first, _ in first })
+    }
+
+    /// Runs a conversion within its scope's share of memory; those of one tenant share one thread.
+    private func limited(_ convert: () async throws -> FrontendOutput) async throws -> FrontendOutput {
+        let (identity, shares) = (build.request.identity, build.node.shares)
+        let memory = shares.share(of: .requestBytes, for: identity).charge()
+        defer { memory.end() }
+        let budget = ConversionBudget { bytes in
+            try Task.checkCancellation()
+            // The text is kept in four forms. Whole MiB leave the pool's lock alone in most calls.
+            try memory.resize(to: (bytes >> 18) << 20)
+        }
+        let executor = identity.scope.isRoot ? nil : QueueExecutor.named(shares.account(of: identity.scope).tenant)
+        return try await ConversionBudget.$current.withValue(budget) {
+            try await withTaskExecutorPreference(executor) { try await convert() }
+        }
     }
 
     private static func buildError(_ error: DockerfileError) -> BuildError {
@@ -99,22 +121,28 @@ private final class Environment: FrontendEnvironment {
     var sessionID: String { build.request.session?.id ?? "" }
 
     func readFile(_ path: String, bytesMax: Int?, in definition: Pb_Definition) async throws -> [UInt8]? {
-        let reference = try await build.load(definition, policies: [])
-        do {
-            return try await build.readFile(reference, path: path, range: bytesMax.map { 0..<Int64($0) })
-        } catch let error as BuildError where error.isPathNotFound {
-            return nil
+        try await inPool {
+            let reference = try await build.load(definition, policies: [])
+            do {
+                return try await build.readFile(reference, path: path, range: bytesMax.map { 0..<Int64($0) })
+            } catch let error as BuildError where error.isPathNotFound {
+                return nil
+            }
         }
     }
 
     func modificationTime(of source: Pb_SourceOp, logName: String) async throws -> Int64? {
-        try await build.progress.around(logName) { [build] vertex in
-            try await build.resolve(SourceQuery(source), shownBy: vertex).modified
+        try await inPool {
+            try await build.progress.around(logName) { [build] vertex in
+                try await build.resolve(SourceQuery(source), shownBy: vertex).modified
+            }
         }
     }
 
     func newestFileTime(in definition: Pb_Definition) async throws -> Int64? {
-        try await build.reading(try await build.load(definition, policies: [])) { try $0.newestFileTime(of: $1) }
+        try await inPool {
+            try await build.reading(try await build.load(definition, policies: [])) { try $0.newestFileTime(of: $1) }
+        }
     }
 
     func resolveImage(
@@ -132,7 +160,8 @@ private final class Environment: FrontendEnvironment {
 
     func allowsUnchanged(_ reference: Reference) async throws -> Bool {
         let source = Pb_SourceOp(image: reference)
-        return try await build.policy.evaluate(SourceQuery(source, platform: .host), []).identifier == source.identifier
+        let evaluated = try await inPool { try await build.policy.evaluate(SourceQuery(source, platform: .host), []) }
+        return evaluated.identifier == source.identifier
     }
 
     func showFrontend(_ text: String) async { try? await build.progress.around("[frontend] " + text) { _ in } }
@@ -149,14 +178,21 @@ private final class Environment: FrontendEnvironment {
         return (found.digest ?? digest, found.config)
     }
 
+    /// Leaves the conversion's thread, on which the node's actors would wait for other conversions.
+    private func inPool<Value>(_ body: () async throws -> Value) async throws -> Value {
+        try await withTaskExecutorPreference(globalConcurrentExecutor) { try await body() }
+    }
+
     private func resolve(_ query: SourceQuery, _ key: String, logName: String) async throws -> ResolvedSource {
         if let known = resolved.withLock({ $0[key] }) { return known }
         let found: ResolvedSource
         do {
-            found = try await build.progress.around(logName) { [build] vertex in
-                let found = try await build.resolve(query, shownBy: vertex)
-                if let warning = found.warning { await build.warn(BuildWarning(vertex: vertex, short: warning)) }
-                return found
+            found = try await inPool {
+                try await build.progress.around(logName) { [build] vertex in
+                    let found = try await build.resolve(query, shownBy: vertex)
+                    if let warning = found.warning { await build.warn(BuildWarning(vertex: vertex, short: warning)) }
+                    return found
+                }
             }
         } catch let error as BuildError {
             denials.withLock { $0 += error.denyMessages }
