@@ -157,9 +157,9 @@ extension Lineage {
     }
 
     /// Returns the steps that wrote to the cache mount with a marker: the marker of each, and the node that ran it.
-    package func writers(to mount: CacheKey) -> [(marker: CacheKey, node: PeerID)] {
-        cacheMountMarkers.map(\.key).filter { $0 != mount && $0.word(1) == mount.word(1) }
-            .map { ($0, PeerID(rawValue: $0.word(2))) }
+    package func writers(to mount: CacheKey) -> [(marker: Run, node: PeerID)] {
+        cacheMountMarkers.filter { $0.key != mount && $0.key.word(1) == mount.word(1) }
+            .map { ($0, PeerID(rawValue: $0.key.word(2))) }
     }
 
     /// The markers of the cache mounts that the result's steps wrote to, and of those steps.

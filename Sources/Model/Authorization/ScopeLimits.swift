@@ -66,8 +66,12 @@ package struct ScopeLimits: Sendable, Hashable {
     package func denial(of wanted: some Sequence<Entitlement>) -> String? {
         let names = wanted.map { $0.isDevice ? Entitlement.device : $0 }
         guard let entitlements, let name = names.filter({ !entitlements.contains($0) }).min() else { return nil }
+        // A job's scope lasts only as long as its pull request or run.
+        let table = scope.components.map { name in
+            ScopePolicies.untrustedPrefixes.first(where: name.hasPrefix).map { $0 + "*" } ?? name
+        }
         return "permission denied: scope \(scope) may not use the entitlement \(name); build without it, or have an "
-            + "administrator add it to `entitlements` in [scope.\"\(scope)\"]"
+            + "administrator add it to `entitlements` in [scope.\"\(scope.isRoot ? "/" : table.joined(separator: "/"))\"]"
     }
 
     /// Returns why a build may not start; nil if it may.

@@ -202,7 +202,7 @@ private enum Requirement: Hashable {
         switch self {
         case .coordinator: "give the nodes a key with --cluster-key-file"
         case .entitlement(let name): "start a node with --allow-insecure-entitlement \(name)"
-        case .label: "change the constraint, or start a node with a matching --label"
+        case .label: "start a node with a matching --label, or change the constraint of the build or its scope"
         case .device: "add a CDI specification of the device to /etc/cdi on a node"
         case .platform: "add a node of that platform, or register QEMU in binfmt_misc with flag F"
         case .network: "see the warnings of `peerbuild status` on those nodes, or build with --network none"

@@ -20,12 +20,13 @@ import Testing
     /// Builds a step with a random output and one that derives from it, and returns that output.
     private static func build(
         _ reference: String, at node: Int, _ cluster: TestCluster, ttl: String? = nil, scope: String = "",
-        script: String = "\(random) > /value", change: (inout Pb_Op) -> Void = { _ in }
+        script: String = "\(random) > /value", last: String = "cat /value > /out",
+        change: (inout Pb_Op) -> Void = { _ in }
     ) async throws -> String {
         var graph = TestGraph()
         let root = graph.directory()
         let first = graph.run(script, on: root, change: change)
-        let last = graph.run("cat /value > /out", on: first, change: change)
+        let last = graph.run(last, on: first, change: change)
         var request = BuildRequest(reference: reference, session: cluster.session(reference))
         request.attributes["build-arg:PEERBUILD_CACHE_TTL"] = ttl
         // A client's claim to have started earlier must change nothing.
@@ -87,17 +88,37 @@ import Testing
         }
     }
 
+    @Test(arguments: [0, 1])
+    func `a cached step fills its cache mount again after a revocation has emptied it`(node: Int) async throws {
+        try await TestCluster.with(2) { cluster in
+            func build(_ reference: String, at node: Int) async throws -> String {
+                try await Self.build(
+                    reference, at: node, cluster, script: "echo package > /cache/p",
+                    last: "cat /cache/p > /out || echo missing \(reference) > /out", change: Self.addCacheMount)
+            }
+            let first = try await build("first", at: 0)
+            #expect(first == "package\n")
+            _ = await cluster.nodes[1].builds.revoke(ResultSelection(producer: .build("unrelated")))
+            #expect(try await build("second", at: node) == "package\n")
+            let executed = await cluster.executed()
+            #expect(try await build("third", at: 1 - node) == "package\n")
+            #expect(await cluster.executed() == executed + 1)
+        }
+    }
+
+    private static func addCacheMount(to operation: inout Pb_Op) {
+        operation.exec.mounts.append(
+            .with {
+                ($0.dest, $0.input, $0.output, $0.mountType) = ("/cache", -1, -1, .cache)
+                $0.cacheOpt.id = "values"
+            })
+    }
+
     @Test func `a revocation discards a build's results and cache mounts on all nodes`() async throws {
         try await TestCluster.with(2) { cluster in
             let script = "[ -e /cache/value ] || \(Self.random) > /cache/value; cat /cache/value > /value"
             func build(_ reference: String, at node: Int) async throws -> String {
-                try await Self.build(reference, at: node, cluster, script: script) { operation in
-                    operation.exec.mounts.append(
-                        .with {
-                            ($0.dest, $0.input, $0.output, $0.mountType) = ("/cache", -1, -1, .cache)
-                            $0.cacheOpt.id = "values"
-                        })
-                }
+                try await Self.build(reference, at: node, cluster, script: script, change: Self.addCacheMount)
             }
             let old = try await build("bad", at: 0)
             _ = await cluster.nodes[1].builds.revoke(ResultSelection(producer: .build("unrelated")))

@@ -162,6 +162,8 @@ extension ControlService {
             }
             if isDryRun { return try await dryRun(request, viewer, build, handle) }
             let result = try await body(of: request, build: build, handle: handle)
+            // A client can return a result although its calls have failed.
+            guard !build.isCancelled else { throw CancellationError() }
             build.recording?.observe(result)
             // The client may inspect the result before it chooses exporters.
             for reference in result.allReferences { build.expose(reference) }

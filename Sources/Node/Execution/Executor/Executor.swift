@@ -302,7 +302,7 @@ package struct Executor: Sendable {
             let written = Lineage.marker(ofCacheMount: mount.cacheOpt.id, in: scope)
             for marker in [written, Lineage.marker(ofWriter: key, to: written, on: dialer.selfID)] {
                 let newest = records.invalidations.table.newest(of: marker, in: scope)
-                lineage.mark(marker, generation: newest?.generation ?? 0)
+                lineage.mark(marker, generation: max(newest?.generation ?? 0, execution.revocationGeneration))
             }
         }
         if let run = execution.operation.run(of: key, generation: execution.generation, endedAt: now) {

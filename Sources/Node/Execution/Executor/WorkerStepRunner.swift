@@ -184,6 +184,9 @@ package struct WorkerStepRunner: StepRunner {
         switch operation.op {
         case .exec(let exec):
             observer.beginAttempt(on: dialer.selfID, named: dialer.name(of: dialer.selfID))
+            await revokeWriters(of: execution, because: "that a revocation has emptied", log: observer.log) {
+                $0.generation < records.invalidations.table.revocationGeneration(in: $2)
+            }
             let unavailable = Mutex<Set<PeerID>>([])
             context.lacksCacheMountWrites = { node in unavailable.withLock { _ = $0.insert(node) } }
             do {
@@ -191,7 +194,10 @@ package struct WorkerStepRunner: StepRunner {
                     exec, platform: operation.hasPlatform ? operation.platform : nil, resources: execution.resources,
                     inputs: inputs, context: context, share: share)
             } catch let error as OperationError where error.exitCode != nil {
-                await revokeLostWriters(of: execution, unavailable: unavailable.withLock(\.self), log: observer.log)
+                // Most writes of a lost node have a replica, so nothing is repeated unless the step fails.
+                await revokeWriters(of: execution, because: "on a node that is unavailable", log: observer.log) {
+                    _, node, _ in unavailable.withLock { $0.contains(node) } || !dialer.isLive(node)
+                }
                 throw error
             }
         case .file(let file): return try await files.execute(file, inputs: inputs, context: context)
@@ -206,24 +212,25 @@ package struct WorkerStepRunner: StepRunner {
         }
     }
 
-    /// Makes the steps run again on which a failed step depends, if their writes to its cache mounts may be lost.
+    /// Makes the steps run again whose writes to a step's cache mounts it depends on, and of which `isLost` is true.
     ///
-    /// The coordinators learn of this before the failure, and so repeat the failed step too. Most writes of a lost node
-    /// have a replica, so nothing is repeated unless a step fails.
-    private func revokeLostWriters(
-        of failed: StepRequest, unavailable: Set<PeerID>, log: OperationContext.Log
+    /// The coordinators learn of this before the step's outcome, and so repeat that step too.
+    private func revokeWriters(
+        of step: StepRequest, because reason: String, log: OperationContext.Log,
+        where isLost: (_ marker: Lineage.Run, _ node: PeerID, _ scope: CacheScope) -> Bool
     ) async {
-        let scope = failed.build.scope
-        let lost = failed.operation.cacheMounts.flatMap { mount in
-            scope.readable.flatMap { failed.lineage.writers(to: Lineage.marker(ofCacheMount: mount.id, in: $0)) }
+        let own = step.build.scope
+        let lost = step.operation.cacheMounts.flatMap { mount in
+            own.readable.flatMap { scope in
+                step.lineage.writers(to: Lineage.marker(ofCacheMount: mount.id, in: scope))
+                    .filter { isLost($0.marker, $0.node, scope) }
+            }
         }
-        .filter { $0.node != dialer.selfID && (unavailable.contains($0.node) || !dialer.isLive($0.node)) }
         guard !lost.isEmpty else { return }
-        let text = "an earlier step wrote to a cache mount on a node that is unavailable; running both steps again"
-        log(2, Array("peerbuild: \(text)\n".utf8))
+        log(2, Array("peerbuild: an earlier step wrote to a cache mount \(reason); running both steps again\n".utf8))
         let generation = records.invalidations.nextGeneration()
         await records.invalidations.publish(
-            lost.map { Invalidation(key: $0.marker.scoped(scope), generation: generation, holder: nil, scope: scope) })
+            lost.map { Invalidation(key: $0.marker.key.scoped(own), generation: generation, holder: nil, scope: own) })
         await records.invalidations.flush()
     }
 
