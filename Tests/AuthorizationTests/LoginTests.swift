@@ -34,6 +34,8 @@ import Testing
             ("pull_request", "refs/heads/main", "shop/main/run-9"),
             ("pull_request_target", "refs/heads/main", "shop/main/run-9"),
             ("issue_comment", "refs/heads/main", "shop/main/run-9"),
+            ("merge_group", "refs/heads/gh-readonly-queue/main/pr-7-9f", "shop/main/run-9"),
+            ("merge_group", "refs/heads/gh-readonly-queue/a/b/pr-7-9f", "shop/a_2fb/run-9"),
             ("workflow_run", "refs/heads/main", "shop/main/run-9"), ("new", "refs/heads/main", "shop/main/run-9"),
         ]
         for (event, ref, scope) in table {
@@ -175,6 +177,31 @@ import Testing
         #expect(throws: LoginError.self) {
             try identity(#""user":"\#(String(repeating: "a", count: 300))","id":1,"realm":{"roles":["shop"]}"#, rule)
         }
+    }
+
+    @Test func `a refusal names the claims of the nearest rules, but not their values`() throws {
+        let rules = [
+            rule(.github, ["repository_id": "2"]), rule(.github, ["repository_id": "1"]),
+            rule(.github, ["repository_id": "1", "tag": "v*"], scope: "shop"),
+        ]
+        let payload = """
+            {"iss":"i","exp":9,"repository":"a/b","repository_id":"1","event_name":"push","run_id":"9","ref":"refs/tags/1.0"}
+            """
+        let token = try TokenClaims(header: Array(#"{"alg":"RS256"}"#.utf8), payload: Array(payload.utf8))
+        #expect(
+            LoginRule.mismatch(of: token, with: rules)
+                == #"branch is missing (rule 2); tag "1.0" does not match (rule 3)"#)
+    }
+
+    @Test func `slips in rules and in revoked names are noticed`() {
+        var slipped = rule(.github, ["repository_id": "acme/shop", "tags": "v*"], scope: "shop/{brnach}")
+        slipped.issuer.url += "/"
+        #expect(slipped.doubts.count == 4)
+        #expect(rule(.github, ["repository_id": "1", "tag": "v*"]).doubts == [] && generic().doubts == [])
+        let slips = ["acme/shop#pr-9", "shop/main/pr-9", "github:acme/shop#9", "github:acme/shop/pr-9", "acme/shop"]
+        #expect(slips.filter(RevocationList.isMistakenLogin) == slips)
+        let names = ["ci", "guest:*", "github:acme/*", "github:acme/shop#pr-9", "github:acme/shop#*", "gitlab:a/b/c"]
+        #expect(names.filter(RevocationList.isMistakenLogin) == [])
     }
 
     @Test func `values of claims neither nest nor collide`() {

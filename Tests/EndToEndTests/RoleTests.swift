@@ -59,8 +59,7 @@ extension EndToEnd {
                     let issue = ["cert", "issue", "--name", role + "-user", "--role", role, "--ttl", "1h"]
                     let printed = try await workspace.check(
                         [peerbuild] + issue + ["--out", "\(path)/\(role)", "--addr", address] + ca)
-                    let create = printed.split(whereSeparator: \.isWhitespace).dropFirst(2)
-                        .map { $0 == "peerbuild" ? role : String($0) }
+                    let create = printed.split(whereSeparator: \.isWhitespace).dropFirst(2).map(String.init)
                     let created = try await workspace.run([program] + create, environment: environment)
                     try #require(created.status == 0, "\(created.errors)")
                 }
@@ -69,12 +68,12 @@ extension EndToEnd {
 
                 let context = try workspace.context("FROM scratch\nCOPY file /\n", ["file": "content"])
                 let build = [program, "build", "-o", path + "/out", context, "--builder"]
-                let built = try await workspace.run(build + ["build"], environment: environment)
+                let built = try await workspace.run(build + ["peerbuild-build-user"], environment: environment)
                 try #require(built.status == 0, "\(built.errors)")
                 #expect(try workspace.text(of: path + "/out/file") == "content")
                 #expect(!node.log.contains("outcome=denied"))
-                #expect(try await workspace.run(build + ["read"], environment: environment).status != 0)
-                let prune = [program, "prune", "-f", "--builder", "build"]
+                #expect(try await workspace.run(build + ["peerbuild-read-user"], environment: environment).status != 0)
+                let prune = [program, "prune", "-f", "--builder", "peerbuild-build-user"]
                 #expect(try await workspace.run(prune, environment: environment).errors.contains("the role admin"))
 
                 func run(_ command: [String], as client: String) async throws -> Command.Result {

@@ -1,3 +1,4 @@
+internal import Authorization
 internal import ClusterModel
 internal import Interfaces
 internal import Testing
@@ -23,7 +24,7 @@ struct ClientLimitsTests {
             slots = 1
             """
         return try LoadedConfiguration(toml: toml).configuration.limits(
-            of: #require(CacheScope(scope)), cacheBytes: 32 << 30
+            of: #require(CacheScope(scope)), disk: [DiskOwner(.root, isUntrusted: true): 1 << 30], cacheBytes: 32 << 30
         )
         .filter { keys.contains($0.key) }.map { "\($0.key)=\($0.values.joined()) \($0.scope)" }.sorted()
     }
@@ -45,7 +46,7 @@ struct ClientLimitsTests {
     @Test func `an untrusted client sees the defaults that follow the size of the cache`() throws {
         #expect(
             try limits(of: "shop/main/pr-7", keys: ["max-used-space", "saved-image-quota"]) == [
-                "max-used-space=12GiB shop", "max-used-space=16GiB /", "max-used-space=8GiB shop/main/pr-7",
+                "max-used-space=1GiB /",
                 "saved-image-quota=2GiB shop/main/pr-7", "saved-image-quota=3GiB shop", "saved-image-quota=4GiB /",
             ])
     }

@@ -22,6 +22,16 @@ struct LoginExampleTests {
             }
     }
 
+    @Test func `a claim can be a number, and an error names the line of its own rule`() throws {
+        let rule =
+            "[[login.rule]]\nprovider = 'github'\nissuer = 'https://a'\nscope = 'a'\nclaims = { repository_id = 1001 }\n"
+        #expect(try ConfigurationFile.parse(rule, path: "f").loginRules?.first?.claims == ["repository_id": "1001"])
+        let error = #expect(throws: ConfigurationError.self) {
+            _ = try ConfigurationFile.parse(rule + rule.replacing("1001", with: "[1]"), path: "f")
+        }
+        #expect(error?.problems.map { $0.prefix(23) } == ["f:10: login.rule.claims"])
+    }
+
     @Test func `the GitLab example admits release tags`() throws {
         func tag(_ name: String) throws -> String? {
             try login(

@@ -96,10 +96,7 @@ package struct LoginRule: Sendable, Hashable {
         for token: [String: String], arrays: [String: [String]] = [:], policies: ScopePolicies = ScopePolicies()
     ) throws(LoginError) -> ClientIdentity? {
         guard problem == nil, let job = provider?.job(token) else { return nil }
-        let isMatch = conditions.allSatisfy { claim, pattern in
-            let values = job.claims[claim].map { [$0] } ?? (provider == .oidc ? arrays[claim] : nil) ?? []
-            return values.contains { matchesWildcard(pattern, $0) }
-        }
+        let isMatch = conditions.allSatisfy { meets($0, job, arrays) }
         func value(_ claim: String) -> String? { job.claims[claim].flatMap { $0.isEmpty ? nil : $0 } }
         guard isMatch, var names = scopeNames(substituting: value),
             let rest = provider == .oidc ? identityName(substituting: { value($0).map(Self.namePart) }) : ""
@@ -123,6 +120,51 @@ package struct LoginRule: Sendable, Hashable {
                     + "have an administrator use a shorter claim in the rule's name")
         }
         return ClientIdentity(name: full, role: child.isEmpty ? role : min(role, .build), scope: scope)
+    }
+
+    private func meets(
+        _ condition: (key: String, value: String), _ job: TokenProvider.Job, _ arrays: [String: [String]]
+    ) -> Bool {
+        let values = job.claims[condition.key].map { [$0] } ?? (provider == .oidc ? arrays[condition.key] : nil) ?? []
+        return values.contains { matchesWildcard(condition.value, $0) }
+    }
+
+    /// The claims whose values its scope and name contain.
+    private var substitutedClaims: [String] {
+        (scope + (provider == .oidc ? name ?? "{sub}" : "")).split(separator: "{", omittingEmptySubsequences: false)
+            .dropFirst().map { String($0.prefix { $0 != "}" }) }
+    }
+
+    /// Says which claims keep a verified token from the nearest rules, without the values that the rules expect.
+    package static func mismatch(of token: TokenClaims, with rules: [LoginRule]) -> String {
+        let found = rules.enumerated().filter { $0.element.issuer.url == token.issuer }.map { index, rule in
+            guard let provider = rule.provider, let job = provider.job(token.values) else {
+                return (distance: Int.max, text: "it lacks the claims of the provider (rule \(index + 1))")
+            }
+            let unmet = rule.conditions.filter { !rule.meets($0, job, token.arrays) }
+            let claims = Set(unmet.map(\.key) + rule.substitutedClaims.filter { job.claims[$0]?.isEmpty != false })
+            let isStranger = unmet.contains { provider.limitsOwner(claim: $0.key, pattern: $0.value) }
+            let texts = claims.sorted().map { claim in
+                job.claims[claim].map { "\(claim) \"\(ClientIdentity.escaped($0))\" does not match" }
+                    ?? (token.arrays[claim] == nil ? "\(claim) is missing" : "the array \(claim) does not match")
+            }
+            return (claims.count + (isStranger ? 100 : 0), texts.joined(separator: " and ") + " (rule \(index + 1))")
+        }
+        let nearest = found.map(\.distance).min()
+        return found.filter { $0.distance == nearest }.prefix(3).map(\.text).joined(separator: "; ")
+    }
+
+    /// The parts of a valid rule that probably match no token, worded to follow its name.
+    package var doubts: [String] {
+        guard let provider else { return [] }
+        let unknown = Set(claims.keys).union(substitutedClaims).filter { !provider.mayHave(claim: $0) }
+        let ids = claims.filter { claim, value in
+            provider != .oidc && claim.hasSuffix("_id") && !value.allSatisfy { $0.isNumber || $0 == "*" }
+        }
+        let hasSlash = issuer.url.hasSuffix("/") && (provider == .github || provider == .gitlab)
+        return unknown.sorted().map { "uses \($0), which is not a known claim of \(provider.rawValue)" }
+            + ids.keys.sorted().map { "has a \($0) that is not a number" }
+            + (hasSlash ? ["has an issuer that ends in /, unlike that of its tokens"] : [])
     }
 
     private static func isChild(_ name: String) -> Bool { childPrefixes.contains(where: name.hasPrefix) }

@@ -1,3 +1,5 @@
+internal import ClusterModel
+
 /// The revoked identities of a cluster.
 ///
 /// Every node has a replica; replicas converge whatever the order of merges. Unlike cache invalidations, entries are
@@ -29,6 +31,17 @@ package struct RevocationList: Sendable, Hashable, Codable {
 
     package func revokes(_ name: String) -> Bool {
         entries.contains { $0.isRevoked && isIdentity(name, revokedBy: $0.name) }
+    }
+
+    /// Whether a name looks like an attempt to name a CI job, but is none that logins give.
+    package static func isMistakenLogin(_ name: String) -> Bool {
+        let parts = name.split(separator: Character(BuildIdentity.jobSeparator), maxSplits: 1)
+        guard TokenProvider.allCases.contains(where: { name.hasPrefix($0.rawValue + ":") }) else {
+            return parts.count > 1 || name.contains("/") && !name.contains(":")
+        }
+        // The number of a pull request alone, or its name after a slash.
+        return parts.count > 1
+            ? parts[1].allSatisfy(\.isNumber) : name.hasPrefix("github:") && name.count { $0 == "/" } > 1
     }
 
     /// Revokes or restores a name at a Unix time; returns false if there is no room for another name.

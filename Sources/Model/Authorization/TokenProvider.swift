@@ -45,6 +45,10 @@ package enum TokenProvider: String, Sendable, CaseIterable {
                 child = "pr-" + LoginRule.scopeName(String(rest.prefix { $0 != "/" }))
                 claims["branch"] = token["base_ref"]
             }
+            // A merge queue builds on the branch gh-readonly-queue/BASE/pr-NUMBER-COMMIT.
+            if event == "merge_group", let rest = Self.text(after: "gh-readonly-queue/", in: claims["branch"]) {
+                claims["branch"] = rest.lastIndex(of: "/").map { String(rest[..<$0]) }
+            }
             return Job(name: "github:" + repository, claims: claims, childScope: child)
         case .gitlab:
             guard let project = token["project_path"], let source = token["pipeline_source"],
@@ -72,6 +76,30 @@ package enum TokenProvider: String, Sendable, CaseIterable {
     /// Whatever the rule, a tag gets a scope of its own, because branch protection does not apply to tags.
     private static func tagScope(_ claims: [String: String]) -> String? {
         claims["tag"].map { "tag-" + LoginRule.scopeName($0) }
+    }
+
+    /// Whether the provider documents a claim, or `job` derives it; true where that is not known.
+    func mayHave(claim: String) -> Bool {
+        let known: String
+        switch self {
+        case .github:
+            known = """
+                actor actor_id base_ref check_run_id enterprise enterprise_id event_name head_ref job_workflow_ref \
+                job_workflow_sha repository repository_id repository_owner repository_owner_id repository_visibility \
+                run_attempt run_id run_number workflow workflow_ref workflow_sha
+                """
+        case .gitlab:
+            known = """
+                ci_config_ref_uri ci_config_sha deployment_tier environment_action environment_protected job_id \
+                job_namespace_id job_namespace_path job_project_id job_project_path job_source namespace_id \
+                namespace_path pipeline_id pipeline_source project_id project_path project_visibility ref_path \
+                runner_id user_access_level user_email user_id user_login
+                """
+        case .kubernetes: return ["sub", "namespace", "serviceaccount"].contains(claim) || claim.contains(".")
+        case .oidc: return true
+        }
+        let common = " branch environment ref ref_protected ref_type runner_environment sha sub tag"
+        return (known + common).split(separator: " ").contains(claim[...]) || claim.hasPrefix("repo_property_")
     }
 
     /// Whether a claim's pattern matches only tokens of one owner.

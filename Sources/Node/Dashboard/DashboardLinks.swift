@@ -39,7 +39,9 @@ final class DashboardLinks: Sendable {
     }
 
     private func neighbourAddress() async -> String? {
-        let peers = dialer.livePeers.filter { $0.state == .alive && !$0.load.isDraining }
+        let peers = dialer.livePeers.filter {
+            $0.state == .alive && !$0.load.isDraining && !$0.metadata.capabilities.contains(.untrusted)
+        }
         guard let peer = peers.first(where: { $0.id > dialer.selfID }) ?? peers.first else { return nil }
         if let known = neighbour.withLock(\.self), known.id == peer.id, .now - known.queriedAt < Self.addressTTL {
             return known.address

@@ -25,6 +25,8 @@ struct ConfigurationFile {
     private let path: String
     private let lines: KeyLines
     private let root: TOMLTable
+    /// The position of the table that is being read in its array of tables.
+    private var element: Int?
     private var values = SettingValues()
     private var problems: [String] = []
 
@@ -157,10 +159,15 @@ struct ConfigurationFile {
         }
         for (index, table) in array.compactMap({ $0.table }).enumerated() {
             var rule = LoginRule()
+            let known = problems.count
+            element = index
+            defer { element = nil }
             for (name, value) in Self.pairs(table) {
                 assign(value, key + [name], to: &rule, NodeConfiguration.loginRuleSettings)
             }
-            if let problem = rule.problem { problems.append("\(path): login.rule number \(index + 1) \(problem)") }
+            if problems.count == known, let problem = rule.problem {
+                problems.append("\(path): login.rule number \(index + 1) \(problem)")
+            }
             values.loginRules = (values.loginRules ?? []) + [rule]
         }
     }
@@ -245,7 +252,7 @@ struct ConfigurationFile {
     }
 
     private func origin(_ key: [String]) -> String {
-        let line = lines.line(of: key).map { ":\($0)" } ?? ""
+        let line = lines.line(of: key, element: element).map { ":\($0)" } ?? ""
         return "\(path)\(line): \(key.joined(separator: "."))"
     }
 
@@ -255,18 +262,21 @@ struct ConfigurationFile {
         return nil
     }
 
-    /// Converts a scalar, an array of strings, or a table of strings (as `KEY=VALUE`) to texts.
+    /// Converts a scalar, an array of strings, or a table of scalars (as `KEY=VALUE`) to texts.
     private mutating func texts(_ value: Value, _ key: [String]) -> [String]? {
         let texts: [String?] =
             if let array = value.array {
                 array.map { $0.string }
             } else if let table = value.table {
-                Self.pairs(table).map { name, value in value.string.map { "\(name)=\($0)" } }
+                Self.pairs(table).map { name, value in Self.scalar(value).map { "\(name)=\($0)" } }
             } else {
                 [Self.scalar(value)]
             }
         if !texts.contains(nil) { return texts.compactMap(\.self) }
-        problems.append("\(origin(key)) must be a string, a number or an array of strings")
+        let expected =
+            value.table == nil
+            ? "be a string, a number or an array of strings" : "have only strings and numbers; quote a key with dots"
+        problems.append("\(origin(key)) must \(expected)")
         return nil
     }
 

@@ -91,6 +91,8 @@ enum TeamsSandbox {
 
         job shop 1001 push heads/main
         build main login
+        grep -F '[live] https://build-1.example:7980/' ~/main.progress
+        as ~/.peerbuild whoami | grep -E '^max-used-space .* shop$'
         peerbuild explain | grep 'RUN cat' | grep build-1
         build again login
         job shop 1001 release tags/v1.0
@@ -99,6 +101,8 @@ enum TeamsSandbox {
         job shop 1001 pull_request pull/8/merge
         build pull login
         as ~/.peerbuild whoami | grep -E '^builds +392 +shop/main/pr-8$'
+        job shop 1001 push tags/1.0
+        (login 2>&1 || true) | grep -F 'tag "1.0" does not match (rule 2)'
         job bank 1002 push heads/main
         build bank login
         build alice peerbuild cert issue --ca-dir /etc/peerbuild/ca --name Alice@acme --role build --scope shop/main \

@@ -145,9 +145,14 @@ package actor GarbageCollector {
     ///
     /// Without `isLimited`, it only marks what is stored, for work that other scopes may wait for.
     package nonisolated func account(of scope: CacheScope, isLimited: Bool = true) -> any DiskAccount {
+        ScopeDiskAccount(
+            owner: scopes.owner(of: scope), limits: isLimited ? byteLimits(of: scope) : [:], collector: self)
+    }
+
+    /// Returns the limits of a scope's work that starts now.
+    package nonisolated func byteLimits(of scope: CacheScope) -> [DiskOwner: Int64] {
         let total = disk()?.total ?? 0
-        let limits = isLimited ? ledger.withLock { $0.limits(of: scope, scopes, self.limits, on: total) } : [:]
-        return ScopeDiskAccount(owner: scopes.owner(of: scope), limits: limits, collector: self)
+        return ledger.withLock { $0.limits(of: scope, scopes, limits, on: total) }
     }
 
     /// Waits for a run that began after this call, unless an earlier one finds the work within its limits.

@@ -111,7 +111,8 @@ extension Node: ClusterView {
         let limits = sizes.compactMap { key, scope, value in
             value.map { value in LimitView.with { ($0.key, $0.values, $0.scope) = (key, [value], scope.description) } }
         }
-        return (isUntrusted, settings.limits(of: scope, cacheBytes: executing.disk.capacity) + limits)
+        let disk = executing.disk.byteLimits(of: scope)
+        return (isUntrusted, settings.limits(of: scope, disk: disk, cacheBytes: executing.disk.capacity) + limits)
     }
 
     package func gossip(for viewer: BuildViewer = .unrestricted) async -> GossipView {

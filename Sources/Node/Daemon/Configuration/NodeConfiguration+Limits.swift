@@ -8,8 +8,8 @@ extension NodeConfiguration {
     /// Returns the limits on the builds of a scope, for `peerbuild whoami`, under the keys of `scopeSettings`.
     ///
     /// A limit on one build appears once, with its strictest value. Any other key appears for each scope that sets it,
-    /// because it holds for that scope's builds together. The defaults for disk space are parts of `cacheBytes`.
-    func limits(of scope: CacheScope, cacheBytes: Int64) -> [LimitView] {
+    /// because it holds for that scope's builds together. `disk` has the limits that the node enforces now.
+    func limits(of scope: CacheScope, disk: [DiskOwner: Int64], cacheBytes: Int64) -> [LimitView] {
         let (limits, tables) = (ScopeLimits(of: scope, in: scopes), scopes.applying(to: scope))
         func shortest(_ durations: [Duration?]) -> Duration? {
             durations.compactMap(\.self).filter { $0 > .zero }.min()
@@ -42,13 +42,11 @@ extension NodeConfiguration {
                 return (scope, policy)
             }
         }
-        func parts(_ key: KeyPath<ScopePolicy, Int64?>, of total: Int64) -> [(CacheScope, Int64)] {
-            scopes.limits(of: scope, key, within: total).map { ($0.key.scope, $0.value) }
-        }
         let quota = savedImages.quota(forCacheOf: cacheBytes)
         setBudgets(\.slots, [limits.slots, limits.untrustedSlots].flatMap { $0.map { ($0.key, $0.value) } })
-        setBudgets(\.bytesMax, parts(\.bytesMax, of: cacheBytes))
-        setBudgets(\.savedImageQuota, parts(\.savedImageQuota, of: quota) + [(.root, quota)])
+        setBudgets(\.bytesMax, disk.map { ($0.key.scope, $0.value) })
+        let images = scopes.limits(of: scope, \.savedImageQuota, within: quota)
+        setBudgets(\.savedImageQuota, images.map { ($0.key.scope, $0.value) } + [(.root, quota)])
 
         return Self.scopeSettings.flatMap { setting in
             let sources = combined.contains(setting.property) ? [(scope, own)] : budgets[setting.property] ?? tables

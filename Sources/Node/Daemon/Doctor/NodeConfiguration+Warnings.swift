@@ -127,7 +127,12 @@ extension NodeConfiguration {
         let hasSigner = login.authorityKey != nil || cluster.keyFile != nil && clusterSignsLogins != false
         let unreachable = "no client can log in at this node, because"
         let address = http.address.requested
-        return [
+        let rules: [Warning] = login.rules.enumerated().flatMap { index, rule in
+            rule.doubts.map {
+                (true, "login.rule number \(index + 1) \($0)", "correct it, or the rule may match no token")
+            }
+        }
+        return rules + [
             (address == nil, "\(unreachable) its HTTP port is off", "set --http 0.0.0.0:7980"),
             (
                 address?.isLoopback == true,

@@ -170,7 +170,8 @@ final class LoginService: Sendable {
         if let failure { throw failure }
         guard verified.values.contains(true) else { throw .denied("no key of \(token.issuer) has signed the token") }
         throw .denied(
-            "no login.rule matches the token of \(details["sub"] ?? "this job"); ask an administrator for one")
+            "no login.rule matches the token of \(details["sub"] ?? "this job"): "
+                + "\(LoginRule.mismatch(of: token, with: settings.rules)); ask an administrator for one")
     }
 
     private func audit(_ outcome: String, _ identity: ClientIdentity, _ request: Request, _ details: [String: String]) {
