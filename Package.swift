@@ -112,7 +112,10 @@ let package = Package(
         target("GoFormats", in: "Sources/Model", ["CRE2"], settings: core),
         target(
             "Interfaces", in: "Sources/Model",
-            ["Admission", "Authorization", "ClusterModel", "LLB", "OCI", "SourcePolicies", "Tasks", protobuf]),
+            [
+                "Admission", "Authorization", "ClusterModel", "LLB", "OCI", "PathPatterns", "SourcePolicies", "Tasks",
+                protobuf,
+            ]),
         target("LLB", in: "Sources/Model", ["OCI", protobuf]),
         target("OCI", in: "Sources/Model", ["COpenSSL", "GoFormats"], settings: core),
         target("PathPatterns", in: "Sources/Model", [], settings: core),
@@ -201,7 +204,7 @@ let package = Package(
         target(
             "ClusterCache", in: "Sources/Node",
             [
-                "Authorization", "CacheMap", "CacheRecords", "Cluster", "ClusterModel", "ContentStore",
+                "Admission", "Authorization", "CacheMap", "CacheRecords", "Cluster", "ClusterModel", "ContentStore",
                 "DashboardModel", "Files", "GarbageCollection", "GoFormats", "Gossip", "ImageSource", "Interfaces",
                 "OCI", "PathPatterns", "Registry", "Scheduler", "Snapshots", "Solver", "Tasks", "Telemetry",
                 "Transfer", "Worker", logging, protobuf,

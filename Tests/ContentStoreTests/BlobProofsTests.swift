@@ -8,6 +8,7 @@ import Testing
     private struct Guest: DiskAccount {
         let scopePath = "shop/guest-1"
         let isUntrusted = true
+        let untrustedTenant: String? = "shop/*"
         let limit: DiskShareError? = nil
 
         func charge(_ bytes: Int64) {}

@@ -9,7 +9,7 @@ package final class GoRegexp: @unchecked Sendable, Hashable {
     /// Limits the compiled program and its DFA cache together.
     ///
     /// `(a{1000}){1000}` is too large.
-    private static let memoryBytesMax: Int64 = 512 << 10
+    package static let memoryBytesMax: Int64 = 512 << 10
     /// RE2 stores the offsets of all groups for every active state, outside `memoryBytesMax`.
     private static let groupsMax: Int32 = 256
     /// A template can multiply its input, and source policies apply templates repeatedly.

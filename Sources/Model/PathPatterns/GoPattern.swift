@@ -9,6 +9,11 @@ package struct GoPattern: Sendable, Hashable {
         case oneOf(ranges: [ClosedRange<UInt32>], isNegated: Bool)
     }
 
+    /// Whether nothing matches once the current task is cancelled; whoever sets it must then discard the result.
+    @TaskLocal package static var stopsWhenCancelled = false
+
+    static var isStopped: Bool { Task.isCancelled && stopsWhenCancelled }
+
     private let tokens: [Token]
 
     /// Returns whether `text` contains a metacharacter, so that it must be matched instead of looked up.
@@ -70,6 +75,7 @@ package struct GoPattern: Sendable, Hashable {
 
     /// Whether the pattern matches the whole of `name`.
     package func matches(_ name: String) -> Bool {
+        guard !Self.isStopped else { return false }
         let bytes = Array(name.utf8)
         // Greedy matching with one backtracking point: linear in practice, quadratic at worst.
         var token = 0

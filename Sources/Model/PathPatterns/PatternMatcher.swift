@@ -48,6 +48,7 @@ package struct PatternMatcher: Sendable {
 
     /// Returns whether the last pattern that matches the relative `path` or one of its parents is not negated.
     package func matches(_ path: String) -> Bool {
+        guard !GoPattern.isStopped else { return false }
         let components = path.split(separator: "/").map(String.init)
         var isMatched = false
         for rule in rules where rule.isNegated == isMatched {

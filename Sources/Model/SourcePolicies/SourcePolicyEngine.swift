@@ -44,12 +44,19 @@ package struct SourcePolicyEngine: Sendable {
 
     private let policies: [[Rule]]
 
-    /// Whether there are no rules.
-    package var isEmpty: Bool { policies.allSatisfy(\.isEmpty) }
+    /// Returns a text that is equal only for equal rules.
+    package static func fingerprint(of policies: [SourcePolicy]) -> String {
+        policies.map { $0.rules.map { $0.textFormatString() }.joined(separator: "\n") }.joined(separator: "\0")
+    }
 
-    /// A text that is equal only for equal rules.
-    package var fingerprint: String {
-        policies.map { $0.map { $0.rule.textFormatString() }.joined(separator: "\n") }.joined(separator: "\0")
+    /// Estimates the memory of the compiled rules; a short regular expression can reach its limit, a wildcard cannot.
+    package static func memoryBytes(of policies: [SourcePolicy]) -> Int {
+        let limit = Int(GoRegexp.memoryBytesMax)
+        return policies.flatMap(\.rules).reduce(0) { sum, rule in
+            let selector = rule.selector
+            let own = selector.matchType == .regex ? limit : min(limit, 4_096 + 256 * selector.identifier.utf8.count)
+            return sum + own + limit * selector.constraints.count { $0.condition == .matches }
+        }
     }
 
     package init(_ policies: [SourcePolicy]) { self.policies = policies.map { $0.rules.map(Rule.init) } }
@@ -98,6 +105,7 @@ package struct SourcePolicyEngine: Sendable {
     private static func matches(_ rule: Rule, _ source: Pb_SourceOp) throws(SourcePolicyError) -> Bool {
         let selector = rule.rule.selector
         for (constraint, pattern) in zip(selector.constraints, rule.constraints) {
+            guard !Task.isCancelled else { throw .matching("the evaluation was cancelled") }
             let value = source.attrs[constraint.key] ?? ""
             let holds =
                 switch constraint.condition {
@@ -108,6 +116,7 @@ package struct SourcePolicyEngine: Sendable {
                 }
             guard holds else { return false }
         }
+        guard !Task.isCancelled else { throw .matching("the evaluation was cancelled") }
         if selector.identifier == source.identifier { return true }
         return try rule.pattern?.get().matches(source.identifier) ?? false
     }

@@ -17,6 +17,7 @@ internal import Snapshots
 internal import Solver
 internal import SwiftProtobuf
 internal import Synchronization
+internal import Tasks
 internal import Telemetry
 internal import Wire
 
@@ -171,10 +172,13 @@ struct PeerServer: Sendable {
         let selections = request.selections.map(PeerMessage.selection)
         var response = Peerbuild_Peer_V1_ContentResponse()
         let chain = try PeerMessage.chain(request.chain) ?? .scratch
+        let account = executing.disk.account(of: try PeerMessage.scope(request.scope), isLimited: false)
         do {
-            response.digest = Data(
-                try await executing.integrity.checking { try coordinator.contents.digest(chain, selections) }.bytes)
-        } catch let error where error is SnapshotError || error is CorruptDataError {
+            let digest = try await DiskWrite.charging(account) {
+                try await coordinator.contents.digest(ofLocal: chain, selections)
+            }
+            response.digest = Data(digest.bytes)
+        } catch let error where error is SnapshotError || error is CorruptDataError || error is CancellationError {
             // This node lacks the snapshot, so the requester tries another holder.
             throw error
         } catch {

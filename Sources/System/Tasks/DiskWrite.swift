@@ -6,6 +6,8 @@ package protocol DiskAccount: Sendable {
     var scopePath: String { get }
     /// Whether the scope runs the code of strangers.
     var isUntrusted: Bool { get }
+    /// The group of untrusted scopes that it belongs to, as in `Account.tenant`; nil if it is trusted.
+    var untrustedTenant: String? { get }
     /// The lowest of its limits; nil if it has none.
     var limit: DiskShareError? { get }
     /// Counts bytes of a running write, unless they exceed a limit.

@@ -13,6 +13,8 @@ package final class QueueExecutor: TaskExecutor {
 
     private let queue = DispatchQueue(label: "peerbuild.computation")
 
+    package init() {}
+
     /// Returns the executor with a name, which exists for as long as it is in use.
     package static func named(_ name: String) -> QueueExecutor {
         all.withLock { all in

@@ -17,10 +17,9 @@ package final class FileOperations: Sendable {
         _ op: Pb_FileOp, inputs: [LayerChain], context: OperationContext
     ) async throws -> [LayerChain?] {
         try Task.checkCancellation()
-        let snapshots = snapshots
-        let results = try await BlockingThread.run {
+        let (snapshots, quota) = (snapshots, WriteQuota(context.diskLimit))
+        let work: @Sendable () throws -> [LayerChain?] = {
             try OperationError.ofOperation {
-                let quota = WriteQuota(context.diskLimit)
                 let run = try FileOperationRun(op, inputs: inputs, snapshots: snapshots, quota: quota)
                 defer { run.release() }
                 do { return try run.execute() } catch {
@@ -33,6 +32,11 @@ package final class FileOperations: Sendable {
                     throw error
                 }
             }
+        }
+        let results = try await withTaskCancellationHandler {
+            try await BlockingThread.run(work)
+        } onCancel: {
+            quota.cancel()
         }
         try Task.checkCancellation()
         return results

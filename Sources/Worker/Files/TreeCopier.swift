@@ -161,7 +161,7 @@ struct TreeCopier {
         guard !status.isDirectory else {
             return try copyDirectory(entry, relative, overwritesMetadata, isFree: isFree, depth)
         }
-        if !relative.isEmpty, !isWanted(relative) { return }
+        if !relative.isEmpty, try !isWanted(relative) { return }
         if !isFree { try clear(target, isDirectory: false) }
         if status.isRegularFile {
             copies.append(.init(source: source.path, target: target.path, size: Int64(status.st_size)))
@@ -197,7 +197,7 @@ struct TreeCopier {
         _ entry: Entry, _ relative: String, _ overwritesMetadata: Bool, isFree: Bool, _ depth: Int
     ) throws {
         let (source, target) = (entry.source, entry.target)
-        let isSelected = relative.isEmpty || isWanted(relative)
+        let isSelected = try relative.isEmpty || isWanted(relative)
         guard try isSelected || leadsToSelection(source, relative, depth) else { return }
         let inside = try open(source, depth: depth)
         let isNew = try isFree || clear(target, isDirectory: true)
@@ -258,7 +258,11 @@ struct TreeCopier {
     }
 
     /// Returns whether the filter selects the entry itself.
-    private func isWanted(_ path: String) -> Bool { options.filter?.selects(path) ?? true }
+    private func isWanted(_ path: String) throws -> Bool {
+        guard let filter = options.filter else { return true }
+        try quota?.checkCancellation()
+        return filter.selects(path)
+    }
 
     /// Removes an existing target; returns false if it is a directory into which the source is merged.
     @discardableResult

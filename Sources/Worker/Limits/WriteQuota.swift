@@ -9,6 +9,7 @@ final class WriteQuota: Sendable {
     private let limit: StepDiskLimit?
     private let bytes = Atomic<Int64>(0)
     private let charged = DiskWrite()
+    private let isCancelled = Atomic(false)
     private let exceeded = Mutex<StepDiskLimit?>(nil)
 
     /// Nil is no limit.
@@ -16,6 +17,11 @@ final class WriteQuota: Sendable {
 
     /// The limit, once `charge` has failed.
     var exceededLimit: StepDiskLimit? { exceeded.withLock(\.self) }
+
+    /// Stops the operation at its next path that is matched against patterns.
+    func cancel() { isCancelled.store(true, ordering: .relaxed) }
+
+    func checkCancellation() throws { if isCancelled.load(ordering: .relaxed) { throw CancellationError() } }
 
     func hasRoom(for count: Int64) -> Bool { limit.map { bytes.load(ordering: .relaxed) <= $0.bytes - count } ?? true }
 

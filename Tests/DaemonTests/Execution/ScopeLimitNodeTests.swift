@@ -10,6 +10,7 @@ import Foundation
 import HTTPServing
 import Interfaces
 import LLB
+import SourcePolicies
 import SwiftProtobuf
 import Synchronization
 import Testing
@@ -141,6 +142,50 @@ struct ScopeLimitNodeTests {
             #expect(error?.message.contains("reserved for untrusted builds") == true)
             let trusted = cluster.nodes.map { cluster.nodes[0].cluster.mayGetCredentials($0.selfID) }
             #expect(trusted == [true, false, true])
+        }
+    }
+
+    /// Each of the builds would match for minutes, and there are more of them than threads in Swift's pool.
+    @Test(arguments: [true, false])
+    func `slow patterns of untrusted builds delay no team, and stop with their build`(isPolicy: Bool) async throws {
+        try await TestCluster.with(1) { cluster in
+            let name = String(repeating: "a", count: 240)
+            for number in 0..<500 { try Data().write(to: URL(fileURLWithPath: "\(cluster.context)/\(name)\(number)")) }
+            var graph = TestGraph()
+            var last = graph.directory()
+            var policy = SourcePolicy()
+            if isPolicy {
+                last = graph.add(.with { $0.source.identifier = "local://" + String(repeating: name, count: 200) })
+                policy.rules = (0..<150).map { .init(.deny, "(a?){500}a{500}[bc]\($0)", match: .regex) }
+            } else {
+                let copy = Pb_FileActionCopy.with { copy in
+                    (copy.src, copy.dest) = ("/", "/")
+                    copy.excludePatterns = (0..<20_000).map { "*\(name.prefix(120))b\($0)" }
+                }
+                last = graph.add(
+                    .with { [last] in
+                        $0.inputs = [last]
+                        $0.file.actions = [.with { ($0.input, $0.secondaryInput, $0.copy) = (-1, 0, copy) }]
+                    })
+            }
+            let (definition, policies) = (try graph.definition(for: last), [policy])
+            try await withThrowingTaskGroup(of: Void.self) { group in
+                var guests: [any BuildHandle] = []
+                for number in 0...ProcessInfo.processInfo.activeProcessorCount {
+                    let guest = try await Self.begin("g\(number)", in: "shop/guests/guest-\(number)", cluster)
+                    guests.append(guest)
+                    group.addTask {
+                        _ = try? await guest.untilStopped {
+                            try await guest.evaluate(try await guest.load(definition, policies: policies))
+                        }
+                    }
+                }
+                for number in 0..<3 { try await Self.build("b\(number)", in: "bank", cluster) }
+                for guest in guests { await guest.abandon(reason: "the test is over") }
+                try await group.waitForAll()
+            }
+            // It needs the thread of the guests.
+            try await Self.build("later", in: "shop/guests/guest-x", cluster)
         }
     }
 

@@ -102,7 +102,7 @@ final class HistoryRecording: Sendable {
         await part("the timeline", &draft) { try self.addTimeline(to: &$0) }
         if let status { await part("the error", &draft) { try self.add(status, to: &$0) } }
         await part("the lineage", &draft) { try self.addLineage(to: &$0) }
-        await part("the step inputs", &draft) { try self.addInputs(to: &$0) }
+        await part("the step inputs", &draft) { try await self.addInputs(to: &$0) }
         await part("the image", &draft) { try await self.addImages(to: &$0) }
         if let result { await part("the provenance", &draft) { try await self.addProvenance(of: result, to: &$0) } }
         do {
@@ -217,8 +217,8 @@ final class HistoryRecording: Sendable {
         draft.record.exporterResponse[RecordedInputs.lineageKey] = blob.digest.description
     }
 
-    private func addInputs(to draft: inout Draft) throws {
-        guard let inputs = build.recordInputs() else { return }
+    private func addInputs(to draft: inout Draft) async throws {
+        guard let inputs = await build.recordInputs() else { return }
         let blob = try write(inputs.bytes)
         draft.add(blob)
         draft.record.exporterResponse[RecordedInputs.key] =

@@ -97,7 +97,7 @@ package protocol BuildHandle: AnyObject, Sendable {
     /// Returns the inputs of the steps' cache keys, once, after the build has ended.
     ///
     /// Nil if there are none or too many.
-    func recordInputs() -> RecordedInputs?
+    func recordInputs() async -> RecordedInputs?
     /// The encoded lineage of all results that the build made or used; nil until it has ended.
     var recordedLineage: [UInt8]? { get }
 }

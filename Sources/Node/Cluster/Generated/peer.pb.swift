@@ -1731,6 +1731,9 @@ package nonisolated struct Peerbuild_Peer_V1_ContentRequest: Sendable {
 
   package var selections: [Peerbuild_Peer_V1_Selection] = []
 
+  /// The cache scope that the work is charged to.
+  package var scope: String = String()
+
   package var unknownFields = SwiftProtobuf.UnknownStorage()
 
   package init() {}
@@ -6203,7 +6206,7 @@ nonisolated extension Peerbuild_Peer_V1_Selection: SwiftProtobuf.Message, SwiftP
 
 nonisolated extension Peerbuild_Peer_V1_ContentRequest: SwiftProtobuf.Message, SwiftProtobuf._MessageImplementationBase, SwiftProtobuf._ProtoNameProviding {
   package static let protoMessageName: String = _protobuf_package + ".ContentRequest"
-  package static let _protobuf_nameMap = SwiftProtobuf._NameMap(bytecode: "\0\u{1}chain\0\u{1}selections\0")
+  package static let _protobuf_nameMap = SwiftProtobuf._NameMap(bytecode: "\0\u{1}chain\0\u{1}selections\0\u{1}scope\0")
 
   package mutating func decodeMessage<D: SwiftProtobuf.Decoder>(decoder: inout D) throws {
     while let fieldNumber = try decoder.nextFieldNumber() {
@@ -6213,6 +6216,7 @@ nonisolated extension Peerbuild_Peer_V1_ContentRequest: SwiftProtobuf.Message, S
       switch fieldNumber {
       case 1: try { try decoder.decodeSingularMessageField(value: &self._chain) }()
       case 2: try { try decoder.decodeRepeatedMessageField(value: &self.selections) }()
+      case 3: try { try decoder.decodeSingularStringField(value: &self.scope) }()
       default: break
       }
     }
@@ -6229,12 +6233,16 @@ nonisolated extension Peerbuild_Peer_V1_ContentRequest: SwiftProtobuf.Message, S
     if !self.selections.isEmpty {
       try visitor.visitRepeatedMessageField(value: self.selections, fieldNumber: 2)
     }
+    if !self.scope.isEmpty {
+      try visitor.visitSingularStringField(value: self.scope, fieldNumber: 3)
+    }
     try unknownFields.traverse(visitor: &visitor)
   }
 
   package static func ==(lhs: Peerbuild_Peer_V1_ContentRequest, rhs: Peerbuild_Peer_V1_ContentRequest) -> Bool {
     if lhs._chain != rhs._chain {return false}
     if lhs.selections != rhs.selections {return false}
+    if lhs.scope != rhs.scope {return false}
     if lhs.unknownFields != rhs.unknownFields {return false}
     return true
   }

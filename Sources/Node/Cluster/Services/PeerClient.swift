@@ -84,11 +84,13 @@ package struct PeerClient: Sendable {
     }
 
     /// Returns the content digest of `selections` in a snapshot that the peer holds.
-    package func content(_ chain: LayerChain, _ selections: [ContentSelection], at peer: PeerID) async throws -> Digest
-    {
+    package func content(
+        _ chain: LayerChain, _ selections: [ContentSelection], scopePath: String, at peer: PeerID
+    ) async throws -> Digest {
         let request = Peerbuild_Peer_V1_ContentRequest.with {
             $0.chain = PeerMessage.chain(chain)
             $0.selections = selections.map(PeerMessage.selection)
+            $0.scope = scopePath
         }
         let answer: Peerbuild_Peer_V1_ContentResponse = try await dialer.call(
             .content, at: peer, request, timeout: Self.contentTimeout)

@@ -1,3 +1,4 @@
+internal import Admission
 package import Authorization
 package import Cluster
 package import ClusterModel
@@ -145,8 +146,10 @@ package actor GarbageCollector {
     ///
     /// Without `isLimited`, it only marks what is stored, for work that other scopes may wait for.
     package nonisolated func account(of scope: CacheScope, isLimited: Bool = true) -> any DiskAccount {
-        ScopeDiskAccount(
-            owner: scopes.owner(of: scope), limits: isLimited ? byteLimits(of: scope) : [:], collector: self)
+        let account = scopes.account(of: scope)
+        return ScopeDiskAccount(
+            owner: scopes.owner(of: scope), untrustedTenant: account.isUntrusted ? account.tenant : nil,
+            limits: isLimited ? byteLimits(of: scope) : [:], collector: self)
     }
 
     /// Returns the limits of a scope's work that starts now.

@@ -9,6 +9,7 @@ internal import Tasks
 /// Charges a scope's writes to the node's `DiskLedger`, and marks the blobs and layers that the scope has stored.
 struct ScopeDiskAccount: DiskAccount {
     let owner: DiskOwner
+    let untrustedTenant: String?
     let limits: DiskLedger.Limits
     let collector: GarbageCollector
 

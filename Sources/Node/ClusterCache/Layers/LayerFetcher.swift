@@ -322,9 +322,10 @@ extension LayerFetcher {
                     ? try snapshots.manifest(of: layer.id) : try await manifest(of: layer, from: tree.holders))
         }
         // For a missing path, fetch everything and let the operation report its own error.
-        guard let footprint = try? TreeFootprint(of: selections.map(ContentSelector.init), in: manifests) else {
-            return nil
+        let footprint = try await Computation.run {
+            try? TreeFootprint(of: selections.map(ContentSelector.init), in: manifests)
         }
+        guard let footprint else { return nil }
         var layers: [LayerDescriptor] = []
         for (layer, manifest) in zip(tree.chain.layers, manifests) {
             if snapshots.contains(layer.id) {

@@ -287,7 +287,9 @@ final class Build: BuildHandle {
         defer { held.release() }
         return try await CorruptDataError.retrying { _ in
             let chain = try await DiskWrite.charging(diskAccount) { try await readTree(of: reference, in: held) }
-            return try await node.integrity.checking { try body(ResultReader(snapshots: node.snapshots), chain) }
+            return try await node.integrity.checking {
+                try await Computation.run(for: diskAccount) { try body(ResultReader(snapshots: node.snapshots), chain) }
+            }
         }
     }
 
@@ -316,7 +318,9 @@ final class Build: BuildHandle {
     }
 
     var policy: SourcePolicyEvaluator {
-        SourcePolicyEvaluator(request: request) { try await self.resolveAdmitted($0, shownBy: nil) }
+        SourcePolicyEvaluator(
+            request: request, account: diskAccount, memory: node.shares.share(of: .requestBytes, for: request.identity)
+        ) { try await self.resolveAdmitted($0, shownBy: nil) }
     }
 
     private func resolveAdmitted(_ query: SourceQuery, shownBy vertex: Digest?) async throws -> ResolvedSource {
@@ -561,8 +565,11 @@ final class Build: BuildHandle {
     /// Must be read before `recordInputs`, which releases the recording.
     var recordedLineage: [UInt8]? { inputs.withLock { $0?.lineage.encoded } }
 
-    func recordInputs() -> RecordedInputs? {
-        inputs.withLock { $0.take() }?.recorded()
+    func recordInputs() async -> RecordedInputs? {
+        guard let recording = inputs.withLock({ $0.take() }) else { return nil }
+        return try? await withTimeout(InputRecording.timeout, orThrow: CancellationError()) { [diskAccount] in
+            try await Computation.run(for: diskAccount) { recording.recorded() }
+        }
     }
 
     func events() -> AsyncStream<BuildEvent> { progress.log.events() }

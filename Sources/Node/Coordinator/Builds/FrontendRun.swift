@@ -66,7 +66,7 @@ struct FrontendRun: Sendable {
             targets: Dictionary(output.results.map { ($0.id, $0.scanTargets) }) { first, _ in first })
     }
 
-    /// Runs a conversion within its scope's share of memory; those of one tenant share one thread.
+    /// Runs a conversion within its scope's share of memory, outside the node's thread pool.
     private func limited(_ convert: () async throws -> FrontendOutput) async throws -> FrontendOutput {
         let (identity, shares) = (build.request.identity, build.node.shares)
         let memory = shares.share(of: .requestBytes, for: identity).charge()
@@ -76,9 +76,8 @@ struct FrontendRun: Sendable {
             // The text is kept in four forms. Whole MiB leave the pool's lock alone in most calls.
             try memory.resize(to: (bytes >> 18) << 20)
         }
-        let executor = identity.scope.isRoot ? nil : QueueExecutor.named(shares.account(of: identity.scope).tenant)
         return try await ConversionBudget.$current.withValue(budget) {
-            try await withTaskExecutorPreference(executor) { try await convert() }
+            try await withTaskExecutorPreference(Computation.executor(for: build.diskAccount)) { try await convert() }
         }
     }
 

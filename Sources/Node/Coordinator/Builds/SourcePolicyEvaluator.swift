@@ -1,3 +1,4 @@
+internal import Admission
 internal import ClusterModel
 internal import GitSource
 internal import Interfaces
@@ -17,17 +18,21 @@ struct SourcePolicyEvaluator: Sendable {
     static let concurrentChecksMax = 64
 
     let request: BuildRequest
+    /// What the matching of rules and their memory are charged to.
+    var account: (any DiskAccount)?
+    var memory = Share.unlimited
     /// Resolves the source metadata that a policy requests.
     let resolve: @Sendable (SourceQuery) async throws -> ResolvedSource
 
     /// Validates a definition and returns its graph, with the build's policies and `more` applied to its sources.
     func evaluate(_ definition: Pb_Definition, _ more: [SourcePolicy]) async throws -> DefinitionGraph {
         let graph = try DefinitionGraph(definition)
-        let rules = SourcePolicyEngine(request.sourcePolicies + more)
-        guard isNeeded(rules) else { return graph }
+        guard isNeeded(more) else { return graph }
         let sources = graph.vertices.filter { $0.source != nil }
-        let ruled = try await sources.concurrentMap(limit: Self.concurrentChecksMax) {
-            try await evaluate($0, in: graph, rules)
+        let ruled = try await withRules(more) { rules in
+            try await sources.concurrentMap(limit: Self.concurrentChecksMax) {
+                try await evaluate($0, in: graph, rules)
+            }
         }
         var replaced: [Digest: Pb_SourceOp] = [:]
         for (vertex, source) in zip(sources, ruled) where source != vertex.operation.source {
@@ -54,10 +59,9 @@ struct SourcePolicyEvaluator: Sendable {
 
     /// Applies the policies to a single source and returns the source to read.
     func evaluate(_ query: SourceQuery, _ more: [SourcePolicy]) async throws -> Pb_SourceOp {
-        let rules = SourcePolicyEngine(request.sourcePolicies + more)
-        guard isNeeded(rules) else { return query.source }
+        guard isNeeded(more) else { return query.source }
         do {
-            return try await evaluate(query, rules)
+            return try await withRules(more) { try await evaluate(query, $0) }
         } catch {
             try Task.checkCancellation()
             var failure = error as? BuildError ?? BuildError("\(error)")
@@ -68,8 +72,8 @@ struct SourcePolicyEvaluator: Sendable {
 
     /// How the steps of a build with these policies use the recording proxy.
     var proxyNetwork: ProxyNetwork {
-        let rules = SourcePolicyEngine(request.sourcePolicies)
-        return isNeeded(rules) ? .judged(rules: Digest.of(Array(rules.fingerprint.utf8)).description) : .recorded
+        let fingerprint = SourcePolicyEngine.fingerprint(of: request.sourcePolicies)
+        return isNeeded([]) ? .judged(rules: Digest.of(Array(fingerprint.utf8)).description) : .recorded
     }
 
     /// Judges a request to the recording proxy as an HTTP source; any failure denies it.
@@ -77,8 +81,7 @@ struct SourcePolicyEvaluator: Sendable {
         var source = Pb_SourceOp()
         source.identifier = url
         do {
-            let ruled = try await evaluate(
-                SourceQuery(source, platform: nil), SourcePolicyEngine(request.sourcePolicies))
+            let ruled = try await withRules([]) { try await evaluate(SourceQuery(source, platform: nil), $0) }
             guard ruled.attrs.isEmpty else { return .deny(reason: "a source policy can convert only the URL") }
             return .allow(url: ruled.identifier)
         } catch {
@@ -88,10 +91,28 @@ struct SourcePolicyEvaluator: Sendable {
         }
     }
 
-    private func isNeeded(_ rules: SourcePolicyEngine) -> Bool { !rules.isEmpty || !request.policySession.isEmpty }
+    private func isNeeded(_ more: [SourcePolicy]) -> Bool {
+        (request.sourcePolicies + more).contains { !$0.rules.isEmpty } || !request.policySession.isEmpty
+    }
+
+    /// Compiles the rules of the build's policies and of `more`, and charges their memory while `body` runs.
+    private func withRules<Value>(
+        _ more: [SourcePolicy], _ body: (SourcePolicyEngine) async throws -> Value
+    ) async throws -> Value {
+        let (policies, charge) = (request.sourcePolicies + more, memory.charge())
+        defer { charge.end() }
+        do throws(ShareExceeded) { try charge.add(SourcePolicyEngine.memoryBytes(of: policies)) } catch {
+            throw BuildError("the source policy has too many patterns: \(error)")
+        }
+        return try await body(try await Computation.run(for: account) { SourcePolicyEngine(policies) })
+    }
+
+    private func apply(_ rules: SourcePolicyEngine, to source: Pb_SourceOp) async throws -> Pb_SourceOp {
+        try await Computation.run(for: account) { try Self.apply(rules, to: source) }
+    }
 
     private func evaluate(_ query: SourceQuery, _ rules: SourcePolicyEngine) async throws -> Pb_SourceOp {
-        var source = try Self.apply(rules, to: query.source)
+        var source = try await apply(rules, to: query.source)
         guard !request.policySession.isEmpty else { return source }
         let client = try await client()
         var known: ResolvedSource?
@@ -104,7 +125,7 @@ struct SourcePolicyEvaluator: Sendable {
                 error.denyMessages = messages
                 throw error
             case .convert(let other):
-                source = try Self.apply(rules, to: other)
+                source = try await apply(rules, to: other)
                 known = nil
             case .needsMetadata(let question):
                 guard question.source.identifier == source.identifier, question.source.attrs == source.attrs else {

@@ -107,10 +107,10 @@ actor VertexKeys {
     }
 
     /// Nil if the selected files do not exist; the vertex then has only its other keys.
-    private func digest(
+    private nonisolated func digest(
         _ read: [ContentSelection], of chain: LayerChain, isLocalSource: Bool
     ) async -> Digest? {
-        try? await BlockingThread.run { [snapshots] in
+        try? await Computation.run { [snapshots] in
             // Images have programs with hundreds of hard links; each file is read once.
             var known: [FileContent: Digest] = [:]
             let digests = BuildKitDigest(try snapshots.tree(of: chain), isLocalSource: isLocalSource) {

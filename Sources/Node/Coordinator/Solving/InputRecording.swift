@@ -15,6 +15,9 @@ struct InputRecording: Sendable {
     /// Shorter secrets are not redacted from step names, because they would match other words.
     private static let secretBytesMin = 4
 
+    /// The longest time for `recorded`, which matches the build's file patterns again.
+    static let timeout = Duration.seconds(30)
+
     let request: BuildRequest
     /// In load order.
     let graphs: [DefinitionGraph]
@@ -58,7 +61,11 @@ struct InputRecording: Sendable {
                 var selections = [ContentSelection(path: "/")]
                 if case .content(let read) = dependency { (selections, input.isContent) = (read, true) }
                 input.content = contents[vertex.digest]?[index].map(StepRecord.fingerprint) ?? ""
-                input.listing = files(of: vertices[position]).flatMap { lister.list(selections, of: $0) }
+                // Without a key, the build may have been cancelled because its patterns take too long.
+                let hasPatterns = selections.contains { !($0.includePatterns + $0.excludePatterns).isEmpty }
+                if !hasPatterns || outcomes[vertex.digest]?.key != nil {
+                    input.listing = files(of: vertices[position]).flatMap { lister.list(selections, of: $0) }
+                }
                 taken.append(input)
             }
             let operation = CacheKeyDerivation.definitionKey(of: vertex, inputs: []).digest
