@@ -567,9 +567,7 @@ final class Build: BuildHandle {
 
     func recordInputs() async -> RecordedInputs? {
         guard let recording = inputs.withLock({ $0.take() }) else { return nil }
-        return try? await withTimeout(InputRecording.timeout, orThrow: CancellationError()) { [diskAccount] in
-            try await Computation.run(for: diskAccount) { recording.recorded() }
-        }
+        return try? await Computation.run(for: diskAccount) { recording.recorded() }
     }
 
     func events() -> AsyncStream<BuildEvent> { progress.log.events() }

@@ -15,9 +15,6 @@ struct InputRecording: Sendable {
     /// Shorter secrets are not redacted from step names, because they would match other words.
     private static let secretBytesMin = 4
 
-    /// The longest time for `recorded`, which matches the build's file patterns again.
-    static let timeout = Duration.seconds(30)
-
     let request: BuildRequest
     /// In load order.
     let graphs: [DefinitionGraph]
