@@ -54,9 +54,13 @@ class Client:
             run(BUILDX, "create", f"--name=n{node}", "--driver=remote", "--driver-opt", files, f"tcp://{NODES}:{1234 + node}",
                 env=self.environment, check=True)
 
+    def command(self, node, dockerfile, *flags):
+        path = pathlib.Path(self.name, f"Dockerfile-{threading.get_ident()}")
+        path.write_text(dockerfile)
+        return [BUILDX, f"--builder=n{node}", "build", "--progress=plain", *flags, "-f", path, "context"]
+
     def build(self, node, dockerfile, *flags, timeout=None):
-        return run(BUILDX, f"--builder=n{node}", "build", "--progress=plain", *flags, "-f-", "context", input=dockerfile,
-                   env=self.environment, timeout=timeout)
+        return run(*self.command(node, dockerfile, *flags), env=self.environment, timeout=timeout)
 
     def connect(self, port, protocol):
         context = ssl.create_default_context(cafile=f"{self.name}/ca.pem")
@@ -252,8 +256,10 @@ def building(name, branch, sign, dockerfile, *flags, loops=3):
         while True:
             serial = next(serials)
             arguments = [flag.replace("SERIAL", str(serial)) for flag in flags]
-            output = client.build(node % 3, dockerfile.replace("SERIAL", str(serial)), *arguments).stdout
-            achieved[name] += bool(re.search(sign, output))
+            with subprocess.Popen(client.command(node % 3, dockerfile.replace("SERIAL", str(serial)), *arguments),
+                                  env=client.environment, stderr=subprocess.PIPE, text=True, errors="replace") as build:
+                achieved[name] += any(re.search(sign, line) for line in build.stderr)
+                build.communicate()
             time.sleep(0.5)
 
     return [(loop, node) for node in range(loops)]
@@ -337,7 +343,7 @@ def attackers():
 
 def team_builds(client, phase, count, seconds=0):
     """Runs builds at the nodes in turn, spread over that time; returns their durations, cached outputs and errors."""
-    began, durations, outputs, errors = time.monotonic(), [], set(), []
+    began, durations, outputs, errors, logs = time.monotonic(), [], set(), [], []
     for number in range(count):
         time.sleep(max(0, began + seconds * number / count - time.monotonic()))
         dockerfile = f"""FROM {PUBLIC}/public:base AS work
@@ -350,6 +356,7 @@ def team_builds(client, phase, count, seconds=0):
         before = time.monotonic()
         try:
             result = client.build(number % 3, dockerfile, "-o", f"out/{phase}{number}", timeout=120)
+            logs.append((time.monotonic() - before, result.stdout))
             if result.returncode:
                 errors.append(result.stdout[-1_000:])
             else:
@@ -359,6 +366,11 @@ def team_builds(client, phase, count, seconds=0):
         durations.append(time.monotonic() - before)
     print(f"{phase}: {count - len(errors)} of {count} builds succeeded in {sum(durations):.1f} s; the slowest took "
           f"{max(durations):.1f} s", *errors[:3], sep="\n", flush=True)
+    if seconds and logs:
+        log = max(logs)[1]
+        names = dict(reversed(re.findall(r"^(#\d+) (.*)", log, re.M)))
+        slow = [f"{names[step][:50]}: {taken} s" for step, taken in re.findall(r"^(#\d+) DONE ([1-9][\d.]*)s", log, re.M)]
+        print("its steps of a second or more:", *slow, *set(re.findall("waiting.*", log)), sep="\n  ", flush=True)
     return sum(durations), outputs, errors
 
 

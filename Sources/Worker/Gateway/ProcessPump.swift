@@ -48,12 +48,13 @@ struct ProcessPump {
     var hasTerminal = false
     var isCancelled = false
     var killAttempts = 0
+    var startChecks: Int32 = 0
 
     private static let pieceBytes = 32 << 10
     /// The maximum number of bytes drained from each stream after the exit, in case a background process keeps writing.
     private static let restBytesMax = 1 << 20
-    /// The interval between checks for the PID file.
-    private static let startIntervalMilliseconds: Int32 = 2
+    /// The interval between checks for the PID file; it grows, because a container with a low CPU weight can take long.
+    private var startIntervalMilliseconds: Int32 { min(250, max(2, startChecks / 16 * 4)) }
 
     /// Returns the runtime's exit code, which is that of the process if it started.
     mutating func run() -> Int32 {
@@ -71,13 +72,14 @@ struct ProcessPump {
     /// Waits for events and handles them; returns true once the runtime has exited.
     private mutating func step() -> Bool {
         detectStart()
+        if !hasStarted, startChecks < .max { startChecks += 1 }
         let commands = process.commands(takesSignals: hasStarted)
         apply(commands)
         let sources = sources(commands)
         var requests = sources.map { pollfd(fd: $0.1, events: $0.2, revents: 0) }
         let interval = background == nil ? monitor?.waitMilliseconds ?? -1 : BackgroundProcesses.intervalMilliseconds
         let timeout =
-            isCancelled ? ContainerRun.killIntervalMilliseconds : hasStarted ? interval : Self.startIntervalMilliseconds
+            isCancelled ? ContainerRun.killIntervalMilliseconds : hasStarted ? interval : startIntervalMilliseconds
         guard poll(&requests, nfds_t(requests.count), timeout) >= 0 else { return false }
         let runtime = runtime
         background?.killIfOrphaned(under: runtime)

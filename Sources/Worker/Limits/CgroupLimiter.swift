@@ -5,12 +5,10 @@ internal import Synchronization
 /// Sets the limits of the parent cgroup of all steps, of the cgroups of teams and untrusted scopes, and of each step's.
 final class CgroupLimiter: Sendable {
     /// The `cpu.shares` of all untrusted steps together: a quarter of a team's.
-    private static let untrustedCPUShares: UInt64 = 256
-
-    /// The `cpu.shares` of the parent cgroup while only untrusted steps run, and otherwise.
     ///
-    /// It competes with the node's own threads, which copy, hash and export files for the teams.
-    private static let parentCPUShares: (untrusted: UInt64, usual: UInt64) = (64, 1_024)
+    /// While only they run, their parent has it too, because it competes with the node's own work for the teams.
+    private static let untrustedCPUShares: UInt64 = 256
+    private static let defaultCPUShares: UInt64 = 1_024
 
     let limits: CgroupLimits
     private let parent: Cgroup
@@ -90,7 +88,7 @@ final class CgroupLimiter: Sendable {
         isParentYielding.withLock { isYielding in
             let yields = steps.withLock { !$0.running.isEmpty && $0.running.values.allSatisfy(\.account.isUntrusted) }
             guard exchange(&isYielding, with: yields) != yields else { return }
-            Self.setCPUShares(yields ? Self.parentCPUShares.untrusted : Self.parentCPUShares.usual, of: parent)
+            Self.setCPUShares(yields ? Self.untrustedCPUShares : Self.defaultCPUShares, of: parent)
         }
     }
 

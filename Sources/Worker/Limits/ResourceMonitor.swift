@@ -70,8 +70,10 @@ final class ResourceMonitor {
         let now = SuspendingClock.now
         if now >= memoryDue {
             memoryDue = now + Self.memoryInterval
-            checkMemory(code: 0)
+            let before = reportedCPUTime
             reportCPUTime()
+            // The memory of a container that has not run is unchanged, and frontends are idle most of the time.
+            if reportedCPUTime > before || before == .zero { checkMemory(code: 0) }
             subject.limiter.update(
                 subject.cgroup, unreclaimableBytes: memoryMonitor.unreclaimableBytes,
                 hasOwnMemoryLimit: subject.ownMemoryBytes != nil)
