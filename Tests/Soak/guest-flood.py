@@ -335,8 +335,11 @@ def attackers():
     for thread in threads:
         start(*thread)
     sys.stdin.read()
-    print(json.dumps({name: achieved[name] for name in CHOSEN or ATTACKS}), flush=True)
-    signal.pause()
+    try:
+        print(json.dumps({name: achieved[name] for name in CHOSEN or ATTACKS}), flush=True)
+    finally:
+        # Also if the team's process was killed.
+        os.killpg(0, signal.SIGKILL)
 
 
 # The team.
@@ -392,6 +395,10 @@ def team():
         end = time.monotonic() + SECONDS
         attacked, outputs, errors = team_builds(client, "attacked", BUILDS, SECONDS)
         time.sleep(max(0, end - time.monotonic()))
+        # On a busy machine, the attackers would take minutes to report.
+        for name, weight in ("cpu.shares", "10000"), ("cpu.weight", "1000"):
+            if (path := pathlib.Path(CGROUP, name)).exists():
+                path.write_text(weight)
         process.stdin.close()
         counts = json.loads(process.stdout.readline())
     finally:
