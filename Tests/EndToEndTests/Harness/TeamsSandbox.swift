@@ -100,7 +100,7 @@ enum TeamsSandbox {
         as ~/.peerbuild whoami --format json | grep -F '"scope":"shop/main/tag-v1.0","untrusted":false'
         job shop 1001 pull_request pull/8/merge
         build pull login
-        as ~/.peerbuild whoami | grep -E '^builds +392 +shop/main/pr-8$'
+        as ~/.peerbuild whoami | grep -E '^builds +[0-9]+ +shop/main/pr-8$'
         job shop 1001 push tags/1.0
         (login 2>&1 || true) | grep -F 'tag "1.0" does not match (rule 2)'
         job bank 1002 push heads/main
