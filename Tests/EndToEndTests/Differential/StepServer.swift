@@ -12,6 +12,8 @@ final class StepServer: Sendable {
     ///
     /// Proxy arguments are not part of cache keys, so those steps have the same keys as the team's.
     static let buildArgument = "ftp_proxy"
+    /// The directory of a cache mount that steps write to; only in such a shard are files taken for cache entries.
+    private static let shard = "/m/0"
     /// The time for which a step holds its cache mount, so that steps which can overlap often do.
     private static let mountHoldTime = DispatchTimeInterval.milliseconds(40)
 
@@ -71,9 +73,10 @@ final class StepServer: Sendable {
             "set -- $reply", "mkdir -p \(directory)", "echo $2 >\(directory)/\(instruction.path)",
         ]
         if let mount = instruction.mount {
+            script += ["mkdir -p \(Self.shard)", "cd \(Self.shard)"]
             // Renamed into place: a concurrent step must not read a half-written file.
-            script += mount.deletes ? ["rm -f /m/\(mount.file)"] : ["echo $1 >/m/.$1", "mv /m/.$1 /m/\(mount.file)"]
-            script.append("echo $1 >/m/e$1")
+            script += mount.deletes ? ["rm -f \(mount.file)"] : ["echo $1 >.$1", "mv .$1 \(mount.file)"]
+            script.append("echo $1 >e$1")
         }
         return (script + ["wget -qO- \(url)/end/$1", "exit $3"]).joined(separator: "; ")
     }
@@ -123,7 +126,7 @@ final class StepServer: Sendable {
                 id: id, round: state.round, action: action,
                 output: output(scope == nil ? kind : .nondeterministic, of: action, execution: id),
                 fails: scope == nil ? history.rounds[state.round].failing.contains(number) : id % 10 == 9,
-                mount: files(in: listing, below: "/m").filter { !$0.key.hasPrefix(".") }.compactMapValues { Int($0) })
+                mount: files(in: listing, below: shard).filter { !$0.key.hasPrefix(".") }.compactMapValues { Int($0) })
             execution.scope = scope
             if scope == nil { state.executions.append(execution) } else { state.hostile.append(execution) }
             return execution
