@@ -60,8 +60,8 @@ struct MountJournalTests {
 
     @Test func `each step in a journal keeps its own time, and the last writer of a cache entry wins`() async throws {
         try await Mounts.with(2) { cluster in
-            let (early, late) = (Digest.of([1]).hex, Digest.of([2]).hex)
-            let mount = try await write("echo 0 > \(early); echo 0 > \(late)", cluster)
+            let (early, late) = ("0/" + Digest.of([1]).hex, "0/" + Digest.of([2]).hex)
+            let mount = try await write("busybox mkdir 0; echo 0 > \(early); echo 0 > \(late)", cluster)
             // The second step starts before the peer's step ends, so that it merges nothing.
             let (shown, gate) = (Mounts.Output(), "echo begun; until [ -e .go ]; do sleep 0.02; done")
             async let other = Mounts.run(
