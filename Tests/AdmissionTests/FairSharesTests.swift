@@ -52,7 +52,8 @@ struct FairSharesTests {
     @Test(arguments: UInt64(0)..<8)
     func `greedy accounts never exceed the capacity, and each finds room`(seed: UInt64) {
         var (random, shares) = (SplitMix64(seed: seed), FairShares(capacity: 8_192))
-        let accounts = [Account(team: "a"), Account(team: "b"), Account(team: "c"), Self.guest(0)].shuffled(using: &random)
+        let accounts = [Account(team: "a"), Account(team: "b"), Account(team: "c"), Self.guest(0)].shuffled(
+            using: &random)
         #expect(accounts.map { Self.fill(&shares, $0) }.allSatisfy { $0 > 0 })
         #expect(shares.total < shares.capacity)
     }

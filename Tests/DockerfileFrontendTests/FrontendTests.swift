@@ -28,7 +28,7 @@ struct FrontendTests {
         func convert(_ count: Int) async throws {
             let text = start + (0..<count).map { _ in line + "\n" }.joined()
             try await ConversionBudget.$current.withValue(ConversionBudget { if $0 > 1 << 20 { throw Spent() } }) {
-                let output = try await run(["Dockerfile": text], ["requestid": "frontend.lint"])
+                let output = try await run(["dockerfile/Dockerfile": text], ["requestid": "frontend.lint"])
                 if "\(output.metadata.mapValues { String(decoding: $0, as: UTF8.self) })".contains("Spent") {
                     throw Spent()
                 }
