@@ -174,7 +174,7 @@ struct ClusterStateTests {
                 }
                 return true
             }
-            #expect(await late.gossip().keys.count == 2)
+            try await TestCluster.wait("the late node has both keys") { await late.gossip().keys.count == 2 }
         }
     }
 }
