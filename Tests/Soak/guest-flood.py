@@ -327,7 +327,6 @@ ATTACKS = dict(
 
 def attackers():
     """Attacks from the first line of standard input to its end, and prints what has been achieved."""
-    serve(5001, slow_layer=lambda: achieved.update(["layers"]))
     threads = [thread for name in CHOSEN or ATTACKS for thread in ATTACKS[name]()]
     print("ready", flush=True)
     sys.stdin.readline()
@@ -381,6 +380,8 @@ def team():
     assert set(CHOSEN) <= set(ATTACKS), f"the attacks are {', '.join(ATTACKS)}"
     os.mkdir("context")
     serve(5000)
+    # The attackers' process gets too little CPU time to answer before a node's timeout.
+    serve(5001, slow_layer=lambda: achieved.update(["layers"]))
     client = Client("bank", "bank/main")
     _, cached, errors = team_builds(client, "first", 3)
     alone, outputs, more = team_builds(client, "alone", BUILDS)
@@ -400,7 +401,7 @@ def team():
             if (path := pathlib.Path(CGROUP, name)).exists():
                 path.write_text(weight)
         process.stdin.close()
-        counts = json.loads(process.stdout.readline())
+        counts = {name: count + achieved[name] for name, count in json.loads(process.stdout.readline()).items()}
     finally:
         os.killpg(process.pid, signal.SIGKILL)
     print("attacks:", ", ".join(f"{name} {count}" for name, count in counts.items()))
