@@ -62,42 +62,67 @@ import Testing
         #expect(replicas.allSatisfy { $0.buckets(differingFrom: all.checksums).isEmpty })
     }
 
-    @Test func `a scope that floods the table displaces only its own entries`() throws {
-        func entries(_ numbers: ClosedRange<Int>, in path: String) throws -> [Invalidation] {
-            let scope = try #require(CacheScope(path))
-            return numbers.map { Invalidation(key: Self.key($0), generation: Int64($0), holder: nil, scope: scope) }
+    private static func entries(_ numbers: ClosedRange<Int>, in path: String) throws -> [Invalidation] {
+        let scope = try #require(CacheScope(path))
+        return numbers.map {
+            Invalidation(key: key($0).scoped(scope), generation: Int64($0), holder: nil, scope: scope)
         }
-        let others = try entries(1...2, in: "") + entries(3...4, in: "bank") + entries(5...6, in: "shop")
+    }
+
+    private static func compact(_ table: inout InvalidationTable) {
+        while !table.merge(table.neededHorizons).isEmpty {}
+        table.remove(table.superseded)
+    }
+
+    private static let allBuckets = Set(0..<InvalidationTable.bucketCount)
+
+    @Test func `a scope that floods the table costs its ancestors and other teams nothing`() throws {
+        let others = try [(1...2, ""), (3...4, "bank"), (5...6, "shop")].flatMap { try Self.entries($0, in: $1) }
         // Narrowing the scope gains nothing.
-        let flood = try (7...200).flatMap { try entries($0...$0, in: "shop/pr/\($0 % 10)") }
-        var (table, kept) = (InvalidationTable(capacity: 64), InvalidationTable())
-        _ = kept.merge(others + flood.suffix(6))
-        // In the second round, a peer sends the dropped entries again.
-        for _ in 0..<2 {
-            _ = table.merge(others + flood)
-            table.remove(table.excess)
-            #expect(table.checksums == kept.checksums)
-            #expect(table.horizonForCapacity == 0)
-        }
-    }
-
-    @Test func `many child scopes cannot displace the entries of their parent`() throws {
+        let flood = try (7...200).flatMap { try Self.entries($0...$0, in: "shop/pr/\($0 % 50)") }
         var table = InvalidationTable(capacity: 64)
-        for number in 1...40 {
-            var entry = Self.entry(.init(number), Int64(number))
-            entry.scope = try #require(CacheScope(number <= 4 ? "shop" : "shop/pr-\(number)"))
-            _ = table.merge([entry])
-        }
-        #expect(table.excess.count == 24 && table.excess.allSatisfy { $0.scope.path != "shop" })
+        _ = table.merge(others + flood)
+        Self.compact(&table)
+        #expect(others.allSatisfy { table[$0.key] == $0 })
+        #expect(others.allSatisfy { table.isValid(Self.lineage((999, 0, 7)), in: $0.scope) })
+        #expect(table.entries(in: Self.allBuckets).count <= others.count + 8 + 4)
+        // A peer sends the dropped entries again.
+        #expect(table.merge(flood).isEmpty)
     }
 
-    @Test func `a full table drops its oldest entries and does not accept them again`() {
-        var (table, kept) = (InvalidationTable(capacity: 8), InvalidationTable())
-        _ = table.merge((1...9).map { Self.entry($0, Int64($0)) })
-        _ = kept.merge((4...9).map { Self.entry($0, Int64($0)) })
-        table.compact(to: table.horizonForCapacity)
-        #expect(table.horizon == 3)
-        #expect(table.checksums == kept.checksums)
-        #expect(table.merge([Self.entry(2, 2)]).isEmpty)
+    @Test func `a horizon spares runs that began after it, and markers`() {
+        var table = InvalidationTable()
+        _ = table.merge([.horizon(100, of: .root)])
+        let later = 100 + InvalidationTable.horizonMargin
+        #expect(!table.isValid(Self.lineage((1, 99, later - 1))))
+        #expect(table.isValid(Self.lineage((1, 0, later), (2, 100, 7), (3, 0, Lineage.Run.deterministic))))
+        #expect(table.newest(of: Self.key(1), in: .root)?.generation == 100)
+    }
+
+    @Test(arguments: 1...20 as ClosedRange<UInt64>)
+    func `full replicas keep every replaced run invalid, and converge`(seed: UInt64) throws {
+        var random = SplitMix64(seed: seed)
+        var replicas = [InvalidationTable(capacity: 64), InvalidationTable(capacity: 64)]
+        var published: [(number: Int, scope: CacheScope)] = []
+        for number in 1...400 {
+            let names = (0..<Int.random(in: 0...3, using: &random)).map { _ in "s\(random.next() % 4)" }
+            let entries = try Self.entries(number...number, in: names.joined(separator: "/"))
+            published.append((number, entries[0].scope))
+            _ = replicas[number % 2].merge(entries)
+            if random.next() % 10 == 0 { Self.compact(&replicas[number % 2]) }
+        }
+        for step in 0..<4 {
+            let sent = replicas[step % 2].entries(in: Self.allBuckets)
+            _ = replicas[1 - step % 2].merge(sent)
+            Self.compact(&replicas[1 - step % 2])
+        }
+        #expect(replicas[0].checksums == replicas[1].checksums)
+        #expect(replicas[0].entries(in: Self.allBuckets).count <= 64 + 4)
+        for (number, scope) in published {
+            let reader = try #require(CacheScope((scope.components + ["child"]).joined(separator: "/")))
+            let replaced = Self.lineage((number, Int64(number - 1), 7))
+            #expect(!replicas[0].isValid(replaced, in: scope))
+            #expect(!replicas[0].isValid(replaced, in: reader))
+        }
     }
 }

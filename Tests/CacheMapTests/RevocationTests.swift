@@ -94,8 +94,10 @@ import Testing
 
     @Test func `compaction keeps revocations, and they reach a node with a later horizon`() {
         var table = Self.table { $0.since = 1 }
-        table.compact(to: 2 * Self.generation)
-        var other = InvalidationTable(horizon: 2 * Self.generation)
+        var other = InvalidationTable()
+        _ = table.merge([.horizon(2 * Self.generation, of: .root)])
+        _ = other.merge(table.horizons)
+        table.remove(table.superseded)
         _ = other.merge(table.entries(in: Set(0..<InvalidationTable.bucketCount)))
         #expect(other.revocationGeneration == Self.generation)
     }

@@ -7,8 +7,6 @@ import Testing
 
 /// Deleting invalidated records.
 @Suite final class SweepTests {
-    private static let second: Int64 = 1_000_000_000
-
     private let directory = NSTemporaryDirectory() + "sweep-" + UUID().uuidString
     private let store: RecordStore
 
@@ -23,9 +21,9 @@ import Testing
 
     private func lineage(_ numbers: [Int]) -> Lineage { Lineage(numbers.map { .init(key: key($0), id: 5) }) }
 
-    private func record(_ number: Int, from parents: [Int] = [], created: Int64 = 10) -> CacheRecord {
+    private func record(_ number: Int, from parents: [Int] = []) -> CacheRecord {
         var record = CacheRecord(
-            key: key(number), canonicalKey: key(number), outputs: [], created: created, lastUsed: created, cost: 1,
+            key: key(number), canonicalKey: key(number), outputs: [], created: 10, lastUsed: 10, cost: 1,
             description: "")
         record.lineage = lineage(parents + [number])
         return record
@@ -37,7 +35,7 @@ import Testing
         try store.addAlias(key(3), reads: lineage([1]), to: key(1_001))
         try store.addAlias(key(4), reads: lineage([9]), to: key(1_001))
         try store.store([Invalidation(key: key(1), generation: 7, holder: nil)])
-        let deleted = try store.sweep(store.invalidations(), horizon: 0)
+        let deleted = try store.sweep(store.invalidations())
         #expect(Set(deleted) == Set(([2, 3] + stride(from: 1_000, to: 1_600, by: 2)).map(key)))
         #expect(try Set(store.allKeys()) == Set(([4] + stride(from: 1_001, to: 1_600, by: 2)).map(key)))
     }
@@ -53,7 +51,7 @@ import Testing
         }
         let invalidated = [key(1).scoped(scopes[1]), key(9).scoped(scopes[3])]
         try store.store(invalidated.map { Invalidation(key: $0, generation: 7, holder: nil) })
-        _ = try store.sweep(store.invalidations(), horizon: 0)
+        _ = try store.sweep(store.invalidations())
         #expect(try Set(store.allKeys()) == [key(2), key(3), key(2).scoped(scopes[3])])
     }
 
@@ -61,22 +59,20 @@ import Testing
         let scope = try #require(CacheScope("main"))
         let entries = [1, 2].map { Invalidation(key: key($0), generation: 7, holder: nil, scope: scope) }
         try store.store(entries)
-        _ = try store.sweep(store.invalidations(), horizon: 0, dropping: [entries[0]])
+        _ = try store.sweep(store.invalidations(), dropping: [entries[0]])
         let stored = try store.invalidations()
         #expect(stored[key(1)] == nil)
         #expect(stored[key(2)] == entries[1])
     }
 
-    @Test(arguments: [true, false])
-    func `a sweep deletes records older than the horizon only if the node missed invalidations`(hasMissed: Bool) throws
-    {
-        try store.store([(record(1, created: 10), []), (record(2, created: 30), [])])
-        let horizon = 20 * Self.second
-        try store.store([Invalidation(key: key(9), generation: hasMissed ? 1 : horizon, holder: PeerID(rawValue: .max))]
-        )
-        #expect(try store.sweep(store.invalidations(), horizon: horizon) == (hasMissed ? [key(1)] : []))
-        let stored = try store.invalidations()
-        #expect(stored.horizon == horizon)
-        #expect(stored[key(9)] == nil)
+    @Test func `a horizon outlasts the entries that it replaces, and deletes older records`() throws {
+        var newer = record(2)
+        newer.lineage = Lineage([.init(key: key(2), generation: 20, id: 5)])
+        try store.store([(record(1), []), (newer, [])])
+        try store.store([Invalidation(key: key(9), generation: 7, holder: PeerID(rawValue: .max))])
+        var table = try store.invalidations()
+        _ = table.merge([.horizon(20, of: .root)])
+        #expect(try store.sweep(table, dropping: table.superseded) == [key(1)])
+        #expect(try store.invalidations().entries(in: Set(0..<256)) == [.horizon(20, of: .root)])
     }
 }

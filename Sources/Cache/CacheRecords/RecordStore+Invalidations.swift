@@ -8,9 +8,11 @@ extension RecordStore {
 
     /// Reads the stored table.
     package func invalidations() throws(RecordStoreError) -> InvalidationTable {
-        var table = InvalidationTable(
-            horizon: try rows("SELECT generation FROM invalidation_horizon").first?.first?.integer ?? 0)
-        let query = "SELECT key, generation, holder, scope FROM invalidations LEFT JOIN invalidation_scopes USING (key)"
+        var table = InvalidationTable()
+        let query = """
+            SELECT key, generation, holder, scope FROM invalidations LEFT JOIN invalidation_scopes USING (key)
+            ORDER BY generation
+            """
         _ = table.merge(
             try rows(query).compactMap { row in
                 guard let key = row[0].digest, let generation = row[1].integer else { return nil }
@@ -18,6 +20,9 @@ extension RecordStore {
                 return Invalidation(
                     key: CacheKey(key), generation: generation, holder: holder, scope: row[3].scope ?? .root)
             })
+        // Earlier versions stored one horizon, outside the table.
+        let horizon = try rows("SELECT generation FROM invalidation_horizon").first?.first?.integer ?? 0
+        _ = table.merge([.horizon(horizon, of: .root)])
         return table
     }
 
@@ -42,52 +47,48 @@ extension RecordStore {
         }
     }
 
-    /// Deletes the records and aliases that `table` invalidates, then `excess` and the invalidations up to `horizon`.
+    /// Deletes the records and aliases that `table` invalidates, and its entries that are `superseded`.
     ///
-    /// If the table does not reach that horizon, any older result may be invalid, and is deleted too. Layers stay until
-    /// garbage collection evicts them.
+    /// Layers stay until garbage collection evicts them.
     ///
     /// - Returns: the deleted keys, aliases included; some may have a new record by now.
     package func sweep(
-        _ table: InvalidationTable, horizon: Int64, dropping excess: [Invalidation] = []
+        _ table: InvalidationTable, dropping superseded: [Invalidation] = []
     ) throws(RecordStoreError) -> [CacheKey] {
-        let createdMin = table.reaches(horizon) ? 0 : horizon / 1_000_000_000 + 1
         let records = try invalidRows(
             """
-            SELECT key, lineage, created, scope, canonical FROM records LEFT JOIN record_scopes USING (key)
+            SELECT key, lineage, scope, canonical FROM records LEFT JOIN record_scopes USING (key)
             WHERE lineage IS NOT NULL AND key
-            """, table, createdMin)
+            """, table)
         let aliases = try invalidRows(
             """
-            SELECT alias, reads, created, scope, NULL
+            SELECT alias, reads, scope, NULL
             FROM aliases JOIN records USING (key) LEFT JOIN record_scopes USING (key) WHERE reads IS NOT NULL AND alias
-            """, table, createdMin)
+            """, table)
         var deleted = (records + aliases).compactMap { $0[0].cacheKey }
         for key in deleted.prefix(records.count) { deleted += try self.aliases(of: key) }
-        guard !deleted.isEmpty || !excess.isEmpty || horizon > table.horizon else { return [] }
+        guard !deleted.isEmpty || !superseded.isEmpty else { return [] }
+        // An entry must not be deleted before the horizon that replaces it is durable.
+        if !superseded.isEmpty { try store(table.horizons) }
         try transaction { (connection) throws(RecordStoreError) in
             // Comparing the lineage keeps a row that was replaced since the scan.
             for row in records { try connection.run("DELETE FROM records WHERE key = ? AND lineage = ?", row) }
             for row in aliases { try connection.run("DELETE FROM aliases WHERE alias = ? AND reads = ?", row) }
-            for entry in excess {
+            for entry in superseded {
                 try connection.run(
                     "DELETE FROM invalidations WHERE key = ? AND generation <= ?",
                     [entry.key.value, .integer(entry.generation)])
             }
-            try connection.run(
-                "DELETE FROM invalidations WHERE generation <= ? AND substr(key, 1, 8) != ?",
-                [.integer(horizon), .blob(Revocation.keyPrefix)])
-            try connection.run("UPDATE invalidation_horizon SET generation = max(generation, ?)", [.integer(horizon)])
         }
         return deleted
     }
 
     /// Returns the key and lineage of the invalid rows of `query`.
     ///
-    /// The query selects key, lineage, creation time, scope and a record's canonical key, and ends with the name of the
+    /// The query selects key, lineage, scope and a record's canonical key, and ends with the name of the
     /// key column.
     private func invalidRows(
-        _ query: String, _ table: InvalidationTable, _ createdMin: Int64
+        _ query: String, _ table: InvalidationTable
     ) throws(RecordStoreError) -> [[SQLiteConnection.Value]] {
         var (last, invalid) = (SQLiteConnection.Value.blob([0]), [[SQLiteConnection.Value]]())
         while true {
@@ -95,12 +96,12 @@ extension RecordStore {
             guard let end = page.last else { return invalid }
             last = end[0]
             for row in page {
-                let scope = row[3].scope ?? .root
+                let scope = row[2].scope ?? .root
                 // A record under a build-specific key only serves that build after a failover, so invalidations do not
                 // apply to it.
-                if let canonical = row[4].cacheKey, canonical.scoped(scope) != row[0].cacheKey { continue }
+                if let canonical = row[3].cacheKey, canonical.scoped(scope) != row[0].cacheKey { continue }
                 let isValid = row[1].lineage.map { table.isValid($0, in: scope) } == true
-                if !isValid || (row[2].integer ?? 0) < createdMin { invalid.append([row[0], row[1]]) }
+                if !isValid { invalid.append([row[0], row[1]]) }
             }
         }
     }

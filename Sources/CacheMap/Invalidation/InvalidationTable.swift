@@ -20,35 +20,50 @@ package struct Invalidation: Hashable, Sendable {
     }
 }
 
+/// Horizons: entries that stand for all of a scope's entries up to a generation, which can then be dropped.
+extension Invalidation {
+    private static let everyStep = Lineage.marker("every step")
+    private static let everyStepOfDescendants = Lineage.marker("every step of descendants")
+
+    /// Invalidates every step for readers in `scope` and its descendants, or in the descendants only.
+    package static func horizon(_ generation: Int64, of scope: CacheScope, descendantsOnly: Bool = false) -> Self {
+        let key = (descendantsOnly ? everyStepOfDescendants : everyStep).scoped(scope)
+        return Invalidation(key: key, generation: generation, holder: nil, scope: scope)
+    }
+
+    fileprivate var isOwnHorizon: Bool { holder == nil && key == Self.everyStep.scoped(scope) }
+    fileprivate var isHorizon: Bool {
+        isOwnHorizon || holder == nil && key == Self.everyStepOfDescendants.scoped(scope)
+    }
+}
+
 /// The newest invalidation of each cache key.
 ///
-/// Every node has a replica; replicas converge whatever the order of merges.
+/// Every node has a replica; replicas converge whatever the order of merges. The table never forgets that a run is
+/// obsolete: it drops an entry only for a horizon, which invalidates all runs of that age in the entry's scope.
 package struct InvalidationTable: Sendable {
-    /// The number of entries beyond which the oldest quarter is dropped; the table then takes about 8 MB.
+    /// The number of entries beyond which horizons replace the oldest; the table then takes about 8 MB.
     package static let capacityDefault = 65_536
     /// Anti-entropy compares one checksum per bucket, and sends the buckets that differ.
     package static let bucketCount = 256
+    /// A run that ended this many nanoseconds after a horizon began after it, despite long steps and clock skew: a day.
+    package static let horizonMargin: Int64 = 86_400 * 1_000_000_000
 
     private let capacity: Int
     private var entries: [CacheKey: Invalidation] = [:]
     /// The XOR of the hashes of each bucket's entries.
     package private(set) var checksums = [UInt64](repeating: 0, count: bucketCount)
-    /// Entries up to this generation were dropped, after the records that they invalidate were deleted.
-    package private(set) var horizon: Int64
-    private var newest: Int64
+    private var newest: Int64 = 0
+    /// The entries that are horizons, by scope.
+    private var horizonsByScope: [CacheScope: [CacheKey: Invalidation]] = [:]
     /// The entries that are rules of `peerbuild cache revoke`, by key.
     ///
-    /// They are never dropped, because cache mounts and remote caches are not swept.
+    /// They are never dropped, because cache mounts and saved images are not swept.
     private var revocations: [CacheKey: Revocation] = [:]
     /// The generation of the newest revocation; 0 if there is none.
     package private(set) var revocationGeneration: Int64 = 0
 
-    /// An empty table that ignores invalidations up to `horizon`.
-    package init(horizon: Int64 = 0, capacity: Int = capacityDefault) {
-        self.capacity = capacity
-        self.horizon = horizon
-        newest = horizon
-    }
+    package init(capacity: Int = capacityDefault) { self.capacity = capacity }
 
     /// Whether no key was ever invalidated.
     package var isEmpty: Bool { newest == 0 }
@@ -56,19 +71,33 @@ package struct InvalidationTable: Sendable {
     /// The newest invalidation of a key.
     package subscript(key: CacheKey) -> Invalidation? { entries[key] }
 
-    /// Returns the newest invalidation of a step's key by `scope` or one of its ancestors.
+    /// Returns the newest invalidation of a step's key by `scope` or one of its ancestors, which may be a horizon.
     package func newest(of key: CacheKey, in scope: CacheScope) -> Invalidation? {
         guard !entries.isEmpty else { return nil }
-        return scope.readable.compactMap { entries[key.scoped($0)] }.max { $0.generation < $1.generation }
+        return (scope.readable.compactMap { entries[key.scoped($0)] } + horizons(in: scope))
+            .max { $0.generation < $1.generation }
     }
 
     /// Whether none of the runs was revoked, or invalidated by `scope` or one of its ancestors.
     package func isValid(_ lineage: Lineage, in scope: CacheScope = .root) -> Bool {
         guard !revocations.values.contains(where: { $0.covers(lineage) }) else { return false }
-        return entries.isEmpty
-            || scope.readable.allSatisfy { scope in
-                lineage.runs.allSatisfy { $0.generation >= entries[$0.key.scoped(scope)]?.generation ?? 0 }
-            }
+        guard !entries.isEmpty else { return true }
+        let (readable, horizon) = (scope.readable, horizons(in: scope).map(\.generation).max() ?? 0)
+        return lineage.runs.allSatisfy { run in
+            // Markers and file operations have no time, and another run would give the same.
+            let isAfterHorizon =
+                run.id == Lineage.Run.deterministic || run.generation >= horizon
+                || run.id > horizon && run.id - horizon >= Self.horizonMargin
+            return isAfterHorizon
+                && readable.allSatisfy { run.generation >= entries[run.key.scoped($0)]?.generation ?? 0 }
+        }
+    }
+
+    /// Returns the horizons that apply to readers in a scope.
+    private func horizons(in reader: CacheScope) -> [Invalidation] {
+        guard !horizonsByScope.isEmpty else { return [] }
+        return reader.readable.flatMap { horizonsByScope[$0, default: [:]].values }
+            .filter { $0.scope != reader || $0.isOwnHorizon }
     }
 
     /// Returns the generation of the newest revocation that affects a scope; 0 if there is none.
@@ -96,8 +125,8 @@ package struct InvalidationTable: Sendable {
     package mutating func merge(_ invalidations: [Invalidation]) -> [Invalidation] {
         invalidations.filter { entry in
             let rule = Revocation(entry)
-            guard entry.generation > horizon || rule != nil, entry.generation > entries[entry.key]?.generation ?? 0
-            else { return false }
+            guard entry.generation > entries[entry.key]?.generation ?? 0, !isSuperseded(entry) else { return false }
+            if entry.isHorizon { horizonsByScope[entry.scope, default: [:]][entry.key] = entry }
             if let rule {
                 revocations[entry.key] = rule
                 revocationGeneration = max(revocationGeneration, rule.generation)
@@ -127,56 +156,63 @@ package struct InvalidationTable: Sendable {
         entries.values.filter { buckets.contains(Self.bucket(of: $0.key)) }.sorted { $0.key < $1.key }
     }
 
-    /// The oldest entries of the scopes that exceed their share, so that one scope cannot displace the others' entries.
+    // MARK: Compaction
+
+    /// All entries that are horizons.
+    package var horizons: [Invalidation] { horizonsByScope.values.flatMap(\.values) }
+
+    /// The horizons that bring the table back within its capacity; none while every scope fits in its share.
     ///
     /// A top-level scope and its descendants share a quarter of the capacity, and each deeper scope half as much as its
-    /// parent. All descendants together leave a scope a quarter of its share. An entry stays in excess whatever is merged
-    /// later, so replicas that drop these entries still converge.
-    package var excess: [Invalidation] {
-        var counts: [CacheScope: (all: Int, descendants: Int)] = [:]
-        let scoped = entries.values.filter { !$0.scope.isRoot }
-        return scoped.sorted { ($0.generation, $0.key) > ($1.generation, $1.key) }.filter { entry in
-            let scopes = entry.scope.readable.dropLast()
-            for scope in scopes {
-                let (share, count) = (capacity >> (scope.components.count + 1), counts[scope] ?? (0, 0))
-                if count.all >= share || (scope != entry.scope && count.descendants >= share - share / 4) {
-                    return true
-                }
-            }
-            for scope in scopes {
-                counts[scope, default: (0, 0)].all += 1
-                if scope != entry.scope { counts[scope]?.descendants += 1 }
-            }
-            return false
+    /// parent. A scope leaves a quarter of its share to its descendants, and they never displace its entries. Beyond one
+    /// horizon for 16 entries, the deepest ones become horizons of their parents' descendants.
+    package var neededHorizons: [Invalidation] {
+        var needed: [CacheKey: Invalidation] = [:]
+        func need(_ horizon: Invalidation) {
+            if horizon.generation > needed[horizon.key]?.generation ?? 0 { needed[horizon.key] = horizon }
         }
+        func share(of scope: CacheScope) -> Int { scope.isRoot ? capacity : capacity >> (scope.components.count + 1) }
+        let steps = entries.values.filter {
+            revocations[$0.key] == nil && horizonsByScope[$0.scope]?[$0.key] == nil && !isSuperseded($0)
+        }
+        var counts: [CacheScope: Int] = [:]
+        for entry in steps.sorted(by: {
+            ($1.scope.components.count, $0.generation, $0.key) > ($0.scope.components.count, $1.generation, $1.key)
+        }) {
+            let scopes = entry.scope.readable
+            guard counts[entry.scope, default: 0] < share(of: entry.scope) * 3 / 4,
+                scopes.allSatisfy({ counts[$0, default: 0] < share(of: $0) })
+            else {
+                need(.horizon(entry.generation, of: entry.scope))
+                continue
+            }
+            for scope in scopes { counts[scope, default: 0] += 1 }
+        }
+        let all = (horizons + needed.values).filter { !isSuperseded($0) }
+        if Set(all.map(\.key)).count > capacity / 16, let depth = all.map(\.scope.components.count).max() {
+            for horizon in all where horizon.scope.components.count == depth {
+                guard let parent = horizon.scope.parent else { continue }
+                need(.horizon(horizon.generation, of: parent, descendantsOnly: true))
+            }
+        }
+        return needed.values.sorted { $0.key < $1.key }
     }
 
-    /// Drops the entries that were not replaced since, once the caller has deleted the records that they invalidate.
+    /// The entries that a horizon stands for.
+    package var superseded: [Invalidation] { horizonsByScope.isEmpty ? [] : entries.values.filter(isSuperseded) }
+
+    private func isSuperseded(_ entry: Invalidation) -> Bool {
+        horizons(in: entry.scope).contains { $0.generation >= entry.generation && $0.key != entry.key }
+            && Revocation(entry) == nil
+    }
+
+    /// Drops superseded entries, unless they were replaced since.
     package mutating func remove(_ dropped: [Invalidation]) {
         for entry in dropped where entries[entry.key] == entry {
             toggle(entry)
             entries[entry.key] = nil
+            horizonsByScope[entry.scope]?[entry.key] = nil
+            if horizonsByScope[entry.scope]?.isEmpty == true { horizonsByScope[entry.scope] = nil }
         }
-    }
-
-    /// The horizon that brings the table back within its capacity; the current one while it fits.
-    package var horizonForCapacity: Int64 {
-        guard entries.count > capacity else { return horizon }
-        return entries.values.map(\.generation).sorted()[entries.count - capacity * 3 / 4 - 1]
-    }
-
-    /// Whether this replica has the newest entry that a peer with that horizon dropped.
-    ///
-    /// If not, this node was unreachable for so long that it missed invalidations which no peer still has.
-    package func reaches(_ horizon: Int64) -> Bool {
-        horizon <= self.horizon || entries.values.contains { $0.generation == horizon }
-    }
-
-    /// Drops the entries up to a generation, once the caller has deleted the records that they invalidate.
-    package mutating func compact(to horizon: Int64) {
-        guard horizon > self.horizon else { return }
-        remove(entries.values.filter { $0.generation <= horizon && revocations[$0.key] == nil })
-        self.horizon = horizon
-        newest = max(newest, horizon)
     }
 }

@@ -16,9 +16,6 @@ internal import OCI
 /// A marker's generation is that of the newest revocation that preceded its step. A rule applies only to older markers,
 /// so the replacement of a revoked result is valid whatever the clocks say.
 package struct Revocation: Hashable, Sendable {
-    /// The first bytes of a rule's key.
-    package static let keyPrefix = Array(CacheKey(words: [ruleTag]).digest.bytes.prefix(8))
-
     private static let ruleTag: UInt64 = 0x7062_2D72_756C_6531
     fileprivate static let originTag: UInt64 = 0x7062_2D6F_7269_6731
     fileprivate static let scopeTag: UInt64 = 0x7062_2D73_636F_7031

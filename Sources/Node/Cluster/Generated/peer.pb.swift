@@ -267,9 +267,6 @@ package nonisolated struct Peerbuild_Peer_V1_InvalidationRequest: Sendable {
   /// One per bucket of the sender's table.
   package var checksums: [UInt64] = []
 
-  /// The sender has dropped all entries up to this generation.
-  package var horizon: Int64 = 0
-
   package var unknownFields = SwiftProtobuf.UnknownStorage()
 
   package nonisolated struct Entry: Sendable {
@@ -3553,7 +3550,7 @@ nonisolated extension Peerbuild_Peer_V1_Record: SwiftProtobuf.Message, SwiftProt
 
 nonisolated extension Peerbuild_Peer_V1_InvalidationRequest: SwiftProtobuf.Message, SwiftProtobuf._MessageImplementationBase, SwiftProtobuf._ProtoNameProviding {
   package static let protoMessageName: String = _protobuf_package + ".InvalidationRequest"
-  package static let _protobuf_nameMap = SwiftProtobuf._NameMap(bytecode: "\0\u{1}entries\0\u{1}checksums\0\u{1}horizon\0")
+  package static let _protobuf_nameMap = SwiftProtobuf._NameMap(bytecode: "\0\u{1}entries\0\u{1}checksums\0")
 
   package mutating func decodeMessage<D: SwiftProtobuf.Decoder>(decoder: inout D) throws {
     while let fieldNumber = try decoder.nextFieldNumber() {
@@ -3563,7 +3560,6 @@ nonisolated extension Peerbuild_Peer_V1_InvalidationRequest: SwiftProtobuf.Messa
       switch fieldNumber {
       case 1: try { try decoder.decodeRepeatedMessageField(value: &self.entries) }()
       case 2: try { try decoder.decodeRepeatedFixed64Field(value: &self.checksums) }()
-      case 3: try { try decoder.decodeSingularInt64Field(value: &self.horizon) }()
       default: break
       }
     }
@@ -3576,16 +3572,12 @@ nonisolated extension Peerbuild_Peer_V1_InvalidationRequest: SwiftProtobuf.Messa
     if !self.checksums.isEmpty {
       try visitor.visitPackedFixed64Field(value: self.checksums, fieldNumber: 2)
     }
-    if self.horizon != 0 {
-      try visitor.visitSingularInt64Field(value: self.horizon, fieldNumber: 3)
-    }
     try unknownFields.traverse(visitor: &visitor)
   }
 
   package static func ==(lhs: Peerbuild_Peer_V1_InvalidationRequest, rhs: Peerbuild_Peer_V1_InvalidationRequest) -> Bool {
     if lhs.entries != rhs.entries {return false}
     if lhs.checksums != rhs.checksums {return false}
-    if lhs.horizon != rhs.horizon {return false}
     if lhs.unknownFields != rhs.unknownFields {return false}
     return true
   }

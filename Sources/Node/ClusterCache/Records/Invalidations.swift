@@ -41,8 +41,6 @@ package actor Invalidations: InvalidationProvider {
     private var sending: Promise<Void>?
     /// Peers with an anti-entropy job, and whether another exchange was requested since its last one began.
     private var repairs: [PeerID: Bool] = [:]
-    /// The highest horizon of any peer.
-    private var peerHorizon: Int64 = 0
     private let sweeps = AsyncStream.makeStream(of: Void.self, bufferingPolicy: .bufferingNewest(1))
 
     package init(
@@ -149,10 +147,6 @@ package actor Invalidations: InvalidationProvider {
                     key: CacheKey(try PeerMessage.digest($0.key)), generation: $0.generation,
                     holder: $0.hasHolder ? PeerID(rawValue: $0.holder) : nil, scope: try PeerMessage.scope($0.scope))
             })
-        if request.horizon > max(peerHorizon, table.horizon) {
-            peerHorizon = request.horizon
-            sweeps.continuation.yield()
-        }
         var response = Response()
         response.buckets = table.buckets(differingFrom: request.checksums).map { UInt32($0) }
         try await stream.send(response)
@@ -182,7 +176,7 @@ package actor Invalidations: InvalidationProvider {
             delay = Self.retryDelay
             do {
                 var request = Request()
-                (request.checksums, request.horizon) = (table.checksums, table.horizon)
+                request.checksums = table.checksums
                 let buckets = try await dialer.call(.invalidations, at: peer, request, returning: Response.self).buckets
                 if !buckets.isEmpty { try await send(table.entries(in: Set(buckets.map { Int($0) })), to: peer) }
             } catch {
@@ -196,21 +190,15 @@ package actor Invalidations: InvalidationProvider {
 
     // MARK: Sweep
 
-    /// Deletes invalid records and withdraws their keys from the cache map; then the table can drop its oldest entries.
+    /// Deletes invalid records and withdraws their keys from the cache map, and keeps the table within its capacity.
     private func sweep() async {
+        // Every node derives horizons from its own table; anti-entropy settles the differences.
+        await apply(table.neededHorizons)
         let table = table
-        let excess = table.excess
-        var trimmed = table
-        trimmed.remove(excess)
-        let horizon = max(peerHorizon, trimmed.horizonForCapacity)
+        let superseded = table.superseded
         do {
-            let deleted = try await BlockingThread.run { [store] in
-                try store.sweep(table, horizon: horizon, dropping: excess)
-            }
-            state.withLock {
-                $0.remove(excess)
-                $0.compact(to: horizon)
-            }
+            let deleted = try await BlockingThread.run { [store] in try store.sweep(table, dropping: superseded) }
+            state.withLock { $0.remove(superseded) }
             guard !deleted.isEmpty else { return }
             await digests.remove(deleted)
             // The replacement of a deleted record may have been announced just before.
