@@ -73,6 +73,17 @@ extension EndToEnd {
                 let record = try await other.command(["history", "inspect", image.build])
                 #expect(record.output.contains("completed") && record.output.contains(image.digest), "\(record)")
 
+                let silent = try await LoopbackHTTPServer.start { _ in .init(200, silentAfter: -1) }
+                let hanging = ["image", "push", "app:1", silent.host + "/slow:1"]
+                async let stopped = other.command(hanging)
+                let reference = try await eventually("the push is listed") {
+                    try await other.status().builds.first?.ref
+                }
+                #expect(try await other.command(["cancel", reference]).status == 0)
+                let result = try await stopped
+                #expect(result.status != 0 && result.errors.contains("peerbuild cancel"), "\(result)")
+                try await silent.stop()
+
                 try await holder.crash()
                 destination = registry.host + "/again:1"
                 let again = try await push(password: "marker")

@@ -52,7 +52,7 @@ extension EndToEnd {
                 try await eventually("the step runs", state: { build.errors }) { build.errors.contains(" begun\n") }
                 var coordinator: TestNode?
                 for node in cluster.nodes where node.process?.isRunning == true {
-                    if try await !node.status().builds.isEmpty { coordinator = node }
+                    if try await node.status().builds.contains(where: { $0.home == node.name }) { coordinator = node }
                 }
                 try await fault(try #require(coordinator))
                 let result = try await build.end(within: 120)

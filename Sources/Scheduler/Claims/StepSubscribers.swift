@@ -15,7 +15,7 @@ package struct StepSubscribers: Sendable {
     private var count = 0
     private var waiting: Set<Int> = []
     /// The number of the current grace period; nil while there are subscribers.
-    private var gracePeriod: Int?
+    package private(set) var gracePeriod: Int?
     private var hasStarted = false
     private var isSuperseded = false
     private var isStopped = false

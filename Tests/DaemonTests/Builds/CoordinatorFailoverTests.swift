@@ -75,6 +75,11 @@ struct CoordinatorFailoverTests {
             try await Self.withStepElsewhere("sleep 1000") { cluster, definition, build in
                 if hasLostCoordinator {
                     await Self.end(cluster.nodes[0], .dies)
+                    @Sendable func orphaned() async -> [String] {
+                        await (cluster.nodes[1].builds() + cluster.nodes[2].builds()).filter(\.coordinator.isEmpty).map(
+                            \.ref)
+                    }
+                    try await TestCluster.wait("the executor lists the build") { await orphaned() == ["b"] }
                     let again = try await cluster.nodes[1].builds.beginBuild(
                         BuildRequest(reference: "again", session: cluster.session("again")))
                     let reference = try await again.load(definition)
@@ -85,6 +90,7 @@ struct CoordinatorFailoverTests {
                             _ = try? await again.run(exporting: BuildResult(references: .single(reference)))
                         }
                         try await TestCluster.wait("the build has joined its step") { screen.log == "begun\n" }
+                        #expect(await orphaned().isEmpty)
                         await again.abandon(reason: "the client has gone")
                         try await group.waitForAll()
                     }

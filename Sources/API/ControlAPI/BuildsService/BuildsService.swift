@@ -26,6 +26,7 @@ struct BuildsService: Peerbuild_V1_Builds.SimpleServiceProtocol {
 
     let history: any BuildHistory
     let local: BuildRegistry
+    let pushes: RunningPushes
     /// Nil if only this server's builds are available.
     let cluster: (any ClusterBuilds)?
     let live: (any DashboardStream)?
@@ -113,6 +114,7 @@ struct BuildsService: Peerbuild_V1_Builds.SimpleServiceProtocol {
         request: Peerbuild_V1_CancelRequest, context: ServerContext
     ) async throws -> Peerbuild_V1_CancelResponse {
         let viewer = try context.viewer
+        if pushes.cancel(request.ref, for: viewer) { return .init() }
         let history = VisibleHistory(history, to: viewer)
         return try await cancelledByClient(context, shutdown) {
             var state = AttachState(wasRunning: false)

@@ -10,6 +10,7 @@ internal import SwiftProtobuf
 /// `peerbuild.v1.Cluster`: serves `peerbuild status`, `explain`, `drain`, `leave` and related commands.
 struct ClusterService: Peerbuild_V1_Cluster.SimpleServiceProtocol {
     let cluster: any ClusterView
+    let pushes: RunningPushes
     let authorizer: ClientAuthorizer
     let requiresCertificates: Bool
 
@@ -18,7 +19,7 @@ struct ClusterService: Peerbuild_V1_Cluster.SimpleServiceProtocol {
     ) async throws -> Peerbuild_V1_StatusResponse {
         var response = Peerbuild_V1_StatusResponse()
         response.members = await cluster.members()
-        response.builds = await cluster.builds(for: try context.viewer)
+        response.builds = try await cluster.builds(for: context.viewer) + pushes.views(for: context.viewer)
         response.counters = await cluster.counters()
         response.supportsScopes = true
         response.scopes = await cluster.scopes(within: try context.viewer.scope)

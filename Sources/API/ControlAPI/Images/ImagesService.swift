@@ -16,6 +16,7 @@ struct ImagesService: Peerbuild_V1_Images.SimpleServiceProtocol {
 
     /// Nil if the server has no saved images.
     let images: (any SavedImageBackend)?
+    let pushes: RunningPushes
     let shutdown: ServerShutdown
     let authorizer: ClientAuthorizer
 
@@ -81,7 +82,9 @@ struct ImagesService: Peerbuild_V1_Images.SimpleServiceProtocol {
             try await withThrowingTaskGroup(of: Void.self) { group in
                 group.addTask {
                     defer { progress.finish() }
-                    try await ErrorStatus.translated { try await backend.push(push) { progress.yield($0) } }
+                    try await pushes.run(in: push.clientScope) {
+                        try await ErrorStatus.translated { try await backend.push(push) { progress.yield($0) } }
+                    }
                 }
                 for await line in lines { try await response.write(.with { $0.progress = line }) }
                 try await group.waitForAll()

@@ -86,6 +86,7 @@ package final class APIServer: Sendable {
             throw error
         }
         let builds = BuildRegistry()
+        let pushes = RunningPushes()
         let sessions = SessionRegistry()
         let shutdown = ServerShutdown()
         var services: [any RegistrableRPCService] = [
@@ -98,11 +99,13 @@ package final class APIServer: Sendable {
             ContentService(history: history),
             GatewayService(backend: backend, builds: builds, shutdown: shutdown),
             HealthService(gate: gate, isJoining: isJoining),
-            ClusterService(cluster: cluster, authorizer: authorizer, requiresCertificates: tls?.authority != nil),
+            ClusterService(
+                cluster: cluster, pushes: pushes, authorizer: authorizer, requiresCertificates: tls?.authority != nil),
             BuildsService(
-                history: history, local: builds, cluster: running, live: live, gate: gate, shutdown: shutdown,
+                history: history, local: builds, pushes: pushes, cluster: running, live: live, gate: gate,
+                shutdown: shutdown,
                 backend: backend, authorizer: authorizer, images: images?.index),
-            ImagesService(images: images, shutdown: shutdown, authorizer: authorizer),
+            ImagesService(images: images, pushes: pushes, shutdown: shutdown, authorizer: authorizer),
         ]
         if let spans = telemetry.spans { services.append(TraceService(spans: spans)) }
         records = { DashboardHistory(history: VisibleHistory(history, to: $0), running: running ?? builds) }

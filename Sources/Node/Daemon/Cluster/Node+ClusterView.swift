@@ -88,7 +88,12 @@ extension Node: ClusterView {
         }
     }
 
-    package func builds(for viewer: BuildViewer = .unrestricted) async -> [BuildView] { builds.views(for: viewer) }
+    package func builds(for viewer: BuildViewer = .unrestricted) async -> [BuildView] {
+        let orphaned = executing.executor.orphans.builds(for: viewer).sorted { $0.key < $1.key }.map { build, steps in
+            BuildView.with { ($0.ref, $0.running) = (build.rawValue, UInt32(clamping: steps)) }
+        }
+        return builds.views(for: viewer) + orphaned
+    }
 
     package func counters() async -> NodeCounters { executing.counters.current }
 

@@ -1,3 +1,4 @@
+internal import Authorization
 internal import Cluster
 internal import ClusterCache
 internal import ClusterKeys
@@ -6,6 +7,7 @@ internal import Execution
 package import Interfaces
 internal import OCI
 internal import SavedImages
+internal import Tasks
 
 extension Node {
     /// The saved images, for the client API.
@@ -27,7 +29,17 @@ private struct NodeImages: SavedImageBackend {
             throw BuildError(
                 "\(push.destination.host) is the cluster itself; push to a registry, or give the build another -t")
         }
-        try await SavedImagePush(node.executing.exports, index: index, blobs: blobs)
-            .push(push, hasClusterKey: node.root.ring.hasClusterKey, progress: progress)
+        let run: @Sendable () async throws -> Void = {
+            try await SavedImagePush(node.executing.exports, index: index, blobs: blobs)
+                .push(push, hasClusterKey: node.root.ring.hasClusterKey, progress: progress)
+        }
+        guard let timeout = ScopeLimits(of: push.clientScope, in: node.settings.scopes).buildTimeout else {
+            return try await run()
+        }
+        guard try await withTimeout(timeout, run) != nil else {
+            throw BuildError(
+                "the push took longer than \(timeout.components.seconds) s; if it does not hang, have an administrator "
+                    + "raise build-timeout of scope \(push.clientScope)")
+        }
     }
 }

@@ -124,6 +124,9 @@ final class SharedRun: Sendable {
         return isStopped
     }
 
+    /// Whether the run is still in that grace period: no build has rejoined it.
+    func isInGracePeriod(_ gracePeriod: Int) -> Bool { state.withLock { $0.subscribers.gracePeriod == gracePeriod } }
+
     /// Reports that another node is now running the same step.
     func superseded() { apply { $0.subscribers.superseded() } }
 
@@ -204,6 +207,12 @@ package final class OrphanedRuns: Sendable {
                 "no build resumed an orphaned step; the step is cancelled, and a later build will run it again",
                 metadata: ["step": "\(step)", "seconds": "\(orphanTimeout.components.seconds)"])
         }
+    }
+
+    /// Returns the builds whose steps run here without a coordinator, each with the number of those steps.
+    package func builds(for viewer: BuildViewer) -> [BuildID: Int] {
+        let builds = runs.withLock { $0 }.filter { $0.run.isInGracePeriod($0.gracePeriod) }.compactMap(\.build)
+        return Dictionary(builds.filter { viewer.sees($0.scope) }.map { ($0.id, 1) }, uniquingKeysWith: +)
     }
 
     /// Cancels the steps of a build unless another build has joined them; returns whether there were any.
