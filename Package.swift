@@ -290,7 +290,7 @@ let package = Package(
         .executableTarget(
             name: "PeerBuild",
             dependencies: [
-                "Admission", "Authorization", "Client", "ClusterModel", "ControlAPI", "Daemon", "Dashboard",
+                "Admission", "Authorization", "Client", "ClusterModel", "ControlAPI", "COpenSSL", "Daemon", "Dashboard",
                 "DashboardModel", "DockerfileFrontend", "Execution", "Exporters", "Files", "GarbageCollection",
                 "GoFormats", "GRPCTransport", "History", "HTTP", "HTTPServing", "ImageDiff", "Interfaces", "LLB", "OCI",
                 "Processes", "Protos", "Provenance", "Registry", "Rootless", "Sodium", "Telemetry", "TOMLKit",

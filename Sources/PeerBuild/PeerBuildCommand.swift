@@ -1,4 +1,5 @@
 internal import ArgumentParser
+internal import COpenSSL
 internal import Client
 internal import Foundation
 internal import Glibc
@@ -42,6 +43,8 @@ struct PeerBuildCommand: AsyncParsableCommand {
     static func main() async {
         // A closed pipe should fail the write, not kill the process.
         signal(SIGPIPE, SIG_IGN)
+        // OpenSSL would free its state at exit, while libcurl's thread may still be closing a connection.
+        OPENSSL_init_crypto(UInt64(OPENSSL_INIT_NO_ATEXIT), nil)
         Heap.configure()
         do {
             if try await BuildKitShims.run(CommandLine.arguments) { return }
