@@ -129,6 +129,27 @@ import Testing
         }
     }
 
+    /// With its own timeout, libmicrohttpd 0.9.75 uses a second of CPU time for each such connection.
+    @Test func `an idle connection is closed without using CPU time`() async throws {
+        var limits = HTTPServerLimits()
+        limits.idleTimeoutSeconds = 1
+        let handler: HTTPServer.Handler = { _ in .text("ok") }
+        try await serving(limits, handler) { url in
+            let port = try #require(url.split(separator: ":").last.flatMap { UInt16($0) })
+            let client = FileDescriptor(socket(AF_INET, Int32(SOCK_STREAM.rawValue), 0))
+            var address = sockaddr_in()
+            (address.sin_family, address.sin_port) = (sa_family_t(AF_INET), port.bigEndian)
+            address.sin_addr.s_addr = UInt32(0x7F00_0001).bigEndian
+            let status = withUnsafeBytes(of: address) {
+                connect(client.number, $0.bindMemory(to: sockaddr.self).baseAddress, socklen_t($0.count))
+            }
+            try #require(status == 0)
+            let before = clock()
+            while !client.isReadable() { try await Task.sleep(for: .milliseconds(50)) }
+            #expect(clock() - before < 400_000, "microseconds")
+        }
+    }
+
     @Test func `a stalled download occupies a slot until its idle timeout, while other requests are answered`()
         async throws
     {

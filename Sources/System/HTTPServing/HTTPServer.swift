@@ -69,7 +69,7 @@ package final class HTTPServer: Sendable {
     private let access: Access
     private let openPaths: Set<String>
     private let passwordPaths: PasswordPaths?
-    fileprivate let limits: HTTPServerLimits
+    private let limits: HTTPServerLimits
     private let authorize: Authorizer?
     private let handler: Handler
     private let accounts: Accounts
@@ -99,7 +99,7 @@ package final class HTTPServer: Sendable {
         requests = ResourcePool(of: "requests in progress", capacity: limits.connectionsMax)
         streams = ResourcePool(of: "open streams", capacity: limits.streamsMax)
         downloads = ResourcePool(of: "downloads", capacity: limits.downloadsMax)
-        connections = HTTPServerConnections(limit: limits.connectionsMax)
+        connections = HTTPServerConnections(limits)
         var texts: [UnsafeMutablePointer<CChar>?] = [nil, nil, nil]
         if case .certified(let authority, let certificate, let key) = access {
             texts = [strdup(authority), strdup(certificate), strdup(key)]
@@ -108,8 +108,7 @@ package final class HTTPServer: Sendable {
         let handle = peerbuild_http_start(
             socket, Self.callback, Self.endCallback, Self.connectionCallback, Unmanaged.passUnretained(self).toOpaque(),
             UInt32(limits.connectionsMax + min(2 * limits.connectionsMax, 512)), limits.headBytesMax,
-            UInt32(limits.idleTimeoutSeconds), texts[0],
-            texts[1], texts[2])
+            connections.libraryTimeoutSeconds, texts[0], texts[1], texts[2])
         guard let handle else {
             let hint = texts[0] == nil ? "" : "; check that the certificates and the key are valid PEM"
             for text in texts { free(text) }
@@ -353,7 +352,7 @@ private final class Exchange {
         stream: ResponseStream, task: Task<Void, Never>, connection: OpaquePointer, charge: Charge?,
         of server: HTTPServer
     ) {
-        if charge != nil { server.connections.setBusy(true, connection) }
+        server.connections.setAnswering(true, connection, isEvictable: charge == nil)
         self.charge = charge
         self.stream = stream
         self.task = task
@@ -364,10 +363,10 @@ private final class Exchange {
     deinit {
         stream.close()
         task.cancel()
-        server.connections.setBusy(false, connection)
+        server.connections.setAnswering(false, connection)
     }
 
-    func restartIdleTime() { peerbuild_http_restart_idle_time(connection, UInt32(server.limits.idleTimeoutSeconds)) }
+    func restartIdleTime() { peerbuild_http_restart_idle_time(connection, server.connections.libraryTimeoutSeconds) }
 
     /// Creates a response that reads from this exchange and retains it; the length `.max` means unknown.
     func response(length: UInt64, blockBytes: Int) -> OpaquePointer? {

@@ -3,7 +3,7 @@ internal import CMicroHTTPD
 internal import Glibc
 internal import Synchronization
 
-/// The open connections of an `HTTPServer`: limits their number, and gives new ones the current certificates.
+/// The open connections of an `HTTPServer`: limits their number and idle time, and gives new ones the certificates.
 final class HTTPServerConnections: Sendable {
     private struct Connection {
         var entry: EvictionQueue.Entry
@@ -11,6 +11,7 @@ final class HTTPServerConnections: Sendable {
         /// GnuTLS uses them as long as the connection is open.
         let credentials: TLSCredentials?
         var isEvicted = false
+        var isAnswering = false
     }
 
     private struct State {
@@ -18,15 +19,25 @@ final class HTTPServerConnections: Sendable {
         /// By the address of the library's connection object.
         var open: [Int: Connection] = [:]
         var evicted = 0
+        /// Whether a task closes idle connections; it ends with the last connection.
+        var isMonitored = false
         var queue = EvictionQueue()
         /// Nil until the first reload: the library has the initial ones.
         var credentials: TLSCredentials?
     }
 
     private let limit: Int
+    private let idleTimeoutSeconds: Int
     private let state = Mutex(State())
 
-    init(limit: Int) { self.limit = limit }
+    init(_ limits: HTTPServerLimits) {
+        (limit, idleTimeoutSeconds) = (limits.connectionsMax, limits.idleTimeoutSeconds)
+    }
+
+    /// The idle timeout for libmicrohttpd, which is late enough that `closeIdle` comes first.
+    ///
+    /// In version 0.9.75, a connection's thread polls without waiting during the last second before that timeout.
+    var libraryTimeoutSeconds: UInt32 { UInt32(idleTimeoutSeconds + 3) }
 
     func use(_ credentials: TLSCredentials) { state.withLock { $0.credentials = credentials } }
 
@@ -38,6 +49,9 @@ final class HTTPServerConnections: Sendable {
             state.open[key] = Connection(entry: entry, socket: socket, credentials: state.credentials)
             state.queue.insert(entry)
             if state.open.count - state.evicted > limit { Self.evict(from: &state) }
+            if !exchange(&state.isMonitored, with: true) {
+                Task { repeat { try? await Task.sleep(for: .seconds(1)) } while self.closeIdle() }
+            }
             return state.credentials
         }
         if let credentials { peerbuild_http_use_credentials(connection, credentials.pointer) }
@@ -52,13 +66,30 @@ final class HTTPServerConnections: Sendable {
         }
     }
 
-    /// A connection is not evicted while its request is being answered; afterwards it counts as the newest.
-    func setBusy(_ isBusy: Bool, _ connection: OpaquePointer) {
+    /// Closes the connections that have waited for their clients for the idle timeout; returns whether any is open.
+    private func closeIdle() -> Bool {
+        state.withLock { state in
+            for connection in state.open.values
+            where peerbuild_http_idle_milliseconds(connection.socket) / 1_000 >= idleTimeoutSeconds
+                && (!connection.isAnswering || peerbuild_http_unsent_bytes(connection.socket) > 0)
+            {
+                shutdown(connection.socket, Int32(SHUT_RDWR))
+            }
+            state.isMonitored = !state.open.isEmpty
+            return state.isMonitored
+        }
+    }
+
+    /// Records whether a request is being answered, which is not idle time.
+    ///
+    /// Meanwhile the connection is evicted only if `isEvictable`; afterwards it counts as the newest.
+    func setAnswering(_ isAnswering: Bool, _ connection: OpaquePointer, isEvictable: Bool = true) {
         let key = Int(bitPattern: connection)
         state.withLock { state in
-            guard let known = state.open[key], !known.isEvicted else { return }
+            state.open[key]?.isAnswering = isAnswering
+            guard let known = state.open[key], !known.isEvicted, !isAnswering || !isEvictable else { return }
             state.queue.remove(known.entry)
-            guard !isBusy else { return }
+            guard !isAnswering else { return }
             state.lastNumber += 1
             let entry = EvictionQueue.Entry(number: state.lastNumber, source: known.entry.source)
             state.open[key]?.entry = entry

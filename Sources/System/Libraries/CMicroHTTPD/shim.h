@@ -2,7 +2,11 @@
 // libmicrohttpd takes its options as variable arguments, which Swift cannot pass.
 #include <gnutls/gnutls.h>
 #include <gnutls/x509.h>
+#include <linux/sockios.h>
 #include <microhttpd.h>
+#include <netinet/in.h>
+#include <netinet/tcp.h>
+#include <sys/ioctl.h>
 #include <netdb.h>
 #include <stdio.h>
 #include <string.h>
@@ -71,6 +75,20 @@ static inline int peerbuild_http_socket(struct MHD_Connection *connection) {
 static inline void peerbuild_http_restart_idle_time(struct MHD_Connection *connection, unsigned idle_seconds) {
     MHD_set_connection_option(connection, MHD_CONNECTION_OPTION_TIMEOUT, 0u);
     MHD_set_connection_option(connection, MHD_CONNECTION_OPTION_TIMEOUT, idle_seconds);
+}
+
+/// Returns the milliseconds since a TCP socket has sent or received data, or 0 if that is unknown.
+static inline unsigned peerbuild_http_idle_milliseconds(int socket) {
+    struct tcp_info info;
+    socklen_t length = sizeof info;
+    if (getsockopt(socket, IPPROTO_TCP, TCP_INFO, &info, &length) != 0) return 0;
+    return info.tcpi_last_data_sent < info.tcpi_last_data_recv ? info.tcpi_last_data_sent : info.tcpi_last_data_recv;
+}
+
+/// Returns the number of bytes that were written to a socket and that its peer has not accepted yet.
+static inline int peerbuild_http_unsent_bytes(int socket) {
+    int count = 0;
+    return ioctl(socket, SIOCOUTQ, &count) == 0 ? count : 0;
 }
 
 /// Parses PEM texts into credentials, which the caller frees; returns 0 or an error of GnuTLS.
