@@ -5,9 +5,9 @@ internal import Synchronization
 /// Sets the limits of the parent cgroup of all steps, of the cgroups of teams and untrusted scopes, and of each step's.
 final class CgroupLimiter: Sendable {
     /// The `cpu.shares` of all untrusted steps together: a quarter of a team's.
-    ///
-    /// While only they run, their parent has it too, because it competes with the node's own work for the teams.
     private static let untrustedCPUShares: UInt64 = 256
+    /// Those of the parent while only untrusted steps run, because it competes with the node's own work for the teams.
+    private static let yieldingCPUShares: UInt64 = 64
     private static let defaultCPUShares: UInt64 = 1_024
 
     let limits: CgroupLimits
@@ -88,7 +88,7 @@ final class CgroupLimiter: Sendable {
         isParentYielding.withLock { isYielding in
             let yields = steps.withLock { !$0.running.isEmpty && $0.running.values.allSatisfy(\.account.isUntrusted) }
             guard exchange(&isYielding, with: yields) != yields else { return }
-            Self.setCPUShares(yields ? Self.untrustedCPUShares : Self.defaultCPUShares, of: parent)
+            Self.setCPUShares(yields ? Self.yieldingCPUShares : Self.defaultCPUShares, of: parent)
         }
     }
 

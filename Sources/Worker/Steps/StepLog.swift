@@ -67,7 +67,8 @@ struct StepLog {
 
     mutating func write(_ number: Int, _ piece: ArraySlice<UInt8>) {
         guard !piece.isEmpty else { return }
-        var stream = streams[number] ?? Stream()
+        // Removed meanwhile, so that appending to the tail does not copy it.
+        var stream = streams.removeValue(forKey: number) ?? Stream()
         defer { streams[number] = stream }
         let (allowed, limit) = limits.allowance(after: elapsed())
         let kept = piece.prefix(max(0, allowed - stream.passed))
