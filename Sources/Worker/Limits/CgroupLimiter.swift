@@ -6,7 +6,7 @@ internal import Synchronization
 final class CgroupLimiter: Sendable {
     /// The `cpu.shares` of all untrusted steps together: a quarter of a team's.
     private static let untrustedCPUShares: UInt64 = 256
-    /// Those of the parent while only untrusted steps run, because it competes with the node's own work for the teams.
+    /// Those of the parent while only untrusted steps run, if the kernel has no idle cgroups.
     private static let yieldingCPUShares: UInt64 = 64
     private static let defaultCPUShares: UInt64 = 1_024
 
@@ -84,11 +84,16 @@ final class CgroupLimiter: Sendable {
         weighParent()
     }
 
+    /// While only untrusted steps run, their parent yields to the node's own work for the teams.
     private func weighParent() {
         isParentYielding.withLock { isYielding in
             let yields = steps.withLock { !$0.running.isEmpty && $0.running.values.allSatisfy(\.account.isUntrusted) }
             guard exchange(&isYielding, with: yields) != yields else { return }
-            Self.setCPUShares(yields ? Self.yieldingCPUShares : Self.defaultCPUShares, of: parent)
+            // A thread that wakes up preempts an idle cgroup at once (Linux 5.15), which a low weight does not ensure.
+            let idleFile = parent.file("cpu.idle", of: "cpu")
+            if !Self.write(yields ? 1 : 0, to: idleFile) {
+                Self.setCPUShares(yields ? Self.yieldingCPUShares : Self.defaultCPUShares, of: parent)
+            }
         }
     }
 
