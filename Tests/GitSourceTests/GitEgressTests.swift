@@ -1,3 +1,4 @@
+import Foundation
 import HTTP
 import RegistryFixtures
 import Testing
@@ -22,5 +23,24 @@ import Testing
         #expect(error?.description.contains(":\(port) is blocked") == true)
         #expect(node.requests.isEmpty)
         for server in [server, node] { try await server.stop() }
+    }
+
+    @Test func `egress lists apply to the submodules of a bundle`() async throws {
+        let directory = NSTemporaryDirectory() + "peerbuild-git-" + UUID().uuidString
+        try FileManager.default.createDirectory(atPath: directory, withIntermediateDirectories: true)
+        defer { try? FileManager.default.removeItem(atPath: directory) }
+        var limits = HTTPLimits()
+        limits.egressLists.add(allow: [], deny: [])
+        let authentication = GitAuthentication(
+            request: try GitRequest(identifier: "git://h/a", attributes: [:]), session: nil,
+            forwardAgent: { _, _, _ in }, bundlePath: directory + "/bundle", limits: limits)
+        let server = try await LoopbackHTTPServer.start { _ in .init(404) }
+        let url = "http://\(server.host)/r"
+        let work = GitCLI.Work.query("fetch remote", try GitRemote(url))
+        await #expect(throws: GitError.self) {
+            _ = try await authentication.use(in: directory) { try await $0.run(["ls-remote", url], in: "/", work) }
+        }
+        #expect(server.requests.isEmpty)
+        try await server.stop()
     }
 }

@@ -21,9 +21,21 @@ import Testing
     @Test(arguments: [
         "file:///etc", "ext::sh -c x", "https://", "https://-oProxyCommand=x/a", "ssh://-oProxyCommand=x/a",
         "-x@h:a", "git@-oProxyCommand=x:a", "git@h:-a", "https://h/a\nb", "https://h/a b", "ftp://h/a",
+        "ssh://a%2fb@h/a",
     ])
     func `invalid URLs and URLs that could be options are rejected`(text: String) {
         #expect(throws: GitError.self) { try GitRemote(text) }
+    }
+
+    @Test func `the host ends at the first slash, whatever follows it`() throws {
+        let text = "https://h/\u{301}@a"
+        #expect(try GitRemote(text).host == "h")
+        #expect(try GitRemote(text).shownURL == text)
+    }
+
+    @Test(arguments: ["ssh://git:secret@h/a", "git://user@h/a"])
+    func `git gets no part of an SSH or git URL that the displayed one omits`(text: String) throws {
+        #expect(try GitRemote(text).url == GitRemote(text).shownURL)
     }
 
     @Test func `git receives the node's CA settings, and Go-style NO_PROXY as host names`() throws {

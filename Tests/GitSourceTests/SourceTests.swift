@@ -228,6 +228,18 @@ import Testing
         }
     }
 
+    @Test func `a blob that is not a bundle is not passed to git`() async throws {
+        try await Self.with { node, repository in
+            let digest = String(repeating: "b", count: 64)
+            try Data("marker\n".utf8).write(to: URL(fileURLWithPath: node.directory + "/" + digest))
+            let attributes = [
+                "git.bundle": "oci-layout+blob://a@sha256:" + digest, "git.checksum": RequestTests.commit,
+            ]
+            let error = await #expect(throws: GitError.self) { try await node.files(repository, "", attributes) }
+            #expect(error?.description.contains("it is not a bundle") == true)
+        }
+    }
+
     @Test func `a bundle contains the ref and can replace the remote`() async throws {
         try await Self.with { node, repository in
             let commit = try repository.commit(["note": "text"])

@@ -31,14 +31,15 @@ struct GitAuthentication: Sendable {
         program.settings = [(GitCLI.addressSetting, bundlePath ?? request.remote.url)]
         // Submodules may use SSH even if the repository does not, and must never use this node's keys.
         program.environment += ["GIT_SSH_COMMAND=" + (try sshCommand(in: directory)), "GIT_SSH_VARIANT=ssh"]
-        guard bundlePath == nil else {
-            program.remoteProtocols = "file"
-            return try await body(program)
-        }
         // Names are checked where they are resolved, which also covers redirects and submodules.
         let filter = GitFilter.isNeeded(for: limits) ? try await GitFilter(limits, directory: directory) : nil
         defer { filter?.network.stop() }
         program.filter = filter
+        if let bundlePath {
+            // The node may lack the blob if it has the commit.
+            if try isBundle(at: bundlePath) { program.remoteProtocols = "file" }
+            return try await body(program)
+        }
         // Behind a proxy, git's connections do not show the destination.
         if request.remote.isHTTP, let url = HTTPAddress(request.remote.url),
             let refusal = limits.egress?.refusal(of: url)
@@ -72,6 +73,21 @@ struct GitAuthentication: Sendable {
         }
         guard let value = result.withLock({ $0 }) else { throw CancellationError() }
         return value
+    }
+
+    /// Returns false if the file does not exist.
+    ///
+    /// - Throws: `GitError` if it is not a bundle, because git gives other files meanings that lead to the node's disk.
+    private func isBundle(at path: String) throws -> Bool {
+        guard let file = FileHandle(forReadingAtPath: path) else { return false }
+        defer { try? file.close() }
+        // gitformat-bundle(5)
+        let start = String(decoding: try file.read(upToCount: 16) ?? Data(), as: UTF8.self)
+        guard ["# v2 git bundle\n", "# v3 git bundle\n"].contains(start) else {
+            throw GitError.attribute(
+                "git.bundle", request.bundle?.identifier ?? "", "it is not a bundle; make it with `git bundle create`")
+        }
+        return true
     }
 
     /// The `credentialsHash` of clients without credentials.

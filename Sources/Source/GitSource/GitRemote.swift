@@ -32,21 +32,32 @@ package struct GitRemote: Sendable, Hashable {
         let mark = full.firstRange(of: "://") ?? full.startIndex..<full.startIndex
         let scheme = full[..<mark.lowerBound].lowercased()
         guard Self.schemes.contains(scheme) else { throw .address(Self.shown(text), "use http, https, ssh or git") }
-        let rest = full[mark.upperBound...]
-        let authority = rest.prefix { $0 != "/" && $0 != "?" && $0 != "#" }
-        let path = rest.dropFirst(authority.count)
-        let at = authority.lastIndex(of: "@")
-        let host = at.map { authority[authority.index(after: $0)...] } ?? authority
-        let userInfo = at.map { authority[..<$0] }
+        let (userInfo, host, path) = Self.split(full[mark.upperBound...])
         guard !host.isEmpty, !host.hasPrefix("-"), userInfo?.hasPrefix("-") != true else {
             throw .address(Self.shown(full), "it has no valid host")
         }
-        url = scheme + "://" + rest
-        self.scheme = scheme
-        self.host = String(host)
         // An HTTP user is a credential or token; an SSH user is part of the location.
-        let shown = scheme == "ssh" ? userInfo?.prefix { $0 != ":" } : nil
-        shownURL = scheme + "://" + (shown.map { $0 + "@" } ?? "") + host + path
+        let user = scheme == "ssh" ? userInfo.map { String($0.unicodeScalars.prefix { $0 != ":" }) } : nil
+        // Git decodes such a URL before it looks for the host.
+        guard user.map({ ($0.removingPercentEncoding ?? "/").utf8.contains(where: "/[]".utf8.contains) }) != true else {
+            throw .address(Self.shown(full), "its user name must not contain / or brackets")
+        }
+        self.scheme = scheme
+        self.host = host
+        shownURL = scheme + "://" + (user.map { $0 + "@" } ?? "") + host + path
+        // Reading `url` proves access to `shownURL`, so they differ only where git has a use for credentials.
+        url = scheme.hasPrefix("http") ? scheme + "://" + full[mark.upperBound...] : shownURL
+    }
+
+    /// Splits what follows `://` at the same places as git and libcurl.
+    ///
+    /// As a `Character`, a delimiter would merge with a combining mark beside it.
+    static func split(_ text: Substring) -> (userInfo: String?, host: String, path: String) {
+        let scalars = text.unicodeScalars
+        let authority = scalars.prefix { $0 != "/" && $0 != "?" && $0 != "#" }
+        let path = String(scalars[authority.endIndex...])
+        guard let at = authority.lastIndex(of: "@") else { return (nil, String(authority), path) }
+        return (String(authority[..<at]), String(authority[authority.index(after: at)...]), path)
     }
 
     /// Parses the scp-like form `user@host:path`.
@@ -65,10 +76,8 @@ package struct GitRemote: Sendable, Hashable {
     }
 
     /// Returns the user information before the host's `@`.
-    private static func userInfo(in url: String) -> Substring? {
-        let rest = url.firstRange(of: "://").map { url[$0.upperBound...] } ?? url[...]
-        let authority = rest.prefix { $0 != "/" && $0 != "?" && $0 != "#" }
-        return authority.lastIndex(of: "@").map { authority[..<$0] }
+    private static func userInfo(in url: String) -> String? {
+        split(url.firstRange(of: "://").map { url[$0.upperBound...] } ?? url[...]).userInfo
     }
 
     /// Removes the credentials from a URL, for messages.
@@ -77,7 +86,7 @@ package struct GitRemote: Sendable, Hashable {
     }
 
     /// The user and password in an HTTP URL, if any.
-    var userInfo: String? { isHTTP ? Self.userInfo(in: url).map(String.init) : nil }
+    var userInfo: String? { isHTTP ? Self.userInfo(in: url) : nil }
 
     /// `SCHEME://HOST/`.
     var server: String { scheme + "://" + host + "/" }

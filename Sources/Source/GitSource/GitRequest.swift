@@ -157,7 +157,7 @@ extension GitRemote {
     fileprivate var path: String {
         let rest =
             if let mark = url.firstRange(of: "://") {
-                url[mark.upperBound...].drop { !"/?#".contains($0) }.prefix { !"?#".contains($0) }
+                Self.split(url[mark.upperBound...]).path.prefix { !"?#".contains($0) }
             } else {
                 url.drop { $0 != ":" }.dropFirst()
             }

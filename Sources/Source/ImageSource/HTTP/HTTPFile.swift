@@ -101,7 +101,7 @@ package struct HTTPFile: Sendable, Hashable {
     /// Returns the last element of a path, or `download` if that is not a valid file name.
     private static func plainName(_ path: String) -> String {
         let path = path.trimmingCharacters(in: .whitespacesAndNewlines)
-        let last = path.split(separator: "/").last.map(String.init) ?? ""
+        let last = path.unicodeScalars.split(separator: "/").last.map(String.init) ?? ""
         let isName =
             !last.isEmpty && last != "." && last != ".." && last.utf8.count <= 255
             && !last.unicodeScalars.contains { $0.properties.generalCategory == .control }

@@ -124,10 +124,12 @@ package final class HTTPSource: Sendable {
 
     /// Removes the user and password from a URL.
     package static func withoutCredentials(_ url: String) -> String {
-        guard let start = url.firstRange(of: "://")?.upperBound,
-            let at = url[start...].prefix(while: { !"/?#".contains($0) }).lastIndex(of: "@")
+        // As a `Character`, a delimiter would merge with a combining mark beside it.
+        let bytes = Array(url.utf8)
+        guard let start = bytes.firstRange(of: "://".utf8)?.upperBound,
+            let at = bytes[start...].prefix(while: { !"/?#".utf8.contains($0) }).lastIndex(of: UInt8(ascii: "@"))
         else { return url }
-        return String(url[..<start] + url[url.index(after: at)...])
+        return String(decoding: bytes[..<start] + bytes[(at + 1)...], as: UTF8.self)
     }
 
     /// Returns the request for a URL, without an `Authorization` header.
