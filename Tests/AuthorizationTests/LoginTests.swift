@@ -69,6 +69,15 @@ import Testing
         ])
     }
 
+    @Test func `an untrusted rule gives an untrusted scope inside a team with a reserved name`() throws {
+        var untrusted = rule(.github, ["repository": "acme/shop"], scope: "pr-tools/main")
+        untrusted.isUntrusted = true
+        var policies = ScopePolicies()
+        policies.tables[try #require(ScopePattern("pr-tools")), default: ScopePolicy()].isUntrusted = false
+        let token = ["repository": "acme/shop", "event_name": "push", "ref": "refs/heads/main", "run_id": "9"]
+        #expect(try untrusted.identity(for: token, policies: policies)?.scope.path == "pr-tools/main/run-untrusted")
+    }
+
     @Test func `an untrusted job can be revoked alone, and with its repository`() throws {
         var untrusted = rule(.github, ["repository": "acme/shop"])
         let jobs = [

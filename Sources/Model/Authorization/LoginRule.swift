@@ -102,9 +102,7 @@ package struct LoginRule: Sendable, Hashable {
             let rest = provider == .oidc ? identityName(substituting: { value($0).map(Self.namePart) }) : ""
         else { return nil }
         if let child = job.childScope { names.append(child) }
-        if isUntrusted == true,
-            !names.contains(where: { ScopePolicies.untrustedPrefixes.contains(where: $0.hasPrefix) })
-        {
+        if isUntrusted == true, CacheScope(names.joined(separator: "/")).map(policies.isUntrusted) != true {
             names.append("run-untrusted")
         }
         let path = names.joined(separator: "/")
