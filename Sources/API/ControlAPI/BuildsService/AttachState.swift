@@ -21,10 +21,12 @@ package struct AttachState: Sendable {
         case interrupted(created: Int64, ago: Duration)
 
         /// Whether steps of the build may be running without a live coordinator.
-        var isOrphaned: Bool {
+        ///
+        /// An ended build may be a later one with the same reference.
+        var mayHaveOrphans: Bool {
             switch self {
-            case .nothing, .interrupted: true
-            case .running, .ended: false
+            case .nothing, .interrupted, .ended: true
+            case .running: false
             }
         }
     }

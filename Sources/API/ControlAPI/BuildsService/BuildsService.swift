@@ -121,7 +121,7 @@ struct BuildsService: Peerbuild_V1_Builds.SimpleServiceProtocol {
             let start = ContinuousClock.now
             while true {
                 let (status, record) = try await observe(at: request.ref, in: history)
-                if status.isOrphaned, await cluster?.stopOrphans(of: request.ref, in: viewer.scope) == true {
+                if status.mayHaveOrphans, await cluster?.stopOrphans(of: request.ref, in: viewer.scope) == true {
                     // Makes the nodes reject the build if its client fails over later.
                     await running.cancel(request.ref, in: viewer.scope)
                     return .init()
