@@ -76,6 +76,17 @@ import Testing
         }
     }
 
+    @Test func `a header with a line break is not sent`() async throws {
+        try await Self.with { _ in
+            LoopbackHTTPServer.Response(200)
+        } _: { server, client in
+            var request = HTTPRequest(url: "http://\(server.host)/")
+            request.set("User-Agent", "a\r\nb")
+            await #expect(throws: HTTPError.self) { _ = try await client.send(request) }
+            #expect(server.requests.isEmpty)
+        }
+    }
+
     @Test func `a body larger than the receive buffer arrives completely`() async throws {
         let body = Self.pattern(4_000_000)
         try await Self.with(limits: Self.limits) { _ in

@@ -65,7 +65,9 @@ package struct ProvenanceOptions: Sendable, Hashable {
             mode = known
         case "builder-id": builderID = value
         case "filename":
-            guard !value.isEmpty, !value.contains("/"), ![".", ".."].contains(value) else { throw .filename(value) }
+            guard !value.isEmpty, !value.unicodeScalars.contains("/"), ![".", ".."].contains(value) else {
+                throw .filename(value)
+            }
             filename = value
         case "reproducible": isReproducible = try Self.flag(key, value)
         case "inline-only": isInlineOnly = try Self.flag(key, value)

@@ -18,7 +18,8 @@ package final class GitSource: Sendable {
     }
 
     private struct RefQuery: Hashable {
-        var url: String
+        /// Bytes, because different URLs can be equal as Unicode texts.
+        var url: [UInt8]
         var ref: String
         var bundle: GitBundle?
     }
@@ -76,7 +77,7 @@ package final class GitSource: Sendable {
     ) async throws -> GitRevision {
         let sessions = sessions.isEmpty ? [context.session].compactMap(\.self) : sessions
         let query = RefQuery(
-            url: request.remote.url, ref: request.pinned ?? request.ref, bundle: request.bundle)
+            url: Array(request.remote.url.utf8), ref: request.pinned ?? request.ref, bundle: request.bundle)
         let known = sessionCache.withLock { $0[anyOf: sessions, query] }
         var revision: GitRevision
         if let known, (try? known.check(request.checksum)) != nil {

@@ -21,6 +21,10 @@ final class CurlTransfer {
 
     init(_ transfer: HTTPTransfer, limits: HTTPLimits, environment: HTTPEnvironment) throws(HTTPError) {
         guard let url = HTTPAddress(transfer.request.url) else { throw HTTPError(.request, "the URL is malformed") }
+        for header in transfer.request.headers
+        where (header.name + header.value).utf8.contains(where: "\r\n\0".utf8.contains) {
+            throw HTTPError(.request, "the header \(header.name.debugDescription) contains a line break; remove it")
+        }
         check = try DestinationCheck(url, limits: limits, environment: environment)
         guard let easy = curl_easy_init() else { throw HTTPError(.request, "out of memory for libcurl") }
         self.transfer = transfer

@@ -50,7 +50,7 @@ final class StatementFiles: Sendable {
                 let dot = name.lastIndex(of: ".") ?? name.endIndex
                 name.insert(contentsOf: "." + suffix, at: dot)
             }
-            guard !name.isEmpty, name != ".", name != "..", !name.contains("/"), !name.utf8.contains(0),
+            guard !name.isEmpty, name != ".", name != "..", !name.utf8.contains(where: "/\0".utf8.contains),
                 name.utf8.count <= Int(NAME_MAX)
             else { throw .result("\"\(name)\" is not a valid file name for an attestation; change attestation-prefix") }
             guard !names.contains(name) else { throw .result("duplicate attestation path name \(name)") }
