@@ -52,6 +52,11 @@ internal import Transfer
         #expect(throws: ArchiveError.self) { try members(pax(Array(record.utf8)) + file([1])) }
     }
 
+    @Test(arguments: ["path", "linkpath"])
+    func `a PAX path with a zero byte is rejected`(key: String) {
+        #expect(throws: ArchiveError.self) { try members(pax(key, "a\0b") + file([1])) }
+    }
+
     @Test(arguments: ["9223372036854775807", "1125899906842625", "-1"])
     func `an out-of-range file size is rejected`(size: String) {
         #expect(throws: ArchiveError.self) { try members(pax("size", size) + file([1])) }

@@ -33,6 +33,25 @@ private final class Directory {
         #expect(entries == [["/a b", "ext4"], ["/c", "overlay"]])
     }
 
+    @Test func `a rooted tree refuses a path with a zero byte`() throws {
+        let directory = Directory()
+        let tree = try RootedTree(directory.path)
+        #expect(throws: SystemError.self) { try tree.resolve("a\0b") }
+        #expect(tree.status(.init(components: [Array(".\0".utf8)], existing: 1)) == nil)
+        withExtendedLifetime(directory) {}
+    }
+
+    @Test(arguments: [O_RDONLY, O_WRONLY | O_CREAT | O_TRUNC])
+    func `a rooted tree opens files but no devices`(flags: Int32) throws {
+        let tree = try RootedTree("/dev")
+        #expect(throws: SystemError.self) { try tree.open("null", flags) }
+        #expect(throws: SystemError.self) { try tree.open(tree.resolve("null"), flags) }
+        let directory = Directory()
+        _ = try RootedTree(directory.path).open("file", O_WRONLY | O_CREAT, mode: 0o600)
+        #expect(try RootedTree(directory.path).open("file", flags).status?.isRegularFile == true)
+        withExtendedLifetime(directory) {}
+    }
+
     @Test func `a copy of a sparse file has the same bytes, and a short source is an error`() throws {
         let directory = Directory()
         func create(_ name: String) throws -> FileDescriptor {

@@ -26,6 +26,16 @@ internal import Worker
         }
     }
 
+    @Test(.timeLimit(.minutes(1))) func `a root file system whose dev is not a directory is refused`() async throws {
+        try await StepFixture.with { fixture in
+            let image = try fixture.files(["dev": "marker"])
+            let error = await #expect(throws: OperationError.self) {
+                _ = try await fixture.run("true", inputs: [image]) { $0.mounts[0].input = 1 }
+            }
+            #expect(error?.description.contains("/dev of the step's root") == true)
+        }
+    }
+
     @Test(.timeLimit(.minutes(1)))
     func `steps that lock the same cache mounts in different orders do not deadlock`() async throws {
         try await StepFixture.with { fixture in

@@ -181,6 +181,9 @@ package struct TarReader {
                 return number
             }
             switch String(decoding: key, as: UTF8.self) {
+            case "path" where value.contains(0), "linkpath" where value.contains(0),
+                "GNU.sparse.name" where value.contains(0):
+                throw malformed("a PAX path contains a zero byte")
             case "path": if pax[Array("GNU.sparse.name".utf8)] == nil { entry.name = value }
             case "GNU.sparse.name": entry.name = value
             case "linkpath": entry.linkName = value

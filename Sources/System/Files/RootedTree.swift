@@ -3,7 +3,8 @@ package import Glibc
 
 /// A directory that acts as `/`, like a chroot: no path, symbolic link or `..` escapes it.
 ///
-/// Paths are resolved by `openat2` with RESOLVE_IN_ROOT, or component by component if they need not exist.
+/// Paths are resolved by `openat2` with RESOLVE_IN_ROOT, or component by component if they need not exist. Devices
+/// are never opened, because a build can create any and no device cgroup restricts the node.
 package final class RootedTree: Sendable {
     /// The maximum number of symbolic links in one resolution, as on Linux (path_resolution(7)).
     package static let linksMax = 40
@@ -39,7 +40,8 @@ package final class RootedTree: Sendable {
         package static func relative(_ components: some Collection<[UInt8]>) -> [CChar] {
             let bytes =
                 components.isEmpty ? [UInt8(ascii: ".")] : Array(components.joined(separator: [UInt8(ascii: "/")]))
-            return bytes.map { CChar(bitPattern: $0) } + [0]
+            // A system call would end the path at a zero byte; the empty path fails instead.
+            return bytes.contains(0) ? [0] : bytes.map { CChar(bitPattern: $0) } + [0]
         }
 
         /// The parent directory; the root is its own parent.
@@ -53,15 +55,38 @@ package final class RootedTree: Sendable {
 
     /// Opens a path, following links inside the tree.
     package func open(_ path: String, _ flags: Int32, mode: UInt32 = 0) throws(SystemError) -> FileDescriptor {
-        let result = linux_open_below(directory.number, path, flags, mode_t(mode), linux_resolve_in_root)
-        return try FileDescriptor.checked(result, "open", path)
+        try open(Array(path.utf8CString), flags, mode: mode, resolving: linux_resolve_in_root, shown: path)
     }
 
     /// Opens a resolved location; fails if one of its components has since become a symbolic link.
     package func open(_ location: Location, _ flags: Int32, mode: UInt32 = 0) throws(SystemError) -> FileDescriptor {
-        let result = linux_open_below(
-            directory.number, location.relative, flags, mode_t(mode), linux_resolve_in_root_no_links)
-        return try FileDescriptor.checked(result, "open", location.text)
+        try open(location.relative, flags, mode: mode, resolving: linux_resolve_in_root_no_links, shown: location.text)
+    }
+
+    private func open(
+        _ path: [CChar], _ flags: Int32, mode: UInt32, resolving: UInt64, shown: String
+    ) throws(SystemError) -> FileDescriptor {
+        guard flags & (O_DIRECTORY | O_EXCL | linux_o_path) == 0 else {
+            let result = linux_open_below(directory.number, path, flags, mode_t(mode), resolving)
+            return try FileDescriptor.checked(result, "open", shown)
+        }
+        let result = linux_open_below(directory.number, path, linux_o_path | flags & O_NOFOLLOW, 0, resolving)
+        if result == -ENOENT, flags & O_CREAT != 0 {
+            return try open(path, flags | O_EXCL, mode: mode, resolving: resolving, shown: shown)
+        }
+        let found = try FileDescriptor.checked(result, "open", shown)
+        defer { withExtendedLifetime(found) {} }
+        guard let type = found.status?.fileType, type != S_IFCHR, type != S_IFBLK else {
+            throw SystemError("open", shown, code: EACCES)
+        }
+        do { return try FileDescriptor.open(found.procPath, flags & ~(O_NOFOLLOW | O_CREAT)) } catch {
+            throw SystemError("open", shown, code: error.code)
+        }
+    }
+
+    /// Returns the path on the host of an existing entry, following links inside the tree.
+    package func realPath(of path: String, wantsDirectory: Bool) throws(SystemError) -> String {
+        try open(path, linux_o_path | (wantsDirectory ? O_DIRECTORY : 0)).currentPath()
     }
 
     /// Resolves a path that need not exist, following a link in the last component only if `followsLast`.
@@ -71,6 +96,7 @@ package final class RootedTree: Sendable {
 
     /// Resolves a path that need not be UTF-8; `shown` is for error messages.
     package func resolve(_ path: [UInt8], followsLast: Bool, shown: String) throws(SystemError) -> Location {
+        guard !path.contains(0) else { throw SystemError("resolve", shown, code: EINVAL) }
         var pending = Self.split(path).reversed() as [[UInt8]]
         var components: [[UInt8]] = []
         var existing = 0
@@ -181,8 +207,10 @@ package final class RootedTree: Sendable {
         if let owner, fchownat(directory.number, name, owner.uid, owner.gid, AT_SYMLINK_NOFOLLOW) != 0 {
             throw SystemError("chown", shown, code: errno)
         }
-        if let mode, fchmodat(directory.number, name, mode_t(mode & 0o7777), 0) != 0 {
-            throw SystemError("chmod", shown, code: errno)
+        if let mode, fchmodat(directory.number, name, mode_t(mode & 0o7777), AT_SYMLINK_NOFOLLOW) != 0 {
+            let code = errno
+            // A link has no mode of its own, and a hard link in an archive may name one.
+            if directory.status(of: name)?.fileType != S_IFLNK { throw SystemError("chmod", shown, code: code) }
         }
         if !attributes.isEmpty {
             let entry = directory.procPath(of: name)

@@ -18,8 +18,8 @@ struct FileActions {
             throw OperationError.invalid("mkfile: \"\(action.path)\" is not a file name")
         }
         let (parent, name) = try tree.openParent(of: location)
-        let flags = O_WRONLY | O_CREAT | O_TRUNC | O_NOFOLLOW
-        try parent.open(entry: name, flags, mode: UInt32(action.mode & 0o777), shown: action.path)
+        let flags = O_WRONLY | O_CREAT | O_TRUNC | O_NONBLOCK
+        try tree.open(location, flags, mode: UInt32(action.mode & 0o777))
             .writeAll(action.data, name: action.path)
         let time = Self.time(action.timestamp)
         guard !location.exists else {

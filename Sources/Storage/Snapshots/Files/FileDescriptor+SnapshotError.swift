@@ -43,7 +43,7 @@ extension FileDescriptor {
     /// Creates or replaces a file of the store.
     @discardableResult
     static func create(_ path: String, content: [UInt8]) throws(SnapshotError) -> FileDescriptor {
-        let file = try file(path, O_RDWR | O_CREAT | O_TRUNC, mode: 0o600)
+        let file = try file(path, O_RDWR | O_CREAT | O_TRUNC | O_NOFOLLOW, mode: 0o600)
         try SnapshotError.converting(file.writeAll(content, name: path))
         return file
     }

@@ -89,6 +89,15 @@ final class StepMounts {
 
     /// Creates the missing mount points; must be called after all mounts have been added.
     func makeStubs(removesParents: Bool) throws {
+        // The runtime creates entries in /dev before it confines itself to the root.
+        if let status = root?.status(.init(components: [Array("dev".utf8)], existing: 1)), !status.isDirectory {
+            throw OperationError.invalid("/dev of the step's root file system is not a directory; remove it")
+        }
+        for mount in mounts {
+            guard let owner = owner(of: mount.destination), (try? owner.tree.resolve(owner.path))?.components == []
+            else { continue }
+            throw OperationError.invalid("mount \(mount.destination) would replace the root; choose another target")
+        }
         let system = ["/proc", "/dev", "/sys"]
         for path in system { try makeStub(path, isDirectory: true, removesParents) }
         for mount in mounts {
@@ -260,7 +269,7 @@ final class StepMounts {
         guard !components(selector).isEmpty else { return root }
         let tree = try RootedTree(root)
         guard try tree.resolve(selector).exists else { throw OperationError.notFound(path: selector) }
-        return try tree.open(selector, O_RDONLY | O_NONBLOCK | (wantsDirectory ? O_DIRECTORY : 0)).currentPath()
+        return try tree.realPath(of: selector, wantsDirectory: wantsDirectory)
     }
 
     /// Returns whether a path is the root or below `/proc`, `/dev` or `/sys`, where the runtime creates mount points.
