@@ -90,7 +90,7 @@ let package = Package(
         library("CYAML", "yaml-0.1", apt: "libyaml-dev"),
         .target(name: "CLinux", path: "Sources/System/CLinux", linkerSettings: [.linkedLibrary("resolv")]),
         .target(name: "CRE2", path: "Sources/System/CRE2", linkerSettings: [.linkedLibrary("re2")]),
-        .target(name: "DashboardAssets", path: "Sources/Node/DashboardAssets", exclude: ["site"]),
+        .target(name: "DashboardAssets", path: "Sources/Services/DashboardAssets", exclude: ["site"]),
 
         // System interfaces.
         target("Admission", in: "Sources/System", []),
@@ -194,15 +194,21 @@ let package = Package(
                 "Interfaces", "LLB", "OCI", "Registry", "Solver",
             ]),
 
-        // The node.
+        // Services that the nodes share.
         target(
-            "Cluster", in: "Sources/Node",
+            "CacheMounts", in: "Sources/Services",
+            [
+                "Authorization", "CacheMap", "Cluster", "ClusterCache", "ClusterModel", "Files", "Gossip", "Interfaces",
+                "OCI", "Scheduler", "Snapshots", "Solver", "Tasks", "Transfer", "Worker", logging, protobuf,
+            ]),
+        target(
+            "Cluster", in: "Sources/Services",
             [
                 "CacheMap", "ClusterKeys", "ClusterModel", "GoFormats", "Gossip", "Interfaces", "OCI", "Scheduler",
                 "Sodium", "Solver", "Tasks", "Telemetry", "Transfer", "Wire", logging, protobuf,
             ]),
         target(
-            "ClusterCache", in: "Sources/Node",
+            "ClusterCache", in: "Sources/Services",
             [
                 "Admission", "Authorization", "CacheMap", "CacheRecords", "Cluster", "ClusterModel", "ContentStore",
                 "DashboardModel", "Files", "GarbageCollection", "GoFormats", "Gossip", "ImageSource", "Interfaces",
@@ -210,53 +216,64 @@ let package = Package(
                 "Transfer", "Worker", logging, protobuf,
             ]),
         target(
-            "Coordinator", in: "Sources/Node",
+            "Contexts", in: "Sources/Services",
             [
-                "Admission", "Authorization", "CacheMap", "CacheMiss", "CacheRecords", "Cluster", "ClusterCache",
-                "ClusterModel",
-                "ContentStore", "DashboardModel", "DockerfileFrontend", "Execution", "Exporters", "Files", "GitSource",
-                "GoFormats", "Gossip", "ImageSource", "Interfaces", "LLB", "OCI", "PathPatterns", "Processes",
-                "Provenance", "Registry", "RemoteCache", "Scheduler", "Snapshots", "Solver", "SourcePolicies", "Tasks",
-                "Telemetry", "Transfer", "Worker", logging, protobuf,
+                "Authorization", "Cluster", "ClusterCache", "ClusterModel", "Files", "Gossip", "Interfaces", "OCI",
+                "Snapshots", "Solver", "Tasks", "Telemetry", "Transfer", "Worker", logging, protobuf,
             ]),
         target(
-            "Daemon", in: "Sources/Node",
+            "Dashboard", in: "Sources/Services",
             [
-                "Admission", "Authorization", "CacheMap", "CacheRecords", "Cluster", "ClusterCache", "ClusterKeys",
-                "ClusterModel", "ContentStore", "Coordinator", "Dashboard", "DashboardAssets", "DashboardModel",
-                "Execution", "Files", "GarbageCollection", "GitSource", "GoFormats", "Gossip", "History", "HTTP",
-                "HTTPServing", "ImageSource", "Interfaces", "OCI", "Processes", "Registry", "SavedImages", "Scheduler",
-                "Signatures", "Snapshots", "Sodium", "Solver", "Tasks", "Telemetry", "Transfer", "Wire", "Worker",
-                logging, protobuf,
+                "Admission", "CacheMap", "CacheRecords", "Cluster", "ClusterModel", "DashboardAssets", "DashboardModel",
+                "Gossip", "HTTPServing", "Interfaces", "OCI", "Tasks", protobuf,
             ]),
+        target("DashboardModel", in: "Sources/Services", ["ClusterModel", "Interfaces", "OCI"]),
         target(
-            "Dashboard", in: "Sources/Node",
-            [
-                "Admission", "CacheMap", "CacheRecords", "Cluster", "ClusterModel", "DashboardModel", "Gossip",
-                "Interfaces", "OCI",
-                "Tasks", protobuf,
-            ]),
-        target("DashboardModel", in: "Sources/Node", ["ClusterModel", "Interfaces", "OCI"]),
-        target(
-            "Execution", in: "Sources/Node",
-            [
-                "Admission", "Authorization", "CacheMap", "CacheRecords", "Cluster", "ClusterCache", "ClusterModel",
-                "ContentStore",
-                "DashboardModel", "Exporters", "Files", "GarbageCollection", "GitSource", "GoFormats", "Gossip", "HTTP",
-                "ImageSource", "Interfaces", "LLB", "OCI", "Registry", "RemoteCache", "Scheduler", "Snapshots",
-                "Solver", "Tasks", "Telemetry", "Transfer", "Worker", logging, protobuf,
-            ]),
-        target(
-            "History", in: "Sources/Node",
+            "History", in: "Sources/Services",
             [
                 "Authorization", "Cluster", "ClusterModel", "ContentStore", "Files", "Gossip", "Interfaces", "OCI",
                 "Tasks", logging, protobuf,
             ]),
         target(
-            "SavedImages", in: "Sources/Node",
+            "Login", in: "Sources/Services",
+            [
+                "Authorization", "Cluster", "ClusterKeys", "ClusterModel", "GoFormats", "Gossip", "HTTP", "HTTPServing",
+                "Signatures", "Sodium", "Tasks", logging, protobuf,
+            ]),
+        target(
+            "SavedImages", in: "Sources/Services",
             [
                 "Authorization", "CacheMap", "Cluster", "ClusterCache", "ClusterModel", "ContentStore", "GoFormats",
                 "Gossip", "HTTPServing", "ImageCatalog", "Interfaces", "OCI", "Sodium", "Tasks", logging, protobuf,
+            ]),
+
+        // The node: the path of a build.
+        target(
+            "Coordinator", in: "Sources/Node",
+            [
+                "Admission", "Authorization", "CacheMap", "CacheMiss", "CacheMounts", "CacheRecords", "Cluster",
+                "ClusterCache", "ClusterModel", "ContentStore", "Contexts", "DashboardModel", "DockerfileFrontend",
+                "Execution", "Exporters", "Files", "GitSource", "GoFormats", "Gossip", "ImageSource", "Interfaces",
+                "LLB", "OCI", "PathPatterns", "Processes", "Provenance", "Registry", "RemoteCache", "Scheduler",
+                "Snapshots", "Solver", "SourcePolicies", "Tasks", "Telemetry", "Transfer", "Worker", logging, protobuf,
+            ]),
+        target(
+            "Daemon", in: "Sources/Node",
+            [
+                "Admission", "Authorization", "CacheMap", "CacheMounts", "CacheRecords", "Cluster", "ClusterCache",
+                "ClusterKeys", "ClusterModel", "ContentStore", "Contexts", "Coordinator", "Dashboard", "DashboardModel",
+                "Execution", "Files", "GarbageCollection", "GitSource", "GoFormats", "Gossip", "History", "HTTP",
+                "HTTPServing", "ImageSource", "Interfaces", "Login", "OCI", "Processes", "Registry", "SavedImages",
+                "Scheduler", "Snapshots", "Sodium", "Solver", "Tasks", "Telemetry", "Transfer", "Wire", "Worker",
+                logging, protobuf,
+            ]),
+        target(
+            "Execution", in: "Sources/Node",
+            [
+                "Admission", "Authorization", "CacheMap", "CacheMounts", "CacheRecords", "Cluster", "ClusterCache",
+                "ClusterModel", "ContentStore", "DashboardModel", "Exporters", "Files", "GarbageCollection",
+                "GitSource", "GoFormats", "Gossip", "HTTP", "ImageSource", "Interfaces", "LLB", "OCI", "Registry",
+                "RemoteCache", "Scheduler", "Snapshots", "Solver", "Tasks", "Telemetry", "Worker", logging, protobuf,
             ]),
 
         // BuildKit's API, and its client.
@@ -339,27 +356,52 @@ let package = Package(
         tests("BuildSimulationTests", ["BuildSimulation"]),
         tests("CacheMapTests", ["CacheMap", "ClusterModel", "Gossip", "OCI", "Simulation"]),
         tests("CacheMissTests", ["CacheMiss", "LLB", "OCI", "Transfer", protobuf]),
+        tests(
+            "CacheMountsTests",
+            [
+                "Authorization", "CacheMap", "CacheMounts", "Cluster", "ClusterCache", "ClusterModel", "Contexts",
+                "Coordinator", "Daemon", "Execution", "Files", "Gossip", "Interfaces", "LLB", "NodeFixtures", "OCI",
+                "Snapshots", "Solver", "Tasks", "Transfer", "Wire", "Worker", protobuf,
+            ]),
         tests("CacheRecordsTests", ["CacheMap", "CacheRecords", "ClusterModel", "OCI"]),
         tests("ClientTests", ["Client", "LLB", "Protos", grpcCore, protobuf]),
+        tests(
+            "ClusterCacheTests",
+            [
+                "Authorization", "CacheMap", "CacheRecords", "Cluster", "ClusterCache", "ClusterModel", "ContentStore",
+                "Coordinator", "Daemon", "Execution", "Exporters", "Files", "GarbageCollection", "Gossip", "HTTP",
+                "ImageSource", "Interfaces", "LLB", "NodeFixtures", "OCI", "Registry", "RegistryFixtures",
+                "RemoteCache", "Snapshots", "Sodium", "Solver", "Tasks", "Wire", "Worker", logging, protobuf,
+            ]),
         tests("ClusterKeysTests", ["ClusterKeys", "ClusterModel"]),
         tests("ClusterModelTests", ["ClusterModel", "OCI"]),
+        tests(
+            "ClusterTests",
+            [
+                "CacheMap", "CacheRecords", "Cluster", "ClusterCache", "ClusterKeys", "ClusterModel", "Coordinator",
+                "Daemon", "Gossip", "Interfaces", "LLB", "NodeFixtures", "OCI", "Sodium", "Solver", "Tasks", "Wire",
+                logging, protobuf,
+            ]),
         tests("ContentStoreTests", ["ContentStore", "OCI", "Tasks"]),
+        tests(
+            "ContextsTests",
+            ["ClusterModel", "Contexts", "Files", "Interfaces", "NodeFixtures", "OCI", "Snapshots", "Solver"]),
         tests(
             "ControlAPITests",
             [
                 "Admission", "Authorization", "CacheMap", "ClusterModel", "ControlAPI", "FileSync", "GarbageCollection",
-                "GoFormats", "GRPCTransport", "Interfaces", "LLB", "OCI", "Protos", "SourcePolicies", "Telemetry",
-                grpcCore, logging, protobuf,
+                "GoFormats", "GRPCTransport", "Interfaces", "LLB", "OCI", "Protos", "SourcePolicies", "Tasks",
+                "Telemetry", grpcCore, logging, protobuf,
             ]),
         tests(
             "DaemonTests",
             [
-                "Admission", "Authorization", "CacheMap", "CacheRecords", "Cluster", "ClusterCache", "ClusterKeys",
-                "ClusterModel", "ContentStore", "Coordinator", "Daemon", "Dashboard", "Execution", "Exporters", "Files",
-                "GarbageCollection", "GitSource", "GoFormats", "Gossip", "History", "HTTP", "HTTPServing",
-                "ImageCatalog", "ImageSource", "Interfaces", "LLB", "OCI", "Provenance", "Registry", "RegistryFixtures",
-                "RemoteCache", "SavedImages", "Scheduler", "Snapshots", "Sodium", "Solver", "SourcePolicies", "Tasks",
-                "Transfer", "Wire", "Worker", logging, protobuf,
+                "Admission", "Authorization", "CacheMap", "CacheRecords", "Cluster", "ClusterCache", "ClusterModel",
+                "ContentStore", "Contexts", "Coordinator", "Daemon", "Dashboard", "Execution", "Exporters",
+                "GarbageCollection", "GitSource", "Gossip", "History", "HTTP", "HTTPServing", "ImageCatalog",
+                "ImageSource", "Interfaces", "LLB", "Login", "NodeFixtures", "OCI", "Provenance", "Registry",
+                "RegistryFixtures", "RemoteCache", "SavedImages", "Scheduler", "Snapshots", "Sodium", "Solver",
+                "SourcePolicies", "Tasks", "Wire", "Worker", logging, protobuf,
             ]),
         tests("DashboardModelTests", ["ClusterModel", "DashboardModel", "Interfaces", "OCI"]),
         tests("DockerfileFrontendTests", ["DockerfileFrontend", "LLB", "OCI"], exclude: ["Golden"]),
@@ -376,13 +418,19 @@ let package = Package(
             ["Authorization", "CacheMap", "ClusterModel", "GarbageCollection", "GoFormats", "Interfaces", "OCI"]),
         tests(
             "GitSourceTests",
-            ["ClusterModel", "Files", "GitSource", "HTTP", "Interfaces", "OCI", "RegistryFixtures", "Snapshots"]),
+            [
+                "ClusterModel", "Files", "GitSource", "HTTP", "Interfaces", "OCI", "RegistryFixtures", "Snapshots",
+                "Tasks",
+            ]),
         tests("GoFormatsTests", ["GoFormats"]),
         tests("GossipTests", ["ClusterKeys", "ClusterModel", "Gossip", "Simulation"]),
         tests("GRPCTransportTests", ["GRPCTransport", grpcCore]),
         tests(
             "HistoryTests",
-            ["Cluster", "ClusterModel", "ContentStore", "History", "Interfaces", "OCI", logging, protobuf]),
+            [
+                "Cluster", "ClusterModel", "ContentStore", "Daemon", "History", "Interfaces", "NodeFixtures", "OCI",
+                "Tasks", logging, protobuf,
+            ]),
         tests("HTTPServingTests", ["Admission", "Files", "HTTP", "HTTPServing"]),
         tests("HTTPTests", ["HTTP", "RegistryFixtures"]),
         tests("ImageCatalogTests", ["Authorization", "ClusterModel", "ImageCatalog", "Interfaces", "OCI"]),
@@ -394,15 +442,28 @@ let package = Package(
                 "Interfaces", "OCI", "Registry", "RegistryFixtures", "Snapshots", "Tasks", logging,
             ]),
         tests("LLBTests", ["LLB", "OCI", protobuf]),
+        tests(
+            "LoginTests",
+            [
+                "Authorization", "ClusterKeys", "ClusterModel", "Daemon", "Interfaces", "Login", "NodeFixtures", "Sodium",
+            ]),
+        // A test target, because it needs `@testable` imports, which a release build does not allow.
+        tests(
+            "NodeFixtures",
+            [
+                "Authorization", "CacheMap", "CacheRecords", "Cluster", "ClusterCache", "ClusterModel", "Coordinator",
+                "Daemon", "Execution", "HTTP", "Interfaces", "LLB", "OCI", "RegistryFixtures", "Sodium", logging,
+                protobuf,
+            ]),
         tests("OCITests", ["GoFormats", "OCI"]),
         tests("PathPatternsTests", ["PathPatterns"]),
         tests(
             "PeerBuildTests",
             [
-                "Authorization", "Client", "ClusterModel", "Daemon", "Execution", "Files", "GarbageCollection",
-                "GoFormats", "History", "HTTP", "ImageDiff", "Interfaces", "Isolation", "LLB", "OCI", "PeerBuild",
-                "Processes", "Protos", "Provenance", "Registry", "RegistryFixtures", "SourcePolicies", "Tasks",
-                "Worker", argumentParser, protobuf,
+                "Authorization", "CacheMounts", "Client", "ClusterModel", "Daemon", "Execution", "Files",
+                "GarbageCollection", "GoFormats", "History", "HTTP", "ImageDiff", "Interfaces", "Isolation", "LLB",
+                "OCI", "PeerBuild", "Processes", "Protos", "Provenance", "Registry", "RegistryFixtures",
+                "SourcePolicies", "Tasks", "Worker", argumentParser, protobuf,
             ]),
         tests(
             "ProvenanceTests", ["ClusterModel", "GoFormats", "LLB", "OCI", "Provenance", "SourcePolicies", protobuf]),
@@ -413,6 +474,13 @@ let package = Package(
             [
                 "ClusterModel", "ContentStore", "Exporters", "GitSource", "GoFormats", "HTTP", "ImageSource",
                 "Interfaces", "LLB", "OCI", "Registry", "RegistryFixtures", "RemoteCache", "Solver", logging, protobuf,
+            ]),
+        tests(
+            "SavedImagesTests",
+            [
+                "Admission", "Authorization", "Cluster", "ClusterCache", "ClusterModel", "ContentStore", "Coordinator",
+                "Daemon", "Execution", "GoFormats", "HTTP", "HTTPServing", "ImageCatalog", "Interfaces", "LLB",
+                "NodeFixtures", "OCI", "RegistryFixtures", "SavedImages", "Sodium", "Tasks", "Wire", logging, protobuf,
             ]),
         tests("SchedulerTests", ["Admission", "CacheMap", "ClusterModel", "LLB", "OCI", "Scheduler", "Solver"]),
         tests(

@@ -1,6 +1,7 @@
 import Interfaces
 import LLB
 import Synchronization
+import Tasks
 
 /// A container in which each process echoes its input.
 ///

@@ -7,6 +7,7 @@ import OCI
 import Protos
 import SwiftProtobuf
 import Synchronization
+import Tasks
 import Testing
 
 @testable import ControlAPI

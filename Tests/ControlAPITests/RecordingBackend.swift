@@ -7,6 +7,7 @@ import OCI
 import SourcePolicies
 import SwiftProtobuf
 import Synchronization
+import Tasks
 
 /// A scriptable backend that records every call and builds nothing.
 final class RecordingBackend: BuildBackend, LocalCache {

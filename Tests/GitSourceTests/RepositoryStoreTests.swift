@@ -1,6 +1,7 @@
 import ClusterModel
 import Foundation
 import Interfaces
+import Tasks
 import Testing
 
 @testable import GitSource

@@ -3,6 +3,7 @@ import Foundation
 import Interfaces
 import Logging
 import OCI
+import Tasks
 import Testing
 
 @testable import History

@@ -1,4 +1,5 @@
 internal import ArgumentParser
+internal import CacheMounts
 internal import Client
 internal import ClusterModel
 internal import Daemon
@@ -15,7 +16,7 @@ internal import Registry
 internal import Testing
 internal import Worker
 
-@testable internal import PeerBuild
+@testable import PeerBuild
 
 @Suite struct NodeConfigurationTests {
     private static func problems(_ body: () throws -> Void) -> [String] {

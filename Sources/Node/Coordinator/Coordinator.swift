@@ -3,6 +3,7 @@ package import Cluster
 package import ClusterCache
 internal import ClusterModel
 internal import ContentStore
+package import Contexts
 package import Execution
 package import ImageSource
 package import Interfaces
@@ -79,7 +80,7 @@ package struct Coordinator: Sendable {
         makeCheckpointReplicator = {
             replicatesContexts
                 ? CheckpointReplicator(
-                    build: $0, stores: stores, executor: executing.executor, mounts: executing.mounts) : nil
+                    build: $0, stores: stores, mounts: executing.mounts, dialer: cluster, jobs: jobs) : nil
         }
 
         let layouts = OCILayoutSource(loader: executing.loader)

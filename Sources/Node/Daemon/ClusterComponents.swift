@@ -6,10 +6,11 @@ internal import ClusterKeys
 internal import ClusterModel
 internal import Execution
 internal import Gossip
-internal import Interfaces
 internal import Logging
+internal import Login
 internal import OCI
 internal import Sodium
+internal import Tasks
 internal import Wire
 internal import Worker
 

@@ -1,10 +1,12 @@
 internal import Authorization
 internal import CacheMap
+internal import CacheMounts
 internal import CacheRecords
 internal import Cluster
 internal import ClusterCache
 internal import ClusterModel
 internal import ContentStore
+internal import Contexts
 internal import Coordinator
 internal import Execution
 internal import Files

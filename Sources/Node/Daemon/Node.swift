@@ -1,5 +1,6 @@
 internal import Authorization
 internal import CacheMap
+internal import CacheMounts
 internal import CacheRecords
 internal import Cluster
 internal import ClusterCache
@@ -17,6 +18,7 @@ package import History
 internal import ImageSource
 internal import Interfaces
 package import Logging
+internal import Login
 internal import OCI
 internal import Processes
 internal import Registry
@@ -25,6 +27,7 @@ internal import Scheduler
 internal import Snapshots
 internal import Solver
 internal import Synchronization
+internal import Tasks
 internal import Wire
 internal import Worker
 
@@ -136,7 +139,10 @@ package final class Node: Sendable {
             ), drains: DrainService(cluster: peers.cluster, own: drain),
             doctor: Doctor(settings, peers: peers, executing: executing, steps: steps),
             revocations: revocations, savedImages: savedImages,
-            logins: LoginService(settings, dialer: peers.cluster, revocations: revocations, jobs: jobs, logger: logger),
+            logins: LoginService(
+                settings.login, policies: settings.scopes, sign: settings.process.signCertificate,
+                hasClusterKey: settings.process.hasClusterKey, dialer: peers.cluster,
+                isRevoked: { revocations.revokes($0) }, jobs: jobs, logger: logger),
             spans: settings.process.spans, logger: logger)
         server.services = server.registry()
         self.server = server

@@ -1,8 +1,10 @@
 internal import CacheMap
+internal import CacheMounts
 internal import Cluster
 internal import ClusterCache
 internal import ClusterModel
 internal import ContentStore
+internal import Contexts
 internal import Coordinator
 internal import Dashboard
 internal import Execution
@@ -10,6 +12,7 @@ internal import Foundation
 internal import History
 internal import Interfaces
 internal import Logging
+internal import Login
 internal import OCI
 internal import SavedImages
 internal import Scheduler

@@ -1,3 +1,4 @@
+package import CacheMounts
 package import Cluster
 package import ClusterCache
 internal import ContentStore
@@ -97,7 +98,7 @@ package struct ExecutionParts: Sendable {
         claimServer = ClaimServer()
         mounts = steps.synchronizeCacheMounts { [fetcher, disk, slots, claimServer, records] in
             ClusterMounts(
-                $0, mountSettings, fetcher: fetcher, disk: disk, slots: slots,
+                $0, mountSettings, fetcher: fetcher, disk: disk, isIdle: { slots.current.running == 0 },
                 claims: ClaimClient(claimServer: claimServer, dialer: cluster, logger: logger),
                 invalidations: records.invalidations, jobs: jobs,
                 logger: logger)

@@ -1,5 +1,4 @@
 internal import Foundation
-internal import Interfaces
 internal import Synchronization
 internal import Tasks
 

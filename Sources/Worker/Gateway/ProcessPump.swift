@@ -3,6 +3,7 @@ internal import Glibc
 internal import Interfaces
 internal import Processes
 internal import Sockets
+internal import Tasks
 
 /// Relays I/O, signals and terminal sizes between a gateway process and its client until the runtime exits.
 ///

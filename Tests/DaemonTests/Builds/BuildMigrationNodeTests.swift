@@ -6,12 +6,14 @@ import Interfaces
 import LLB
 import OCI
 import SwiftProtobuf
+import Tasks
 import Testing
 
 @testable import Cluster
 @testable import Coordinator
 @testable import Daemon
 @testable import Execution
+@testable import NodeFixtures
 
 /// Builds that keep their reference when they move to another coordinator.
 @Suite(.serialized, .timeLimit(.minutes(3)))

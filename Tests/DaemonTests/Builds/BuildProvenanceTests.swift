@@ -12,6 +12,7 @@ import Testing
 
 @testable import Coordinator
 @testable import Daemon
+@testable import NodeFixtures
 
 /// The provenance of real builds.
 @Suite(.serialized, .timeLimit(.minutes(3))) struct BuildProvenanceTests {

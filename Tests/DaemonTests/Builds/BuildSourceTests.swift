@@ -9,6 +9,7 @@ import Testing
 
 @testable import Coordinator
 @testable import Daemon
+@testable import NodeFixtures
 
 /// Tests how builds resolve and read their sources.
 @Suite(.serialized, .timeLimit(.minutes(3))) struct BuildSourceTests {

@@ -10,6 +10,7 @@ import Testing
 
 @testable import Daemon
 @testable import Execution
+@testable import NodeFixtures
 @testable import RemoteCache
 
 /// Whatever a client runs is listed, limited and can be stopped, and its options are checked.

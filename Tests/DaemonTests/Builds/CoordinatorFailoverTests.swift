@@ -9,9 +9,11 @@ import Wire
 
 @testable import Cluster
 @testable import ClusterCache
+@testable import Contexts
 @testable import Coordinator
 @testable import Daemon
 @testable import Execution
+@testable import NodeFixtures
 
 /// Builds whose coordinator is lost while other nodes run their steps.
 @Suite(.serialized, .timeLimit(.minutes(3)))

@@ -12,6 +12,7 @@ import Testing
 
 @testable import Coordinator
 @testable import Daemon
+@testable import NodeFixtures
 
 /// Dry runs, each compared with the real build that follows it.
 @Suite(.serialized, .timeLimit(.minutes(3))) struct DryRunTests {

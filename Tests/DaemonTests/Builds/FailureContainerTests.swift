@@ -8,6 +8,7 @@ import SwiftProtobuf
 import Testing
 
 @testable import Daemon
+@testable import NodeFixtures
 
 /// Debugging a failed step from a client.
 @Suite(.serialized, .timeLimit(.minutes(3)))

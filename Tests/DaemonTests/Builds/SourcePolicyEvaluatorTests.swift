@@ -5,9 +5,11 @@ import OCI
 import SourcePolicies
 import SwiftProtobuf
 import Synchronization
+import Tasks
 import Testing
 
 @testable import Coordinator
+@testable import NodeFixtures
 
 /// Source policies, with a client that evaluates them in this process.
 struct SourcePolicyEvaluatorTests {

@@ -16,6 +16,7 @@ import Testing
 
 @testable import Coordinator
 @testable import Daemon
+@testable import NodeFixtures
 
 /// What a child scope gets of the things that its parent has fetched with credentials.
 @Suite(.serialized, .timeLimit(.minutes(5))) struct AccessMarkTests {
@@ -114,7 +115,7 @@ import Testing
         let root = graph.directory()
         let side = source.map { source in graph.add(.with { $0.source = source }) }
         let step = graph.run(script + "; : \(mount ?? "")", on: root, reading: side) {
-            if let mount { $0.exec.mounts.append(ClusterMountTests.step("", id: mount).mounts[1]) }
+            if let mount { $0.exec.mounts.append(.cache(mount)) }
         }
         return try graph.definition(for: step)
     }
@@ -179,11 +180,11 @@ import Testing
                 let root = graph.directory()
                 let side = source.map { source in graph.add(.with { $0.source = source }) }
                 let first = graph.run(script, on: root, reading: side) {
-                    if let mount { $0.exec.mounts.append(ClusterMountTests.step("", id: mount).mounts[1]) }
+                    if let mount { $0.exec.mounts.append(.cache(mount)) }
                 }
                 let copy = graph.add(ScopedRecordTests.copy("/f", of: first))
                 let second = graph.run("cat /side/f > /c/f; echo \(other) > /o", on: root, reading: copy) {
-                    $0.exec.mounts.append(ClusterMountTests.step("", id: other).mounts[1])
+                    $0.exec.mounts.append(.cache(other))
                 }
                 return try graph.definition(for: second)
             }

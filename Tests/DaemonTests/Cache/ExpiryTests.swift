@@ -10,6 +10,7 @@ import Testing
 
 @testable import Coordinator
 @testable import Daemon
+@testable import NodeFixtures
 
 /// Expiry and revocation of results in real builds.
 @Suite(.serialized, .timeLimit(.minutes(3))) struct ExpiryTests {

@@ -12,6 +12,7 @@ import Testing
 
 @testable import Coordinator
 @testable import Daemon
+@testable import NodeFixtures
 
 /// Pushes that leave layers in the registry.
 @Suite(.serialized, .timeLimit(.minutes(3))) struct LazyPushTests {

@@ -10,10 +10,12 @@ import RegistryFixtures
 import RemoteCache
 import Sodium
 import SwiftProtobuf
+import Tasks
 import Testing
 
 @testable import Coordinator
 @testable import Daemon
+@testable import NodeFixtures
 
 /// Exporting and importing remote caches in real builds.
 @Suite(.serialized, .timeLimit(.minutes(3))) struct RemoteCacheBuildTests {

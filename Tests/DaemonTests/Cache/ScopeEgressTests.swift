@@ -15,6 +15,7 @@ import Testing
 @testable import Daemon
 @testable import Execution
 @testable import ImageSource
+@testable import NodeFixtures
 
 /// The requests that nodes send for a build follow the egress rules of its scope.
 @Suite(.serialized, .timeLimit(.minutes(3))) struct ScopeEgressTests {

@@ -15,6 +15,7 @@ import Testing
 @testable import Daemon
 @testable import Execution
 @testable import GitSource
+@testable import NodeFixtures
 
 /// A scope's downloads delay no other scope, and are charged to its own share of the disk.
 @Suite(.serialized, .timeLimit(.minutes(2))) struct ScopedDownloadTests {

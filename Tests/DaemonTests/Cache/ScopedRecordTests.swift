@@ -12,10 +12,12 @@ import RegistryFixtures
 import Snapshots
 import Sodium
 import SwiftProtobuf
+import Tasks
 import Testing
 
 @testable import Coordinator
 @testable import Daemon
+@testable import NodeFixtures
 
 /// What builds in different scopes get of each other's results.
 @Suite(.serialized, .timeLimit(.minutes(3))) struct ScopedRecordTests {

@@ -9,6 +9,7 @@ import Logging
 import OCI
 import Sodium
 import Synchronization
+import Tasks
 import Testing
 
 @testable import Cluster
@@ -16,6 +17,7 @@ import Testing
 @testable import Coordinator
 @testable import Daemon
 @testable import Execution
+@testable import NodeFixtures
 
 /// Draining nodes, and replicating their results.
 @Suite(.serialized, .timeLimit(.minutes(3)))

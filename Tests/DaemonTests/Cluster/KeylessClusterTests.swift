@@ -16,6 +16,7 @@ import Testing
 @testable import Daemon
 @testable import Execution
 @testable import Gossip
+@testable import NodeFixtures
 
 /// Without a cluster key any program on the machine can be a member, so no member receives a client's secrets.
 struct KeylessClusterTests {

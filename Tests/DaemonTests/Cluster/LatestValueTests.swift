@@ -2,6 +2,7 @@ import Synchronization
 import Testing
 
 @testable import Daemon
+@testable import NodeFixtures
 
 @Suite(.timeLimit(.minutes(1)))
 struct LatestValueTests {

@@ -12,6 +12,7 @@ import Testing
 @testable import Coordinator
 @testable import Daemon
 @testable import Execution
+@testable import NodeFixtures
 
 @Suite(.serialized, .timeLimit(.minutes(3)))
 struct NodeTests {

@@ -10,6 +10,7 @@ import Testing
 @testable import ClusterCache
 @testable import Coordinator
 @testable import Daemon
+@testable import NodeFixtures
 
 /// A node that is already serving its maximum number of pulls.
 @Suite(.serialized, .timeLimit(.minutes(3)))

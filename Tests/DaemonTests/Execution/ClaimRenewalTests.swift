@@ -6,12 +6,14 @@ import OCI
 import Scheduler
 import Solver
 import Synchronization
+import Tasks
 import Testing
 
 @testable import Cluster
 @testable import Daemon
 @testable import Execution
 @testable import Gossip
+@testable import NodeFixtures
 
 /// Renewing a run's claim while arbiters join and leave.
 @Suite(.timeLimit(.minutes(1)))

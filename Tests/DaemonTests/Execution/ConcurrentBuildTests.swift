@@ -8,6 +8,7 @@ import Testing
 @testable import Coordinator
 @testable import Daemon
 @testable import Execution
+@testable import NodeFixtures
 @testable import Worker
 
 /// Builds that share real nodes.

@@ -7,11 +7,13 @@ import LLB
 import OCI
 import Scheduler
 import Solver
+import Tasks
 import Testing
 import Worker
 
 @testable import Daemon
 @testable import Execution
+@testable import NodeFixtures
 
 /// Placement on real nodes that differ in entitlements, labels, platforms and networks.
 @Suite(.serialized, .timeLimit(.minutes(3)))

@@ -6,6 +6,7 @@ import Testing
 import Worker
 
 @testable import Daemon
+@testable import NodeFixtures
 
 /// Steps that need a device that only some nodes have.
 @Suite(.serialized, .timeLimit(.minutes(2)))

@@ -10,6 +10,7 @@ import Testing
 
 @testable import Daemon
 @testable import Execution
+@testable import NodeFixtures
 
 /// Nodes that cannot run steps: the cause of each failure, and what happens to the steps.
 @Suite(.serialized, .timeLimit(.minutes(2)))

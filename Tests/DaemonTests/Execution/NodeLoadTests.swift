@@ -12,6 +12,7 @@ import Testing
 
 @testable import Cluster
 @testable import Daemon
+@testable import NodeFixtures
 
 /// Load records, packet size limits and clock jumps in a cluster of real nodes.
 @Suite(.serialized, .timeLimit(.minutes(2)))

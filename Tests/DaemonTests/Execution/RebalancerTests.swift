@@ -6,11 +6,13 @@ import LLB
 import Scheduler
 import Solver
 import SwiftProtobuf
+import Tasks
 import Testing
 
 @testable import Coordinator
 @testable import Daemon
 @testable import Execution
+@testable import NodeFixtures
 
 /// Steps that wait in the queue of one node while another one becomes free.
 @Suite(.serialized, .timeLimit(.minutes(3)))

@@ -10,6 +10,7 @@ import Foundation
 import HTTPServing
 import Interfaces
 import LLB
+import Login
 import SourcePolicies
 import SwiftProtobuf
 import Synchronization
@@ -18,6 +19,7 @@ import Worker
 
 @testable import Daemon
 @testable import Execution
+@testable import NodeFixtures
 
 /// The limits, confinement, pruning and usage of cache scopes on real nodes.
 @Suite(.serialized, .timeLimit(.minutes(3)))

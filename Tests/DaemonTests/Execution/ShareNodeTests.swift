@@ -10,6 +10,7 @@ import Worker
 
 @testable import Daemon
 @testable import Execution
+@testable import NodeFixtures
 
 /// What a guest can take of a real node, and what remains for a team.
 @Suite(.serialized, .timeLimit(.minutes(3)))

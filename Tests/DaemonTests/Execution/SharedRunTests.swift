@@ -9,6 +9,7 @@ import Testing
 
 @testable import Daemon
 @testable import Execution
+@testable import NodeFixtures
 
 @Suite(.timeLimit(.minutes(1)))
 struct SharedRunTests {

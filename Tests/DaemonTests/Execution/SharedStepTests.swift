@@ -7,8 +7,10 @@ import Solver
 import SwiftProtobuf
 import Testing
 
+@testable import Cluster
 @testable import Daemon
 @testable import Execution
+@testable import NodeFixtures
 
 /// Steps and directories that several builds need at once.
 @Suite(.serialized, .timeLimit(.minutes(3)))

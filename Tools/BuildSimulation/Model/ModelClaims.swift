@@ -1,4 +1,5 @@
 internal import CacheMap
+internal import Cluster
 internal import ClusterModel
 internal import Scheduler
 internal import Solver

@@ -1,3 +1,4 @@
+internal import Cluster
 internal import ClusterModel
 internal import Scheduler
 internal import Solver

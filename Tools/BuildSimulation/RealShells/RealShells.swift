@@ -3,7 +3,6 @@ internal import ClusterCache
 internal import ClusterModel
 internal import Coordinator
 internal import Execution
-internal import Interfaces
 internal import Logging
 internal import OCI
 internal import Scheduler

@@ -1,5 +1,4 @@
 internal import GRPCTransport
-internal import Interfaces
 internal import Synchronization
 internal import Tasks
 

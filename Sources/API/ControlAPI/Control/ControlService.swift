@@ -8,6 +8,7 @@ internal import Interfaces
 internal import Logging
 internal import Protos
 internal import SwiftProtobuf
+internal import Tasks
 
 /// `moby.buildkit.v1.Control`: builds with their sessions and status, workers, disk usage and history.
 struct ControlService: Moby_Buildkit_V1_Control.ServiceProtocol {

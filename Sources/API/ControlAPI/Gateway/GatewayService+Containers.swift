@@ -5,6 +5,7 @@ internal import LLB
 internal import Protos
 internal import SwiftProtobuf
 internal import Synchronization
+internal import Tasks
 
 /// Gateway containers on results and failed steps of a build (`buildx build --invoke`, debuggers).
 extension GatewayService {

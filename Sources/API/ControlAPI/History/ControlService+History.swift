@@ -4,6 +4,7 @@ internal import FoundationEssentials
 internal import GRPCCore
 internal import Interfaces
 internal import Protos
+internal import Tasks
 
 /// The history of the cluster's builds.
 extension ControlService {

@@ -1,5 +1,4 @@
 internal import GRPCCore
-internal import Interfaces
 internal import Tasks
 
 /// The shutdown of a server, which starts once and has a grace period.

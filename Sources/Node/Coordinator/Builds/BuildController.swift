@@ -15,6 +15,7 @@ internal import Provenance
 internal import Scheduler
 internal import Solver
 internal import Synchronization
+package import Tasks
 internal import Telemetry
 internal import Worker
 

@@ -14,6 +14,7 @@ internal import Logging
 internal import OCI
 internal import Snapshots
 internal import Solver
+internal import Tasks
 
 /// Runs a build's exporters on its result.
 struct Export: Sendable {

@@ -6,6 +6,7 @@ internal import Interfaces
 internal import LLB
 internal import OCI
 internal import Solver
+internal import Tasks
 
 /// The build's timeline for the dashboard.
 extension Build {

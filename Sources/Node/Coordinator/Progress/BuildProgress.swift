@@ -9,6 +9,7 @@ internal import LLB
 internal import OCI
 internal import Solver
 internal import Synchronization
+internal import Tasks
 internal import Telemetry
 
 /// The state of a build's vertices, for clients and reports.

@@ -2,6 +2,7 @@ internal import Admission
 internal import Interfaces
 internal import OCI
 internal import Synchronization
+internal import Tasks
 
 /// The events of one build, kept from the start for clients that attach late.
 ///

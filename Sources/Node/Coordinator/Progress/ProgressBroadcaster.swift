@@ -3,6 +3,7 @@ internal import DashboardModel
 internal import Interfaces
 internal import OCI
 internal import Synchronization
+internal import Tasks
 
 /// Broadcasts a vertex's progress to every build that waits for it, and replays it to builds that join later.
 ///

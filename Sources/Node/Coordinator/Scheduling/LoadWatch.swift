@@ -1,6 +1,5 @@
 internal import Cluster
 internal import Execution
-internal import Interfaces
 internal import Scheduler
 internal import Synchronization
 internal import Tasks

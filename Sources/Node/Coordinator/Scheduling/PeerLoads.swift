@@ -1,6 +1,5 @@
 internal import Cluster
 internal import ClusterModel
-internal import Interfaces
 internal import SwiftProtobuf
 internal import Synchronization
 internal import Tasks

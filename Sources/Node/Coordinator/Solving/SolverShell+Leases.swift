@@ -2,7 +2,6 @@ internal import Cluster
 internal import ClusterCache
 internal import ClusterModel
 internal import Execution
-internal import Interfaces
 package import OCI
 internal import Solver
 internal import Tasks

@@ -3,6 +3,7 @@ internal import CacheRecords
 internal import Cluster
 internal import ClusterCache
 internal import ClusterModel
+internal import Contexts
 internal import Foundation
 internal import GitSource
 internal import GoFormats

@@ -9,6 +9,7 @@ internal import Foundation
 internal import GoFormats
 internal import Gossip
 package import Interfaces
+internal import Login
 internal import OCI
 internal import SwiftProtobuf
 internal import Wire

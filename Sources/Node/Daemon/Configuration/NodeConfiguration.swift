@@ -1,9 +1,10 @@
 package import Authorization
+package import CacheMounts
 internal import Cluster
 internal import ClusterCache
 internal import ClusterKeys
 package import ClusterModel
-package import Execution
+internal import Execution
 package import GarbageCollection
 internal import Gossip
 package import HTTP

@@ -3,6 +3,7 @@ internal import ClusterModel
 internal import GarbageCollection
 internal import GoFormats
 internal import Interfaces
+internal import Login
 internal import OCI
 internal import Scheduler
 internal import Worker

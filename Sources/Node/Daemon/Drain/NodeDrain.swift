@@ -1,3 +1,4 @@
+internal import CacheMounts
 internal import Cluster
 internal import ClusterCache
 internal import ClusterModel

@@ -4,6 +4,7 @@ internal import Dashboard
 internal import Execution
 package import HTTPServing
 package import Interfaces
+internal import Login
 internal import SavedImages
 
 /// Routes the requests on a node's HTTP port.

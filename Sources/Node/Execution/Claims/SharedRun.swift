@@ -1,11 +1,11 @@
 internal import CacheMap
 internal import Cluster
 package import ClusterModel
-package import Interfaces
+internal import Interfaces
 internal import Logging
 internal import Scheduler
 internal import Synchronization
-internal import Tasks
+package import Tasks
 internal import Telemetry
 
 /// A step that runs on this node for all requesters that wait for it, local or remote.

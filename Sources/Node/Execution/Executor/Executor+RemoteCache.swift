@@ -1,4 +1,5 @@
 package import CacheMap
+internal import Cluster
 package import ClusterCache
 internal import ClusterModel
 package import Interfaces

@@ -1,6 +1,6 @@
-internal import Interfaces
 internal import Logging
 internal import Synchronization
+internal import Tasks
 package import Worker
 
 /// Tracks whether this node can run steps, by probing with an empty container.

@@ -5,6 +5,7 @@ internal import Interfaces
 internal import OCI
 internal import Solver
 internal import SwiftProtobuf
+internal import Tasks
 
 /// A build's client as seen from a node that exports the build's result for its coordinator.
 ///

@@ -7,6 +7,7 @@ package import Interfaces
 internal import LLB
 internal import SwiftProtobuf
 internal import Synchronization
+internal import Tasks
 internal import Telemetry
 
 /// Runs vertices for other nodes: the server of the `execute` service.

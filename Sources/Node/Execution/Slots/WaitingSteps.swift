@@ -1,5 +1,4 @@
 package import ClusterModel
-internal import Interfaces
 internal import LLB
 internal import OCI
 package import Scheduler

@@ -1,4 +1,3 @@
-internal import Interfaces
 internal import OCI
 internal import Synchronization
 internal import Tasks

@@ -3,7 +3,6 @@ internal import Dispatch
 internal import Files
 internal import HTTP
 internal import HTTPServing
-internal import Interfaces
 internal import Isolation
 internal import OCI
 internal import Synchronization

@@ -1,9 +1,9 @@
 internal import Files
 internal import Glibc
-internal import Interfaces
 internal import LLB
 internal import OCI
 internal import Synchronization
+internal import Tasks
 
 /// Manages the persistent directories that steps share by ID (`RUN --mount=type=cache`).
 ///

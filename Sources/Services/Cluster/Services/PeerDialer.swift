@@ -1,0 +1,150 @@
+package import ClusterModel
+package import Gossip
+package import SwiftProtobuf
+package import Tasks
+
+/// Lists the live peers and opens streams to them.
+package protocol PeerDialer: AnyObject, Sendable {
+    var selfID: PeerID { get }
+    /// The peers that are up and whose transfers do not stall, sorted by ID.
+    var livePeers: [Member] { get }
+    /// The clock of the timeouts of calls.
+    var clock: any NodeClock { get }
+    /// Opens a stream to a live peer.
+    func open(_ service: PeerService, to peer: PeerID, priority: StreamPriority) async throws -> any PeerStream
+    /// Returns those `peers`, in order, to which `open` need not dial.
+    func linked(among peers: [PeerID]) async -> [PeerID]
+    /// Returns a node's display name.
+    func name(of peer: PeerID) -> String
+    /// Returns a node's label `zone`; the nodes without one form a zone of their own.
+    func zone(of peer: PeerID) -> String?
+}
+
+/// A `PeerDialer` with the membership state that the scheduler needs.
+package protocol ClusterMembership: PeerDialer {
+    /// Whether this node is cordoned or draining.
+    var isDraining: Bool { get }
+    /// The live peers, plus those with which transfers stall.
+    var upPeers: [Member] { get }
+}
+
+extension PeerDialer {
+    /// The system's clock; only the simulation has another one.
+    package var clock: any NodeClock { SystemClock() }
+
+    package func zone(of peer: PeerID) -> String? { nil }
+
+    package func linked(among peers: [PeerID]) async -> [PeerID] { [] }
+
+    /// Splits peers, in their given order, into those in this node's zone and the others.
+    package func byZone(_ peers: [PeerID]) -> (near: [PeerID], far: [PeerID]) {
+        let own = zone(of: selfID)
+        var (near, far) = ([PeerID](), [PeerID]())
+        for peer in peers { if zone(of: peer) == own { near.append(peer) } else { far.append(peer) } }
+        return (near, far)
+    }
+
+    /// Returns the peers in their given order, with those in this node's zone first.
+    package func nearestFirst(_ peers: [PeerID]) -> [PeerID] {
+        let (near, far) = byZone(peers)
+        return near + far
+    }
+
+    /// Makes a unary call: sends one request and returns the one response.
+    ///
+    /// - Throws: `PeerCallError.timedOut` after `timeout`, or the error of the link.
+    package func call<Response: Message>(
+        _ service: PeerService, at peer: PeerID, _ request: some Message, timeout: Duration = PeerClient.defaultTimeout,
+        returning: Response.Type = Response.self
+    ) async throws -> Response {
+        try await withStream(service, to: peer, timeout: timeout) { stream in
+            try await stream.send(request)
+            await stream.finish()
+            return try await stream.receive(Response.self)
+        }
+    }
+
+    /// Makes a streaming call, which ends when `body` returns, the task is cancelled or `timeout` has passed.
+    package func withStream<Value: Sendable>(
+        _ service: PeerService, to peer: PeerID, priority: StreamPriority? = nil, timeout: Duration,
+        _ body: @escaping @Sendable (any PeerStream) async throws -> Value
+    ) async throws -> Value {
+        try await withTimeout(timeout, orThrow: PeerCallError.timedOut(service, peer), clock: clock) {
+            try await self.open(service, to: peer, priority: priority ?? service.priority).use(body)
+        }
+    }
+
+    /// Makes a streaming call of unlimited length; it fails when the link's pings go unanswered.
+    package func withStream<Value>(
+        _ service: PeerService, to peer: PeerID, _ body: (any PeerStream) async throws -> Value
+    ) async throws -> Value {
+        try await open(service, to: peer).use(body)
+    }
+
+    /// Opens a stream that outlives the calling scope; the caller must reset it.
+    package func open(_ service: PeerService, to peer: PeerID) async throws -> any PeerStream {
+        try await open(service, to: peer, priority: service.priority)
+    }
+
+    /// Whether `localhost` is the same machine for all live nodes, because they reach each other over loopback.
+    package var sharesLoopback: Bool {
+        livePeers.allSatisfy { $0.address.host.hasPrefix("127.") || $0.address.host == "::1" }
+    }
+
+    /// Whether the peer is this node or a live peer.
+    package func isLive(_ peer: PeerID) -> Bool { peer == selfID || livePeers.contains { $0.id == peer } }
+
+    /// Whether the peer is live, and may pull or push with the credentials of this node's clients.
+    package func mayGetCredentials(_ peer: PeerID) -> Bool {
+        peer == selfID || livePeers.contains { $0.id == peer && !$0.metadata.capabilities.contains(.untrusted) }
+    }
+}
+
+/// Opens a stream in a way that the caller can cancel while the link is still being dialed.
+///
+/// A dial to an unresponsive peer takes seconds to fail, and all callers share it, so none can cancel it. The wait
+/// therefore runs in its own task, which ends with the dial.
+func openUnlessCancelled(_ open: @escaping @Sendable () async throws -> any PeerStream) async throws -> any PeerStream {
+    let opened = Promise<any PeerStream>()
+    let dial = Task {
+        do {
+            let stream = try await open()
+            if !opened.fulfil(stream) { stream.reset() }
+        } catch {
+            opened.fail(error)
+        }
+    }
+    do {
+        return try await opened.value
+    } catch {
+        dial.cancel()
+        // The stream may have been opened at the same moment.
+        if !opened.fail(error) { try? opened.outcome?.get().reset() }
+        throw error
+    }
+}
+
+/// Keeps the data of cache scopes away from nodes that would treat it as the root scope's.
+extension PeerDialer {
+    /// The live peers that may get the work and data of a scope.
+    package func livePeers(for scope: CacheScope) -> [Member] {
+        scope.isRoot ? livePeers : livePeers.filter(\.supportsScopes)
+    }
+
+    /// Throws unless the peer may get the work and data of a scope.
+    package func requireSupport(of scope: CacheScope, at peer: PeerID) throws(ScopesUnsupportedError) {
+        guard !scope.isRoot, peer != selfID, !livePeers(for: scope).contains(where: { $0.id == peer }) else { return }
+        throw ScopesUnsupportedError(node: name(of: peer))
+    }
+}
+
+extension Member {
+    package var supportsScopes: Bool { metadata.capabilities.contains(.scopes) }
+}
+
+/// A request of a cache scope was not sent, because the node is not known to support scopes.
+package struct ScopesUnsupportedError: Error, CustomStringConvertible {
+    let node: String
+
+    package var description: String { "node \(node) is unreachable or too old for cache scopes; check its version" }
+}

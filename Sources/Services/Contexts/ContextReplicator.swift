@@ -1,0 +1,309 @@
+package import Cluster
+package import ClusterCache
+package import ClusterModel
+internal import Files
+internal import Foundation
+internal import Gossip
+internal import Interfaces
+package import Logging
+internal import OCI
+package import Snapshots
+internal import Solver
+internal import SwiftProtobuf
+internal import Synchronization
+internal import Tasks
+internal import Telemetry
+internal import Transfer
+
+/// Replicates build contexts to other nodes, so that after a failover the client sends only what has changed.
+///
+/// Replicas are an optimisation. Without one, the client sends the whole directory. The node that rendezvous hashing
+/// selects for a source also knows which layer its last sync gave, and at which node.
+package final class ContextReplicator: Sendable {
+    /// The most replicas that a node tracks; the least recently offered one is dropped first.
+    static let entriesMax = 512
+    /// The most sources whose last sync a node knows; the oldest is dropped first.
+    static let syncsMax = 4_096
+    /// A larger context is not replicated, because that would cost more than it is likely to save.
+    static let replicaBytesMax: Int64 = 4 << 30
+    /// A replica may use at most the free disk space divided by this.
+    static let freeSpaceDivisor: Int64 = 10
+    /// The most concurrent replica pulls; further offers are declined.
+    static let pullsMax = 4
+    /// Short, because the client can send the files instead.
+    static let responseTimeout = Duration.seconds(1)
+    /// The timeout for fetching a replica; the client then sends the files.
+    static let restoreTimeout = Duration.seconds(60)
+    /// A shorter build needs no replica, and an earlier failover can quickly resend its files.
+    static let replicationDelay = Duration.seconds(5)
+    /// The most peers that are asked for an earlier checkout.
+    static let checkoutPeersMax = 32
+    /// The pull of a checkout gets this time plus that of its bytes at `checkoutRateMin`; a client may well be faster.
+    static let checkoutTimeout = Duration.seconds(3)
+    /// In bytes per second.
+    static let checkoutRateMin: Int64 = 50 << 20
+
+    private struct Entry {
+        var layer: LayerDescriptor
+        var sequence: UInt64
+    }
+
+    private typealias Sync = (layer: LayerDescriptor, holder: PeerID)
+
+    private struct State {
+        var entries: [Digest: Entry] = [:]
+        var syncs: [Digest: (sync: Sync, sequence: UInt64)] = [:]
+        var lastSequence: UInt64 = 0
+        var pulls = 0
+    }
+
+    private let dialer: any PeerDialer
+    private let snapshots: SnapshotStore
+    private let fetcher: LayerFetcher
+    private let jobs: TaskRegistry
+    private let logger: Logger
+    private let state = Mutex(State())
+
+    package init(
+        dialer: any PeerDialer, snapshots: SnapshotStore, fetcher: LayerFetcher, jobs: TaskRegistry, logger: Logger
+    ) {
+        self.dialer = dialer
+        self.snapshots = snapshots
+        self.fetcher = fetcher
+        self.jobs = jobs
+        self.logger = logger
+    }
+
+    // MARK: Coordinator side
+
+    /// Replicates a context in the background, if the client is still connected after `replicationDelay`.
+    func replicate(
+        _ layer: LayerDescriptor, of directory: Digest, in scope: CacheScope, while session: any ClientSession
+    ) {
+        guard layer.bytes <= Self.replicaBytesMax else { return }
+        jobs.start(for: .current) { [self] in
+            let hasLeft: Bool? = try? await withTimeout(Self.replicationDelay) {
+                await session.waitUntilClosed()
+                return true
+            }
+            if hasLeft == nil, !Task.isCancelled { await replicate(layer, of: directory, in: scope) }
+        }
+    }
+
+    /// Asks another node to pull a replica of a context now.
+    func replicate(_ layer: LayerDescriptor, of directory: Digest, in scope: CacheScope = .root) async {
+        let members = dialer.livePeers(for: scope).map(\.id)
+        guard let replicaNode = ContextReplicaPlacement.owner(of: directory, coordinator: dialer.selfID, among: members)
+        else { return }
+        do {
+            _ = try await call(replicaNode, about: directory, offering: layer, in: scope)
+        } catch {
+            logger.debug(
+                "cannot replicate a build context",
+                metadata: ["node": "\(dialer.name(of: replicaNode))", "error": "\(error)"])
+        }
+    }
+
+    /// Fills the empty directory `path` from a replica, if some node has one.
+    ///
+    /// `progress` shows the wait. Returns the replica's layer, or nil.
+    @discardableResult
+    func restore(
+        _ directory: Digest, into path: String, _ progress: @escaping OperationContext.Progress
+    ) async -> Digest? {
+        guard let (layer, holder) = await find(directory) else { return nil }
+        let held = LayerPins(snapshots)
+        defer { held.release() }
+        let reason = "fetching the build context from its replica on \(dialer.name(of: holder))"
+        do {
+            try await WaitNotice.during(reason, progress) { _ in
+                try await fetch(layer, from: holder, in: held, timeout: Self.restoreTimeout)
+            }
+            // A running step may have mounted the layer, and would see new hard links.
+            try await BlockingThread.run { [snapshots] in try snapshots.copy(layer.id, into: path) }
+            return layer.id
+        } catch {
+            // The client will send everything.
+            logger.debug("cannot fetch the replica of a build context", metadata: ["error": "\(error)"])
+            return nil
+        }
+    }
+
+    /// Pins the layer that this node last kept under a name, or else pulls a peer's; nil if there is none.
+    ///
+    /// Without `pullBytesMax`, no peer is asked.
+    func checkout(_ name: Digest, in scope: CacheScope, pullBytesMax: Int64?, held: LayerPins) async -> Digest? {
+        if let own = replica(of: name), held.hold([own.id]) { return own.id }
+        guard let pullBytesMax else { return nil }
+        let peers = RendezvousHash.ranked(dialer.livePeers(for: scope).map(\.id), for: name)
+        let asked = Array(peers.prefix(Self.checkoutPeersMax))
+        guard let (layer, holder) = await find(name, at: asked, bytesMax: min(pullBytesMax, Self.replicaBytesMax))
+        else { return nil }
+        do {
+            let timeout = Self.checkoutTimeout + .seconds(max(0, layer.bytes) / Self.checkoutRateMin)
+            try await fetch(layer, from: holder, in: held, timeout: timeout)
+            return layer.id
+        } catch {
+            // The client will send everything.
+            logger.debug("cannot fetch an earlier checkout", metadata: ["error": "\(error)"])
+            return nil
+        }
+    }
+
+    private func fetch(
+        _ layer: LayerDescriptor, from holder: PeerID, in held: LayerPins, timeout: Duration
+    ) async throws {
+        let reading = SnapshotSelection(tree: Assignment.Input(chain: LayerChain([layer]), holders: [holder]))
+        try await withTimeout(timeout, orThrow: PeerCallError.timedOut(.layer, holder)) { [fetcher] in
+            _ = try await fetcher.hold(reading, in: held)
+        }
+    }
+
+    private func find(_ directory: Digest) async -> (LayerDescriptor, holder: PeerID)? {
+        if let own = replica(of: directory) { return (own, dialer.selfID) }
+        let members = [dialer.selfID] + dialer.livePeers.map(\.id)
+        let candidates = ContextReplicaPlacement.candidates(for: directory, among: members)
+        return await find(directory, at: candidates, bytesMax: Self.replicaBytesMax)
+    }
+
+    private func find(
+        _ directory: Digest, at candidates: [PeerID], bytesMax: Int64
+    ) async -> (LayerDescriptor, holder: PeerID)? {
+        await withTaskGroup(of: (LayerDescriptor, holder: PeerID)?.self) { group in
+            for peer in candidates where peer != dialer.selfID {
+                group.addTask { [self] in
+                    guard let layer = try? await call(peer, about: directory), layer.bytes <= bytesMax
+                    else { return nil }
+                    return (layer, peer)
+                }
+            }
+            defer { group.cancelAll() }
+            for await found in group { if let found { return found } }
+            return nil
+        }
+    }
+
+    /// Offers a replica to the peer, or without `offering` returns the replica that the peer has.
+    private func call(
+        _ peer: PeerID, about directory: Digest, offering layer: LayerDescriptor? = nil, in scope: CacheScope = .root
+    ) async throws -> LayerDescriptor? {
+        let request = Peerbuild_Peer_V1_ContextRequest.with {
+            $0.directory = Data(directory.bytes)
+            if let layer { ($0.replicate, $0.scope) = (PeerMessage.layer(layer), scope.path) }
+        }
+        let response: Peerbuild_Peer_V1_ContextResponse = try await dialer.call(
+            .directories, at: peer, request, timeout: Self.responseTimeout)
+        return response.hasReplica ? try PeerMessage.layer(response.replica) : nil
+    }
+
+    // MARK: The last sync of a source
+
+    /// Returns the manifest of the source's last sync at any node, which may be the `known` one; nil if it is unknown.
+    func lastSync(of source: Digest, in scope: CacheScope, known: LayerManifest) async -> LayerManifest? {
+        guard let (layer, holder) = try? await exchangeSync(nil, of: source, in: scope) else { return nil }
+        if layer.id == known.id { return known }
+        if snapshots.contains(layer.id) || holder == dialer.selfID {
+            return try? await BlockingThread.runPooled { [snapshots] in try snapshots.manifest(of: layer.id) }
+        }
+        return try? await withTimeout(Self.checkoutTimeout) { [fetcher] in
+            try await fetcher.manifest(of: layer, from: [holder])
+        }
+    }
+
+    /// Reports a sync in the background.
+    func recordSync(_ layer: LayerDescriptor, of source: Digest, in scope: CacheScope) {
+        guard owner(of: source, in: scope) != dialer.selfID else { return record((layer, dialer.selfID), of: source) }
+        jobs.start(for: .current) { [self] in _ = try? await exchangeSync(layer, of: source, in: scope) }
+    }
+
+    private func owner(of source: Digest, in scope: CacheScope) -> PeerID {
+        RendezvousHash.ranked([dialer.selfID] + dialer.livePeers(for: scope).map(\.id), for: source)[0]
+    }
+
+    /// Asks the source's owner for the last sync, and tells it of a new one, if any.
+    private func exchangeSync(_ layer: LayerDescriptor?, of source: Digest, in scope: CacheScope) async throws -> Sync?
+    {
+        let owner = owner(of: source, in: scope)
+        guard owner != dialer.selfID else {
+            if let layer { record((layer, owner), of: source) }
+            return state.withLock { $0.syncs[source]?.sync }
+        }
+        let request = Peerbuild_Peer_V1_ContextRequest.with {
+            $0.directory = Data(source.bytes)
+            if let layer { $0.synced = PeerMessage.layer(layer) }
+        }
+        let response: Peerbuild_Peer_V1_ContextResponse = try await dialer.call(
+            .directories, at: owner, request, timeout: Self.responseTimeout)
+        return response.hasSynced ? (try PeerMessage.layer(response.synced), PeerID(rawValue: response.holder)) : nil
+    }
+
+    private func record(_ sync: Sync, of source: Digest) {
+        state.withLock { state in
+            state.lastSequence += 1
+            state.syncs[source] = (sync, state.lastSequence)
+            guard state.syncs.count > Self.syncsMax else { return }
+            if let oldest = state.syncs.min(by: { $0.value.sequence < $1.value.sequence }) {
+                state.syncs[oldest.key] = nil
+            }
+        }
+    }
+
+    // MARK: Replica side
+
+    /// This node's replica of a directory, if it has one.
+    func replica(of directory: Digest) -> LayerDescriptor? {
+        state.withLock { $0.entries[directory]?.layer }.flatMap { snapshots.contains($0.id) ? $0 : nil }
+    }
+
+    /// Responds with this node's replica and the last sync, and pulls the replica that the peer offers, if any.
+    package func serve(_ stream: any PeerStream, from peer: PeerID) async throws {
+        let request = try await stream.receive(Peerbuild_Peer_V1_ContextRequest.self)
+        let directory = try PeerMessage.digest(request.directory)
+        var response = Peerbuild_Peer_V1_ContextResponse()
+        if let layer = replica(of: directory) { response.replica = PeerMessage.layer(layer) }
+        if request.hasSynced { record((try PeerMessage.layer(request.synced), peer), of: directory) }
+        if let sync = state.withLock({ $0.syncs[directory]?.sync }) {
+            (response.synced, response.holder) = (PeerMessage.layer(sync.layer), sync.holder.rawValue)
+        }
+        // The coordinator does not wait for the pull.
+        try await stream.send(response)
+        await stream.finish()
+        guard request.hasReplicate else { return }
+        let layer = try PeerMessage.layer(request.replicate)
+        guard layer.bytes <= Self.replicaBytesMax else {
+            throw PeerCallError.malformed("a context replica of \(layer.bytes) bytes")
+        }
+        try await fetcher.charging(PeerMessage.scope(request.scope)) { try await pull(layer, from: peer) }
+        keep(layer, of: directory)
+    }
+
+    private func pull(_ layer: LayerDescriptor, from coordinator: PeerID) async throws {
+        let bytesAllowed = FileSystem.freeBytes(at: snapshots.root).map { Int64(clamping: $0) / Self.freeSpaceDivisor }
+        guard snapshots.contains(layer.id) || layer.bytes <= bytesAllowed ?? .max else {
+            throw VertexFailure("not enough disk space for a context replica of \(layer.bytes) bytes")
+        }
+        let hasCapacity = state.withLock { state in
+            guard state.pulls < Self.pullsMax else { return false }
+            state.pulls += 1
+            return true
+        }
+        guard hasCapacity else { throw VertexFailure("\(Self.pullsMax) other context replicas are being pulled") }
+        defer { state.withLock { $0.pulls -= 1 } }
+        let held = LayerPins(snapshots)
+        defer { held.release() }
+        let tree = Assignment.Input(chain: LayerChain([layer]), holders: [coordinator])
+        _ = try await fetcher.forReplication.hold(SnapshotSelection(tree: tree), in: held)
+    }
+
+    /// Makes a layer of this node the answer to queries for a directory.
+    func keep(_ layer: LayerDescriptor, of directory: Digest) {
+        state.withLock { state in
+            state.lastSequence += 1
+            state.entries[directory] = Entry(layer: layer, sequence: state.lastSequence)
+            guard state.entries.count > Self.entriesMax else { return }
+            if let oldest = state.entries.min(by: { $0.value.sequence < $1.value.sequence }) {
+                state.entries[oldest.key] = nil
+            }
+        }
+    }
+}

@@ -1,0 +1,120 @@
+internal import Admission
+internal import Cluster
+internal import ClusterModel
+package import DashboardModel
+package import Interfaces
+internal import Synchronization
+internal import Tasks
+
+/// The dashboard lines about this node: its builds, transfers, disk and savings.
+///
+/// The lines exist only while there are subscribers. It samples the builds' state, so builds never wait for it.
+final class LocalItems: Sendable {
+    /// The interval at which builds are sampled.
+    static let sampleInterval = Duration.milliseconds(250)
+    /// The number of build samples per sample of disk and health.
+    private static let samplesPerSnapshot = 4
+    /// The maximum number of subscribed nodes.
+    private static let subscribersMax = 256
+    /// Finished builds stay visible for ten minutes (in nanoseconds), within the limits of `endedMax`.
+    private static let finishedBuildTTL: Int64 = 600_000_000_000
+    private static let endedMax = (builds: 64, steps: 2_000)
+
+    let source = Promise<@Sendable () -> (any DashboardSource)?>()
+    private let savings: SavingsStore
+    private let watchers = ResourcePool(of: "nodes that watch it", capacity: LocalItems.subscribersMax)
+    private let subscribers: SubscriberCount
+    private let ended = Mutex<[BuildTimeline]>([])
+    private let tables = Mutex<(count: UInt64, current: ItemTable?)>((0, nil))
+
+    init(savings: SavingsStore, jobs: TaskRegistry) {
+        self.savings = savings
+        subscribers = SubscriberCount(jobs: jobs)
+    }
+
+    /// The node, once it is fully initialized.
+    var node: (any DashboardSource)? { (try? source.outcome?.get())?() }
+
+    /// Keeps the final timeline of a build.
+    func keep(_ timeline: BuildTimeline) {
+        ended.withLock { ended in
+            ended.append(timeline)
+            var steps = ended.reduce(0) { $0 + $1.steps.count }
+            while ended.count > Self.endedMax.builds || (steps > Self.endedMax.steps && ended.count > 1) {
+                steps -= ended.removeFirst().steps.count
+            }
+        }
+    }
+
+    /// Removes finished builds whose TTL has expired.
+    func expire() {
+        let oldest = UnixTime.now() - Self.finishedBuildTTL
+        ended.withLock { $0 = $0.filter { $0.summary.ended ?? 0 >= oldest } }
+    }
+
+    /// Writes all lines and then their changes as messages of a `watch` stream, until the task is cancelled.
+    func watch(_ write: ([UInt8]) async throws -> Void) async throws {
+        try await subscribers.during(watchers.share(of: .root)) {
+            var cursor: ItemTable.Cursor?
+            while true {
+                let changes = tables.withLock { tables in
+                    defer { cursor = tables.current?.cursor }
+                    return tables.current?.changes(since: cursor)
+                }
+                var isFirst = changes?.isReset ?? false
+                try await changes?.write { try await write([exchange(&isFirst, with: false) ? 1 : 0] + $0) }
+                try await Task.sleep(for: cursor == nil ? Self.sampleInterval / 10 : Self.sampleInterval)
+            }
+        } work: { [self] in
+            await sample()
+        }
+    }
+
+    private func sample() async {
+        defer { tables.withLock { $0.current = nil } }
+        var (timelines, pulls, samples) = (TimelineTracker(), [RecentPulls.Pull](), 0)
+        while subscribers.hasSubscribers {
+            defer { samples += 1 }
+            if let node {
+                let lines =
+                    samples.isMultiple(of: Self.samplesPerSnapshot) ? [await node.healthLine(), savings.line] : []
+                // Read the running builds first. A build that ends meanwhile is then in both lists, never in neither.
+                let running = node.timelines
+                let (all, recent) = (running + ended.withLock { $0.reversed() }, node.pulls.pulls)
+                tables.withLock { tables in
+                    tables.count += 1
+                    var table = tables.current.take() ?? ItemTable(number: tables.count)
+                    for line in lines { table.set(line.bytes, for: line.key) }
+                    if recent != pulls { show(recent, after: exchange(&pulls, with: recent), in: &table) }
+                    timelines.show(all, in: &table)
+                    tables.current = table
+                }
+            }
+            try? await Task.sleep(for: Self.sampleInterval)
+        }
+    }
+
+    private func show(_ pulls: [RecentPulls.Pull], after old: [RecentPulls.Pull], in table: inout ItemTable) {
+        for pull in old where pull.number < pulls.first?.number ?? .max { table.remove("t/\(pull.number)") }
+        for pull in pulls where !old.contains(pull) {
+            var line = ItemLine("t/\(pull.number)")
+            line.add("from", "\(pull.holder)")
+            line.add("start", time: pull.started)
+            line.add("end", time: pull.ended)
+            line.add("bytes", number: pull.bytes)
+            table.set(line.bytes, for: line.key)
+        }
+    }
+}
+
+/// The state of a node that the dashboard reads.
+package protocol DashboardSource: AnyObject, Sendable {
+    /// The running builds that the node coordinates.
+    var timelines: [BuildTimeline] { get }
+    /// The recent transfers from other nodes.
+    var pulls: RecentPulls { get }
+    /// Samples the node's disk, drain and warnings, as the line with the key `n`.
+    func healthLine() async -> ItemLine
+    /// All members as the node sees them.
+    func members() async -> [MemberView]
+}

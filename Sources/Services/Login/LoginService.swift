@@ -1,0 +1,189 @@
+package import Authorization
+package import Cluster
+internal import ClusterModel
+internal import Foundation
+internal import Gossip
+package import HTTPServing
+package import Logging
+internal import Signatures
+internal import SwiftProtobuf
+internal import Synchronization
+
+extension PeerService {
+    /// Exchanges a client's token at a node that has the CA's key.
+    package static let login = PeerService("login")
+}
+
+/// Exchanges OIDC tokens for client certificates, or forwards them to a member that has the CA's key.
+package final class LoginService: Sendable {
+    package typealias Request = Peerbuild_Peer_V1_LoginRequest
+    package typealias Response = Peerbuild_Peer_V1_LoginResponse
+
+    /// The requests of one address in a minute; all runners behind a NAT share them.
+    static let tokensPerMinute = 600
+    static let guestsPerMinute = 30
+    /// Longer than a fetch of an issuer's keys; two attempts are shorter than the HTTP server's timeout.
+    private static let forwardTimeout = Duration.seconds(12)
+    private static let forwardAttempts = 2
+    /// The claims that the audit log records.
+    private static let auditedClaims = [
+        "iss", "sub", "ref", "event_name", "actor", "run_id", "pipeline_source", "user_login", "job_id",
+        "build_number", "preferred_username",
+    ]
+
+    private let settings: LoginSettings
+    private let policies: ScopePolicies
+    private let sign: CertificateSigner?
+    private let hasClusterKey: Bool
+    private let dialer: any PeerDialer
+    private let isRevoked: @Sendable (_ identity: String) -> Bool
+    private let keys: IssuerKeys
+    private let limit = Mutex(LoginRateLimit())
+    private let auditLog: Logger
+
+    /// `sign` is nil at a node without the CA's key.
+    package init(
+        _ settings: LoginSettings, policies: ScopePolicies, sign: CertificateSigner?, hasClusterKey: Bool,
+        dialer: any PeerDialer, isRevoked: @escaping @Sendable (_ identity: String) -> Bool, jobs: TaskRegistry,
+        logger: Logger
+    ) {
+        self.settings = settings
+        self.policies = policies
+        self.sign = sign
+        self.hasClusterKey = hasClusterKey
+        self.dialer = dialer
+        self.isRevoked = isRevoked
+        keys = IssuerKeys(jobs: jobs, logger: logger)
+        var auditLog = logger
+        auditLog.logLevel = .notice
+        self.auditLog = auditLog
+    }
+
+    /// Responds to a client with a certificate in PEM form, or with the reason for a refusal.
+    package func respond(_ http: HTTPServerRequest) async -> HTTPServerResponse {
+        var request = Request()
+        request.remote = http.address
+        request.isGuest = http.query["guest"] == "true"
+        request.publicKey = http.headers["public-key"].flatMap { Data(base64Encoded: $0) } ?? Data()
+        let credentials = http.headers["authorization"]?.split(separator: " ") ?? []
+        if credentials.count == 2, credentials[0].lowercased() == "bearer" { request.token = String(credentials[1]) }
+
+        let allowed = request.isGuest ? Self.guestsPerMinute : Self.tokensPerMinute
+        let source = "\(request.isGuest) " + http.address[..<(http.address.lastIndex(of: ":") ?? http.address.endIndex)]
+        let count = limit.withLock { $0.count(source, at: Int(Date().timeIntervalSince1970)) }
+        guard count <= allowed else {
+            let reason = "more than \(allowed) logins in a minute from this address; try again later"
+            if count == allowed + 1 { audit("denied", .anonymous, request, ["reason": reason]) }
+            var response = HTTPServerResponse.text(reason, status: 429)
+            response.headers["Retry-After"] = "20"
+            return response
+        }
+        let response = sign == nil ? await forward(request) : await serve(request)
+        return .text(response.text, status: Int(response.status))
+    }
+
+    private func forward(_ request: Request) async -> Response {
+        // Without a cluster key, any program on this machine could join and collect tokens.
+        let signers = dialer.livePeers.filter { hasClusterKey && $0.metadata.capabilities.contains(.login) }
+        for peer in signers.shuffled().prefix(Self.forwardAttempts) {
+            let response = try? await dialer.call(
+                .login, at: peer.id, request, timeout: Self.forwardTimeout, returning: Response.self)
+            if let response { return response }
+        }
+        return .with {
+            $0.status = 503
+            $0.text = "no reachable node of this cluster issues certificates; start one with --login-ca-key"
+        }
+    }
+
+    /// Decides a login with this node's rules, and records the outcome.
+    package func serve(_ request: Request) async -> Response {
+        var (identity, details) = (ClientIdentity.anonymous, [String: String]())
+        do throws(LoginError) {
+            guard let sign else { throw .unavailable("node \(dialer.name(of: dialer.selfID)) has no --login-ca-key") }
+            if let old = dialer.livePeers.first(where: { !$0.metadata.capabilities.contains(.scopes) }) {
+                throw .unavailable("node \(old.name) is too old to enforce roles and scopes; upgrade it")
+            }
+            identity = request.isGuest ? try guest() : try await self.identity(of: request.token, noting: &details)
+            guard !isRevoked(identity.name) else { throw .denied(identity.revocation) }
+            let certificate = try sign(identity, Array(request.publicKey), Int(settings.lifetime.components.seconds))
+            details["scope"] = identity.scope.description
+            audit("succeeded", identity, request, details)
+            return .with { ($0.status, $0.text) = (200, certificate) }
+        } catch {
+            details["reason"] = error.description
+            let (status, outcome): (UInt32, String) =
+                switch error {
+                case .malformed: (400, "denied")
+                case .denied: (403, "denied")
+                case .unavailable: (503, "failed")
+                }
+            audit(outcome, identity, request, details)
+            // The rules of nodes can differ, and the client does not choose the one that decides.
+            return .with { ($0.status, $0.text) = (status, "\(error) (node \(dialer.name(of: dialer.selfID)))") }
+        }
+    }
+
+    private func guest() throws(LoginError) -> ClientIdentity {
+        // 128 bits, so that no guest gets the scope of an earlier one.
+        let id = String(UInt128.random(in: .min ... .max), radix: 16)
+        guard let parent = settings.guestScope, let scope = CacheScope(parent.path + "/guest-" + id) else {
+            throw .denied("this cluster admits no guests; log in with a token, or set login.guest-scope")
+        }
+        return ClientIdentity(name: "guest:" + id, role: .build, scope: scope)
+    }
+
+    /// Verifies a token and applies the first rule that matches; `details` receives verified claims.
+    private func identity(
+        of text: String, noting details: inout [String: String]
+    ) async throws(LoginError)
+        -> ClientIdentity
+    {
+        guard let signed = JSONWebSignature(text) else {
+            throw .malformed("the header Authorization must be \"Bearer TOKEN\", with a signed OIDC token")
+        }
+        let token = try TokenClaims(header: signed.header, payload: signed.payload)
+        let rules = settings.rules.filter { $0.issuer.url == token.issuer }
+        guard !rules.isEmpty else {
+            throw .denied("no login.rule has the token's issuer \(ClientIdentity.escaped(token.issuer)); add one")
+        }
+        try token.check(audience: settings.audience, at: Int64(Date().timeIntervalSince1970))
+        // Two Kubernetes clusters can have the same issuer and different keys, so each rule's own keys count.
+        var failure: LoginError?
+        var verified: [LoginRule.Issuer: Bool] = [:]
+        for rule in rules {
+            if verified[rule.issuer] == nil {
+                do throws(LoginError) {
+                    verified[rule.issuer] = try await keys.keys(for: token, of: rule.issuer).contains(
+                        where: signed.isSigned)
+                } catch {
+                    (failure, verified[rule.issuer]) = (error, false)
+                }
+            }
+            guard verified[rule.issuer] == true else {
+                // A later rule must not apply only because the keys of this one are missing.
+                if let failure, try rule.identity(for: token.values, arrays: token.arrays) != nil { throw failure }
+                continue
+            }
+            for claim in Self.auditedClaims { details[claim] = token.values[claim].map(ClientIdentity.escaped) }
+            if let identity = try rule.identity(for: token.values, arrays: token.arrays, policies: policies) {
+                return identity
+            }
+        }
+        if let failure { throw failure }
+        guard verified.values.contains(true) else { throw .denied("no key of \(token.issuer) has signed the token") }
+        throw .denied(
+            "no login.rule matches the token of \(details["sub"] ?? "this job"): "
+                + "\(LoginRule.mismatch(of: token, with: settings.rules)); ask an administrator for one")
+    }
+
+    private func audit(_ outcome: String, _ identity: ClientIdentity, _ request: Request, _ details: [String: String]) {
+        let fields = [
+            "identity": ClientIdentity.escaped(identity.name), "role": identity.role.rawValue,
+            "remote": ClientIdentity.escaped(request.remote), "method": AccessRules.loginPath, "outcome": outcome,
+        ]
+        auditLog.log(
+            level: outcome == "succeeded" ? .notice : .warning, "audit",
+            metadata: fields.merging(details) { $1 }.mapValues { .string($0) })
+    }
+}

@@ -1,0 +1,156 @@
+internal import Cluster
+internal import ClusterCache
+internal import ClusterModel
+internal import ContentStore
+internal import Gossip
+internal import ImageCatalog
+internal import Interfaces
+internal import Logging
+internal import OCI
+internal import SwiftProtobuf
+internal import Tasks
+
+/// Copies saved images to their holders, and replaces the holders and blobs that are lost.
+actor SavedImageHolders {
+    /// The most nodes that are asked to hold one image.
+    private static let attemptsMax = 4
+    /// A copy may take this long, plus the time for its bytes at `bytesPerSecondMin`.
+    private static let copyTimeoutMin = Duration.seconds(60)
+    private static let bytesPerSecondMin: Int64 = 2_000_000
+
+    private let exchange: SavedImageExchange
+    private let cluster: any ClusterMembership
+    private let blobs: ContentStore
+    private let fetcher: LayerFetcher
+    private let disk: GarbageCollector
+    /// The most bytes that this node holds; the default quota of a node with a larger disk is higher.
+    private let bytesMax: Int64
+    private let repairDelay: Duration
+    private let logger: Logger
+    /// When each holder that is not in service was first seen so.
+    private var absentSince: [PeerID: ContinuousClock.Instant] = [:]
+    /// The number of images that the last pass could not repair; only a change is logged.
+    private var unrepaired = 0
+
+    init(
+        exchange: SavedImageExchange, cluster: any ClusterMembership, blobs: ContentStore, fetcher: LayerFetcher,
+        disk: GarbageCollector, bytesMax: Int64, repairDelay: Duration, logger: Logger
+    ) {
+        (self.exchange, self.cluster, self.blobs, self.fetcher) = (exchange, cluster, blobs, fetcher)
+        (self.disk, self.bytesMax, self.repairDelay, self.logger) = (disk, bytesMax, repairDelay, logger)
+    }
+
+    /// The current members, none of which counts as lost.
+    nonisolated var view: HolderRepair {
+        let (own, peers) = (cluster.selfID, exchange.peers)
+        return HolderRepair(
+            own: own, live: [own] + peers.map(\.id),
+            inService: (cluster.isDraining ? [] : [own]) + peers.filter { !$0.load.isDraining }.map(\.id))
+    }
+
+    /// Asks the best of `nodes` to hold an image until `count` do; returns those, and the last failure.
+    nonisolated func place(
+        _ image: SavedImage, at nodes: [PeerID], count: Int = SavedImageTable.copies
+    ) async throws(CancellationError) -> (holders: [PeerID], failure: String?) {
+        var (holders, failure) = ([PeerID](), String?.none)
+        var ranked = exchange.store.table.ranked(nodes, toHold: image, at: UnixTime.seconds)
+        for _ in 0..<min(ranked.count, Self.attemptsMax) where holders.count < count {
+            let zones = holders.map { cluster.zone(of: $0) }
+            // After a failure, any zone will do: the attempts must not all go to one that is unreachable.
+            let elsewhere = failure == nil ? ranked.firstIndex { !zones.contains(cluster.zone(of: $0)) } : nil
+            let node = ranked.remove(at: elsewhere ?? 0)
+            do {
+                try await hold(image, at: node)
+                holders.append(node)
+            } catch {
+                guard !Task.isCancelled else { throw CancellationError() }
+                failure = "node \(cluster.name(of: node)): \(error)"
+            }
+        }
+        return (holders, failure)
+    }
+
+    private nonisolated func hold(_ image: SavedImage, at node: PeerID) async throws {
+        guard node != cluster.selfID else { return try await hold(image) }
+        let reply: Google_Protobuf_StringValue = try await cluster.call(
+            .holdImage, at: node, PeerMessage.savedImage(image),
+            timeout: Self.copyTimeoutMin + .seconds(image.bytes / Self.bytesPerSecondMin))
+        guard reply.value.isEmpty else { throw BuildError(reply.value) }
+    }
+
+    /// Pins an image's blobs at this node, and fetches those that it lacks.
+    nonisolated func hold(_ image: SavedImage) async throws {
+        try await fetcher.charging(image.scope) { try await fetchAndReserve(image) }
+    }
+
+    private nonisolated func fetchAndReserve(_ image: SavedImage) async throws {
+        let missing = image.blobs.filter { !blobs.contains($0.digest) }
+        let bytes = missing.reduce(0) { $0 + $1.size }
+        guard
+            missing.isEmpty
+                || exchange.store.table.bytes(with: image, heldBy: cluster.selfID, at: UnixTime.seconds) <= bytesMax
+        else { throw BuildError("its disk is too small for more saved images; set --saved-image-quota to allow them") }
+        if !missing.isEmpty, await !disk.reclaimSpace(forReplicaOf: bytes) {
+            throw BuildError("its disk is full, or --cache-max is too low")
+        }
+        let source = image.holders.first { $0 != cluster.selfID && cluster.isLive($0) }
+        for blob in missing {
+            guard try await fetcher.fetchBlob(blob, first: source) else {
+                throw BuildError("no reachable node has blob \(blob.digest)")
+            }
+        }
+        exchange.store.reserve(image)
+    }
+
+    /// Fetches the blobs that this node has lost, as to corruption, and replaces the holders that are lost.
+    func repair() async {
+        let entries = exchange.store.table.entries.filter { $0.isLive(at: UnixTime.seconds) }
+        var view = view
+        let absent = Set(entries.flatMap(\.image.holders)).subtracting(view.inService)
+        absentSince = Dictionary(uniqueKeysWithValues: absent.map { ($0, absentSince[$0] ?? .now) })
+        view.lost = Set(absentSince.filter { $0.value + repairDelay <= .now }.keys)
+        var isStored: [Digest: Bool] = [:]
+        var (failures, lastFailure) = (0, "")
+        for entry in entries where !Task.isCancelled {
+            let image = entry.image
+            let (isHolder, isDue) = (image.holders.contains(view.own), view.isDue(image.holders))
+            guard isHolder || isDue, exchange.store.table[entry.key] == entry else { continue }
+            for blob in image.blobs where isStored[blob.digest] == nil {
+                isStored[blob.digest] = blobs.facts(of: blob.digest) != nil
+            }
+            let isComplete = image.blobs.allSatisfy { isStored[$0.digest] == true }
+            do {
+                if isHolder, !isComplete { try await hold(image) }
+                if isDue, isHolder || isComplete { try await move(entry, to: view.inService) }
+            } catch {
+                (failures, lastFailure) = (failures + 1, "\(image.repository)@\(image.root.digest): \(error)")
+            }
+        }
+        defer { unrepaired = failures }
+        guard failures > 0, failures != unrepaired, !Task.isCancelled else { return }
+        logger.warning("cannot repair saved images", metadata: ["images": "\(failures)", "last": "\(lastFailure)"])
+    }
+
+    /// Makes sure that a node in service holds each of this node's images; returns the last failure.
+    nonisolated func handOver() async -> String? {
+        var failure: String?
+        for entry in exchange.store.table.entries where entry.image.holders.contains(cluster.selfID) {
+            guard entry.isLive(at: UnixTime.seconds), !Task.isCancelled else { continue }
+            do { try await move(entry, to: view.inService, count: 1) } catch { failure = "\(error)" }
+        }
+        return failure
+    }
+
+    private nonisolated func move(
+        _ entry: SavedImageEntry, to nodes: [PeerID], count: Int = SavedImageTable.copies
+    ) async throws {
+        let (confirmed, failure) = try await place(entry.image, at: nodes, count: count)
+        let changed = exchange.store.update { table in
+            guard let current = table[entry.key], current.stamp == entry.stamp, !current.isRemoved else { return [] }
+            let holders = HolderRepair.holders(confirmed: confirmed, former: current.image.holders)
+            return holders == current.image.holders ? [] : [current.held(by: holders)]
+        }
+        if !changed.isEmpty { _ = try await exchange.publish(changed) }
+        if confirmed.count < count, let failure { throw BuildError(failure) }
+    }
+}

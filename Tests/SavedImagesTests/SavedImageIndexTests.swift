@@ -1,0 +1,206 @@
+import ClusterModel
+import ContentStore
+import Foundation
+import ImageCatalog
+import Interfaces
+import Logging
+import OCI
+import Synchronization
+import Tasks
+import Testing
+import Wire
+
+@testable import Cluster
+@testable import ClusterCache
+@testable import Daemon
+@testable import NodeFixtures
+@testable import SavedImages
+
+/// The replication of the index of saved images, and of their blobs.
+@Suite(.serialized, .timeLimit(.minutes(3)))
+struct SavedImageIndexTests {
+    private static func repairSoon(_ settings: inout NodeConfiguration) {
+        settings.savedImages.repairDelay = .milliseconds(100)
+    }
+
+    /// Stores an image's blobs at a node; the first is its manifest.
+    private static func image(_ texts: String..., tag: String = "1", at node: Node) throws -> SavedImage {
+        let blobs = try texts.map { text in
+            let digest = try node.stores.blobs.put(Array(text.utf8))
+            return Descriptor(mediaType: MediaType.ociManifest, digest: digest, size: Int64(text.utf8.count))
+        }
+        return SavedImage(
+            scope: .root, repository: "app", tag: tag, root: blobs[0], blobs: blobs, build: "b", isSecret: false,
+            created: 0, expires: 0)
+    }
+
+    private static func found(at node: Node) async -> SavedImage? {
+        await node.savedImages.image(in: "app", tagged: "1", for: .root)
+    }
+
+    private static func holds(_ image: SavedImage, _ node: Node) -> Bool {
+        image.blobs.allSatisfy { node.stores.blobs.isPinned($0.digest) && node.stores.blobs.contains($0.digest) }
+    }
+
+    @Test func `saves and removals are seen everywhere at once, and two nodes pin the blobs`() async throws {
+        try await TestCluster.with(3) { cluster in
+            let first = cluster.nodes[0]
+            var holders: Set<[PeerID]> = []
+            for manifest in ["one", "two"] {
+                let image = try Self.image(manifest, "layer", at: first)
+                #expect(try await first.savedImages.save([image]).isEmpty)
+                for node in cluster.nodes {
+                    let found = try #require(await Self.found(at: node))
+                    #expect(found.root == image.root)
+                    holders.insert(found.holders)
+                }
+                #expect(cluster.nodes.count { Self.holds(image, $0) } == 2)
+            }
+            #expect(holders.count == 1)
+            let layer = Digest.of("layer".utf8)
+            #expect(try !first.stores.blobs.evict(layer))
+            try await cluster.nodes[1].savedImages.remove(cluster.nodes[1].savedImages.images(below: .root))
+            for node in cluster.nodes {
+                #expect(await node.savedImages.images(below: .root).isEmpty)
+                #expect(!node.stores.blobs.isPinned(layer))
+            }
+        }
+    }
+
+    @Test func `a lost blob and a lost holder are replaced`() async throws {
+        try await TestCluster.with(3, change: Self.repairSoon) { cluster in
+            let first = cluster.nodes[0]
+            let image = try Self.image("manifest", "layer", at: first)
+            _ = try await first.savedImages.save([image])
+            try first.stores.blobs.delete(image.blobs[1].digest)
+            try await TestCluster.wait("the blob is back") { Self.holds(image, first) }
+            await first.stop(leaving: true)
+            let rest = cluster.nodes.dropFirst()
+            try await TestCluster.wait("the others hold it") {
+                await Self.found(at: cluster.nodes[1])?.holders.sorted() == rest.map(\.selfID).sorted()
+            }
+            #expect(rest.allSatisfy { Self.holds(image, $0) })
+        }
+    }
+
+    @Test func `a new node answers only when it has the index`() async throws {
+        try await TestCluster.with(1) { cluster in
+            let first = cluster.nodes[0]
+            let image = try Self.image("manifest", at: first)
+            _ = try await first.savedImages.save([image])
+            var settings = first.settings
+            (settings.name, settings.root) = ("new", cluster.root + "/new")
+            (settings.cluster.join, settings.process.randomSeed) = ([first.peerAddress], 1)
+            let node = try await Node(settings, logger: first.logger)
+            let running = Task { try await node.run() }
+            #expect(await Self.found(at: node)?.root == image.root)
+            running.cancel()
+            _ = await running.result
+            await node.stop(leaving: false)
+        }
+    }
+
+    @Test func `a node that missed a save gets it before the next round of anti-entropy`() async throws {
+        try await TestCluster.with(2) { cluster in
+            let (near, far, began) = (cluster.nodes[0], cluster.nodes[1], ContinuousClock.now)
+            for node in cluster.nodes { _ = await Self.found(at: node) }
+            await far.peers.links.setHandler { _, _, stream in stream.reset() }
+            let warnings = try await near.savedImages.save([try Self.image("manifest", at: near)])
+            #expect(warnings.contains { $0.contains("did not confirm the save") })
+            await far.peers.links.setHandler { [server = far.server] service, peer, stream in
+                await server.serve(service, from: peer, stream)
+            }
+            try await TestCluster.wait("it has the image") { await Self.found(at: far) != nil }
+            #expect(ContinuousClock.now - began < .seconds(12))
+        }
+    }
+
+    /// Drains a node, and returns the last update.
+    private static func drain(_ node: Node) async throws -> DrainProgress? {
+        let last = Mutex<DrainProgress?>(nil)
+        try await node.drain(node: node.settings.name, within: nil) { update in last.withLock { $0 = update } }
+        return last.withLock { $0 }
+    }
+
+    @Test func `an image survives the drain of both holders, and the last node reports it`() async throws {
+        try await TestCluster.with(3) { cluster in
+            let image = try Self.image("manifest", "layer", at: cluster.nodes[0])
+            _ = try await cluster.nodes[0].savedImages.save([image])
+            // Swift 6.3 confuses a closure in the loop's header with one in a macro before it.
+            let holders = cluster.nodes.filter { Self.holds(image, $0) }
+            let others = cluster.nodes.filter { !Self.holds(image, $0) }
+            try #require(holders.count == 2 && others.count == 1)
+            for (drained, node) in (holders + others).enumerated() {
+                try await TestCluster.wait("it knows the drained nodes") {
+                    node.cluster.peersInService.count == 2 - drained
+                }
+                let update = try #require(await Self.drain(node))
+                #expect((update.state == .complete) == (drained < 2), "\(update.text)")
+                #expect(update.text.contains("1 saved image without a replica") == (drained == 2))
+            }
+            #expect(Self.holds(image, others[0]))
+        }
+    }
+
+    @Test func `a full quota and a missing blob refuse the save, and expiry frees the quota`() async throws {
+        let small = { (settings: inout NodeConfiguration) in
+            Self.repairSoon(&settings)
+            (settings.savedImages.quota, settings.savedImages.ttl) = (10, .seconds(3))
+        }
+        try await TestCluster.with(1, change: small) { cluster in
+            let node = cluster.nodes[0]
+            let (first, second) = (try Self.image("first", at: node), try Self.image("second", tag: "2", at: node))
+            #expect(try await node.savedImages.save([first]).isEmpty)
+            let error = await #expect(throws: BuildError.self) { try await node.savedImages.save([second]) }
+            #expect(error?.description.contains("--saved-image-quota") == true)
+            try await TestCluster.wait("it has expired") { !node.stores.blobs.isPinned(first.root.digest) }
+            #expect(await Self.found(at: node) == nil)
+            _ = try await node.savedImages.save([second])
+
+            let missing = try Self.image("x", at: node)
+            try node.stores.blobs.delete(missing.root.digest)
+            await #expect(throws: BuildError.self) { try await node.savedImages.save([missing]) }
+            #expect(await Self.found(at: node) == nil)
+        }
+    }
+
+    @Test func `an image whose only copy of a blob is corrupt is not saved`() async throws {
+        try await TestCluster.with(2) { cluster in
+            let node = cluster.nodes[0]
+            let image = try Self.image("manifest", "layer", at: node)
+            try Data("LAYER".utf8).write(to: URL(fileURLWithPath: node.stores.blobs.path(of: image.blobs[1].digest)))
+            await #expect(throws: BuildError.self) { try await node.savedImages.save([image]) }
+            #expect(await Self.found(at: node) == nil)
+        }
+    }
+
+    @Test func `anti-entropy repairs both tables, which survive a restart except for damaged entries`() async throws {
+        try await TestCluster.with(2) { cluster in
+            let (near, far) = (cluster.nodes[0], cluster.nodes[1])
+            // More than one message holds.
+            let images = try (0..<70).map { try Self.image("far", tag: "\($0)", at: far) }
+            _ = try await far.savedImages.save(images)
+
+            let (directory, blobs) = (cluster.root + "/index", try ContentStore(root: cluster.root + "/blobs"))
+            func open() throws -> SavedImageStore {
+                try SavedImageStore(directory: directory, selfID: near.selfID, blobs: blobs, logger: near.logger)
+            }
+            var own = try Self.image("near", tag: "near", at: near)
+            (own.expires, own.holders) = (UnixTime.seconds + 3_600, [near.selfID])
+            let store = try open()
+            store.update { [$0.entry(saving: own, by: near.selfID, atMilliseconds: 1)] }
+            try await SavedImageExchange(store: store, dialer: near.cluster).synchronize(with: far.selfID)
+            #expect(store.table.count == 71)
+            #expect(await far.savedImages.image(in: "app", tagged: "near", for: .root) == own)
+
+            blobs.setPinned([])
+            #expect(try open().table.checksum == store.table.checksum)
+            #expect(blobs.isPinned(own.root.digest))
+            let file = URL(fileURLWithPath: directory + "/" + SavedImageEntry.Key(own).digest.hex)
+            var bytes = try Data(contentsOf: file)
+            bytes[bytes.count - 1] ^= 1
+            try bytes.write(to: file)
+            #expect(try open().table.count == 70)
+        }
+    }
+}
