@@ -445,7 +445,8 @@ let package = Package(
         tests(
             "LoginTests",
             [
-                "Authorization", "ClusterKeys", "ClusterModel", "Daemon", "Interfaces", "Login", "NodeFixtures", "Sodium",
+                "Authorization", "ClusterKeys", "ClusterModel", "Daemon", "Interfaces", "Login", "NodeFixtures",
+                "Sodium",
             ]),
         // A test target, because it needs `@testable` imports, which a release build does not allow.
         tests(
