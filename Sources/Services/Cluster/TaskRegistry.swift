@@ -1,5 +1,5 @@
 internal import Synchronization
-internal import Tasks
+package import Tasks
 package import Telemetry
 
 /// Owns a node's unstructured tasks, so that they can be cancelled by name and awaited at shutdown.
@@ -28,8 +28,14 @@ package final class TaskRegistry: Sendable {
     package func start(
         _ name: String? = nil, for scope: BuildScope? = nil, _ work: @escaping @Sendable () async -> Void
     ) {
+        _ = tryStart(name, for: scope, work)
+    }
+
+    fileprivate func tryStart(
+        _ name: String?, for scope: BuildScope?, _ work: @escaping @Sendable () async -> Void
+    ) -> Bool {
         state.withLock { state in
-            guard !state.isStopped else { return }
+            guard !state.isStopped else { return false }
             state.count += 1
             let number = state.count
             let task = Task { [weak self] in
@@ -38,6 +44,7 @@ package final class TaskRegistry: Sendable {
             }
             state.all[number] = task
             if let name { state.named[name] = (number, task) }
+            return true
         }
     }
 
@@ -63,4 +70,9 @@ package final class TaskRegistry: Sendable {
         for task in tasks { task.cancel() }
         for task in tasks { await task.value }
     }
+}
+
+extension SingleFlight {
+    /// Creates an instance whose work belongs to no build, and is cancelled when `jobs` stops.
+    package convenience init(jobs: TaskRegistry) { self.init { jobs.tryStart(nil, for: nil, $0) } }
 }
