@@ -31,7 +31,6 @@ final class RecordingBackend: BuildBackend, LocalCache {
     private let state = Mutex((builds: [RecordingBuild](), usage: [CacheUsage]()))
 
     func revoke(_ selection: ResultSelection) -> Int64 { 1 }
-    var nodesIgnoringRevocations: [String] { [] }
 
     init(_ behaviour: Behaviour = Behaviour(), usage: [CacheUsage] = []) {
         self.behaviour = behaviour

@@ -54,7 +54,7 @@ package struct Revocation: Hashable, Sendable {
         guard scope == 0 || lineage[Self.marker(ofScope: scope)]?.generation ?? .max < generation else { return false }
         return lineage.runs.contains { run in
             guard run.id == Lineage.Run.deterministic else {
-                // Results of release 0.1.0 have no markers, but their runs have times.
+                // Results that were stored without markers have no origins, but their runs have times.
                 return producer == 0 && scope == 0 && run.id > Lineage.Run.remote && run.id < generation
                     && includes(second: UInt64(run.id / Self.second))
             }

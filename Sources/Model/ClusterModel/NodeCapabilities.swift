@@ -12,14 +12,10 @@ package struct NodeCapabilities: OptionSet, Hashable, Sendable {
     ///
     /// Device names do not fit into gossip, so the executor checks them.
     package static let devices = NodeCapabilities(rawValue: 1 << 1)
-    /// The node keeps cache scopes apart, which release 0.1.0 does not.
-    package static let scopes = NodeCapabilities(rawValue: 1 << 4)
     /// The node has the key of a CA, and exchanges OIDC tokens for certificates.
     package static let login = NodeCapabilities(rawValue: 1 << 7)
     /// The node enforces egress lists, and has the recording proxy.
     package static let egressControl = NodeCapabilities(rawValue: 1 << 24)
-    /// The node has the index of saved images, and holds and serves them.
-    package static let savedImages = NodeCapabilities(rawValue: 1 << 25)
     /// Steps on the node share its network or its processes.
     package static let noStepIsolation = NodeCapabilities(rawValue: 1 << 27)
     /// The node is reserved for untrusted builds, and gets no credentials for the pulls and pushes of other nodes.
@@ -56,7 +52,7 @@ package struct NodeCapabilities: OptionSet, Hashable, Sendable {
     /// The architectures for which the node has an emulator.
     package var emulators: [String] { members(Self.architectureNames, from: Self.architectureShift) }
 
-    /// The level of amd64 that the node's CPU has, 1 to 4; 1 for other architectures and for release 0.1.0.
+    /// The level of amd64 that the node's CPU has, 1 to 4; 1 for other architectures.
     package var amd64Level: Int { 1 + Int(rawValue >> Self.amd64LevelShift) }
 
     /// Returns the set of a node with this level of amd64, 1 to 4.

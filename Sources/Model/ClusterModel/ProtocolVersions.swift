@@ -2,11 +2,9 @@
 package struct ProtocolVersions: Hashable, Sendable, CustomStringConvertible {
     /// The versions of this release.
     ///
-    /// Version 1 is that of release 0.1.0.
-    ///
-    /// Raise `newest` for a change that the previous release would misread. Keep the previous release's newest version
-    /// in the range, so that a rolling upgrade works.
-    package static let supported = ProtocolVersions(oldest: 1, newest: 1)
+    /// From release 0.2.0 on, raise `newest` for a change that the previous release would misread, and keep that
+    /// release's newest version in the range, so that a rolling upgrade works.
+    package static let supported = ProtocolVersions(oldest: 2, newest: 2)
 
     package let oldest: UInt8
     package let newest: UInt8

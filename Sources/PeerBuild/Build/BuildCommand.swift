@@ -40,15 +40,12 @@ struct BuildCommand: AsyncParsableCommand {
             summarises: try !detach && options.frontendCall == nil && !request.isDryRun)
         let outcome = try await runner.run(request)
         try report(outcome)
-        try reportSavedImages(outcome, of: request)
+        reportSavedImages(outcome, of: request)
     }
 
     /// Prints the references to pull, unless standard output has another result.
-    private func reportSavedImages(_ outcome: ClientBuild.Outcome, of request: SolveOptions) throws {
-        guard let references = outcome.exporterResponse[ImageDestinations.responseKey] else {
-            guard options.save, !request.exporters.isEmpty else { return }
-            throw CommandError("the node did not save the image; --save needs a node newer than release 0.1.0")
-        }
+    private func reportSavedImages(_ outcome: ClientBuild.Outcome, of request: SolveOptions) {
+        guard let references = outcome.exporterResponse[ImageDestinations.responseKey] else { return }
         guard !options.quiet, !request.exporters.contains(where: { $0.target == .standardOutput }) else { return }
         for reference in references.split(separator: ",") { Terminal.printResult(String(reference)) }
     }

@@ -47,12 +47,6 @@ struct CacheCommand: ParsableCommand {
             case .json: Terminal.printResult(try response.jsonString())
             case .table: Terminal.printResult(Self.text(response))
             }
-            if !response.outdatedNodes.isEmpty {
-                Terminal.printError(
-                    "warning: these nodes are too old to apply revocations, so builds can still get the results from "
-                        + "them; upgrade or stop them: "
-                        + ScreenText.oneLine(response.outdatedNodes.joined(separator: ", ")))
-            }
         }
 
         /// `now` is in Unix seconds.

@@ -32,13 +32,7 @@ struct PruneCommand: AsyncParsableCommand {
         let printer = UsagePrinter(format, of: .removed)
         try await printer.show(requestedNodes: nodes.node) {
             try await options.call("prune") { [request] in
-                if !request.scope.isEmpty {
-                    // An old node would ignore the scope, and prune everything.
-                    guard try await $0.cluster.status(.init(), options: $1).supportsScopes else {
-                        throw CommandError("the node is too old for --scope; upgrade it, or connect to another node")
-                    }
-                }
-                return try await $0.cluster.prune(request, options: $1, onResponse: printer.receive)
+                try await $0.cluster.prune(request, options: $1, onResponse: printer.receive)
             }
         }
     }

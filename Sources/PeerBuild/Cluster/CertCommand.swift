@@ -134,7 +134,7 @@ struct CertCommand: ParsableCommand {
             guard response.unconfirmedNodes.isEmpty else {
                 throw CommandError(
                     "these nodes did not confirm the change: \(response.unconfirmedNodes.joined(separator: ", ")); "
-                        + "they get it when they are reachable, unless they are too old to know revocations")
+                        + "they get it when they are reachable")
             }
         }
     }

@@ -25,8 +25,6 @@ package struct PlacementConstraints: Hashable, Sendable {
     package var needsEgressControl = false
     /// Whether the node has to give steps a network and processes of their own.
     package var needsIsolation = false
-    /// Whether the node has to support cache scopes.
-    package var needsScopes = false
     /// The coordinator, if no other node may run the vertex.
     package var coordinator: PeerID?
     /// Whether a node without slots may run the vertex: only for operations that run no program, at their coordinator.
@@ -142,7 +140,6 @@ package struct PlacementConstraints: Hashable, Sendable {
             unmet.append(.platform(platform))
         }
         if needsNetwork, node.capabilities.contains(.noStepNetwork) { unmet.append(.network) }
-        if needsScopes, !node.capabilities.contains(.scopes) { unmet.append(.scopes) }
         if needsEgressControl, !node.capabilities.contains(.egressControl) { unmet.append(.egressControl) }
         if needsIsolation, node.capabilities.contains(.noStepIsolation) { unmet.append(.isolation) }
         if node.slots == 0, !allowsZeroSlots { unmet.append(.slot) }
@@ -160,7 +157,6 @@ private enum Requirement: Hashable {
     case network
     case egressControl
     case isolation
-    case scopes
     case slot
 
     var name: String {
@@ -173,7 +169,6 @@ private enum Requirement: Hashable {
         case .network: "a network"
         case .egressControl: "egress control"
         case .isolation: "isolation from the node"
-        case .scopes: "support for cache scopes"
         case .slot: "a slot"
         }
     }
@@ -193,7 +188,6 @@ private enum Requirement: Hashable {
         case .network: "gives steps no network"
         case .egressControl: "has no recording proxy and no egress lists"
         case .isolation: "shares its network or processes with steps"
-        case .scopes: "is too old for cache scopes"
         case .slot: "only coordinates (--slots 0)"
         }
     }
@@ -206,8 +200,7 @@ private enum Requirement: Hashable {
         case .device: "add a CDI specification of the device to /etc/cdi on a node"
         case .platform: "add a node of that platform, or register QEMU in binfmt_misc with flag F"
         case .network: "see the warnings of `peerbuild status` on those nodes, or build with --network none"
-        case .scopes: "upgrade the nodes"
-        case .egressControl: "upgrade the nodes, and install iproute2 and nftables on them"
+        case .egressControl: "install iproute2 and nftables on the nodes"
         case .isolation: "add a node without --network-mode host and --no-process-sandbox for untrusted builds"
         case .slot: "add a node with slots, or let steps wait for one with --placement-timeout"
         }

@@ -48,7 +48,7 @@ extension ClusterMounts {
             guard (try? await Task.sleep(for: settings.warmReplicaDelay)) != nil, !mount.state.isRemoved else { return }
             await save(mount)
             guard !Task.isCancelled, let snapshot = mount.state.snapshot else { return }
-            let (own, members) = (dialer.selfID, dialer.livePeers(for: mount.state.scope).map(\.id))
+            let (own, members) = (dialer.selfID, dialer.livePeers.map(\.id))
             let ranked = RendezvousHash.ranked(members + [own], for: Self.name(of: key))
             let message = MountMessage.replicate(
                 id: mount.state.id, scope: mount.state.scope, bytes: snapshot.layer.bytes, isUrgent: false)
@@ -171,7 +171,7 @@ package actor MountReplicator {
         let replicas = mounts.replicas(of: key).map(\.state)
         let (id, bytes) = (replicas.first?.id ?? "", replicas.compactMap(\.snapshot?.layer.bytes).max() ?? 0)
         let scope = replicas.first?.scope ?? .root
-        let targets = mounts.dialer.livePeers(for: scope).map(\.id).filter(self.targets.contains)
+        let targets = mounts.dialer.livePeers.map(\.id).filter(self.targets.contains)
         let offer = MountMessage.replicate(id: id, scope: scope, bytes: bytes, isUrgent: true)
         // These nodes are offered warm replicas, so the first one usually has the writes already.
         for target in RendezvousHash.ranked(targets, for: ClusterMounts.name(of: key)).prefix(Self.targetsMax) {

@@ -75,7 +75,7 @@ final class CheckoutSearch: Sendable {
         defer { state.withLock { if $0.recycled == nil { lock.fulfil(()) } else { $0.lock = lock } } }
         let bytes = files.reduce(0) { $0 + min($1.size, ContextReplicator.replicaBytesMax) }
         let pullBytesMax = cluster.usesReplicas && own == nil ? bytes * Self.pullFactorMax : nil
-        let latest = await cluster.replicator.checkout(name, in: scope, pullBytesMax: pullBytesMax, held: held)
+        let latest = await cluster.replicator.checkout(name, pullBytesMax: pullBytesMax, held: held)
         guard let source = latest ?? own else { return nil }
         if own != nil || (try? Self.isReplaced(snapshots.manifest(of: source), by: files)) == true {
             held.release()

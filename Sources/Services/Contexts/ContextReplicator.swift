@@ -92,7 +92,7 @@ package final class ContextReplicator: Sendable {
 
     /// Asks another node to pull a replica of a context now.
     func replicate(_ layer: LayerDescriptor, of directory: Digest, in scope: CacheScope = .root) async {
-        let members = dialer.livePeers(for: scope).map(\.id)
+        let members = dialer.livePeers.map(\.id)
         guard let replicaNode = ContextReplicaPlacement.owner(of: directory, coordinator: dialer.selfID, among: members)
         else { return }
         do {
@@ -132,10 +132,10 @@ package final class ContextReplicator: Sendable {
     /// Pins the layer that this node last kept under a name, or else pulls a peer's; nil if there is none.
     ///
     /// Without `pullBytesMax`, no peer is asked.
-    func checkout(_ name: Digest, in scope: CacheScope, pullBytesMax: Int64?, held: LayerPins) async -> Digest? {
+    func checkout(_ name: Digest, pullBytesMax: Int64?, held: LayerPins) async -> Digest? {
         if let own = replica(of: name), held.hold([own.id]) { return own.id }
         guard let pullBytesMax else { return nil }
-        let peers = RendezvousHash.ranked(dialer.livePeers(for: scope).map(\.id), for: name)
+        let peers = RendezvousHash.ranked(dialer.livePeers.map(\.id), for: name)
         let asked = Array(peers.prefix(Self.checkoutPeersMax))
         guard let (layer, holder) = await find(name, at: asked, bytesMax: min(pullBytesMax, Self.replicaBytesMax))
         else { return nil }
@@ -199,8 +199,8 @@ package final class ContextReplicator: Sendable {
     // MARK: The last sync of a source
 
     /// Returns the manifest of the source's last sync at any node, which may be the `known` one; nil if it is unknown.
-    func lastSync(of source: Digest, in scope: CacheScope, known: LayerManifest) async -> LayerManifest? {
-        guard let (layer, holder) = try? await exchangeSync(nil, of: source, in: scope) else { return nil }
+    func lastSync(of source: Digest, known: LayerManifest) async -> LayerManifest? {
+        guard let (layer, holder) = try? await exchangeSync(nil, of: source) else { return nil }
         if layer.id == known.id { return known }
         if snapshots.contains(layer.id) || holder == dialer.selfID {
             return try? await BlockingThread.runPooled { [snapshots] in try snapshots.manifest(of: layer.id) }
@@ -211,19 +211,18 @@ package final class ContextReplicator: Sendable {
     }
 
     /// Reports a sync in the background.
-    func recordSync(_ layer: LayerDescriptor, of source: Digest, in scope: CacheScope) {
-        guard owner(of: source, in: scope) != dialer.selfID else { return record((layer, dialer.selfID), of: source) }
-        jobs.start(for: .current) { [self] in _ = try? await exchangeSync(layer, of: source, in: scope) }
+    func recordSync(_ layer: LayerDescriptor, of source: Digest) {
+        guard owner(of: source) != dialer.selfID else { return record((layer, dialer.selfID), of: source) }
+        jobs.start(for: .current) { [self] in _ = try? await exchangeSync(layer, of: source) }
     }
 
-    private func owner(of source: Digest, in scope: CacheScope) -> PeerID {
-        RendezvousHash.ranked([dialer.selfID] + dialer.livePeers(for: scope).map(\.id), for: source)[0]
+    private func owner(of source: Digest) -> PeerID {
+        RendezvousHash.ranked([dialer.selfID] + dialer.livePeers.map(\.id), for: source)[0]
     }
 
     /// Asks the source's owner for the last sync, and tells it of a new one, if any.
-    private func exchangeSync(_ layer: LayerDescriptor?, of source: Digest, in scope: CacheScope) async throws -> Sync?
-    {
-        let owner = owner(of: source, in: scope)
+    private func exchangeSync(_ layer: LayerDescriptor?, of source: Digest) async throws -> Sync? {
+        let owner = owner(of: source)
         guard owner != dialer.selfID else {
             if let layer { record((layer, owner), of: source) }
             return state.withLock { $0.syncs[source]?.sync }

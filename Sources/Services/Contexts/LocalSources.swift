@@ -152,7 +152,7 @@ package actor LocalSources {
         let (listsDigests, compares) = (session.serves(DirectoryRequest.digestsMethod), request.comparison == .metadata)
         var last = old
         if !listsDigests, compares, let old, let cluster {
-            last = await cluster.replicator.lastSync(of: source, in: scope, known: old)
+            last = await cluster.replicator.lastSync(of: source, known: old)
         }
         let kept = KeptFiles(of: old, by: listsDigests ? .digest : .lastSync(last))
         let search = (listsDigests && compares ? cluster : nil).map {
@@ -186,7 +186,7 @@ package actor LocalSources {
         }
         search?.record(layer)
         if layer.id != old?.id { try context.setBaseline(layer.id) }
-        if !listsDigests { cluster?.replicator.recordSync(layer, of: source, in: scope) }
+        if !listsDigests { cluster?.replicator.recordSync(layer, of: source) }
         return layer
     }
 

@@ -5,8 +5,7 @@ package import ClusterModel
 /// It keeps no state per reader. A reader presents its cursor and gets the current line of each key that has changed
 /// since. A reader that has fallen too far behind gets all lines again.
 ///
-/// The key of an item outside the root scope starts with `@SCOPE` and a space. Release 0.1.0 drops such lines, and
-/// therefore cannot show them to other scopes.
+/// The key of an item outside the root scope starts with `@SCOPE` and a space.
 package struct ItemTable: Sendable {
     /// The maximum number of lines: four builds of the maximum size.
     package static let linesMax = 20_000

@@ -106,7 +106,7 @@ package final class ClusterHistory: BuildHistory {
         // It may have been deleted or pinned meanwhile.
         guard let entry = store.entry(of: reference), !entry.isDeleted, entry.completed != nil else { return true }
         let key = Digest.of(reference.utf8)
-        let candidates = peers.dialer.livePeers(for: entry.scope).map(\.id).sorted {
+        let candidates = peers.dialer.livePeers.map(\.id).sorted {
             RendezvousHash.weight(of: $0, for: key) > RendezvousHash.weight(of: $1, for: key)
         }
         for peer in candidates.prefix(Self.candidatesMax) {
@@ -235,8 +235,8 @@ extension ClusterHistory: ClusterBuilds {
         return await peers.change(.stopOrphans(reference), in: scope) || wereHere
     }
 
-    package func otherCoordinators(for scope: CacheScope = .root) async -> [(id: String, address: String)] {
-        own.hasClusterKey ? await peers.clientAddresses(for: scope) : []
+    package func otherCoordinators() async -> [(id: String, address: String)] {
+        own.hasClusterKey ? await peers.clientAddresses() : []
     }
 
     package func follow(_ reference: String, created: Int64, _ write: @escaping LogWriter) async throws {

@@ -144,8 +144,8 @@ struct HistoryClient: Sendable {
     }
 
     /// Returns the client addresses of some nodes that are not draining, chosen at random so that builds spread.
-    func clientAddresses(for scope: CacheScope) async -> [(id: String, address: String)] {
-        let candidates = dialer.livePeers(for: scope).filter { !$0.load.isDraining && dialer.mayGetCredentials($0.id) }
+    func clientAddresses() async -> [(id: String, address: String)] {
+        let candidates = dialer.livePeers.filter { !$0.load.isDraining && dialer.mayGetCredentials($0.id) }
         let members = Array(candidates.shuffled().prefix(Self.coordinatorsMax))
         let answers = await callAll(members) { _, stream -> [String] in
             try await stream.send(HistoryRequest.with { $0.addresses = true })

@@ -7,7 +7,7 @@ internal import OCI
 /// The encoding of an entry on disk and between nodes.
 extension HistoryEntry {
     private static let version: UInt8 = 1
-    /// The version with a scope, which release 0.1.0 rejects and therefore cannot show to other scopes.
+    /// The version of an entry outside the root scope, which ends with the scope.
     private static let scopedVersion: UInt8 = 2
     /// More than any valid scope has.
     private static let scopeBytesMax = 1_024

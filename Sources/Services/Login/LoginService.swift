@@ -101,9 +101,6 @@ package final class LoginService: Sendable {
         var (identity, details) = (ClientIdentity.anonymous, [String: String]())
         do throws(LoginError) {
             guard let sign else { throw .unavailable("node \(dialer.name(of: dialer.selfID)) has no --login-ca-key") }
-            if let old = dialer.livePeers.first(where: { !$0.metadata.capabilities.contains(.scopes) }) {
-                throw .unavailable("node \(old.name) is too old to enforce roles and scopes; upgrade it")
-            }
             identity = request.isGuest ? try guest() : try await self.identity(of: request.token, noting: &details)
             guard !isRevoked(identity.name) else { throw .denied(identity.revocation) }
             let certificate = try sign(identity, Array(request.publicKey), Int(settings.lifetime.components.seconds))

@@ -1,6 +1,6 @@
 package import Cluster
 internal import ClusterModel
-package import Gossip
+internal import Gossip
 internal import ImageCatalog
 internal import SwiftProtobuf
 internal import Tasks
@@ -10,10 +10,6 @@ extension PeerService {
     package static let savedImages = PeerService("savedImages")
     /// Asks a node to fetch and pin the blobs of a saved image.
     package static let holdImage = PeerService("holdImage")
-}
-
-extension Member {
-    package var supportsSavedImages: Bool { metadata.capabilities.contains(.savedImages) }
 }
 
 /// Replicates the index: it sends changes to all live peers, and compares tables to repair what they missed.
@@ -29,7 +25,7 @@ struct SavedImageExchange: Sendable {
     let store: SavedImageStore
     let dialer: any PeerDialer
 
-    var peers: [Member] { dialer.livePeers.filter(\.supportsSavedImages) }
+    var peers: [Member] { dialer.livePeers }
 
     /// Makes entries durable here and at all live peers, and returns the peers that did not confirm.
     func publish(_ entries: [SavedImageEntry]) async throws -> [Member] {

@@ -141,9 +141,7 @@ package final class SavedImageService: Sendable {
     package func memberChanged(_ change: MemberChange) {
         guard change.member.id != selfID, change.member.isUp else { return }
         readTablesOnce()
-        guard [.joined, .restarted, .returned, .refuted].contains(change.kind), change.member.supportsSavedImages,
-            store.table.count > 0
-        else { return }
+        guard [.joined, .restarted, .returned, .refuted].contains(change.kind), store.table.count > 0 else { return }
         synchronizeSoon(with: change.member.id)
     }
 

@@ -59,27 +59,6 @@ struct ScopeLimitNodeTests {
         return found.withLock(\.self)
     }
 
-    @Test func `an old member blocks scoped builds and logins, and is never asked to prune a scope`() async throws {
-        func change(_ node: inout NodeConfiguration) {
-            if node.name == "n1" { node.process.hiddenCapabilities = .scopes }
-            node.process.signCertificate = { _, _, _ in "certificate" }
-        }
-        try await TestCluster.with(2, change: change) { cluster in
-            let error = await #expect(throws: BuildError.self) { try await Self.build("a", in: "shop", cluster) }
-            #expect(error?.message.contains("node n1") == true && error?.message.contains("too old") == true)
-            #expect(try await Self.build("b", in: "", cluster) != nil)
-            let login = await cluster.nodes[0].server.logins.serve(LoginService.Request())
-            #expect(login.status == 503 && login.text.contains("node n1 is too old"))
-            var policy = GCPolicy()
-            policy.scope = try #require(CacheScope("shop"))
-            let events = Mutex<[UsageEvent]>([])
-            try await cluster.nodes[0].usage(.prune(policy), at: ["n1"]) { _, event in
-                events.withLock { $0.append(event) }
-            }
-            #expect("\(events.withLock(\.self))".contains("too old"))
-        }
-    }
-
     @Test func `a confined scope runs programs only on its nodes, and without entitlements`() async throws {
         func change(_ node: inout NodeConfiguration) {
             if node.name == "n1" { node.worker.labels = ["pool": "untrusted"] }

@@ -31,12 +31,9 @@ struct BuilderUnderTest: Sendable {
         guard let buildkitd else {
             let sharing = "[scope.\"\(ReadHistory.team)\"]\nshare-saved-images = true\n"
             let config = ["--config", try workspace.write(sharing, to: "peerbuild.toml")]
-            // An older executable does not know the key, and shares all saved images.
-            let check = try await workspace.run([try TestNode.binary(), "node", "--check-config"] + config)
             let cluster = try await TestCluster.start(
                 (0..<History.nodeCount).map { "n\($0)" }, in: workspace,
-                more: ["--network-mode", "host", "--http", "off"]
-                    + (check.errors.contains("not a known key") ? [] : config))
+                more: ["--network-mode", "host", "--http", "off"] + config)
             return try Self(workspace, registry, base, cluster.nodes.map(\.address), isCluster: true)
         }
         let address = try await workspace.startBuildkitd(buildkitd)

@@ -51,9 +51,7 @@ struct BuildsService: Peerbuild_V1_Builds.SimpleServiceProtocol {
             try await build.handOver()
         } else if gate.migratesBuilds {
             response.wanted = true
-            let build = try? await local.ownBuild(request.ref, within: .zero, of: context)
-            let scope = try build?.cacheScope ?? context.client.scope
-            for (id, address) in await cluster?.otherCoordinators(for: scope) ?? [] {
+            for (id, address) in await cluster?.otherCoordinators() ?? [] {
                 response.nodes.append(.with { ($0.id, $0.address) = (id, address) })
             }
         }
@@ -184,7 +182,6 @@ struct BuildsService: Peerbuild_V1_Builds.SimpleServiceProtocol {
         if !removed.isEmpty { try await images?.remove(removed) }
         var response = try await cancelledByClient(context, shutdown) { try await query.answer(saved: saved) }
         response.revoked = !request.dryRun
-        response.outdatedNodes = backend.nodesIgnoringRevocations
         return response
     }
 

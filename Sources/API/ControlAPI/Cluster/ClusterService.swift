@@ -21,7 +21,6 @@ struct ClusterService: Peerbuild_V1_Cluster.SimpleServiceProtocol {
         response.members = await cluster.members()
         response.builds = try await cluster.builds(for: context.viewer) + pushes.views(for: context.viewer)
         response.counters = await cluster.counters()
-        response.supportsScopes = true
         response.scopes = await cluster.scopes(within: try context.viewer.scope)
         response.gossip = await cluster.gossip(for: try context.viewer)
         let links = await cluster.links()

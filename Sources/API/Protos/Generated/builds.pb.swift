@@ -379,9 +379,6 @@ package nonisolated struct Peerbuild_V1_RevokeResponse: Sendable {
 
   package var buildsLeftOut: UInt32 = 0
 
-  /// The names of the members that are up and too old to apply revocations.
-  package var outdatedNodes: [String] = []
-
   /// The saved images that the selected builds saved or that derive from the results, which are removed unless this is a dry run.
   package var savedImages: [Peerbuild_V1_RevokeResponse.SavedImage] = []
 
@@ -1070,7 +1067,7 @@ nonisolated extension Peerbuild_V1_RevokeRequest: SwiftProtobuf.Message, SwiftPr
 
 nonisolated extension Peerbuild_V1_RevokeResponse: SwiftProtobuf.Message, SwiftProtobuf._MessageImplementationBase, SwiftProtobuf._ProtoNameProviding {
   package static let protoMessageName: String = _protobuf_package + ".RevokeResponse"
-  package static let _protobuf_nameMap = SwiftProtobuf._NameMap(bytecode: "\0\u{1}revoked\0\u{1}builds\0\u{1}unchecked\0\u{3}builds_left_out\0\u{3}outdated_nodes\0\u{3}saved_images\0\u{3}unchecked_saved_images\0\u{3}saved_images_left_out\0")
+  package static let _protobuf_nameMap = SwiftProtobuf._NameMap(bytecode: "\0\u{1}revoked\0\u{1}builds\0\u{1}unchecked\0\u{3}builds_left_out\0\u{4}\u{2}saved_images\0\u{3}unchecked_saved_images\0\u{3}saved_images_left_out\0")
 
   package mutating func decodeMessage<D: SwiftProtobuf.Decoder>(decoder: inout D) throws {
     while let fieldNumber = try decoder.nextFieldNumber() {
@@ -1082,7 +1079,6 @@ nonisolated extension Peerbuild_V1_RevokeResponse: SwiftProtobuf.Message, SwiftP
       case 2: try { try decoder.decodeRepeatedMessageField(value: &self.builds) }()
       case 3: try { try decoder.decodeRepeatedStringField(value: &self.unchecked) }()
       case 4: try { try decoder.decodeSingularUInt32Field(value: &self.buildsLeftOut) }()
-      case 5: try { try decoder.decodeRepeatedStringField(value: &self.outdatedNodes) }()
       case 6: try { try decoder.decodeRepeatedMessageField(value: &self.savedImages) }()
       case 7: try { try decoder.decodeRepeatedMessageField(value: &self.uncheckedSavedImages) }()
       case 8: try { try decoder.decodeSingularUInt32Field(value: &self.savedImagesLeftOut) }()
@@ -1108,9 +1104,6 @@ nonisolated extension Peerbuild_V1_RevokeResponse: SwiftProtobuf.Message, SwiftP
     if self.buildsLeftOut != 0 {
       try visitor.visitSingularUInt32Field(value: self.buildsLeftOut, fieldNumber: 4)
     }
-    if !self.outdatedNodes.isEmpty {
-      try visitor.visitRepeatedStringField(value: self.outdatedNodes, fieldNumber: 5)
-    }
     if !self.savedImages.isEmpty {
       try visitor.visitRepeatedMessageField(value: self.savedImages, fieldNumber: 6)
     }
@@ -1128,7 +1121,6 @@ nonisolated extension Peerbuild_V1_RevokeResponse: SwiftProtobuf.Message, SwiftP
     if lhs.builds != rhs.builds {return false}
     if lhs.unchecked != rhs.unchecked {return false}
     if lhs.buildsLeftOut != rhs.buildsLeftOut {return false}
-    if lhs.outdatedNodes != rhs.outdatedNodes {return false}
     if lhs.savedImages != rhs.savedImages {return false}
     if lhs.uncheckedSavedImages != rhs.uncheckedSavedImages {return false}
     if lhs.savedImagesLeftOut != rhs.savedImagesLeftOut {return false}

@@ -34,8 +34,7 @@ package struct ImageDestinations: Sendable {
     /// Reads the attributes; throws if they are invalid, or if a push or save has no name.
     package init(_ input: ExportInput) throws {
         let pushes = try input.flag("push", default: false)
-        // A coordinator of release 0.1.0 prepares nothing, and has told its client that `save` has no effect.
-        let saves = try input.flag("save", default: false) && input.attributes[Self.secretKey] != nil
+        let saves = try input.flag("save", default: false)
         isByDigest = try (pushes || saves) && input.flag("push-by-digest", default: false)
         isSecret = input.attributes[Self.secretKey] != "false"
         origins = Array(Data(base64Encoded: input.attributes[Self.originsKey] ?? "") ?? Data())

@@ -19,8 +19,6 @@ package protocol BuildBackend: Sendable {
     ///
     /// It returns when all live nodes have acknowledged, after at most 10 s.
     func revoke(_ selection: ResultSelection) async -> Int64
-    /// The names of the members that are up and too old to apply revocations.
-    var nodesIgnoringRevocations: [String] { get }
 }
 
 /// A running build, from the `Control.Solve` request to its response.

@@ -31,6 +31,6 @@ package protocol ClusterBuilds: RunningBuilds {
     /// Only builds in `scope` and its descendants are affected.
     func stopOrphans(of reference: String, in scope: CacheScope) async -> Bool
 
-    /// Returns the client addresses of some other nodes that can take a scope's builds, each with the node's id.
-    func otherCoordinators(for scope: CacheScope) async -> [(id: String, address: String)]
+    /// Returns the client addresses of some other nodes that can take builds, each with the node's id.
+    func otherCoordinators() async -> [(id: String, address: String)]
 }

@@ -136,12 +136,6 @@ package final class BuildController: BuildBackend {
 
     /// Checks a build against its cache scope, and applies and returns the scope's limits.
     private func admit(_ identity: inout BuildIdentity) throws(BuildError) -> ScopeLimits {
-        let old = identity.scope.isRoot ? [] : coordinator.scheduler.peersWithoutScopes
-        if let first = old.first {
-            throw BuildError(
-                "cannot build in scope \(identity.scope): node \(first.name) (version \(first.version)) is too old to "
-                    + "keep cache scopes apart; upgrade or stop all such nodes (\(old.count))")
-        }
         // The coordinator has the build's session, and with it all secrets.
         if coordinator.capabilities.isReservedForUntrusted, !coordinator.capabilities.scopes.isUntrusted(identity.scope)
         {
@@ -162,9 +156,6 @@ package final class BuildController: BuildBackend {
         await invalidations.flush()
         return revocation.generation
     }
-
-    /// Revocations came with the same release as cache scopes.
-    package var nodesIgnoringRevocations: [String] { coordinator.scheduler.peersWithoutScopes.map(\.name).sorted() }
 
     private func crashes(of build: Build) -> StepCrashes {
         let client = build.request.client

@@ -161,7 +161,7 @@ struct Export: Sendable {
             try node.hasClusterKey && (isPush || request.session != nil) && trees.allSatisfy(\.unpulled.isEmpty)
             && request.exporter.canRunAtHolder(request.input, sharesLoopback: node.dialer.sharesLoopback)
         let selfID = node.dialer.selfID
-        var holders: [PeerID] =
+        let holders: [PeerID] =
             if !canDelegate {
                 []
             } else if isPush {
@@ -169,11 +169,6 @@ struct Export: Sendable {
             } else {
                 trees.flatMap(\.tree.holders).filter { $0 != selfID }
             }
-        if request.exporter.type == .image, try ImageDestinations(request.input).saves {
-            // Release 0.1.0 would ignore `save`, or upload to the cluster's own host.
-            let able = node.dialer.livePeers.filter { $0.metadata.capabilities.contains(.savedImages) }.map(\.id)
-            holders.removeAll { !able.contains($0) }
-        }
         if !holders.isEmpty, isPush || !hasDiskSpace(for: trees) {
             do {
                 if let response = try await export(request, of: trees, by: holders, progress) { return response }

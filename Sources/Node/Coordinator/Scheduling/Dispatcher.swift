@@ -370,9 +370,6 @@ extension Dispatcher {
             work.assignment.requiresOptionalDevices && !hasSecrets && !dialer.livePeers.isEmpty
         var own = try PlacementConstraints(
             of: operation, granted: work.step.build.entitlements, requiresOptionalDevices: requiresOptionalDevices)
-        // Saved images belong to scopes, and every release with scopes can read them.
-        own.needsScopes =
-            !work.step.build.scope.isRoot || operation.imageReference?.host == SavedImageSettings.builtInName
         let scopeLabels = work.scopeLimits.constraints.compactMap { LabelConstraint(flag: $0) }
         own.needsEgressControl = operation.needsEgressControl(in: work.step.build)
         // Builds that share a vertex share its result, so the constraints of any one of them will do.

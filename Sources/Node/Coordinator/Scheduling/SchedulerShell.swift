@@ -85,9 +85,6 @@ package actor SchedulerShell {
             || dialer.upPeers.contains { $0.metadata.capabilities.entitlements.contains(entitlement) }
     }
 
-    /// The peers that are up and too old for cache scopes.
-    nonisolated var peersWithoutScopes: [Member] { dialer.upPeers.filter { !$0.supportsScopes } }
-
     /// The platforms of this node, then those that only other nodes run.
     nonisolated var platforms: [Platform] {
         var seen: Set<Platform> = []

@@ -39,7 +39,7 @@ struct ScopeUsageService: Sendable {
         var sums: [CacheScope: ScopeView] = [:]
         await withTaskGroup(of: [ScopeView].self) { group in
             group.addTask { own(within: scope) }
-            for peer in dialer.livePeers where peer.supportsScopes {
+            for peer in dialer.livePeers {
                 group.addTask {
                     let response = try? await dialer.call(
                         .scopeUsage, at: peer.id, Google_Protobuf_StringValue(scope.path), timeout: Self.timeout,

@@ -8,10 +8,10 @@ internal import Worker
 extension NodeConfiguration {
     /// The capabilities that follow from the settings alone.
     var configuredCapabilities: NodeCapabilities {
-        NodeCapabilities(entitlements: Array(worker.entitlements)).union([.scopes, .savedImages])
+        NodeCapabilities(entitlements: Array(worker.entitlements))
             .union(process.signCertificate == nil ? [] : .login)
             .union(isolatesSteps ? [] : .noStepIsolation).union(isUntrustedNode ? .untrusted : [])
-            .union(worker.networkMode == .none ? .noStepNetwork : []).subtracting(process.hiddenCapabilities)
+            .union(worker.networkMode == .none ? .noStepNetwork : [])
     }
 
     /// Whether steps have a network and processes of their own.

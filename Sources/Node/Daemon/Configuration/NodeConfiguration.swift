@@ -678,8 +678,6 @@ package struct NodeConfiguration: Sendable {
         ///
         /// GC waits this long before it evicts.
         package var evictionDelay = Duration.milliseconds(500)
-        /// Capabilities that the node does not announce, so that tests can imitate an earlier release.
-        package var hiddenCapabilities: NodeCapabilities = []
 
         /// Whether only nodes with the key can join.
         ///

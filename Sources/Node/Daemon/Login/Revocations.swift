@@ -149,8 +149,6 @@ final class Revocations: Sendable {
     func memberChanged(_ change: MemberChange) {
         let peer = change.member.id
         guard [.joined, .restarted, .returned, .refuted].contains(change.kind), peer != dialer.selfID else { return }
-        // Release 0.1.0 has no list, and the first upgraded node must not wait for one.
-        if !change.member.supportsScopes, !dialer.livePeers.contains(where: \.supportsScopes) { current.fulfil(()) }
         guard needsExchange else { return }
         jobs.start {
             for _ in 0..<Self.attempts {

@@ -80,7 +80,7 @@ package final class LocalCapabilities: Sendable {
     func admits(_ execution: StepRequest, awaitsProbe: Bool) async -> Bool {
         var constraints = execution.constraints
         constraints.excludedNodes = []
-        // A CPU's level never changes, and a coordinator of release 0.1.0 sends it also if no node has it.
+        // A CPU's level never changes, so the coordinator's check of it is enough.
         constraints.platform?.variant = nil
         if case .exec(let exec) = execution.operation.op {
             constraints.entitlements = exec.requiredEntitlements.filter(execution.build.entitlements.contains)

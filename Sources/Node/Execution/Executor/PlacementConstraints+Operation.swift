@@ -79,7 +79,6 @@ extension PeerMessage {
         message.needsNetwork = constraints.needsNetwork
         message.needsEgressControl = constraints.needsEgressControl
         message.needsIsolation = constraints.needsIsolation
-        message.needsScopes = constraints.needsScopes
         return message
     }
 
@@ -98,7 +97,6 @@ extension PeerMessage {
         constraints.needsNetwork = message.needsNetwork
         constraints.needsEgressControl = message.needsEgressControl
         constraints.needsIsolation = message.needsIsolation
-        constraints.needsScopes = message.needsScopes
         return constraints
     }
 }

@@ -166,8 +166,7 @@ package struct CachePush: Sendable {
     package func push(
         _ request: Request, at peer: PeerID, progress: @escaping OperationContext.Progress
     ) async throws -> [Digest: Descriptor] {
-        try dialer.requireSupport(of: request.build.scope, at: peer)
-        return try await dialer.withStream(.cachePush, to: peer) { stream in
+        try await dialer.withStream(.cachePush, to: peer) { stream in
             try await stream.send(
                 Peerbuild_Peer_V1_CachePushRequest.with {
                     $0.build = PeerMessage.identity(request.build)

@@ -89,8 +89,7 @@ package struct PeerExportService: Sendable {
     package func export(
         _ request: ExportRunner.Request, at peer: PeerID, progress: @escaping OperationContext.Progress
     ) async throws -> (response: [String: String], moved: TransferredBytes) {
-        try dialer.requireSupport(of: request.build.scope, at: peer)
-        return try await dialer.withStream(.export, to: peer) { stream in
+        try await dialer.withStream(.export, to: peer) { stream in
             try await stream.send(message(request))
             while true {
                 switch try await stream.receive(Peerbuild_Peer_V1_ExportEvent.self).event {

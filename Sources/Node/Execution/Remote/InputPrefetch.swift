@@ -11,7 +11,7 @@ extension Executor {
     /// A step that has waited this long for a prefetch may move without one.
     private static let prefetchTimeout = Duration.seconds(600)
 
-    /// Returns once `node` has the inputs of a step that is queued here; throws if it cannot fetch them or is too old.
+    /// Returns once `node` has the inputs of a step that is queued here; throws if it cannot fetch them.
     func prefetchInputs(of step: StepRequest, at node: PeerID) async throws {
         let reads = InputDependency.reads(of: step.operation, inputs: step.inputs.count)
         let request = Peerbuild_Peer_V1_InputsRequest.with { request in

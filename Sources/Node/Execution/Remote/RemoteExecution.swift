@@ -34,7 +34,6 @@ package final class RemoteExecution: Sendable {
     package func execute(
         _ execution: StepRequest, on peer: PeerID, _ observer: StepRequest.Observer
     ) async throws -> StepRequest.Outcome {
-        try dialer.requireSupport(of: execution.build.scope, at: peer)
         guard let outcome = try await run(try request(execution), on: peer, execution.link, observer) else {
             throw PeerCallError.malformed("a response of an unknown type")
         }
@@ -49,8 +48,7 @@ package final class RemoteExecution: Sendable {
         _ execution: StepRequest, at peer: PeerID, _ observer: StepRequest.Observer,
         joined: @escaping @Sendable () -> Void
     ) async throws -> Bool {
-        try dialer.requireSupport(of: execution.build.scope, at: peer)
-        return try await run(joinRequest(execution), on: peer, execution.link, observer, joined: joined) != nil
+        try await run(joinRequest(execution), on: peer, execution.link, observer, joined: joined) != nil
     }
 
     /// Returns nil if the peer is busy or has no run to join.

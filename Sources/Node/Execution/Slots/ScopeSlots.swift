@@ -84,7 +84,7 @@ package struct ScopeSlots: Sendable {
         request.stepsMax = streamsMax
         try await take(request, into: &held)
 
-        let members = dialer.livePeers.filter(\.supportsScopes).map(\.id) + [dialer.selfID]
+        let members = dialer.livePeers.map(\.id) + [dialer.selfID]
         for arbiter in RendezvousHash.ranked(members, for: Digest.of(Array(scope.path.utf8))).prefix(Self.arbitersMax) {
             guard arbiter != dialer.selfID else { return try await take(try Self.request(message), into: &held) }
             do {

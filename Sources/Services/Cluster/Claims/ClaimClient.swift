@@ -148,12 +148,6 @@ package struct ClaimClient: Sendable {
         GrantedClaim(
             arbiter: arbiter,
             finish: { outcome in
-                // An old arbiter would pass the record on without its scope. Waiters find it at its holder instead.
-                if case .record(let record) = outcome,
-                    (try? dialer.requireSupport(of: record.scope, at: arbiter)) == nil
-                {
-                    return stream.reset()
-                }
                 let message = Peerbuild_Peer_V1_ClaimFinish.with {
                     switch outcome {
                     case .record(let record): $0.record = PeerMessage.record(record)

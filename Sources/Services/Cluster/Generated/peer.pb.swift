@@ -9,7 +9,7 @@
 //   https://github.com/apple/swift-protobuf/
 
 /// The messages of the peer services. One stream is one call: the stream names the service, and its first message is the
-/// request. Digests are 32 raw bytes. For rolling upgrades, never reuse a field number or change its meaning.
+/// request. Digests are 32 raw bytes. From release 0.2.0 on, never reuse a field number or change its meaning.
 
 #if canImport(FoundationEssentials)
 package import FoundationEssentials
@@ -418,7 +418,7 @@ package nonisolated struct Peerbuild_Peer_V1_HaveRequest: Sendable {
   /// As in `LeaseRequest`, for the layers of the records in the response.
   package var leaseOwner: String = String()
 
-  /// The steps whose definition keys depend on the record of the first key. Release 0.1.0 ignores them.
+  /// The steps whose definition keys depend on the record of the first key.
   package var lookahead: [Peerbuild_Peer_V1_LookaheadStep] = []
 
   /// The scope in which their records are looked up.
@@ -819,7 +819,7 @@ package nonisolated struct Peerbuild_Peer_V1_OfferRequest: Sendable {
   /// Clears the value of `estimate`. Subsequent reads from it will return its default value.
   package mutating func clearEstimate() {self._estimate = nil}
 
-  /// Asks a peer without a free slot to keep the stream open for as long as that is so. Release 0.1.0 ignores it.
+  /// Asks a peer without a free slot to keep the stream open for as long as that is so.
   package var watch: Bool = false
 
   /// The build's cache scope, by which the peer may offer an extra slot.
@@ -1015,8 +1015,6 @@ package nonisolated struct Peerbuild_Peer_V1_Constraints: Sendable {
   package var devices: [String] = []
 
   package var needsNetwork: Bool = false
-
-  package var needsScopes: Bool = false
 
   package var unknownFields = SwiftProtobuf.UnknownStorage()
 
@@ -4912,7 +4910,7 @@ nonisolated extension Peerbuild_Peer_V1_Input: SwiftProtobuf.Message, SwiftProto
 
 nonisolated extension Peerbuild_Peer_V1_Constraints: SwiftProtobuf.Message, SwiftProtobuf._MessageImplementationBase, SwiftProtobuf._ProtoNameProviding {
   package static let protoMessageName: String = _protobuf_package + ".Constraints"
-  package static let _protobuf_nameMap = SwiftProtobuf._NameMap(bytecode: "\0\u{1}platform\0\u{3}native_only\0\u{1}entitlements\0\u{1}labels\0\u{1}devices\0\u{3}needs_network\0\u{4}\u{e}needs_scopes\0\u{4}\u{14}needs_egress_control\0\u{3}needs_isolation\0")
+  package static let _protobuf_nameMap = SwiftProtobuf._NameMap(bytecode: "\0\u{1}platform\0\u{3}native_only\0\u{1}entitlements\0\u{1}labels\0\u{1}devices\0\u{3}needs_network\0\u{4}\"needs_egress_control\0\u{3}needs_isolation\0")
 
   package mutating func decodeMessage<D: SwiftProtobuf.Decoder>(decoder: inout D) throws {
     while let fieldNumber = try decoder.nextFieldNumber() {
@@ -4926,7 +4924,6 @@ nonisolated extension Peerbuild_Peer_V1_Constraints: SwiftProtobuf.Message, Swif
       case 4: try { try decoder.decodeRepeatedMessageField(value: &self.labels) }()
       case 5: try { try decoder.decodeRepeatedStringField(value: &self.devices) }()
       case 6: try { try decoder.decodeSingularBoolField(value: &self.needsNetwork) }()
-      case 20: try { try decoder.decodeSingularBoolField(value: &self.needsScopes) }()
       case 40: try { try decoder.decodeSingularBoolField(value: &self.needsEgressControl) }()
       case 41: try { try decoder.decodeSingularBoolField(value: &self.needsIsolation) }()
       default: break
@@ -4953,9 +4950,6 @@ nonisolated extension Peerbuild_Peer_V1_Constraints: SwiftProtobuf.Message, Swif
     if self.needsNetwork != false {
       try visitor.visitSingularBoolField(value: self.needsNetwork, fieldNumber: 6)
     }
-    if self.needsScopes != false {
-      try visitor.visitSingularBoolField(value: self.needsScopes, fieldNumber: 20)
-    }
     if self.needsEgressControl != false {
       try visitor.visitSingularBoolField(value: self.needsEgressControl, fieldNumber: 40)
     }
@@ -4974,7 +4968,6 @@ nonisolated extension Peerbuild_Peer_V1_Constraints: SwiftProtobuf.Message, Swif
     if lhs.labels != rhs.labels {return false}
     if lhs.devices != rhs.devices {return false}
     if lhs.needsNetwork != rhs.needsNetwork {return false}
-    if lhs.needsScopes != rhs.needsScopes {return false}
     if lhs.unknownFields != rhs.unknownFields {return false}
     return true
   }

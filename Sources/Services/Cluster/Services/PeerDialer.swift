@@ -123,28 +123,3 @@ func openUnlessCancelled(_ open: @escaping @Sendable () async throws -> any Peer
         throw error
     }
 }
-
-/// Keeps the data of cache scopes away from nodes that would treat it as the root scope's.
-extension PeerDialer {
-    /// The live peers that may get the work and data of a scope.
-    package func livePeers(for scope: CacheScope) -> [Member] {
-        scope.isRoot ? livePeers : livePeers.filter(\.supportsScopes)
-    }
-
-    /// Throws unless the peer may get the work and data of a scope.
-    package func requireSupport(of scope: CacheScope, at peer: PeerID) throws(ScopesUnsupportedError) {
-        guard !scope.isRoot, peer != selfID, !livePeers(for: scope).contains(where: { $0.id == peer }) else { return }
-        throw ScopesUnsupportedError(node: name(of: peer))
-    }
-}
-
-extension Member {
-    package var supportsScopes: Bool { metadata.capabilities.contains(.scopes) }
-}
-
-/// A request of a cache scope was not sent, because the node is not known to support scopes.
-package struct ScopesUnsupportedError: Error, CustomStringConvertible {
-    let node: String
-
-    package var description: String { "node \(node) is unreachable or too old for cache scopes; check its version" }
-}

@@ -94,9 +94,7 @@ package struct UsageService: Sendable {
     private func call(
         _ member: Member, _ request: UsageRequest, onEvent: (CacheUsage) async throws -> Void
     ) async throws -> DiskBytes {
-        // An old node would ignore the scope, and list or prune everything.
-        try dialer.requireSupport(of: request.scope, at: member.id)
-        return try await dialer.withStream(.usage, to: member.id) { stream in
+        try await dialer.withStream(.usage, to: member.id) { stream in
             try await stream.send(PeerMessage.usage(request))
             _ = try await stream.receive(Peerbuild_Peer_V1_UsageEvent.self, timeout: Self.firstMessageTimeout)
             var count = 0

@@ -126,8 +126,7 @@ package final class ImageShare: ImageSharing {
         var query = Peerbuild_Peer_V1_ImageMessage.Resolve()
         (query.reference, query.scope) = (reference.description, reader.scope.path)
         query.credentialsHashes = hashes.prefix(ShareMessage.credentialsHashesMax).map { Data($0.bytes) }
-        // A node that does not know scopes would also reveal what it resolved with its own certificate.
-        for member in dialer.livePeers(for: reader.scope) where dialer.mayGetCredentials(member.id) {
+        for member in dialer.livePeers where dialer.mayGetCredentials(member.id) {
             let response = try? await dialer.withStream(.image, to: member.id) { stream in
                 try await stream.send(ShareMessage.resolve(query).proto)
                 return try await next(on: stream, within: Self.holderTimeout)
@@ -143,7 +142,7 @@ package final class ImageShare: ImageSharing {
         let wanted = wanted.prefix(ShareMessage.proofsMax)
         let query = ShareMessage.proofs(.with { $0.digests = wanted.map { Data($0.digest.bytes) } })
         await withTaskGroup(of: ShareMessage?.self) { group in
-            for member in dialer.livePeers where member.supportsScopes {
+            for member in dialer.livePeers {
                 group.addTask {
                     try? await withTimeout(Self.proofsTimeout) {
                         try await self.dialer.withStream(.image, to: member.id) { stream in
@@ -253,8 +252,6 @@ package final class ImageShare: ImageSharing {
     ) async throws -> Bool {
         switch attempt {
         case .owner(let peer):
-            // A node that does not know scopes would pull with its own certificate, and keep no proof.
-            try dialer.requireSupport(of: source.credentials.scope, at: peer)
             transfer.enter(.owner)
             try await pull(blob, from: peer, isOwner: true, into: transfer, source)
         case .registry:

@@ -216,7 +216,7 @@ package final class RecordIndex: RecordProvider {
 
         func accepted(_ record: FoundRecord?) async -> FoundRecord? {
             guard var record else { return nil }
-            // The key determines the scope. A node of release 0.1.0 that holds a replica reports none.
+            // The key determines the scope.
             record.scope = scope
             return await filter(record) ? record : nil
         }

@@ -117,8 +117,8 @@ package actor RecordReconciliation {
             records.isValid(FoundRecord(own, holders: []), in: own.scope), records.isValid(theirs, in: own.scope)
         else { return false }
         var theirs = theirs
-        // Both records have the same scoped key, but a node of release 0.1.0 reports no scope.
-        theirs.scope = max(theirs.scope, own.scope)
+        // The key determines the scope.
+        theirs.scope = own.scope
         let ranks = (own: ResultRank(own.outputs), theirs: ResultRank(theirs.result.outputs))
         guard ranks.theirs < ranks.own else { return ranks.own < ranks.theirs }
         let held = LayerPins(fetcher.snapshots)

@@ -91,13 +91,8 @@ package struct ReplicationClient: Sendable {
                 return response
             }
             _ = try await response(within: Self.firstResponseTimeout)
-            let supportsScopes = dialer.livePeers.contains { $0.id == target && $0.supportsScopes }
             var refusals = 0
             for (index, offer) in offers.enumerated() {
-                guard offer.record.scope.isEmpty || supportsScopes else {
-                    await onResponse(index, .with { $0.refusal = "it is too old for cache scopes" })
-                    continue
-                }
                 try await stream.send(offer)
                 let response = try await response(within: Self.resultTimeout)
                 await onResponse(index, response)
