@@ -8,7 +8,8 @@ internal import Processes
 /// The `peerbuild` executable.
 @main
 struct PeerBuildCommand: AsyncParsableCommand {
-    static let version = "0.1.0"
+    /// The packages and the images take their version from here.
+    static let version = "0.2.0-dev"
 
     static let configuration = CommandConfiguration(
         commandName: "peerbuild",

@@ -84,6 +84,6 @@ publish_images() {
         echo "$inputs image $rootless" >"$cache/package/inputs"
     fi
     publish_examples
-    push_peerbuild peerbuild-image.tar 0.1.0
-    if [ -n "$rootless" ]; then push_peerbuild peerbuild-image-rootless.tar 0.1.0-rootless; fi
+    push_peerbuild peerbuild-image.tar dev
+    if [ -n "$rootless" ]; then push_peerbuild peerbuild-image-rootless.tar dev-rootless; fi
 }

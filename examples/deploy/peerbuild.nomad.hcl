@@ -2,7 +2,7 @@
 
 variable "image" {
   type    = string
-  default = "registry.example/peerbuild:0.1.0"
+  default = "registry.example/peerbuild:dev"
 }
 
 variable "slots" {

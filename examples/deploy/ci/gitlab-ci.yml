@@ -2,7 +2,7 @@
 # It logs in with its OIDC token; see docs/how-to/oidc.md. peerbuild-ca.pem is the certificate of the cluster's CA, in
 # the repository.
 image:
-  name: registry.example/peerbuild:0.1.0
+  name: registry.example/peerbuild:dev
   entrypoint: [""]
 
 variables:

@@ -11,7 +11,7 @@ spec:
       enableServiceLinks: false
       containers:
         - name: build
-          image: registry.example/peerbuild:0.1.0
+          image: registry.example/peerbuild:dev
           command:
             - sh
             - -ec

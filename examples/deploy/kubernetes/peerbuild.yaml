@@ -153,7 +153,7 @@ spec:
           whenUnsatisfiable: ScheduleAnyway
       containers:
         - name: node
-          image: registry.example/peerbuild:0.1.0
+          image: registry.example/peerbuild:dev
           imagePullPolicy: IfNotPresent
           args:
             - node

@@ -1,7 +1,7 @@
 # See docs/how-to/kubernetes.md and docs/how-to/autoscaling.md.
 
 # Where you pushed peerbuild-image.tar, or peerbuild-image-rootless.tar for `securityMode: rootless`.
-image: registry.example/peerbuild:0.1.0
+image: registry.example/peerbuild:dev
 imagePullPolicy: IfNotPresent
 # For example: [{name: registry-credentials}]
 imagePullSecrets: []
