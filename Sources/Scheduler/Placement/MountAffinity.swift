@@ -14,7 +14,7 @@ struct MountAffinity: Sendable {
     /// Returns the node of a step that shares a mount with this one, preferring a step of the same platform.
     func node(for request: PlacementRequest) -> PeerID? {
         let siblings = placed.filter {
-            $0.request.step?.build == request.step?.build
+            $0.request.step?.group == request.step?.group
                 && !$0.request.sharedMounts.isDisjoint(with: request.sharedMounts)
                 && !request.constraints.excludedNodes.contains($0.node)
         }

@@ -22,7 +22,7 @@ package import Solver
 ///   part of the memory, the estimates of another count only up to that part. Untrusted steps count only within their
 ///   tenant, because the worker ends them when others need their memory.
 ///
-/// If no step is running, a waiting step always starts.
+/// If no step is running, a waiting step always starts. The rules for builds apply to every other `SlotGroup` too.
 package struct SlotQueue: Sendable {
     /// The caller's number for a request, unique among the waiting and running steps.
     package typealias Ticket = Int
@@ -107,14 +107,14 @@ package struct SlotQueue: Sendable {
     private var waiting: [Ticket: (request: SlotRequest, arrival: Int)] = [:]
     private var queuedEstimates = QueuedEstimates()
     private var running: [Ticket: Running] = [:]
-    private var usageByBuild: [BuildID: BuildSlotUsage] = [:]
+    private var usageByGroup: [SlotGroup: BuildSlotUsage] = [:]
     private var tenants: [String: Tenant] = [:]
     private var waitingShares: FairShares
     /// The steps in extra slots, oldest first.
     private var extraTickets: [Ticket] = []
     private var starts = 0
-    /// The builds with waiting steps.
-    private var waitingBuilds: Set<BuildID> = []
+    /// The groups with waiting steps.
+    private var waitingGroups: Set<SlotGroup> = []
     private var sparesTaken = 0
     /// The step in the priority slot, which is a spare slot that does not count in `sparesTaken`.
     private var priorityTicket: Ticket?
@@ -159,7 +159,7 @@ package struct SlotQueue: Sendable {
         let steps = running.filter { $0.value.request.scope == scope }.sorted {
             ($0.value.since, $0.key) < ($1.value.since, $1.key)
         }
-        return steps.map(\.value.request.build).filter { seen.insert($0).inserted }
+        return steps.compactMap(\.value.request.group.build).filter { seen.insert($0).inserted }
     }
 
     /// Handles an event and returns the steps that start now, in order.
@@ -180,7 +180,7 @@ package struct SlotQueue: Sendable {
         var effects: [Effect] = []
         while let effect = startNext(at: now) ?? startInPrioritySlot(at: now) { effects.append(effect) }
         let mayLend =
-            sparesTaken < spareSlots && waitingBuilds.contains { (usageByBuild[$0]?.running ?? 0) < running.count }
+            sparesTaken < spareSlots && waitingGroups.contains { (usageByGroup[$0]?.running ?? 0) < running.count }
         wakeAt = mayLend ? wakeAt.flatMap { $0 > now ? $0 : nil } ?? now + Self.wakeInterval : nil
         return effects
     }
@@ -201,7 +201,7 @@ package struct SlotQueue: Sendable {
     /// Whether a new step would start at once in a spare or extra slot.
     package func wouldGrantSpareSlot(to request: SlotRequest, at now: MonotonicInstant) -> Bool {
         if !hasFreeSlot, qualifiesForPrioritySlot(request) { return true }
-        let usage = usageByBuild[request.build] ?? BuildSlotUsage(at: now)
+        let usage = usageByGroup[request.group] ?? BuildSlotUsage(at: now)
         guard !hasFreeSlot, usage.waiting.isEmpty else { return false }
         guard !running.values.contains(where: \.request.isExclusive) else { return false }
         if hasExtraSlot(for: request.account, request.priority) { return true }
@@ -232,14 +232,14 @@ package struct SlotQueue: Sendable {
 
     private mutating func enqueue(_ ticket: Ticket, _ request: SlotRequest, at now: MonotonicInstant) {
         precondition(waiting[ticket] == nil && running[ticket] == nil, "ticket \(ticket) was requested twice")
-        forgetIdleBuilds(at: now)
+        forgetIdleGroups(at: now)
         arrivals += 1
         waiting[ticket] = (request, arrivals)
         waitingShares.add(1, to: request.account)
         tenants[request.account.tenant, default: Tenant(account: request.account)].waiting += 1
         queuedEstimates.add(ticket, request)
-        var usage = usageByBuild.removeValue(forKey: request.build) ?? BuildSlotUsage(at: now)
-        if waitingBuilds.insert(request.build).inserted { usage.turn = round + 1 }
+        var usage = usageByGroup.removeValue(forKey: request.group) ?? BuildSlotUsage(at: now)
+        if waitingGroups.insert(request.group).inserted { usage.turn = round + 1 }
         // Priorities can differ within a build: a step shared with a more urgent build has that build's priority.
         let last = usage.waiting.lastIndex { other in
             guard let other = waiting[other]?.request else { return true }
@@ -247,21 +247,21 @@ package struct SlotQueue: Sendable {
                 >= (request.priority, request.isExclusive ? 1 : 0, request.estimate?.chainSeconds ?? 0)
         }
         usage.waiting.insert(ticket, at: last.map { $0 + 1 } ?? 0)
-        usageByBuild[request.build] = usage
+        usageByGroup[request.group] = usage
     }
 
     private mutating func remove(_ ticket: Ticket, at now: MonotonicInstant) {
         if let request = waiting.removeValue(forKey: ticket)?.request {
-            let build = request.build
+            let group = request.group
             waitingShares.add(-1, to: request.account)
             tenants[request.account.tenant]?.waiting -= 1
             queuedEstimates.remove(ticket)
-            if let index = usageByBuild[build]?.waiting.firstIndex(of: ticket) {
-                usageByBuild[build]?.waiting.remove(at: index)
+            if let index = usageByGroup[group]?.waiting.firstIndex(of: ticket) {
+                usageByGroup[group]?.waiting.remove(at: index)
             }
-            if usageByBuild[build]?.waiting.isEmpty == true { waitingBuilds.remove(build) }
+            if usageByGroup[group]?.waiting.isEmpty == true { waitingGroups.remove(group) }
         } else if let step = running.removeValue(forKey: ticket) {
-            usageByBuild[step.request.build]?.add(running: -1, at: now)
+            usageByGroup[step.request.group]?.add(running: -1, at: now)
             tenants[step.request.account.tenant]?.running -= 1
             if extraTickets.contains(ticket) { return extraTickets.removeAll { $0 == ticket } }
             if step.isSpare { freeSpareSlot(of: ticket) } else { takeOverSlot(at: now) }
@@ -282,11 +282,11 @@ package struct SlotQueue: Sendable {
         if ticket == priorityTicket { priorityTicket = nil } else { sparesTaken -= 1 }
     }
 
-    private mutating func forgetIdleBuilds(at now: MonotonicInstant) {
+    private mutating func forgetIdleGroups(at now: MonotonicInstant) {
         if let sweptAt, now - sweptAt < Self.usageTTL { return }
         sweptAt = now
         tenants = tenants.filter { $0.value.running + $0.value.waiting > 0 }
-        usageByBuild = usageByBuild.filter { !$0.value.isIdle || now - $0.value.countedAt < Self.usageTTL }
+        usageByGroup = usageByGroup.filter { !$0.value.isIdle || now - $0.value.countedAt < Self.usageTTL }
     }
 
     // MARK: Starting steps
@@ -297,14 +297,14 @@ package struct SlotQueue: Sendable {
 
     private func qualifiesForPrioritySlot(_ request: SlotRequest) -> Bool {
         hasPrioritySlot && priorityTicket == nil && request.priority == .high && !request.isExclusive
-            && !request.account.isUntrusted && usageByBuild[request.build]?.running ?? 0 == 0 && fits(request)
+            && !request.account.isUntrusted && usageByGroup[request.group]?.running ?? 0 == 0 && fits(request)
     }
 
     /// Starts a high-priority step, even beside an exclusive step, because that step may hang.
     private mutating func startInPrioritySlot(at now: MonotonicInstant) -> Effect? {
         guard hasPrioritySlot, priorityTicket == nil else { return nil }
-        let qualified = waitingBuilds.compactMap { build -> (ticket: Ticket, request: SlotRequest, arrival: Int)? in
-            guard let ticket = usageByBuild[build]?.waiting.first, let (request, arrival) = waiting[ticket] else {
+        let qualified = waitingGroups.compactMap { group -> (ticket: Ticket, request: SlotRequest, arrival: Int)? in
+            guard let ticket = usageByGroup[group]?.waiting.first, let (request, arrival) = waiting[ticket] else {
                 return nil
             }
             return qualifiesForPrioritySlot(request) ? (ticket, request, arrival) : nil
@@ -315,7 +315,7 @@ package struct SlotQueue: Sendable {
     }
 
     private mutating func startNext(at now: MonotonicInstant) -> Effect? {
-        guard !waitingBuilds.isEmpty, hasFreeSlot || sparesTaken < spareSlots || tenants.count > 1 else { return nil }
+        guard !waitingGroups.isEmpty, hasFreeSlot || sparesTaken < spareSlots || tenants.count > 1 else { return nil }
         guard !running.values.contains(where: \.request.isExclusive) else { return nil }
         // The first step of each tenant that waits for memory.
         var blocked: [SlotRequest] = []
@@ -351,9 +351,9 @@ package struct SlotQueue: Sendable {
         running[ticket] = Running(request: request, since: now, isSpare: isSpare, hasOvertaken: hasOvertaken)
         if isSpare, ticket != priorityTicket { sparesTaken += 1 }
         if request.estimate?.isSmall != true { smallStreak = 0 } else if !isSpare { smallStreak += 1 }
-        round = max(round, usageByBuild[request.build]?.turn ?? 0)
-        usageByBuild[request.build]?.turn = round + 1
-        usageByBuild[request.build]?.add(running: 1, at: now)
+        round = max(round, usageByGroup[request.group]?.turn ?? 0)
+        usageByGroup[request.group]?.turn = round + 1
+        usageByGroup[request.group]?.add(running: 1, at: now)
         starts += 1
         tenants[request.account.tenant]?.running += 1
         tenants[request.account.tenant]?.lastStart = starts
@@ -375,9 +375,9 @@ package struct SlotQueue: Sendable {
             return []
         }
         var found: [(ticket: Ticket, share: (Int, Int, Int), rank: Rank)] = []
-        found.reserveCapacity(waitingBuilds.count)
-        for build in waitingBuilds {
-            guard let usage = usageByBuild[build], let ticket = usage.waiting.first,
+        found.reserveCapacity(waitingGroups.count)
+        for group in waitingGroups {
+            guard let usage = usageByGroup[group], let ticket = usage.waiting.first,
                 let (request, arrival) = waiting[ticket], !isAtLimit(request)
             else { continue }
             let account = request.account
@@ -405,7 +405,7 @@ package struct SlotQueue: Sendable {
     }
 
     private func isAtLimit(_ request: SlotRequest) -> Bool {
-        request.stepsMax.map { (usageByBuild[request.build]?.running ?? 0) >= max(1, $0) } ?? false
+        request.stepsMax.map { (usageByGroup[request.group]?.running ?? 0) >= max(1, $0) } ?? false
     }
 
     // MARK: Shares of tenants
@@ -500,10 +500,10 @@ package struct SlotQueue: Sendable {
     /// A build is big if it could fill the node, has a long step, or has used much slot time.
     private func slotHolders(at now: MonotonicInstant) -> [SlotHolder] {
         let isCrowded =
-            waitingBuilds.count >= Self.crowdedBuildsMin
-            || waitingBuilds.union(running.values.map(\.request.build)).count >= Self.crowdedBuildsMin
+            waitingGroups.count >= Self.crowdedBuildsMin
+            || waitingGroups.union(running.values.map(\.request.group)).count >= Self.crowdedBuildsMin
         return running.values.compactMap { step in
-            guard !step.isSpare, let usage = usageByBuild[step.request.build] else { return nil }
+            guard !step.isSpare, let usage = usageByGroup[step.request.group] else { return nil }
             let used = usage.used(at: now)
             let isWide = usage.running + usage.waiting.count >= max(2, slots)
             let isBig = isWide || now - step.since >= Self.longStep || used >= Self.bigUse

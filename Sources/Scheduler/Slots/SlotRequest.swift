@@ -4,23 +4,23 @@ package import Solver
 
 /// A step's request for a slot, with everything that determines its rank.
 package struct SlotRequest: Hashable, Sendable {
-    package var build: BuildID
+    package var group: SlotGroup
     package var scope = CacheScope.root
     /// The account of its scope.
     package var account = Account.root
     /// Whether a peer sent the step.
     ///
     /// It then goes first among equals, which favours finishing work over starting it.
-    package var isFromPeer: Bool
+    package var isFromPeer = false
     package var priority: BuildPriority
-    /// The step waits while this many steps of its build are running; nil for no limit.
+    /// The step waits while this many steps of its group are running; nil for no limit.
     package var stepsMax: Int?
     /// The step's normalized name (`RunTimeEstimates.normalize`), which keys its memory estimate.
-    package var name: String
+    package var name = ""
     /// The step's own memory limit; nil for none.
     package var memoryBytesMax: Int64?
     /// Whether no other step may run beside it.
-    package var isExclusive: Bool
+    package var isExclusive = false
     /// The coordinator's estimate; nil for operations other than exec.
     package var estimate: DurationEstimate?
 
@@ -28,7 +28,7 @@ package struct SlotRequest: Hashable, Sendable {
         build: BuildID, isFromPeer: Bool = false, priority: BuildPriority = .normal, stepsMax: Int? = nil,
         name: String = "", memoryBytesMax: Int64? = nil, isExclusive: Bool = false, estimate: DurationEstimate? = nil
     ) {
-        self.build = build
+        group = .build(build)
         self.isFromPeer = isFromPeer
         self.priority = priority
         self.stepsMax = stepsMax
@@ -37,6 +37,28 @@ package struct SlotRequest: Hashable, Sendable {
         self.isExclusive = isExclusive
         self.estimate = estimate
     }
+
+    package init(group: SlotGroup, priority: BuildPriority, stepsMax: Int? = nil) {
+        self.group = group
+        self.priority = priority
+        self.stepsMax = stepsMax
+    }
+}
+
+/// The steps that take their turns together in a `SlotQueue`, and that `SlotRequest.stepsMax` limits.
+package enum SlotGroup: Hashable, Sendable {
+    case build(BuildID)
+    /// The operations of a build that its `max-parallelism` does not limit.
+    case unlimitedOperations(of: BuildID)
+    /// The steps that hold a scope's slots, or the part of them for untrusted scopes, at their coordinator.
+    case scopeAtCoordinator(CacheScope, isUntrusted: Bool)
+    /// The same for the whole cluster, at the scope's arbiter.
+    case scopeAtArbiter(CacheScope, isUntrusted: Bool)
+    /// The steps that hold a stream to the arbiter of one of a team's scopes of one depth.
+    case arbiterStreams(team: String, depth: Int, isUntrusted: Bool)
+
+    /// The build, if the group consists of its steps.
+    package var build: BuildID? { if case .build(let id) = self { id } else { nil } }
 }
 
 /// The reason why a step is waiting for a slot.

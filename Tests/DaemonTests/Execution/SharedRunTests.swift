@@ -1,4 +1,5 @@
 import Cluster
+import ClusterModel
 import Interfaces
 import Logging
 import OCI
@@ -22,7 +23,8 @@ struct SharedRunTests {
             .init(
                 observer: .init(
                     started: { self.add("started") }, log: { self.add("\($0):" + String(decoding: $1, as: UTF8.self)) },
-                    progress: { self.add("\($0.id) \($0.current)\($0.isDone ? " done" : "")") }))
+                    progress: { self.add("\($0.id) \($0.current)\($0.isDone ? " done" : "")") },
+                    attemptBegan: { self.add("attempt \($0.rawValue) \($1)") }))
         }
 
         private func add(_ message: String) { messages.withLock { $0.append(message) } }
@@ -38,12 +40,13 @@ struct SharedRunTests {
         run.observer.progress(ProgressStatus("pull", current: 1, total: 2))
         run.observer.progress(ProgressStatus("pull", current: 2, total: 2, isDone: true))
         run.observer.started()
+        run.observer.attemptBegan(PeerID(rawValue: 7), "n7")
         run.observer.log(1, Array("one".utf8))
         let second = try #require(run.join(late.follower))
         run.observer.log(2, Array("two".utf8))
         run.end(.success(Self.outcome))
-        #expect(early.received == ["pull 1", "pull 2 done", "started", "1:one", "2:two"])
-        #expect(late.received == ["started", "pull 2 done", "1:one", "2:two"])
+        #expect(early.received == ["pull 1", "pull 2 done", "started", "attempt 7 n7", "1:one", "2:two"])
+        #expect(late.received == ["started", "pull 2 done", "attempt 7 n7", "1:one", "2:two"])
         for number in [first, second] {
             guard case .failed(let failure) = try await run.outcome(for: number) else {
                 Issue.record("another outcome")

@@ -26,7 +26,6 @@ package struct ClientBuild: Sendable {
     private static let buildIDKey = "buildkit-controlapi-buildid"
     /// Keeps gateway and status calls away from an earlier attempt that the same node has not removed yet.
     private static let sessionKey = "peerbuild-session"
-    private static let traitsKey = "peerbuild-client"
     private static let idLength = 25
 
     private let connection: NodeConnection
@@ -146,14 +145,15 @@ package struct ClientBuild: Sendable {
         }
     }
 
-    /// Makes no gateway call, so that the one call which an older node refuses is all that it gets.
+    /// Checks first that the server is a node, because buildkitd would ignore the header and build.
     private func dryRun(_ sessionID: String) async throws -> Outcome {
         do {
-            return Outcome(exporterResponse: try await solveCall(sessionID), metadata: [:])
-        } catch let error as RPCError where error.message.contains(DryRunReport.frontendPrefix) {
-            let text = "the node at \(connection.address) does not support --dry-run and built nothing; upgrade it"
+            _ = try await connection.cluster.whoAmI(.init(), options: NodeConnection.options)
+        } catch let error as RPCError where error.code == .unimplemented {
+            let text = "the server at \(connection.address) does not support --dry-run; connect to a PeerBuild node"
             throw RPCError(code: .unimplemented, message: text)
         }
+        return Outcome(exporterResponse: try await solveCall(sessionID), metadata: [:])
     }
 
     private enum Part: Sendable {
@@ -166,7 +166,7 @@ package struct ClientBuild: Sendable {
         var message = Moby_Buildkit_V1_SolveRequest()
         message.ref = reference
         message.session = sessionID
-        if request.isDryRun { message.frontend = DryRunReport.frontendPrefix + request.frontend }
+        if request.isDryRun { message.frontend = request.frontend }
         message.frontendAttrs = request.attributes
         message.entitlements = request.entitlements
         message.internal = request.isInternal
@@ -179,7 +179,8 @@ package struct ClientBuild: Sendable {
         message.cache.exports = request.cacheExports.map(Self.entry)
         message.cache.imports = request.cacheImports.map(Self.entry)
         var metadata = request.trace?.metadata ?? [:]
-        for trait in traits { metadata.addString(trait, forKey: Self.traitsKey) }
+        for trait in traits { metadata.addString(trait, forKey: ClientTraits.header) }
+        if request.isDryRun { metadata.addString("true", forKey: DryRunReport.header) }
         return try await connection.control.solve(message, metadata: metadata, options: NodeConnection.options)
             .exporterResponse
     }

@@ -23,22 +23,22 @@ extension ControlService {
                 message: "Solve needs a Ref of 1 to \(HistoryEntry.referenceBytesMax) printable characters")
         }
         let client = ClientTraits(headerValues: Array(request.metadata[stringValues: ClientTraits.header]))
-        let listing = BuildListing(isListed: !Self.mayBeProbe(request.message))
+        let isDryRun = request.metadata[stringValues: DryRunReport.header].contains { _ in true }
+        let listing = BuildListing(isListed: !isDryRun && !Self.mayBeProbe(request.message))
         return try await telemetry.around(request, context, listing) { steps in
-            try await solve(request.message, of: client, listing, context, &steps)
+            try await solve(request.message, of: client, isDryRun: isDryRun, listing, context, &steps)
         }
     }
 
     /// Whether the client asks for a build without a trace, and for no export.
     private static func mayBeProbe(_ request: Moby_Buildkit_V1_SolveRequest) -> Bool {
-        if request.frontend.hasPrefix(DryRunReport.frontendPrefix) { return true }
-        return request.internal && exporters(request).isEmpty && !request.enableSessionExporter
+        request.internal && exporters(request).isEmpty && !request.enableSessionExporter
             && request.cache.exports.isEmpty
     }
 
     /// Runs the build, and stores its step counts in `steps` whether or not it succeeds.
     private func solve(
-        _ request: Moby_Buildkit_V1_SolveRequest, of client: ClientTraits, _ listing: BuildListing,
+        _ request: Moby_Buildkit_V1_SolveRequest, of client: ClientTraits, isDryRun: Bool, _ listing: BuildListing,
         _ context: ServerContext, _ steps: inout StepCounts?
     ) async throws -> ServerResponse<Moby_Buildkit_V1_SolveResponse> {
         let (caller, viewer) = (try context.client, try context.viewer)
@@ -59,7 +59,7 @@ extension ControlService {
                     group.addTask { try await cancelWhenRevoked(build) }
                     group.addTask { try await keepVisible(build, listing, viewer) }
                     return try await build.unlessCancelled {
-                        try await solve(request, of: client, listing, viewer, as: build)
+                        try await solve(request, of: client, isDryRun: isDryRun, listing, viewer, as: build)
                     }
                 }
             }
@@ -116,12 +116,9 @@ extension ControlService {
     }
 
     private func solve(
-        _ request: Moby_Buildkit_V1_SolveRequest, of client: ClientTraits, _ listing: BuildListing,
+        _ request: Moby_Buildkit_V1_SolveRequest, of client: ClientTraits, isDryRun: Bool, _ listing: BuildListing,
         _ viewer: BuildViewer, as build: ActiveBuild
     ) async throws -> [String: String] {
-        var request = request
-        let isDryRun = request.frontend.hasPrefix(DryRunReport.frontendPrefix)
-        if isDryRun { request.frontend.removeFirst(DryRunReport.frontendPrefix.count) }
         let caller = build.client
         var identity = BuildIdentity(
             id: BuildID(request.ref), priority: try BuildPriority(attributes: request.frontendAttrs),

@@ -1,10 +1,7 @@
 /// What a build would do, as `peerbuild build --dry-run --format json` prints it.
 package struct DryRunReport: Sendable, Hashable, Codable {
-    /// Turns a `Solve` request into a dry run when it precedes the name of the frontend.
-    ///
-    /// It is not an option, because a node that does not know an option ignores it and builds. It refuses an unknown
-    /// frontend.
-    package static let frontendPrefix = "peerbuild.dry-run:"
+    /// The request header that turns a `Solve` into a dry run, whatever its value.
+    package static let header = "peerbuild-dry-run"
     /// The key of the report's JSON in the exporter response.
     package static let key = "peerbuild.dry-run"
 

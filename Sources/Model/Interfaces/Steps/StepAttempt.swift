@@ -2,10 +2,9 @@ package import ClusterModel
 
 /// A step's process running on one node, for counting the nodes that crash during the step.
 ///
-/// Attempts travel as progress statuses named `statusName`, which are never displayed or recorded:
-/// - From the executor to the coordinator, when the process starts: `id` is the node's name and `current` its id.
-/// - From the coordinator to a client that can fail over: `id` is `text`, and `current` is 1 if the attempt counts as a crash
-///   when the coordinator is lost, otherwise 0. The client passes those that count to its next coordinator.
+/// The coordinator reports attempts to a client that can fail over. BuildKit's status stream has no field for them, so they
+/// are statuses named `statusName`, which are never displayed or recorded: `id` is `text`, and `current` is 1 if the attempt
+/// counts as a crash when the coordinator is lost, otherwise 0. The client passes those that count to its next coordinator.
 package struct StepAttempt: Hashable, Sendable {
     /// The name of the progress statuses that carry attempts.
     package static let statusName = "peerbuild.attempt"

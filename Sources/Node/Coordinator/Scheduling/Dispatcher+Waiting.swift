@@ -57,7 +57,7 @@ extension Dispatcher {
         if case .exec = work.vertex.operation.op {
             request.stepsMax = work.parallelism.stepsMax
         } else {
-            request.build = "\(request.build) files"
+            request.group = .unlimitedOperations(of: work.parallelism.build)
         }
         let notice: Slots.Notice = { [broadcaster = work.broadcaster] wait, _, isOver in
             let line =

@@ -320,10 +320,9 @@ package final class Dispatcher: Sendable {
                 broadcaster.updateActivity { $0.ran = clock.unixNanoseconds }
                 broadcaster.begin()
             }, log: { broadcaster.log($0, $1) },
-            progress: { [crashes = work.crashes, key = work.assignment.key] status in
-                guard status.action == StepAttempt.statusName else { return broadcaster.status(status) }
-                let node = PeerID(rawValue: UInt64(bitPattern: status.current))
-                for build in crashes { build.began(key, on: node, named: status.id) }
+            progress: { broadcaster.status($0) },
+            attemptBegan: { [crashes = work.crashes, key = work.assignment.key] node, name in
+                for build in crashes { build.began(key, on: node, named: name) }
             })
     }
 }

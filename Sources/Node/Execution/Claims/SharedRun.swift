@@ -29,6 +29,8 @@ final class SharedRun: Sendable {
         var logs: [(stream: Int, bytes: [UInt8])] = []
         /// The latest status of each progress id.
         var statuses: [ProgressStatus] = []
+        /// The nodes on which the step's process has started, with their names.
+        var attempts: [PeerID: String] = [:]
     }
 
     private let outcome = Promise<StepRequest.Outcome>()
@@ -67,6 +69,9 @@ final class SharedRun: Sendable {
                     state.statuses.removeAll { $0.id == status.id }
                     state.statuses.append(status)
                 }) { $0.progress(status) }
+            },
+            attemptBegan: { [self] node, name in
+                broadcast({ $0.attempts[node] = name }) { $0.attemptBegan(node, name) }
             })
     }
 
@@ -98,6 +103,9 @@ final class SharedRun: Sendable {
             if state.hasStarted { follower.observer.started() }
             for status in state.statuses {
                 follower.observer.progress(status)
+            }
+            for (node, name) in state.attempts.sorted(by: { $0.key < $1.key }) {
+                follower.observer.attemptBegan(node, name)
             }
             for log in state.logs { follower.observer.log(log.stream, log.bytes) }
             state.followers.append((number, follower))

@@ -102,20 +102,19 @@ package struct StepRequest: Sendable {
         var started: @Sendable () -> Void
         var log: @Sendable (_ stream: Int, _ bytes: [UInt8]) -> Void
         var progress: OperationContext.Progress
+        /// Called each time the step's process starts on a node (`StepAttempt`).
+        var attemptBegan: @Sendable (_ node: PeerID, _ name: String) -> Void
 
         package init(
             started: @escaping @Sendable () -> Void,
             log: @escaping @Sendable (_ stream: Int, _ bytes: [UInt8]) -> Void,
-            progress: @escaping OperationContext.Progress
+            progress: @escaping OperationContext.Progress,
+            attemptBegan: @escaping @Sendable (_ node: PeerID, _ name: String) -> Void = { _, _ in }
         ) {
             self.started = started
             self.log = log
             self.progress = progress
-        }
-
-        /// Notifies the coordinators that the step's process starts on `node` (`StepAttempt`).
-        func beginAttempt(on node: PeerID, named name: String) {
-            progress(ProgressStatus(name, action: StepAttempt.statusName, current: Int64(bitPattern: node.rawValue)))
+            self.attemptBegan = attemptBegan
         }
     }
 

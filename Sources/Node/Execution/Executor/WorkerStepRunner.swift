@@ -183,7 +183,7 @@ package struct WorkerStepRunner: StepRunner {
         let operation = execution.operation
         switch operation.op {
         case .exec(let exec):
-            observer.beginAttempt(on: dialer.selfID, named: dialer.name(of: dialer.selfID))
+            observer.attemptBegan(dialer.selfID, dialer.name(of: dialer.selfID))
             await revokeWriters(of: execution, because: "that a revocation has emptied", log: observer.log) {
                 $0.generation < records.invalidations.table.revocationGeneration(in: $2)
             }

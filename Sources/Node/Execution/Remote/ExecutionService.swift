@@ -55,11 +55,11 @@ package struct ExecutionService: Sendable {
         }
         let key = CacheKey(try PeerMessage.digest(request.key)).scoped(try PeerMessage.scope(request.build.scope))
         guard let run = executor.runs.run(of: key) else {
-            try await stream.send(Peerbuild_Peer_V1_ExecuteEvent.with { $0.busy = true })
+            try await stream.send(Peerbuild_Peer_V1_ExecuteEvent.with { $0.notRunning = true })
             return await stream.finish()
         }
         let events = StepEventQueue()
-        events.add(.with { $0.busy = false })
+        events.add(.with { $0.joined = true })
         try await serve(stream, events, link) { observer in
             let follower = SharedRun.Follower(observer: observer, session: session, link: link)
             guard let outcome = try await run.follow(follower) else { throw PeerCallError.ended }
@@ -209,7 +209,10 @@ final class StepEventQueue: Sendable {
                         $0.log.bytes = Data(bytes)
                     })
             },
-            progress: { [self] status in add(.with { $0.progress = PeerMessage.progress(status) }) })
+            progress: { [self] status in add(.with { $0.progress = PeerMessage.progress(status) }) },
+            attemptBegan: { [self] node, name in
+                add(.with { ($0.attemptBegan.node, $0.attemptBegan.nodeName) = (node.rawValue, name) })
+            })
     }
 
     func add(_ event: Event) {

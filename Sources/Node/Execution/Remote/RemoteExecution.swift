@@ -51,7 +51,7 @@ package final class RemoteExecution: Sendable {
         try await run(joinRequest(execution), on: peer, execution.link, observer, joined: joined) != nil
     }
 
-    /// Returns nil if the peer is busy or has no run to join.
+    /// Returns nil if the peer has no run to join.
     private func run(
         _ request: Peerbuild_Peer_V1_ExecuteRequest, on peer: PeerID, _ link: RequesterConnection?,
         _ observer: StepRequest.Observer, joined: @Sendable () -> Void = {}
@@ -62,13 +62,14 @@ package final class RemoteExecution: Sendable {
             try await stream.send(request)
             while true {
                 let message = try await stream.receive(Peerbuild_Peer_V1_ExecuteEvent.self)
-                if message.event != .busy(true) { joined() }
+                if message.event != .notRunning(true) { joined() }
                 switch message.event {
-                case .busy(true): return nil
-                case .busy(false): continue
+                case .notRunning: return nil
+                case .joined: continue
                 case .started: observer.started()
                 case .log(let log): observer.log(Int(log.stream), [UInt8](log.bytes))
                 case .progress(let progress): observer.progress(PeerMessage.progress(progress))
+                case .attemptBegan(let attempt): observer.attemptBegan(PeerID(rawValue: attempt.node), attempt.nodeName)
                 case .finished(let finished):
                     return .finished(
                         try PeerMessage.record(finished.record), merged: finished.merged,

@@ -36,7 +36,7 @@ package struct ScopeSlots: Sendable {
     private static let requestTimeout = Duration.seconds(10)
 
     private let dialer: any PeerDialer
-    /// Each scope is queued like a build with a `max-parallelism`.
+    /// Each scope is a group whose `stepsMax` is the number of its slots.
     private let queue: Slots
 
     init(dialer: any PeerDialer, clock: any NodeClock) {
@@ -77,16 +77,17 @@ package struct ScopeSlots: Sendable {
     private func acquire(
         _ message: Peerbuild_Peer_V1_ScopeSlotRequest, of scope: CacheScope, streamsMax: Int, into held: inout Held
     ) async throws {
-        var request = try Self.request(message, at: "coordinator")
+        var request = Self.request(message, in: .scopeAtCoordinator(scope, isUntrusted: message.isUntrusted))
         try await take(request, into: &held)
         // With one queue for each depth, all steps wait in the same order and cannot deadlock.
-        request.build = "streams \(scope.components.first ?? "") \(scope.components.count) \(message.isUntrusted)"
+        request.group = .arbiterStreams(
+            team: scope.components.first ?? "", depth: scope.components.count, isUntrusted: message.isUntrusted)
         request.stepsMax = streamsMax
         try await take(request, into: &held)
 
         let members = dialer.livePeers.map(\.id) + [dialer.selfID]
         for arbiter in RendezvousHash.ranked(members, for: Digest.of(Array(scope.path.utf8))).prefix(Self.arbitersMax) {
-            guard arbiter != dialer.selfID else { return try await take(try Self.request(message), into: &held) }
+            guard arbiter != dialer.selfID else { return try await take(try Self.arbiterRequest(message), into: &held) }
             do {
                 let stream = try await dialer.open(.scopeSlots, to: arbiter)
                 held.streams.append(stream)
@@ -109,19 +110,18 @@ package struct ScopeSlots: Sendable {
         _ = try await grant.value
     }
 
-    private static func request(
-        _ message: Peerbuild_Peer_V1_ScopeSlotRequest, at place: String = "arbiter"
-    ) throws -> SlotRequest {
-        SlotRequest(
-            build: "\(place) \(try PeerMessage.scope(message.scope)) \(message.isUntrusted)",
-            priority: BuildPriority(code: message.priority),
-            stepsMax: Int(message.slots))
+    private static func request(_ message: Peerbuild_Peer_V1_ScopeSlotRequest, in group: SlotGroup) -> SlotRequest {
+        SlotRequest(group: group, priority: BuildPriority(code: message.priority), stepsMax: Int(message.slots))
+    }
+
+    private static func arbiterRequest(_ message: Peerbuild_Peer_V1_ScopeSlotRequest) throws -> SlotRequest {
+        request(message, in: .scopeAtArbiter(try PeerMessage.scope(message.scope), isUntrusted: message.isUntrusted))
     }
 
     /// Serves the peer service `scopeSlots`.
     package func serve(_ stream: any PeerStream) async throws {
         let message = try await stream.receive(Peerbuild_Peer_V1_ScopeSlotRequest.self, timeout: Self.requestTimeout)
-        let (ticket, grant) = await queue.enter(try Self.request(message))
+        let (ticket, grant) = await queue.enter(try Self.arbiterRequest(message))
         await withTaskGroup(of: Void.self) { group in
             group.addTask {
                 do {

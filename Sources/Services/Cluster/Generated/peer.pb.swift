@@ -1360,13 +1360,29 @@ package nonisolated struct Peerbuild_Peer_V1_ExecuteEvent: Sendable {
     set {event = .inputLost(newValue)}
   }
 
-  /// True: the queue is full, or there is no execution to join. False: the caller has joined.
-  package var busy: Bool {
+  /// The first reply to a request to join: the caller has joined, or there is no such execution.
+  package var joined: Bool {
     get {
-      if case .busy(let v)? = event {return v}
+      if case .joined(let v)? = event {return v}
       return false
     }
-    set {event = .busy(newValue)}
+    set {event = .joined(newValue)}
+  }
+
+  package var notRunning: Bool {
+    get {
+      if case .notRunning(let v)? = event {return v}
+      return false
+    }
+    set {event = .notRunning(newValue)}
+  }
+
+  package var attemptBegan: Peerbuild_Peer_V1_ExecuteEvent.Attempt {
+    get {
+      if case .attemptBegan(let v)? = event {return v}
+      return Peerbuild_Peer_V1_ExecuteEvent.Attempt()
+    }
+    set {event = .attemptBegan(newValue)}
   }
 
   /// The step has not started and is requeued for the named node, which has a free slot.
@@ -1397,8 +1413,10 @@ package nonisolated struct Peerbuild_Peer_V1_ExecuteEvent: Sendable {
     case failed(Peerbuild_Peer_V1_Failure)
     /// The index of an input whose layers no holder could provide.
     case inputLost(UInt32)
-    /// True: the queue is full, or there is no execution to join. False: the caller has joined.
-    case busy(Bool)
+    /// The first reply to a request to join: the caller has joined, or there is no such execution.
+    case joined(Bool)
+    case notRunning(Bool)
+    case attemptBegan(Peerbuild_Peer_V1_ExecuteEvent.Attempt)
     /// The step has not started and is requeued for the named node, which has a free slot.
     case requeuedFor(UInt64)
     /// The node does not satisfy the constraints; the value is its current capabilities, as gossip encodes them.
@@ -1480,6 +1498,21 @@ package nonisolated struct Peerbuild_Peer_V1_ExecuteEvent: Sendable {
     package init() {}
 
     fileprivate var _record: Peerbuild_Peer_V1_Record? = nil
+  }
+
+  /// The step's process starts on a node.
+  package nonisolated struct Attempt: Sendable {
+    // SwiftProtobuf.Message conformance is added in an extension below. See the
+    // `Message` and `Message+*Additions` files in the SwiftProtobuf library for
+    // methods supported on all messages.
+
+    package var node: UInt64 = 0
+
+    package var nodeName: String = String()
+
+    package var unknownFields = SwiftProtobuf.UnknownStorage()
+
+    package init() {}
   }
 
   package init() {}
@@ -5457,7 +5490,7 @@ nonisolated extension Peerbuild_Peer_V1_Prefetch: SwiftProtobuf.Message, SwiftPr
 
 nonisolated extension Peerbuild_Peer_V1_ExecuteEvent: SwiftProtobuf.Message, SwiftProtobuf._MessageImplementationBase, SwiftProtobuf._ProtoNameProviding {
   package static let protoMessageName: String = _protobuf_package + ".ExecuteEvent"
-  package static let _protobuf_nameMap = SwiftProtobuf._NameMap(bytecode: "\0\u{1}started\0\u{1}log\0\u{1}progress\0\u{1}finished\0\u{1}failed\0\u{3}input_lost\0\u{1}busy\0\u{4}5requeued_for\0\u{1}rejected\0")
+  package static let _protobuf_nameMap = SwiftProtobuf._NameMap(bytecode: "\0\u{1}started\0\u{1}log\0\u{1}progress\0\u{1}finished\0\u{1}failed\0\u{3}input_lost\0\u{1}joined\0\u{3}not_running\0\u{3}attempt_began\0\u{4}3requeued_for\0\u{1}rejected\0")
 
   package mutating func decodeMessage<D: SwiftProtobuf.Decoder>(decoder: inout D) throws {
     while let fieldNumber = try decoder.nextFieldNumber() {
@@ -5538,7 +5571,28 @@ nonisolated extension Peerbuild_Peer_V1_ExecuteEvent: SwiftProtobuf.Message, Swi
         try decoder.decodeSingularBoolField(value: &v)
         if let v = v {
           if self.event != nil {try decoder.handleConflictingOneOf()}
-          self.event = .busy(v)
+          self.event = .joined(v)
+        }
+      }()
+      case 8: try {
+        var v: Bool?
+        try decoder.decodeSingularBoolField(value: &v)
+        if let v = v {
+          if self.event != nil {try decoder.handleConflictingOneOf()}
+          self.event = .notRunning(v)
+        }
+      }()
+      case 9: try {
+        var v: Peerbuild_Peer_V1_ExecuteEvent.Attempt?
+        var hadOneofValue = false
+        if let current = self.event {
+          hadOneofValue = true
+          if case .attemptBegan(let m) = current {v = m}
+        }
+        try decoder.decodeSingularMessageField(value: &v)
+        if let v = v {
+          if hadOneofValue {try decoder.handleConflictingOneOf()}
+          self.event = .attemptBegan(v)
         }
       }()
       case 60: try {
@@ -5592,9 +5646,17 @@ nonisolated extension Peerbuild_Peer_V1_ExecuteEvent: SwiftProtobuf.Message, Swi
       guard case .inputLost(let v)? = self.event else { preconditionFailure() }
       try visitor.visitSingularUInt32Field(value: v, fieldNumber: 6)
     }()
-    case .busy?: try {
-      guard case .busy(let v)? = self.event else { preconditionFailure() }
+    case .joined?: try {
+      guard case .joined(let v)? = self.event else { preconditionFailure() }
       try visitor.visitSingularBoolField(value: v, fieldNumber: 7)
+    }()
+    case .notRunning?: try {
+      guard case .notRunning(let v)? = self.event else { preconditionFailure() }
+      try visitor.visitSingularBoolField(value: v, fieldNumber: 8)
+    }()
+    case .attemptBegan?: try {
+      guard case .attemptBegan(let v)? = self.event else { preconditionFailure() }
+      try visitor.visitSingularMessageField(value: v, fieldNumber: 9)
     }()
     case .requeuedFor?: try {
       guard case .requeuedFor(let v)? = self.event else { preconditionFailure() }
@@ -5775,6 +5837,41 @@ nonisolated extension Peerbuild_Peer_V1_ExecuteEvent.Finished: SwiftProtobuf.Mes
     if lhs.registryBytes != rhs.registryBytes {return false}
     if lhs.prefetchedBytes != rhs.prefetchedBytes {return false}
     if lhs.servedBytes != rhs.servedBytes {return false}
+    if lhs.unknownFields != rhs.unknownFields {return false}
+    return true
+  }
+}
+
+nonisolated extension Peerbuild_Peer_V1_ExecuteEvent.Attempt: SwiftProtobuf.Message, SwiftProtobuf._MessageImplementationBase, SwiftProtobuf._ProtoNameProviding {
+  package static let protoMessageName: String = Peerbuild_Peer_V1_ExecuteEvent.protoMessageName + ".Attempt"
+  package static let _protobuf_nameMap = SwiftProtobuf._NameMap(bytecode: "\0\u{1}node\0\u{3}node_name\0")
+
+  package mutating func decodeMessage<D: SwiftProtobuf.Decoder>(decoder: inout D) throws {
+    while let fieldNumber = try decoder.nextFieldNumber() {
+      // The use of inline closures is to circumvent an issue where the compiler
+      // allocates stack space for every case branch when no optimizations are
+      // enabled. https://github.com/apple/swift-protobuf/issues/1034
+      switch fieldNumber {
+      case 1: try { try decoder.decodeSingularFixed64Field(value: &self.node) }()
+      case 2: try { try decoder.decodeSingularStringField(value: &self.nodeName) }()
+      default: break
+      }
+    }
+  }
+
+  package func traverse<V: SwiftProtobuf.Visitor>(visitor: inout V) throws {
+    if self.node != 0 {
+      try visitor.visitSingularFixed64Field(value: self.node, fieldNumber: 1)
+    }
+    if !self.nodeName.isEmpty {
+      try visitor.visitSingularStringField(value: self.nodeName, fieldNumber: 2)
+    }
+    try unknownFields.traverse(visitor: &visitor)
+  }
+
+  package static func ==(lhs: Peerbuild_Peer_V1_ExecuteEvent.Attempt, rhs: Peerbuild_Peer_V1_ExecuteEvent.Attempt) -> Bool {
+    if lhs.node != rhs.node {return false}
+    if lhs.nodeName != rhs.nodeName {return false}
     if lhs.unknownFields != rhs.unknownFields {return false}
     return true
   }

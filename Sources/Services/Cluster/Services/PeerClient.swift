@@ -66,7 +66,9 @@ package struct PeerClient: Sendable {
         let request = Peerbuild_Peer_V1_OfferRequest.with {
             $0.layers = query.layers.map(PeerMessage.layer)
             $0.primary = UInt32(query.primary)
-            if let step = query.step { ($0.build, $0.priority) = (step.build.rawValue, Int32(step.priority.rawValue)) }
+            if let step = query.step, let build = step.group.build {
+                ($0.build, $0.priority) = (build.rawValue, Int32(step.priority.rawValue))
+            }
             $0.scope = query.step?.scope.path ?? ""
             if let estimate = query.estimate { $0.estimate = PeerMessage.estimate(estimate) }
         }
