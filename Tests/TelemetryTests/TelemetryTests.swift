@@ -32,8 +32,8 @@ import Testing
     @Test func `an unsampled trace records no spans`() async {
         let queue = SpanQueue(resource: [:])
         for (flags, count) in [("00", 0), ("01", 1)] {
-            let scope = BuildScope(build: "b", traceparent: Self.header.dropLast(2) + flags, spans: queue)
-            await BuildScope.$current.withValue(scope) { await Span.around("step") {} }
+            let scope = BuildTraceContext(build: "b", traceparent: Self.header.dropLast(2) + flags, spans: queue)
+            await BuildTraceContext.$current.withValue(scope) { await Span.around("step") {} }
             #expect(queue.takeRequests().count == count)
         }
     }

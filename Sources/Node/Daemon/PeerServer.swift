@@ -123,8 +123,8 @@ struct PeerServer: Sendable {
         do {
             let use = service.pinsBlobs ? stores.blobs.lease() : nil
             defer { use?.end() }
-            let scope = BuildScope(build: "", traceparent: stream.traceparent, spans: spans)
-            try await BuildScope.$current.withValue(scope) {
+            let trace = BuildTraceContext(build: "", traceparent: stream.traceparent, spans: spans)
+            try await BuildTraceContext.$current.withValue(trace) {
                 try await drains.own.counting(service) { try await handler(stream, peer) }
             }
         } catch {

@@ -27,9 +27,9 @@ enum LogSetup {
 
     /// The ID of the current task's build, and its trace ID if the trace is sampled.
     fileprivate static var build: Logger.Metadata {
-        guard let scope = BuildScope.current, !scope.build.isEmpty else { return [:] }
-        var metadata: Logger.Metadata = ["build": .string(scope.build)]
-        if scope.spans != nil, let span = scope.span, span.isSampled { metadata["trace_id"] = .string(span.traceID) }
+        guard let trace = BuildTraceContext.current, !trace.build.isEmpty else { return [:] }
+        var metadata: Logger.Metadata = ["build": .string(trace.build)]
+        if trace.spans != nil, let span = trace.span, span.isSampled { metadata["trace_id"] = .string(span.traceID) }
         return metadata
     }
 }

@@ -276,7 +276,7 @@ package actor ClusterShell: ClusterMembership {
         guard let member = view.withLock({ $0.members[peer] }), member.isUp else {
             throw PeerCallError.unknownPeer(peer)
         }
-        let traceparent = BuildScope.traceparent
+        let traceparent = BuildTraceContext.traceparent
         return try await openUnlessCancelled { [self, links] in
             do {
                 return try await links.open(

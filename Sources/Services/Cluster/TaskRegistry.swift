@@ -23,23 +23,23 @@ package final class TaskRegistry: Sendable {
 
     /// Starts `work`; does nothing after `stop`.
     ///
-    /// The work belongs to no build unless `scope` names one, because it may outlive its caller's build or serve many.
+    /// The work belongs to no build unless `trace` names one, because it may outlive its caller's build or serve many.
     /// For the same reason, it has no disk account.
     package func start(
-        _ name: String? = nil, for scope: BuildScope? = nil, _ work: @escaping @Sendable () async -> Void
+        _ name: String? = nil, for trace: BuildTraceContext? = nil, _ work: @escaping @Sendable () async -> Void
     ) {
-        _ = tryStart(name, for: scope, work)
+        _ = tryStart(name, for: trace, work)
     }
 
     fileprivate func tryStart(
-        _ name: String?, for scope: BuildScope?, _ work: @escaping @Sendable () async -> Void
+        _ name: String?, for trace: BuildTraceContext?, _ work: @escaping @Sendable () async -> Void
     ) -> Bool {
         state.withLock { state in
             guard !state.isStopped else { return false }
             state.count += 1
             let number = state.count
             let task = Task { [weak self] in
-                await BuildScope.$current.withValue(scope) { await DiskWrite.charging(nil, work) }
+                await BuildTraceContext.$current.withValue(trace) { await DiskWrite.charging(nil, work) }
                 self?.ended(number, name)
             }
             state.all[number] = task

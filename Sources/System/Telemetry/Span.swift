@@ -39,7 +39,9 @@ package struct Span: Sendable {
     package static func begin(
         _ name: @autoclosure () -> String, _ attributes: @autoclosure () -> [String: String] = [:]
     ) -> Span? {
-        guard let scope = BuildScope.current, let queue = scope.spans, let parent = scope.span else { return nil }
+        guard let trace = BuildTraceContext.current, let queue = trace.spans, let parent = trace.span else {
+            return nil
+        }
         let span = Span(name(), kind: .inner, below: parent, attributes(), in: queue)
         return span.context.isSampled ? span : nil
     }
@@ -64,9 +66,9 @@ package struct Span: Sendable {
     package func enclosing<Value>(
         isolation: isolated (any Actor)? = #isolation, _ body: () async throws -> Value
     ) async rethrows -> Value {
-        var scope = BuildScope.current
-        scope?.span = context
-        return try await BuildScope.$current.withValue(scope) { try await body() }
+        var trace = BuildTraceContext.current
+        trace?.span = context
+        return try await BuildTraceContext.$current.withValue(trace) { try await body() }
     }
 
     /// Ends the span and queues it for export; `error` marks it as failed.
@@ -91,7 +93,7 @@ package struct Span: Sendable {
         queue.add(span: message.bytes)
     }
 
-    private static func cut(_ text: String) -> String { BuildScope.line(text, bytesMax: textBytesMax) }
+    private static func cut(_ text: String) -> String { BuildTraceContext.line(text, bytesMax: textBytesMax) }
 
     /// Nanoseconds since 1970.
     private static var now: UInt64 { UInt64(clamping: SystemClock().unixNanoseconds) }

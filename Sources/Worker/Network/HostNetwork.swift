@@ -53,7 +53,7 @@ package struct HostNetwork {
             return "the program `\(program)` is not installed: install the package \(package)"
         }
         guard UserNamespace.current == nil else { return RootlessUplink.unavailableReason() }
-        for name in ["CAP_NET_ADMIN", "CAP_SYS_ADMIN"] where !Capabilities.ofThisProcess.contains(name) {
+        for name in ["CAP_NET_ADMIN", "CAP_SYS_ADMIN"] where !LinuxCapabilities.ofThisProcess.contains(name) {
             return "the node lacks \(name): run it as root, and make its container privileged"
         }
         let file = settings + "ipv4/ip_forward"

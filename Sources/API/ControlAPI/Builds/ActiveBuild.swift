@@ -19,8 +19,8 @@ final class ActiveBuild: Sendable {
     let inputs: [String: Pb_Definition]
     /// Whether an exporter waits for the result.
     let hasExporters: Bool
-    /// The log and trace scope of its `Solve`, which the client's other calls reuse.
-    let scope = BuildScope.current
+    /// The log and trace context of its `Solve`, which the client's other calls reuse.
+    let trace = BuildTraceContext.current
 
     private struct State {
         var references: [String: BuildReference] = [:]

@@ -115,7 +115,7 @@ struct GatewayService: Moby_Buildkit_V1_Frontend_LLBBridge.ServiceProtocol {
         let build = try await build(of: request.metadata, context)
         let message = try await ErrorStatus.translated {
             try await cancelledByClient(context, shutdown) {
-                try await BuildScope.$current.withValue(build.scope) {
+                try await BuildTraceContext.$current.withValue(build.trace) {
                     let handle = try await build.handle
                     try handle.admit(OptionCheck(request.message))
                     return try await body(request.message, build, handle)

@@ -47,27 +47,27 @@ struct BuildTelemetry: Sendable {
     let authorizer: ClientAuthorizer
     let logger: Logger
 
-    /// Runs a `Control.Solve` call in the scope of its build; `body` stores the step counts in its argument.
+    /// Runs a `Control.Solve` call in the trace context of its build; `body` stores the step counts in its argument.
     func around<Value>(
         _ request: ServerRequest<Request>, _ context: ServerContext, _ listing: BuildListing,
         _ body: (inout StepCounts?) async throws -> Value
     ) async throws -> Value {
         let traceparent = request.metadata[stringValues: "traceparent"].first { _ in true } ?? ""
-        var scope = BuildScope(build: request.message.ref, traceparent: traceparent, spans: telemetry.spans)
+        var trace = BuildTraceContext(build: request.message.ref, traceparent: traceparent, spans: telemetry.spans)
         var fields = Self.fields(of: request.message)
         fields["client"] = (context.transportSpecific as? CallerConnection)?.caller ?? context.remotePeer
         fields["home"] = telemetry.node
         let caller = try context.client
         let owner = ["identity": caller.verifiedName, "scope": caller.scope(of: request.message).path]
         fields.merge(owner.filter { !$0.value.isEmpty }) { $1 }
-        var span = scope.spans.map { Span("moby.buildkit.v1.Control/Solve", kind: .server, below: scope.span, in: $0) }
-        scope.span = span?.context ?? scope.span
-        span?.attributes = ["build.ref": scope.build, "rpc.system": "grpc"]
+        var span = trace.spans.map { Span("moby.buildkit.v1.Control/Solve", kind: .server, below: trace.span, in: $0) }
+        trace.span = span?.context ?? trace.span
+        span?.attributes = ["build.ref": trace.build, "rpc.system": "grpc"]
         for (name, value) in fields { span?.attributes["peerbuild." + name] = value }
-        return try await BuildScope.$current.withValue(scope) {
+        return try await BuildTraceContext.$current.withValue(trace) {
             if !listing.isListed { log("build began", fields, isProbe: true) }
-            listing.whenListed { [scope, fields] in
-                BuildScope.$current.withValue(scope) {
+            listing.whenListed { [trace, fields] in
+                BuildTraceContext.$current.withValue(trace) {
                     log("build began", fields, isProbe: false)
                     audit(request.message.ref, of: caller, context)
                 }
@@ -104,7 +104,7 @@ struct BuildTelemetry: Sendable {
         logger.log(
             level: isProbe ? .debug : .info, "\(text)",
             metadata: fields.filter { !$0.value.isEmpty }.mapValues {
-                .string(BuildScope.line($0, bytesMax: Self.valueBytesMax))
+                .string(BuildTraceContext.line($0, bytesMax: Self.valueBytesMax))
             })
     }
 

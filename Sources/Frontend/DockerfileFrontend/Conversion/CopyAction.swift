@@ -38,7 +38,7 @@ extension Instruction.Copy {
         guard sources.count == 1, contents.isEmpty else {
             throw DockerfileError(.invalidInstruction, "checksum can't be specified for multiple sources")
         }
-        guard try RemoteSource.repository(sources[0]) == nil else { return }
+        guard try AddSource.repository(sources[0]) == nil else { return }
         guard ContextLoader.isURL(sources[0]) else {
             throw DockerfileError(.invalidInstruction, "checksum requires HTTP(S) or Git sources")
         }

@@ -127,13 +127,13 @@ struct SourceDateEpoch {
         let text = try globals.expand(copy.sources[0], values).text
         var copy = copy
         copy.checksum = try globals.expand(copy.checksum, values).text
-        if let repository = try RemoteSource.repository(text) {
+        if let repository = try AddSource.repository(text) {
             return try copy.checked(repository).source(keepsGitDirectory: copy.keepsGitDirectory ?? false)
         }
         guard ContextLoader.isURL(text) else {
             throw DockerfileError(
                 .invalidInstruction, "\(Self.argument) stage source must be a single HTTP(S) or Git ADD")
         }
-        return Pb_SourceOp(text, RemoteSource.attributes(ofDownload: text, checksum: copy.checksum))
+        return Pb_SourceOp(text, AddSource.attributes(ofDownload: text, checksum: copy.checksum))
     }
 }

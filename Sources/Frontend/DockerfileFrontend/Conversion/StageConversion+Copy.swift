@@ -79,7 +79,7 @@ extension StageConversion {
     ) throws(DockerfileError) -> FileAction {
         let instruction = step.instruction
         var action = template
-        if let repository = try RemoteSource.repository(source) {
+        if let repository = try AddSource.repository(source) {
             let remote = try copy.checked(repository).source(keepsGitDirectory: copy.keepsGitDirectory ?? false)
             action.src = "/"
             let edge = draft.builder.addSource(
@@ -89,7 +89,7 @@ extension StageConversion {
         }
         if ContextLoader.isURL(source) {
             guard copy.isAdd else { throw DockerfileError(.invalidInstruction, "source can't be a URL for COPY") }
-            let attributes = RemoteSource.attributes(ofDownload: source, checksum: copy.checksum)
+            let attributes = AddSource.attributes(ofDownload: source, checksum: copy.checksum)
             let edge = draft.builder.addSource(
                 source, attributes, name: title, command: instruction.original,
                 locations: draft.locations(instruction.lines))

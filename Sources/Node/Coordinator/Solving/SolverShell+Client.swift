@@ -29,7 +29,7 @@ extension SolverShell {
         var ignoresCache = false
         var limits = BuildLimits()
         /// Identifies the build in logs and traces.
-        var scope = BuildScope.current
+        var trace = BuildTraceContext.current
         /// Nil in a simulation.
         var diskAccount: (any DiskAccount)?
         var traits = ClientTraits()

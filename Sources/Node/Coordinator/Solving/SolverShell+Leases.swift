@@ -70,7 +70,7 @@ extension SolverShell {
 
     /// Releases the leases of a build that has ended, and the coordinator's leases on what no other build needs.
     func releaseLeases(of build: BuildID, at holders: Set<PeerID>) async {
-        let buildOwner = BuildScope(build: build.rawValue, spans: nil).build
+        let buildOwner = BuildTraceContext(build: build.rawValue, spans: nil).build
         _ = records.lease(layers: [], to: "", releasing: [buildOwner])
         guard !holders.isEmpty else { return }
         let (needed, done) = (neededLayers, Promise<Void>())

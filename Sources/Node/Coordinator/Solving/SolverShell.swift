@@ -71,7 +71,7 @@ package actor SolverShell {
         clients[build] = client
         clients[build]?.generation = records.invalidations.nextGeneration()
         if let expiry = client.identity.expiry { handle(.expires(build: build, expiry)) }
-        for imports in client.imports { jobs.start(for: client.scope) { await imports.read() } }
+        for imports in client.imports { jobs.start(for: client.trace) { await imports.read() } }
         startRenewingLeases()
     }
 
@@ -79,7 +79,7 @@ package actor SolverShell {
     func add(_ imports: RemoteCacheImports, to build: BuildID) {
         guard clients[build] != nil else { return imports.close() }
         clients[build]?.imports.append(imports)
-        jobs.start(for: clients[build]?.scope) { await imports.read() }
+        jobs.start(for: clients[build]?.trace) { await imports.read() }
     }
 
     /// Ends a build: cancels the work that only it needed and releases its leases.
@@ -251,7 +251,7 @@ package actor SolverShell {
     private func start(_ id: VertexID, _ work: @escaping @Sendable (isolated SolverShell) async -> Void) {
         dryRun?.jobCount += 1
         let client = owners(of: id).first?.1
-        jobs.start(jobName(of: id), for: client?.scope) { [account = client?.diskAccount] in
+        jobs.start(jobName(of: id), for: client?.trace) { [account = client?.diskAccount] in
             await DiskWrite.charging(account) { await self.perform(work) }
         }
     }

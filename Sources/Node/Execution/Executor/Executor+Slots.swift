@@ -123,7 +123,9 @@ extension Executor {
     private static func describe(_ holders: [BuildID]) -> String {
         guard !holders.isEmpty else { return "" }
         // References are chosen by clients, so they are sanitized and truncated.
-        let names = holders.prefix(holdersListedMax).map { BuildScope.line($0.rawValue, bytesMax: referenceBytesMax) }
+        let names = holders.prefix(holdersListedMax).map {
+            BuildTraceContext.line($0.rawValue, bytesMax: referenceBytesMax)
+        }
         let rest = holders.count > names.count ? " and \(holders.count - names.count) more" : ""
         return "; slots are held by \(holders.count == 1 ? "build" : "builds") " + names.joined(separator: ", ") + rest
     }

@@ -46,7 +46,7 @@ package struct Executor: Sendable {
     /// The steps that keep running without a coordinator.
     package let orphans: OrphanedRuns
     /// Evicts the steps of other coordinators during a drain.
-    package let evictions = Evictions()
+    package let evictions = StepEvictions()
     let logger: Logger
     let clock: any NodeClock
 
@@ -151,8 +151,8 @@ package struct Executor: Sendable {
         let run = SharedRun(
             abandon: { [jobs] in jobs.cancel(name) },
             orphaned: {
-                [step = execution.name, build = execution.build, scope = BuildScope.current] run, gracePeriod in
-                BuildScope.$current.withValue(scope) { orphans.keep(run, gracePeriod, step: step, of: build) }
+                [step = execution.name, build = execution.build, trace = BuildTraceContext.current] run, gracePeriod in
+                BuildTraceContext.$current.withValue(trace) { orphans.keep(run, gracePeriod, step: step, of: build) }
             })
         runs.add(run, for: execution.scopedKey)
         var shared = execution

@@ -194,7 +194,7 @@ extension PeerStream {
         try await withThrowingTaskGroup(of: Void.self) { group in
             group.addTask {
                 do {
-                    let result = try await BuildScope.joining(build) {
+                    let result = try await BuildTraceContext.joining(build) {
                         try await Span.around(span) { try await work(progress) }
                     }
                     continuation.yield(result)

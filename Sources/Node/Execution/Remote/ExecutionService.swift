@@ -35,7 +35,7 @@ package struct ExecutionService: Sendable {
     /// Runs the vertex that a peer sends, or lets the peer join the local run of its key, until the stream ends.
     package func serve(_ stream: any PeerStream) async throws {
         let request = try await stream.receive(Peerbuild_Peer_V1_ExecuteRequest.self)
-        try await BuildScope.joining(request.build.id) { try await serve(request, on: stream) }
+        try await BuildTraceContext.joining(request.build.id) { try await serve(request, on: stream) }
     }
 
     private func serve(_ request: Peerbuild_Peer_V1_ExecuteRequest, on stream: any PeerStream) async throws {
@@ -48,7 +48,7 @@ package struct ExecutionService: Sendable {
                 return try await serve(stream, StepEventQueue(), link) {
                     try await executor.executeInSpan(execution, $0)
                 }
-            } catch is Evictions.Evicted where request.movable {
+            } catch is StepEvictions.Evicted where request.movable {
                 try await stream.send(Self.event(.requeued(for: dialer.selfID)))
                 return await stream.finish()
             }
@@ -89,7 +89,8 @@ package struct ExecutionService: Sendable {
                 defer { events.finish() }
                 let outcome = try await run(events.observer)
                 // Lease the outputs until the coordinator, which only learns of them now, renews the lease.
-                executor.records.retain(outcome.trees.flatMap(\.layers).map(\.id), for: BuildScope.current?.build ?? "")
+                executor.records.retain(
+                    outcome.trees.flatMap(\.layers).map(\.id), for: BuildTraceContext.current?.build ?? "")
                 return Self.event(outcome)
             }
             group.addTask {
@@ -170,7 +171,7 @@ package struct ExecutionService: Sendable {
 }
 
 /// Evicts the steps that a draining node runs for other coordinators, which then reschedule them.
-package final class Evictions: Sendable {
+package final class StepEvictions: Sendable {
     /// The node has evicted the step, which is not a failure of either.
     struct Evicted: Error {}
 

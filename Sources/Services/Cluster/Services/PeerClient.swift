@@ -29,7 +29,7 @@ package struct PeerClient: Sendable {
     package func have(_ keys: [CacheKey], at peer: PeerID) async throws -> [FoundRecord?] {
         let request = Peerbuild_Peer_V1_HaveRequest.with {
             $0.keys = keys.map { Data($0.digest.bytes) }
-            $0.leaseOwner = BuildScope.current?.build ?? ""
+            $0.leaseOwner = BuildTraceContext.current?.build ?? ""
         }
         let answer: Peerbuild_Peer_V1_HaveResponse = try await dialer.call(.have, at: peer, request)
         guard answer.records.count == keys.count else { throw PeerCallError.malformed("a wrong number of records") }
@@ -42,7 +42,7 @@ package struct PeerClient: Sendable {
     ) async throws -> [CacheKey: FoundRecord] {
         let request = Peerbuild_Peer_V1_HaveRequest.with {
             $0.keys = [Data(key.digest.bytes)]
-            $0.leaseOwner = BuildScope.current?.build ?? ""
+            $0.leaseOwner = BuildTraceContext.current?.build ?? ""
             if !lookahead.steps.isEmpty {
                 ($0.lookahead, $0.lookaheadScope) = (PeerMessage.lookahead(lookahead), scope.path)
             }

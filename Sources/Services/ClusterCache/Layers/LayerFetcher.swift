@@ -355,7 +355,7 @@ extension LayerFetcher {
         while (try? await Task.sleep(for: leases.interval)) != nil {
             await leases.renew(
                 tree.chain.layers.map(\.id).filter { !snapshots.contains($0) }, at: tree.holders,
-                owner: BuildScope.current?.build ?? "")
+                owner: BuildTraceContext.current?.build ?? "")
         }
     }
 }

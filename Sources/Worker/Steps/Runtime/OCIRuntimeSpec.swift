@@ -78,7 +78,7 @@ struct OCIRuntimeSpec {
 
     private var processJSON: JSONValue {
         let user = process.user
-        let capabilities = isInsecure ? Capabilities.ofThisProcess : Self.defaultCapabilities
+        let capabilities = isInsecure ? LinuxCapabilities.ofThisProcess : Self.defaultCapabilities
         let groups = user.supplementaryGroups.isEmpty ? nil : user.supplementaryGroups
         return JSONValue([
             "terminal": hasTerminal, "user": JSONValue(["uid": user.uid, "gid": user.gid, "additionalGids": groups]),

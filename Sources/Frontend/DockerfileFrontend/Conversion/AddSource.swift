@@ -1,7 +1,7 @@
 internal import GoFormats
 
 /// The remote sources of ADD: Git repositories and HTTP downloads.
-enum RemoteSource {
+enum AddSource {
     /// Returns the repository that a source names.
     ///
     /// `github.com/…` is a local path here, unlike in a build context.

@@ -1,7 +1,7 @@
 internal import Files
 
 /// The Linux capabilities, indexed by number (capabilities(7)).
-enum Capabilities {
+enum LinuxCapabilities {
     private static let names = [
         "CHOWN", "DAC_OVERRIDE", "DAC_READ_SEARCH", "FOWNER", "FSETID", "KILL", "SETGID", "SETUID", "SETPCAP",
         "LINUX_IMMUTABLE", "NET_BIND_SERVICE", "NET_BROADCAST", "NET_ADMIN", "NET_RAW", "IPC_LOCK", "IPC_OWNER",
