@@ -224,74 +224,7 @@ final class Build: BuildHandle {
         return error
     }
 
-    /// Solves a reference and fetches all its layers to this node, where `held` pins them.
-    func localTree(of reference: BuildReference, in held: LayerPins) async throws -> LayerChain {
-        for _ in 0..<Solver.resultsLostMax {
-            let incidents = node.integrity.incidents
-            try await node.integrity.waitForRepairs()
-            let tree = try await tree(of: reference)
-            if request.isDryRun, tree.holders.isEmpty { throw await node.solver.refusal() }
-            if held.hold(tree.chain.layers.map(\.id)) { return tree.chain }
-            do {
-                let (_, moved) = try await CoordinatorDiskFullError.explaining(
-                    "the build's result", at: node.snapshots.root
-                ) {
-                    try await TransferStats.counting {
-                        try await node.fetcher.hold(SnapshotSelection(tree: tree), in: held)
-                    }
-                }
-                progress.addExport(moved)
-                // A holder that sent corrupt data may have revoked this result.
-                guard node.integrity.incidents == incidents else { continue }
-                if let graph = graph(of: reference), let target = graph.target {
-                    await node.solver.adopt(target, for: id, name: graph.vertex(target.vertex)?.name ?? "")
-                }
-                return tree.chain
-            } catch let error as LayersUnavailable {
-                // The holder died after the lookup: find another holder, or build the result again.
-                node.logger.warning("a result was lost; looking it up again", metadata: ["error": "\(error)"])
-                guard let target = graph(of: reference)?.target else { throw error }
-                await node.solver.resultLost(target, for: id)
-            }
-        }
-        throw BuildError("the nodes that held the result of this build are gone; rerun the build")
-    }
-
-    // MARK: Reading
-
-    /// Like `localTree`, for a frontend or client, whose later definitions may contain what it reads.
-    func readTree(of reference: BuildReference, in held: LayerPins) async throws -> LayerChain {
-        if let target = graph(of: reference)?.target {
-            await node.solver.noteAccess(of: id) { $0.readVertices.insert(target.vertex) }
-        }
-        return try await localTree(of: reference, in: held)
-    }
-
-    func readFile(_ reference: BuildReference, path: String, range: Range<Int64>?) async throws -> [UInt8] {
-        try await reading(reference) { try $0.readFile(path, range: range, of: $1) }
-    }
-
-    func stat(_ reference: BuildReference, path: String) async throws -> FileStat {
-        try await reading(reference) { try $0.stat(path, of: $1) }
-    }
-
-    func readDirectory(_ reference: BuildReference, path: String, pattern: String?) async throws -> [FileStat] {
-        try await reading(reference) { try $0.list(path, pattern: pattern, of: $1) }
-    }
-
-    /// Runs `body` while the layers of a reference are pinned on this node.
-    func reading<Value>(
-        _ reference: BuildReference, _ body: (ResultReader, LayerChain) throws -> Value
-    ) async throws -> Value {
-        let held = LayerPins(node.snapshots)
-        defer { held.release() }
-        return try await CorruptDataError.retrying { _ in
-            let chain = try await DiskWrite.charging(diskAccount) { try await readTree(of: reference, in: held) }
-            return try await node.integrity.checking {
-                try await Computation.run(for: diskAccount) { try body(ResultReader(snapshots: node.snapshots), chain) }
-            }
-        }
-    }
+    // MARK: Sources
 
     func resolveSource(_ query: SourceQuery, policies: [SourcePolicy]) async throws -> ResolvedSource {
         try await untilStopped { try await self.resolve(query, policies: policies, shownBy: nil) }
@@ -469,64 +402,6 @@ final class Build: BuildHandle {
     var exportResponses: [Int: [String: String]] { exports.withLock(\.self) }
 
     func recordExport(_ index: Int, _ response: [String: String]) { exports.withLock { $0[index] = response } }
-
-    /// One platform's result, whose layers may be on other nodes.
-    struct Tree: Sendable {
-        /// Empty for a single-platform result.
-        var platform: String
-        var reference: BuildReference
-        var tree: Assignment.Input
-        /// Its attestations.
-        var statements: [StatementDraft] = []
-        /// The layers below those of `tree` that stay in a registry.
-        ///
-        /// If there are any, the layers of `tree` are pinned on this node.
-        var unpulled: [LayerDescriptor] = []
-    }
-
-    /// Solves a result and returns one tree per platform, in the requested order.
-    func trees(of result: BuildResult) async throws -> [Tree] {
-        // Evaluated first, so that a scanner's failure is not reported as an exporter's.
-        if !result.attestations.isEmpty { try await evaluateAll(result) }
-        switch result.references {
-        case .none: return []
-        case .single(let reference):
-            return [Tree(platform: "", reference: reference, tree: try await tree(of: reference))]
-        case .platforms(let references):
-            let trees = try await references.concurrentMap { entry in
-                Tree(platform: entry.key, reference: entry.value, tree: try await self.tree(of: entry.value))
-            }
-            let order = (try? ResultPlatforms(result.metadata).entries.map(\.id)) ?? []
-            let rank = { (tree: Tree) in (order.firstIndex(of: tree.platform) ?? .max, tree.platform) }
-            return trees.sorted { rank($0) < rank($1) }
-        }
-    }
-
-    /// Fetches all layers of the trees to this node, where `held` pins them.
-    func fetch(_ trees: [Tree], in held: LayerPins) async throws -> [Tree] {
-        var local: [Tree] = []
-        for var tree in trees {
-            let chain = tree.unpulled.isEmpty ? try await localTree(of: tree.reference, in: held) : tree.tree.chain
-            tree.tree = Assignment.Input(chain: chain, holders: [node.dialer.selfID])
-            local.append(tree)
-        }
-        return local
-    }
-
-    /// Throws `CorruptDataError` if a tree is no longer the result of its reference, as after a revocation.
-    func checkCurrent(_ trees: [Tree]) async throws {
-        for known in trees {
-            guard try await tree(of: known.reference).chain.id == known.tree.chain.id else { throw CorruptDataError() }
-        }
-    }
-
-    /// Runs all steps that the result and its attestations need, without fetching layers.
-    func evaluateAll(_ result: BuildResult) async throws {
-        try await withThrowingTaskGroup(of: Void.self) { group in
-            for reference in result.allReferences { group.addTask { try await self.evaluate(reference) } }
-            try await group.waitForAll()
-        }
-    }
 
     func abandon(reason: String) async { await end(failure: reason) }
 

@@ -63,7 +63,7 @@ package struct NodeConfiguration: Sendable {
     ]
     package static let settings = sections.flatMap(\.settings)
 
-    private static let day = Duration.seconds(86_400)
+    static let day = Duration.seconds(86_400)
     package static let drainTimeoutMax = day
     package static let slotsRange = 0...4_096
     package static let historyEntriesRange = 0...4_000
@@ -145,73 +145,6 @@ package struct NodeConfiguration: Sendable {
                 help: "Allow unauthenticated clients on addresses other than loopback"),
         ]
     }
-
-    private static let roleSettings: [NodeSetting] = [
-        Setting(
-            \.roles.admin, .list(.certificatePattern), .flag("role-admin"), key: "roles.admin",
-            help: "Give the admin role to certificates of an external CA that match this pattern"),
-        Setting(
-            \.roles.build, .list(.certificatePattern), .flag("role-build"), key: "roles.build",
-            help: "Give the build role to certificates of an external CA that match this pattern"),
-        Setting(
-            \.roles.read, .list(.certificatePattern), .flag("role-read"), key: "roles.read",
-            help: "Give the read role to certificates of an external CA that match this pattern"),
-        Setting(
-            \.roles.metrics, .list(.certificatePattern), .flag("role-metrics"), key: "roles.metrics",
-            help: "Give the metrics role to certificates of an external CA that match this pattern"),
-        Setting(
-            \.roles.defaultRole, .defaultRole, .flag("default-role"), key: "roles.default",
-            help: "Role of certificates of an external CA that match no pattern: build, read, metrics or none"),
-        Setting(
-            \.roles.scopes, .list(.scopeRule), .flag("role-scope"), key: "roles.scopes",
-            help: "Give a cache scope to certificates of an external CA that match a pattern, as in shop/main:OU=shop"),
-    ]
-
-    private static let loginSettings: [NodeSetting] = [
-        Setting(
-            \.login.authorityKey, .optional(.path), .flag("login-ca-key"), key: "login.ca-key",
-            help: "Path to the key of a CA in --tlscacert, to exchange OIDC tokens for certificates"),
-        Setting(
-            \.login.audience, .string(), .file, key: "login.audience", help: "Audience that tokens must have"),
-        Setting(
-            \.login.lifetime, .duration(min: .seconds(60), max: day), .file, key: "login.ttl",
-            help: "Lifetime of the certificate of a login"),
-        Setting(
-            \.login.guestScope, .optional(.guestScope), .file, key: "login.guest-scope",
-            help: "Admit clients without a token, each in a new child of this scope", default: "no guests"),
-    ]
-
-    /// The keys of a `[[login.rule]]` table.
-    package static let loginRuleSettings: [Setting<LoginRule>] = [
-        Setting(
-            \.provider, .optional(.choice("provider")), .file, key: "provider",
-            help: "System that issues the tokens: github, gitlab, kubernetes, or oidc for any other"),
-        Setting(\.issuer.url, .secureURL, .file, key: "issuer", help: "The tokens' iss claim", default: "required"),
-        Setting(
-            \.claims, .labels, .file, key: "claims", help: "Values that claims must have; a trailing * is a wildcard"),
-        Setting(
-            \.owner, .labels, .file, key: "owner", help: "Like claims, with a value that strangers cannot get",
-            default: "required for the provider oidc"),
-        Setting(
-            \.name, .optional(.string()), .file, key: "name",
-            help: "Name of the identity after oidc:, in which {CLAIM} stands for a value", default: "{sub}"),
-        Setting(\.role, .choice("role"), .file, key: "role", help: "Role of the client: metrics, read, build or admin"),
-        Setting(
-            \.scope, .string(), .file, key: "scope", help: "Scope of the client, in which a name can be {CLAIM}",
-            default: "required"),
-        Setting(
-            \.isUntrusted, .optional(.boolean), .file, key: "untrusted",
-            help: "Put every job into an untrusted child scope, not only pull requests",
-            default: "false; required for the provider oidc"),
-        Setting(
-            \.issuer.keysURL, .optional(.secureURL), .file, key: "jwks-url", help: "URL of the issuer's keys",
-            default: "from the issuer's discovery document"),
-        Setting(
-            \.issuer.authority, .optional(.path), .file, key: "ca", help: "CA certificate of the issuer's server"),
-        Setting(
-            \.issuer.tokenFile, .optional(.path), .file, key: "token-file",
-            help: "File with a bearer token for the requests to the issuer"),
-    ]
 
     /// The HTTP server for the dashboard, metrics and health probes.
     package struct Monitoring: Sendable {
@@ -407,77 +340,6 @@ package struct NodeConfiguration: Sendable {
             help: "Kill a step after this time, or 0 for no timeout"),
     ]
 
-    private static let cacheSettings: [NodeSetting] = [
-        Setting(
-            \.cacheTTL, .duration(), .flag("cache-ttl"), key: "steps.cache-ttl",
-            help: "Run a step again if its cached result is older than this, or 0 for no limit"),
-        Setting(
-            \.disk.collects, .boolean, .variable("PEERBUILD_GC"), key: "worker.oci.gc",
-            help: "Apply the garbage collection policies; if false, only the hard limit is enforced"),
-        Setting(
-            \.disk.maximum, .optional(.diskSpace), .flag("cache-max"), key: "worker.oci.maxUsedSpace",
-            help: "Maximum disk space of the cache, such as 20GB or 60%",
-            default: "80%, at most 100 GB, if no --cache-* limit is set"),
-        Setting(
-            \.disk.reserved, .optional(.diskSpace), .flag("cache-reserved"), key: "worker.oci.reservedSpace",
-            aliases: ["worker.oci.gckeepstorage"], help: "Amount of cache that garbage collection always keeps",
-            default: "10%, at most 10 GB, if no --cache-* limit is set"),
-        Setting(
-            \.disk.minimumFree, .optional(.diskSpace), .flag("cache-min-free"), key: "worker.oci.minFreeSpace",
-            help: "Disk space that garbage collection keeps free", default: "20% if no --cache-* limit is set"),
-        Setting(
-            \.disk.copiesMin, .integer(1...8), .flag("min-copies"), key: "cluster.min-copies",
-            help: "Number of nodes that store the result of each expensive step"),
-        Setting(
-            \.disk.replicatedCostMin,
-            SettingType.duration(max: day).map {
-                $0 / .seconds(1)
-            } back: {
-                .seconds($0)
-            },
-            .flag("min-copies-cost"), key: "cluster.min-copies-cost",
-            help: "Run time from which a step counts as expensive for --min-copies"),
-    ]
-
-    /// The background verification of stored layers and blobs.
-    package struct Scrub: Sendable {
-        package var bytesPerSecond: Int64 = 16_000_000
-        package var interval = day
-
-        fileprivate static let settings: [NodeSetting] = [
-            Setting(
-                \.scrub.bytesPerSecond, .size(), .flag("scrub-rate"), key: "scrub.rate",
-                help: "Maximum bytes per second that the background scrub reads, or 0 to disable it"),
-            Setting(
-                \.scrub.interval, .duration(min: .seconds(1)), .flag("scrub-interval"), key: "scrub.interval",
-                help: "Time after which the scrub verifies the same data again"),
-        ]
-    }
-
-    private static let historySettings: [NodeSetting] = [
-        Setting(
-            \.history.age, .duration(max: historyAgeMax), .variable("PEERBUILD_HISTORY_MAX_AGE"),
-            key: "history.maxAge", help: "Age after which an unpinned build record is deleted"),
-        Setting(
-            \.history.count, .integer(historyEntriesRange), .variable("PEERBUILD_HISTORY_MAX_ENTRIES"),
-            key: "history.maxEntries", help: "Number of the newest build records that are kept regardless of their age"),
-    ]
-
-    private static let savedImageSettings: [NodeSetting] = [
-        Setting(
-            \.savedImages.registryNames, .list(.registryHost), .flag("registry-name"),
-            key: "saved-images.registry-names",
-            help: "Save images that are pushed to this registry host in the cluster, and upload nothing"),
-        Setting(
-            \.savedImages.ttl, savedImageTTL, .flag("saved-image-ttl"), key: "saved-images.ttl",
-            help: "Time after which a saved image expires"),
-        Setting(
-            \.savedImages.quota, .optional(.size()), .flag("saved-image-quota"), key: "saved-images.quota",
-            help: "Total size of the cluster's saved images, of which two nodes keep a copy each; 0 refuses saves",
-            default: "a quarter of the cache, at most 20GiB"),
-    ]
-    private static var savedImageTTL: SettingType<Duration> { .duration(min: .seconds(1), max: day * 3_650) }
-
     private static let frontendSettings: [NodeSetting] = [
         Setting(
             \.frontends.allowsDockerfile, .boolean, .variable("PEERBUILD_DOCKERFILE_FRONTEND"),
@@ -543,98 +405,6 @@ package struct NodeConfiguration: Sendable {
         Setting(
             \.tlsDirectories, .list(.path), .file, key: "tlsconfigdir",
             help: "Directories of CA and client certificates, in the layout of Docker's certs.d"),
-    ]
-
-    private static let hostPatterns = SettingType<[String]>.list(
-        .string("host", "a host name, *.DOMAIN, *, an IP address or a CIDR range") { HostPattern($0) != nil })
-
-    /// The keys of a `[scope."PATTERN"]` table.
-    package static let scopeSettings: [Setting<ScopePolicy>] = [
-        Setting(
-            \.isUntrusted, .optional(.boolean), .file, key: "untrusted",
-            help: "Give the scope and its descendants the strict defaults for the code of strangers",
-            default: "true for names that start with pr-, run- or guest-"),
-        Setting(
-            \.egress.allowsLoopback, .optional(.boolean), .file, key: "allow-loopback",
-            help: "Let builds reach the node's loopback addresses", default: "false if untrusted"),
-        Setting(
-            \.egress.allow, .optional(hostPatterns), .file, key: "egress-allow",
-            help: "The only hosts that builds may reach, including registries and remote caches", default: "all hosts"),
-        Setting(
-            \.egress.deny, hostPatterns, .file, key: "egress-deny",
-            help: "Hosts that builds must not reach, including registries and remote caches"),
-        Setting(
-            \.cacheTTL, .duration(), .file, key: "cache-ttl",
-            help: "Run a step again if its cached result is older than this, or 0 for no limit"),
-        Setting(
-            \.usesNodeCredentials, .boolean, .file, key: "node-credentials",
-            help: "Let builds use the node's AWS credentials and registry client certificates; not inherited"),
-        Setting(
-            \.constraints, .list(.labelConstraint), .file, key: "constraints",
-            help: "Run the scope's programs only on nodes whose labels meet all of these conditions"),
-        Setting(
-            \.entitlements, .grantedEntitlements, .file, key: "entitlements",
-            help: "Entitlements that the scope's builds may ask for; child scopes need a table of their own",
-            default: "none; all for the root scope"),
-        Setting(
-            \.priorityMax, .optional(.priority), .file, key: "max-priority",
-            help: "Highest priority of the scope's builds", default: "high; normal if untrusted"),
-        Setting(
-            \.stepTimeout, .optional(.duration(min: .seconds(1))), .file, key: "step-timeout",
-            help: "Time after which a step of the scope is killed", default: "the node's; 1h if untrusted"),
-        Setting(
-            \.buildTimeout, .optional(.duration(min: .seconds(1))), .file, key: "build-timeout",
-            help: "Time after which a build of the scope fails", default: "no limit; 2h if untrusted"),
-        Setting(
-            \.slots, .optional(.integer(1...65_536)), .file, key: "slots",
-            help: "Steps that the scope and its descendants run at once in the whole cluster",
-            default: "no limit; if untrusted, the node's slots and at least 4"),
-        Setting(
-            \.bytesMax, .optional(.size(min: 1)), .file, key: "max-used-space",
-            help: "Disk space that the scope and its descendants use on each node",
-            default: "a fair share; a quarter of the cache if untrusted"),
-        Setting(
-            \.expiresAfter, .optional(.duration()), .file, key: "expire-after",
-            help: "Time without use after which the scope's cache is removed; 0 is never",
-            default: "336h; never for a top-level scope; 72h if untrusted"),
-        Setting(
-            \.savedImageQuota, .optional(.size()), .file, key: "saved-image-quota",
-            help: "Total size of the saved images of the scope and its descendants",
-            default: "the cluster's; a quarter of it if untrusted"),
-        Setting(
-            \.savedImageTTL, .optional(savedImageTTL), .file, key: "saved-image-ttl",
-            help: "Time after which the scope's saved images expire, if shorter than the node's",
-            default: "the node's; 72h if untrusted"),
-        Setting(
-            \.sharesSecretResults, .boolean, .file, key: "share-secret-results",
-            help: "Let child scopes read what derives from a secret, an SSH agent or a private source"),
-        Setting(
-            \.sharesSavedImages, .boolean, .file, key: "share-saved-images",
-            help: "Let child scopes pull the scope's saved images and build on them"),
-    ]
-
-    /// The keys of a `[[worker.oci.gcpolicy]]` table.
-    package static let gcPolicySettings: [Setting<DiskLimits.Policy>] = [
-        Setting(\.includesAll, .boolean, .file, key: "all", help: "Also evict shared and internal records"),
-        Setting(
-            \.filters, .list(.string()), .file, key: "filters",
-            help: "Evict only records that match one of these filters, such as type==source.local"),
-        Setting(
-            \.keepDuration,
-            SettingType.duration().map {
-                Int64(clamping: $0.attoseconds / 1_000_000_000)
-            } back: {
-                .nanoseconds($0)
-            },
-            .file, key: "keepDuration", help: "Keep records that were used within this time"),
-        Setting(
-            \.reserved, .optional(.diskSpace), .file, key: "reservedSpace", aliases: ["keepBytes"],
-            help: "Amount of cache that the policy always keeps"),
-        Setting(
-            \.maximum, .optional(.diskSpace), .file, key: "maxUsedSpace", help: "Evict until the cache has this size"),
-        Setting(
-            \.minimumFree, .optional(.diskSpace), .file, key: "minFreeSpace",
-            help: "Evict until the disk has this much free space"),
     ]
 
     /// Dependencies and values that the process supplies.
