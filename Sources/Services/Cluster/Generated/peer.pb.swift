@@ -3526,7 +3526,7 @@ nonisolated extension Peerbuild_Peer_V1_Chain: SwiftProtobuf.Message, SwiftProto
 
 nonisolated extension Peerbuild_Peer_V1_Record: SwiftProtobuf.Message, SwiftProtobuf._MessageImplementationBase, SwiftProtobuf._ProtoNameProviding {
   package static let protoMessageName: String = _protobuf_package + ".Record"
-  package static let _protobuf_nameMap = SwiftProtobuf._NameMap(bytecode: "\0\u{3}canonical_key\0\u{1}outputs\0\u{1}holders\0\u{2}%lineage\0\u{1}reads\0\u{1}scope\0")
+  package static let _protobuf_nameMap = SwiftProtobuf._NameMap(bytecode: "\0\u{3}canonical_key\0\u{1}outputs\0\u{1}holders\0\u{1}lineage\0\u{1}reads\0\u{1}scope\0")
 
   package mutating func decodeMessage<D: SwiftProtobuf.Decoder>(decoder: inout D) throws {
     while let fieldNumber = try decoder.nextFieldNumber() {
@@ -3537,9 +3537,9 @@ nonisolated extension Peerbuild_Peer_V1_Record: SwiftProtobuf.Message, SwiftProt
       case 1: try { try decoder.decodeSingularBytesField(value: &self.canonicalKey) }()
       case 2: try { try decoder.decodeRepeatedMessageField(value: &self.outputs) }()
       case 3: try { try decoder.decodeRepeatedFixed64Field(value: &self.holders) }()
-      case 40: try { try decoder.decodeSingularBytesField(value: &self.lineage) }()
-      case 41: try { try decoder.decodeSingularBytesField(value: &self.reads) }()
-      case 42: try { try decoder.decodeSingularStringField(value: &self.scope) }()
+      case 4: try { try decoder.decodeSingularBytesField(value: &self.lineage) }()
+      case 5: try { try decoder.decodeSingularBytesField(value: &self.reads) }()
+      case 6: try { try decoder.decodeSingularStringField(value: &self.scope) }()
       default: break
       }
     }
@@ -3556,13 +3556,13 @@ nonisolated extension Peerbuild_Peer_V1_Record: SwiftProtobuf.Message, SwiftProt
       try visitor.visitPackedFixed64Field(value: self.holders, fieldNumber: 3)
     }
     if !self.lineage.isEmpty {
-      try visitor.visitSingularBytesField(value: self.lineage, fieldNumber: 40)
+      try visitor.visitSingularBytesField(value: self.lineage, fieldNumber: 4)
     }
     if !self.reads.isEmpty {
-      try visitor.visitSingularBytesField(value: self.reads, fieldNumber: 41)
+      try visitor.visitSingularBytesField(value: self.reads, fieldNumber: 5)
     }
     if !self.scope.isEmpty {
-      try visitor.visitSingularStringField(value: self.scope, fieldNumber: 42)
+      try visitor.visitSingularStringField(value: self.scope, fieldNumber: 6)
     }
     try unknownFields.traverse(visitor: &visitor)
   }
@@ -3695,7 +3695,7 @@ nonisolated extension Peerbuild_Peer_V1_InvalidationResponse: SwiftProtobuf.Mess
 
 nonisolated extension Peerbuild_Peer_V1_Failure: SwiftProtobuf.Message, SwiftProtobuf._MessageImplementationBase, SwiftProtobuf._ProtoNameProviding {
   package static let protoMessageName: String = _protobuf_package + ".Failure"
-  package static let _protobuf_nameMap = SwiftProtobuf._NameMap(bytecode: "\0\u{1}message\0\u{3}has_exit_code\0\u{3}exit_code\0\u{1}cancelled\0\u{1}cause\0\u{2}\u{f}left\0\u{1}action\0")
+  package static let _protobuf_nameMap = SwiftProtobuf._NameMap(bytecode: "\0\u{1}message\0\u{3}has_exit_code\0\u{3}exit_code\0\u{1}cancelled\0\u{1}cause\0\u{1}left\0\u{1}action\0")
 
   package mutating func decodeMessage<D: SwiftProtobuf.Decoder>(decoder: inout D) throws {
     while let fieldNumber = try decoder.nextFieldNumber() {
@@ -3708,8 +3708,8 @@ nonisolated extension Peerbuild_Peer_V1_Failure: SwiftProtobuf.Message, SwiftPro
       case 3: try { try decoder.decodeSingularInt32Field(value: &self.exitCode) }()
       case 4: try { try decoder.decodeSingularBoolField(value: &self.cancelled) }()
       case 5: try { try decoder.decodeSingularUInt32Field(value: &self.cause) }()
-      case 20: try { try decoder.decodeRepeatedMessageField(value: &self.left) }()
-      case 21: try { try decoder.decodeSingularUInt32Field(value: &self.action) }()
+      case 6: try { try decoder.decodeRepeatedMessageField(value: &self.left) }()
+      case 7: try { try decoder.decodeSingularUInt32Field(value: &self.action) }()
       default: break
       }
     }
@@ -3732,10 +3732,10 @@ nonisolated extension Peerbuild_Peer_V1_Failure: SwiftProtobuf.Message, SwiftPro
       try visitor.visitSingularUInt32Field(value: self.cause, fieldNumber: 5)
     }
     if !self.left.isEmpty {
-      try visitor.visitRepeatedMessageField(value: self.left, fieldNumber: 20)
+      try visitor.visitRepeatedMessageField(value: self.left, fieldNumber: 6)
     }
     if self.action != 0 {
-      try visitor.visitSingularUInt32Field(value: self.action, fieldNumber: 21)
+      try visitor.visitSingularUInt32Field(value: self.action, fieldNumber: 7)
     }
     try unknownFields.traverse(visitor: &visitor)
   }
@@ -3905,7 +3905,7 @@ nonisolated extension Peerbuild_Peer_V1_Revocations.Entry: SwiftProtobuf.Message
 
 nonisolated extension Peerbuild_Peer_V1_HaveRequest: SwiftProtobuf.Message, SwiftProtobuf._MessageImplementationBase, SwiftProtobuf._ProtoNameProviding {
   package static let protoMessageName: String = _protobuf_package + ".HaveRequest"
-  package static let _protobuf_nameMap = SwiftProtobuf._NameMap(bytecode: "\0\u{1}keys\0\u{4}1lease_owner\0\u{2}b\u{4}lookahead\0\u{3}lookahead_scope\0")
+  package static let _protobuf_nameMap = SwiftProtobuf._NameMap(bytecode: "\0\u{1}keys\0\u{3}lease_owner\0\u{1}lookahead\0\u{3}lookahead_scope\0")
 
   package mutating func decodeMessage<D: SwiftProtobuf.Decoder>(decoder: inout D) throws {
     while let fieldNumber = try decoder.nextFieldNumber() {
@@ -3914,9 +3914,9 @@ nonisolated extension Peerbuild_Peer_V1_HaveRequest: SwiftProtobuf.Message, Swif
       // enabled. https://github.com/apple/swift-protobuf/issues/1034
       switch fieldNumber {
       case 1: try { try decoder.decodeRepeatedBytesField(value: &self.keys) }()
-      case 50: try { try decoder.decodeSingularStringField(value: &self.leaseOwner) }()
-      case 340: try { try decoder.decodeRepeatedMessageField(value: &self.lookahead) }()
-      case 341: try { try decoder.decodeSingularStringField(value: &self.lookaheadScope) }()
+      case 2: try { try decoder.decodeSingularStringField(value: &self.leaseOwner) }()
+      case 3: try { try decoder.decodeRepeatedMessageField(value: &self.lookahead) }()
+      case 4: try { try decoder.decodeSingularStringField(value: &self.lookaheadScope) }()
       default: break
       }
     }
@@ -3927,13 +3927,13 @@ nonisolated extension Peerbuild_Peer_V1_HaveRequest: SwiftProtobuf.Message, Swif
       try visitor.visitRepeatedBytesField(value: self.keys, fieldNumber: 1)
     }
     if !self.leaseOwner.isEmpty {
-      try visitor.visitSingularStringField(value: self.leaseOwner, fieldNumber: 50)
+      try visitor.visitSingularStringField(value: self.leaseOwner, fieldNumber: 2)
     }
     if !self.lookahead.isEmpty {
-      try visitor.visitRepeatedMessageField(value: self.lookahead, fieldNumber: 340)
+      try visitor.visitRepeatedMessageField(value: self.lookahead, fieldNumber: 3)
     }
     if !self.lookaheadScope.isEmpty {
-      try visitor.visitSingularStringField(value: self.lookaheadScope, fieldNumber: 341)
+      try visitor.visitSingularStringField(value: self.lookaheadScope, fieldNumber: 4)
     }
     try unknownFields.traverse(visitor: &visitor)
   }
@@ -4030,7 +4030,7 @@ nonisolated extension Peerbuild_Peer_V1_LookaheadStep.Input: SwiftProtobuf.Messa
 
 nonisolated extension Peerbuild_Peer_V1_HaveResponse: SwiftProtobuf.Message, SwiftProtobuf._MessageImplementationBase, SwiftProtobuf._ProtoNameProviding {
   package static let protoMessageName: String = _protobuf_package + ".HaveResponse"
-  package static let _protobuf_nameMap = SwiftProtobuf._NameMap(bytecode: "\0\u{1}records\0\u{2}S\u{5}following\0")
+  package static let _protobuf_nameMap = SwiftProtobuf._NameMap(bytecode: "\0\u{1}records\0\u{1}following\0")
 
   package mutating func decodeMessage<D: SwiftProtobuf.Decoder>(decoder: inout D) throws {
     while let fieldNumber = try decoder.nextFieldNumber() {
@@ -4039,7 +4039,7 @@ nonisolated extension Peerbuild_Peer_V1_HaveResponse: SwiftProtobuf.Message, Swi
       // enabled. https://github.com/apple/swift-protobuf/issues/1034
       switch fieldNumber {
       case 1: try { try decoder.decodeRepeatedMessageField(value: &self.records) }()
-      case 340: try { try decoder.decodeRepeatedMessageField(value: &self.following) }()
+      case 2: try { try decoder.decodeRepeatedMessageField(value: &self.following) }()
       default: break
       }
     }
@@ -4050,7 +4050,7 @@ nonisolated extension Peerbuild_Peer_V1_HaveResponse: SwiftProtobuf.Message, Swi
       try visitor.visitRepeatedMessageField(value: self.records, fieldNumber: 1)
     }
     if !self.following.isEmpty {
-      try visitor.visitRepeatedMessageField(value: self.following, fieldNumber: 340)
+      try visitor.visitRepeatedMessageField(value: self.following, fieldNumber: 2)
     }
     try unknownFields.traverse(visitor: &visitor)
   }
@@ -4104,7 +4104,7 @@ nonisolated extension Peerbuild_Peer_V1_HaveResponse.Following: SwiftProtobuf.Me
 
 nonisolated extension Peerbuild_Peer_V1_ReplicaOffer: SwiftProtobuf.Message, SwiftProtobuf._MessageImplementationBase, SwiftProtobuf._ProtoNameProviding {
   package static let protoMessageName: String = _protobuf_package + ".ReplicaOffer"
-  package static let _protobuf_nameMap = SwiftProtobuf._NameMap(bytecode: "\0\u{1}key\0\u{1}aliases\0\u{1}record\0\u{1}created\0\u{3}last_used\0\u{1}cost\0\u{1}name\0\u{4}!alias_reads\0\u{4}F\u{1}bytes_max\0")
+  package static let _protobuf_nameMap = SwiftProtobuf._NameMap(bytecode: "\0\u{1}key\0\u{1}aliases\0\u{3}alias_reads\0\u{1}record\0\u{1}created\0\u{3}last_used\0\u{1}cost\0\u{1}name\0\u{3}bytes_max\0")
 
   package mutating func decodeMessage<D: SwiftProtobuf.Decoder>(decoder: inout D) throws {
     while let fieldNumber = try decoder.nextFieldNumber() {
@@ -4114,13 +4114,13 @@ nonisolated extension Peerbuild_Peer_V1_ReplicaOffer: SwiftProtobuf.Message, Swi
       switch fieldNumber {
       case 1: try { try decoder.decodeSingularBytesField(value: &self.key) }()
       case 2: try { try decoder.decodeRepeatedBytesField(value: &self.aliases) }()
-      case 3: try { try decoder.decodeSingularMessageField(value: &self._record) }()
-      case 4: try { try decoder.decodeSingularInt64Field(value: &self.created) }()
-      case 5: try { try decoder.decodeSingularInt64Field(value: &self.lastUsed) }()
-      case 6: try { try decoder.decodeSingularDoubleField(value: &self.cost) }()
-      case 7: try { try decoder.decodeSingularStringField(value: &self.name) }()
-      case 40: try { try decoder.decodeRepeatedBytesField(value: &self.aliasReads) }()
-      case 110: try { try decoder.decodeSingularInt64Field(value: &self.bytesMax) }()
+      case 3: try { try decoder.decodeRepeatedBytesField(value: &self.aliasReads) }()
+      case 4: try { try decoder.decodeSingularMessageField(value: &self._record) }()
+      case 5: try { try decoder.decodeSingularInt64Field(value: &self.created) }()
+      case 6: try { try decoder.decodeSingularInt64Field(value: &self.lastUsed) }()
+      case 7: try { try decoder.decodeSingularDoubleField(value: &self.cost) }()
+      case 8: try { try decoder.decodeSingularStringField(value: &self.name) }()
+      case 9: try { try decoder.decodeSingularInt64Field(value: &self.bytesMax) }()
       default: break
       }
     }
@@ -4137,26 +4137,26 @@ nonisolated extension Peerbuild_Peer_V1_ReplicaOffer: SwiftProtobuf.Message, Swi
     if !self.aliases.isEmpty {
       try visitor.visitRepeatedBytesField(value: self.aliases, fieldNumber: 2)
     }
+    if !self.aliasReads.isEmpty {
+      try visitor.visitRepeatedBytesField(value: self.aliasReads, fieldNumber: 3)
+    }
     try { if let v = self._record {
-      try visitor.visitSingularMessageField(value: v, fieldNumber: 3)
+      try visitor.visitSingularMessageField(value: v, fieldNumber: 4)
     } }()
     if self.created != 0 {
-      try visitor.visitSingularInt64Field(value: self.created, fieldNumber: 4)
+      try visitor.visitSingularInt64Field(value: self.created, fieldNumber: 5)
     }
     if self.lastUsed != 0 {
-      try visitor.visitSingularInt64Field(value: self.lastUsed, fieldNumber: 5)
+      try visitor.visitSingularInt64Field(value: self.lastUsed, fieldNumber: 6)
     }
     if self.cost.bitPattern != 0 {
-      try visitor.visitSingularDoubleField(value: self.cost, fieldNumber: 6)
+      try visitor.visitSingularDoubleField(value: self.cost, fieldNumber: 7)
     }
     if !self.name.isEmpty {
-      try visitor.visitSingularStringField(value: self.name, fieldNumber: 7)
-    }
-    if !self.aliasReads.isEmpty {
-      try visitor.visitRepeatedBytesField(value: self.aliasReads, fieldNumber: 40)
+      try visitor.visitSingularStringField(value: self.name, fieldNumber: 8)
     }
     if self.bytesMax != 0 {
-      try visitor.visitSingularInt64Field(value: self.bytesMax, fieldNumber: 110)
+      try visitor.visitSingularInt64Field(value: self.bytesMax, fieldNumber: 9)
     }
     try unknownFields.traverse(visitor: &visitor)
   }
@@ -4543,7 +4543,7 @@ nonisolated extension Peerbuild_Peer_V1_ClaimFinish: SwiftProtobuf.Message, Swif
 
 nonisolated extension Peerbuild_Peer_V1_ScopeSlotRequest: SwiftProtobuf.Message, SwiftProtobuf._MessageImplementationBase, SwiftProtobuf._ProtoNameProviding {
   package static let protoMessageName: String = _protobuf_package + ".ScopeSlotRequest"
-  package static let _protobuf_nameMap = SwiftProtobuf._NameMap(bytecode: "\0\u{1}scope\0\u{1}slots\0\u{1}priority\0\u{4}Y\u{8}is_untrusted\0")
+  package static let _protobuf_nameMap = SwiftProtobuf._NameMap(bytecode: "\0\u{1}scope\0\u{1}slots\0\u{1}priority\0\u{3}is_untrusted\0")
 
   package mutating func decodeMessage<D: SwiftProtobuf.Decoder>(decoder: inout D) throws {
     while let fieldNumber = try decoder.nextFieldNumber() {
@@ -4554,7 +4554,7 @@ nonisolated extension Peerbuild_Peer_V1_ScopeSlotRequest: SwiftProtobuf.Message,
       case 1: try { try decoder.decodeSingularStringField(value: &self.scope) }()
       case 2: try { try decoder.decodeSingularUInt32Field(value: &self.slots) }()
       case 3: try { try decoder.decodeSingularSInt32Field(value: &self.priority) }()
-      case 540: try { try decoder.decodeSingularBoolField(value: &self.isUntrusted) }()
+      case 4: try { try decoder.decodeSingularBoolField(value: &self.isUntrusted) }()
       default: break
       }
     }
@@ -4571,7 +4571,7 @@ nonisolated extension Peerbuild_Peer_V1_ScopeSlotRequest: SwiftProtobuf.Message,
       try visitor.visitSingularSInt32Field(value: self.priority, fieldNumber: 3)
     }
     if self.isUntrusted != false {
-      try visitor.visitSingularBoolField(value: self.isUntrusted, fieldNumber: 540)
+      try visitor.visitSingularBoolField(value: self.isUntrusted, fieldNumber: 4)
     }
     try unknownFields.traverse(visitor: &visitor)
   }
@@ -4588,7 +4588,7 @@ nonisolated extension Peerbuild_Peer_V1_ScopeSlotRequest: SwiftProtobuf.Message,
 
 nonisolated extension Peerbuild_Peer_V1_OfferRequest: SwiftProtobuf.Message, SwiftProtobuf._MessageImplementationBase, SwiftProtobuf._ProtoNameProviding {
   package static let protoMessageName: String = _protobuf_package + ".OfferRequest"
-  package static let _protobuf_nameMap = SwiftProtobuf._NameMap(bytecode: "\0\u{1}layers\0\u{1}primary\0\u{2}D\u{1}build\0\u{1}priority\0\u{2}\u{1d}estimate\0\u{2}p\u{3}watch\0\u{2}H\u{3}scope\0")
+  package static let _protobuf_nameMap = SwiftProtobuf._NameMap(bytecode: "\0\u{1}layers\0\u{1}primary\0\u{1}build\0\u{1}priority\0\u{1}estimate\0\u{1}watch\0\u{1}scope\0")
 
   package mutating func decodeMessage<D: SwiftProtobuf.Decoder>(decoder: inout D) throws {
     while let fieldNumber = try decoder.nextFieldNumber() {
@@ -4598,11 +4598,11 @@ nonisolated extension Peerbuild_Peer_V1_OfferRequest: SwiftProtobuf.Message, Swi
       switch fieldNumber {
       case 1: try { try decoder.decodeRepeatedMessageField(value: &self.layers) }()
       case 2: try { try decoder.decodeSingularUInt32Field(value: &self.primary) }()
-      case 70: try { try decoder.decodeSingularStringField(value: &self._build) }()
-      case 71: try { try decoder.decodeSingularSInt32Field(value: &self.priority) }()
-      case 100: try { try decoder.decodeSingularMessageField(value: &self._estimate) }()
-      case 340: try { try decoder.decodeSingularBoolField(value: &self.watch) }()
-      case 540: try { try decoder.decodeSingularStringField(value: &self.scope) }()
+      case 3: try { try decoder.decodeSingularStringField(value: &self._build) }()
+      case 4: try { try decoder.decodeSingularSInt32Field(value: &self.priority) }()
+      case 5: try { try decoder.decodeSingularMessageField(value: &self._estimate) }()
+      case 6: try { try decoder.decodeSingularBoolField(value: &self.watch) }()
+      case 7: try { try decoder.decodeSingularStringField(value: &self.scope) }()
       default: break
       }
     }
@@ -4620,19 +4620,19 @@ nonisolated extension Peerbuild_Peer_V1_OfferRequest: SwiftProtobuf.Message, Swi
       try visitor.visitSingularUInt32Field(value: self.primary, fieldNumber: 2)
     }
     try { if let v = self._build {
-      try visitor.visitSingularStringField(value: v, fieldNumber: 70)
+      try visitor.visitSingularStringField(value: v, fieldNumber: 3)
     } }()
     if self.priority != 0 {
-      try visitor.visitSingularSInt32Field(value: self.priority, fieldNumber: 71)
+      try visitor.visitSingularSInt32Field(value: self.priority, fieldNumber: 4)
     }
     try { if let v = self._estimate {
-      try visitor.visitSingularMessageField(value: v, fieldNumber: 100)
+      try visitor.visitSingularMessageField(value: v, fieldNumber: 5)
     } }()
     if self.watch != false {
-      try visitor.visitSingularBoolField(value: self.watch, fieldNumber: 340)
+      try visitor.visitSingularBoolField(value: self.watch, fieldNumber: 6)
     }
     if !self.scope.isEmpty {
-      try visitor.visitSingularStringField(value: self.scope, fieldNumber: 540)
+      try visitor.visitSingularStringField(value: self.scope, fieldNumber: 7)
     }
     try unknownFields.traverse(visitor: &visitor)
   }
@@ -4652,7 +4652,7 @@ nonisolated extension Peerbuild_Peer_V1_OfferRequest: SwiftProtobuf.Message, Swi
 
 nonisolated extension Peerbuild_Peer_V1_OfferResponse: SwiftProtobuf.Message, SwiftProtobuf._MessageImplementationBase, SwiftProtobuf._ProtoNameProviding {
   package static let protoMessageName: String = _protobuf_package + ".OfferResponse"
-  package static let _protobuf_nameMap = SwiftProtobuf._NameMap(bytecode: "\0\u{1}slots\0\u{1}running\0\u{1}queued\0\u{1}draining\0\u{3}missing_bytes\0\u{3}holds_primary\0\u{4}6is_rebalancing\0\u{4}\u{a}offers_spare_slot\0\u{4}\u{1e}wait_seconds\0\u{4}p\u{3}is_watched\0\u{4}\u{a}cpu_speed\0\u{3}link_rate\0")
+  package static let _protobuf_nameMap = SwiftProtobuf._NameMap(bytecode: "\0\u{1}slots\0\u{1}running\0\u{1}queued\0\u{1}draining\0\u{3}missing_bytes\0\u{3}holds_primary\0\u{3}is_rebalancing\0\u{3}offers_spare_slot\0\u{3}wait_seconds\0\u{3}is_watched\0\u{3}cpu_speed\0\u{3}link_rate\0")
 
   package mutating func decodeMessage<D: SwiftProtobuf.Decoder>(decoder: inout D) throws {
     while let fieldNumber = try decoder.nextFieldNumber() {
@@ -4666,12 +4666,12 @@ nonisolated extension Peerbuild_Peer_V1_OfferResponse: SwiftProtobuf.Message, Sw
       case 4: try { try decoder.decodeSingularBoolField(value: &self.draining) }()
       case 5: try { try decoder.decodeSingularInt64Field(value: &self.missingBytes) }()
       case 6: try { try decoder.decodeSingularBoolField(value: &self.holdsPrimary) }()
-      case 60: try { try decoder.decodeSingularBoolField(value: &self.isRebalancing) }()
-      case 70: try { try decoder.decodeSingularBoolField(value: &self.offersSpareSlot) }()
-      case 100: try { try decoder.decodeSingularDoubleField(value: &self._waitSeconds) }()
-      case 340: try { try decoder.decodeSingularBoolField(value: &self.isWatched) }()
-      case 350: try { try decoder.decodeSingularDoubleField(value: &self.cpuSpeed) }()
-      case 351: try { try decoder.decodeSingularDoubleField(value: &self.linkRate) }()
+      case 7: try { try decoder.decodeSingularBoolField(value: &self.isRebalancing) }()
+      case 8: try { try decoder.decodeSingularBoolField(value: &self.offersSpareSlot) }()
+      case 9: try { try decoder.decodeSingularDoubleField(value: &self._waitSeconds) }()
+      case 10: try { try decoder.decodeSingularBoolField(value: &self.isWatched) }()
+      case 11: try { try decoder.decodeSingularDoubleField(value: &self.cpuSpeed) }()
+      case 12: try { try decoder.decodeSingularDoubleField(value: &self.linkRate) }()
       default: break
       }
     }
@@ -4701,22 +4701,22 @@ nonisolated extension Peerbuild_Peer_V1_OfferResponse: SwiftProtobuf.Message, Sw
       try visitor.visitSingularBoolField(value: self.holdsPrimary, fieldNumber: 6)
     }
     if self.isRebalancing != false {
-      try visitor.visitSingularBoolField(value: self.isRebalancing, fieldNumber: 60)
+      try visitor.visitSingularBoolField(value: self.isRebalancing, fieldNumber: 7)
     }
     if self.offersSpareSlot != false {
-      try visitor.visitSingularBoolField(value: self.offersSpareSlot, fieldNumber: 70)
+      try visitor.visitSingularBoolField(value: self.offersSpareSlot, fieldNumber: 8)
     }
     try { if let v = self._waitSeconds {
-      try visitor.visitSingularDoubleField(value: v, fieldNumber: 100)
+      try visitor.visitSingularDoubleField(value: v, fieldNumber: 9)
     } }()
     if self.isWatched != false {
-      try visitor.visitSingularBoolField(value: self.isWatched, fieldNumber: 340)
+      try visitor.visitSingularBoolField(value: self.isWatched, fieldNumber: 10)
     }
     if self.cpuSpeed.bitPattern != 0 {
-      try visitor.visitSingularDoubleField(value: self.cpuSpeed, fieldNumber: 350)
+      try visitor.visitSingularDoubleField(value: self.cpuSpeed, fieldNumber: 11)
     }
     if self.linkRate.bitPattern != 0 {
-      try visitor.visitSingularDoubleField(value: self.linkRate, fieldNumber: 351)
+      try visitor.visitSingularDoubleField(value: self.linkRate, fieldNumber: 12)
     }
     try unknownFields.traverse(visitor: &visitor)
   }
@@ -4850,7 +4850,7 @@ nonisolated extension Peerbuild_Peer_V1_TimesResponse: SwiftProtobuf.Message, Sw
 
 nonisolated extension Peerbuild_Peer_V1_DurationEstimate: SwiftProtobuf.Message, SwiftProtobuf._MessageImplementationBase, SwiftProtobuf._ProtoNameProviding {
   package static let protoMessageName: String = _protobuf_package + ".DurationEstimate"
-  package static let _protobuf_nameMap = SwiftProtobuf._NameMap(bytecode: "\0\u{1}seconds\0\u{3}chain_seconds\0\u{3}build_seconds\0\u{1}small\0\u{4}Z\u{5}segment_seconds\0")
+  package static let _protobuf_nameMap = SwiftProtobuf._NameMap(bytecode: "\0\u{1}seconds\0\u{3}chain_seconds\0\u{3}build_seconds\0\u{1}small\0\u{3}segment_seconds\0")
 
   package mutating func decodeMessage<D: SwiftProtobuf.Decoder>(decoder: inout D) throws {
     while let fieldNumber = try decoder.nextFieldNumber() {
@@ -4862,7 +4862,7 @@ nonisolated extension Peerbuild_Peer_V1_DurationEstimate: SwiftProtobuf.Message,
       case 2: try { try decoder.decodeSingularDoubleField(value: &self.chainSeconds) }()
       case 3: try { try decoder.decodeSingularDoubleField(value: &self.buildSeconds) }()
       case 4: try { try decoder.decodeSingularBoolField(value: &self.small) }()
-      case 350: try { try decoder.decodeSingularDoubleField(value: &self._segmentSeconds) }()
+      case 5: try { try decoder.decodeSingularDoubleField(value: &self._segmentSeconds) }()
       default: break
       }
     }
@@ -4886,7 +4886,7 @@ nonisolated extension Peerbuild_Peer_V1_DurationEstimate: SwiftProtobuf.Message,
       try visitor.visitSingularBoolField(value: self.small, fieldNumber: 4)
     }
     try { if let v = self._segmentSeconds {
-      try visitor.visitSingularDoubleField(value: v, fieldNumber: 350)
+      try visitor.visitSingularDoubleField(value: v, fieldNumber: 5)
     } }()
     try unknownFields.traverse(visitor: &visitor)
   }
@@ -4943,7 +4943,7 @@ nonisolated extension Peerbuild_Peer_V1_Input: SwiftProtobuf.Message, SwiftProto
 
 nonisolated extension Peerbuild_Peer_V1_Constraints: SwiftProtobuf.Message, SwiftProtobuf._MessageImplementationBase, SwiftProtobuf._ProtoNameProviding {
   package static let protoMessageName: String = _protobuf_package + ".Constraints"
-  package static let _protobuf_nameMap = SwiftProtobuf._NameMap(bytecode: "\0\u{1}platform\0\u{3}native_only\0\u{1}entitlements\0\u{1}labels\0\u{1}devices\0\u{3}needs_network\0\u{4}\"needs_egress_control\0\u{3}needs_isolation\0")
+  package static let _protobuf_nameMap = SwiftProtobuf._NameMap(bytecode: "\0\u{1}platform\0\u{3}native_only\0\u{3}needs_egress_control\0\u{3}needs_isolation\0\u{1}entitlements\0\u{1}labels\0\u{1}devices\0\u{3}needs_network\0")
 
   package mutating func decodeMessage<D: SwiftProtobuf.Decoder>(decoder: inout D) throws {
     while let fieldNumber = try decoder.nextFieldNumber() {
@@ -4953,12 +4953,12 @@ nonisolated extension Peerbuild_Peer_V1_Constraints: SwiftProtobuf.Message, Swif
       switch fieldNumber {
       case 1: try { try decoder.decodeSingularStringField(value: &self.platform) }()
       case 2: try { try decoder.decodeSingularBoolField(value: &self.nativeOnly) }()
-      case 3: try { try decoder.decodeRepeatedStringField(value: &self.entitlements) }()
-      case 4: try { try decoder.decodeRepeatedMessageField(value: &self.labels) }()
-      case 5: try { try decoder.decodeRepeatedStringField(value: &self.devices) }()
-      case 6: try { try decoder.decodeSingularBoolField(value: &self.needsNetwork) }()
-      case 40: try { try decoder.decodeSingularBoolField(value: &self.needsEgressControl) }()
-      case 41: try { try decoder.decodeSingularBoolField(value: &self.needsIsolation) }()
+      case 3: try { try decoder.decodeSingularBoolField(value: &self.needsEgressControl) }()
+      case 4: try { try decoder.decodeSingularBoolField(value: &self.needsIsolation) }()
+      case 5: try { try decoder.decodeRepeatedStringField(value: &self.entitlements) }()
+      case 6: try { try decoder.decodeRepeatedMessageField(value: &self.labels) }()
+      case 7: try { try decoder.decodeRepeatedStringField(value: &self.devices) }()
+      case 8: try { try decoder.decodeSingularBoolField(value: &self.needsNetwork) }()
       default: break
       }
     }
@@ -4971,23 +4971,23 @@ nonisolated extension Peerbuild_Peer_V1_Constraints: SwiftProtobuf.Message, Swif
     if self.nativeOnly != false {
       try visitor.visitSingularBoolField(value: self.nativeOnly, fieldNumber: 2)
     }
-    if !self.entitlements.isEmpty {
-      try visitor.visitRepeatedStringField(value: self.entitlements, fieldNumber: 3)
-    }
-    if !self.labels.isEmpty {
-      try visitor.visitRepeatedMessageField(value: self.labels, fieldNumber: 4)
-    }
-    if !self.devices.isEmpty {
-      try visitor.visitRepeatedStringField(value: self.devices, fieldNumber: 5)
-    }
-    if self.needsNetwork != false {
-      try visitor.visitSingularBoolField(value: self.needsNetwork, fieldNumber: 6)
-    }
     if self.needsEgressControl != false {
-      try visitor.visitSingularBoolField(value: self.needsEgressControl, fieldNumber: 40)
+      try visitor.visitSingularBoolField(value: self.needsEgressControl, fieldNumber: 3)
     }
     if self.needsIsolation != false {
-      try visitor.visitSingularBoolField(value: self.needsIsolation, fieldNumber: 41)
+      try visitor.visitSingularBoolField(value: self.needsIsolation, fieldNumber: 4)
+    }
+    if !self.entitlements.isEmpty {
+      try visitor.visitRepeatedStringField(value: self.entitlements, fieldNumber: 5)
+    }
+    if !self.labels.isEmpty {
+      try visitor.visitRepeatedMessageField(value: self.labels, fieldNumber: 6)
+    }
+    if !self.devices.isEmpty {
+      try visitor.visitRepeatedStringField(value: self.devices, fieldNumber: 7)
+    }
+    if self.needsNetwork != false {
+      try visitor.visitSingularBoolField(value: self.needsNetwork, fieldNumber: 8)
     }
     try unknownFields.traverse(visitor: &visitor)
   }
@@ -5048,7 +5048,7 @@ nonisolated extension Peerbuild_Peer_V1_Constraints.Label: SwiftProtobuf.Message
 
 nonisolated extension Peerbuild_Peer_V1_BuildIdentity: SwiftProtobuf.Message, SwiftProtobuf._MessageImplementationBase, SwiftProtobuf._ProtoNameProviding {
   package static let protoMessageName: String = _protobuf_package + ".BuildIdentity"
-  package static let _protobuf_nameMap = SwiftProtobuf._NameMap(bytecode: "\0\u{1}id\0\u{1}priority\0\u{1}entitlements\0\u{1}scope\0\u{1}client\0\u{4}\u{7}secret_sharing_scopes\0\u{4}\u{12}step_timeout_seconds\0\u{2}\u{a}egress\0\u{4}\u{d}cache_ttl\0\u{1}started\0")
+  package static let _protobuf_nameMap = SwiftProtobuf._NameMap(bytecode: "\0\u{1}id\0\u{1}priority\0\u{1}entitlements\0\u{3}step_timeout_seconds\0\u{1}scope\0\u{1}client\0\u{3}cache_ttl\0\u{1}started\0\u{3}secret_sharing_scopes\0\u{1}egress\0")
 
   package mutating func decodeMessage<D: SwiftProtobuf.Decoder>(decoder: inout D) throws {
     while let fieldNumber = try decoder.nextFieldNumber() {
@@ -5059,13 +5059,13 @@ nonisolated extension Peerbuild_Peer_V1_BuildIdentity: SwiftProtobuf.Message, Sw
       case 1: try { try decoder.decodeSingularStringField(value: &self.id) }()
       case 2: try { try decoder.decodeSingularSInt32Field(value: &self.priority) }()
       case 3: try { try decoder.decodeRepeatedStringField(value: &self.entitlements) }()
-      case 4: try { try decoder.decodeSingularStringField(value: &self.scope) }()
-      case 5: try { try decoder.decodeSingularStringField(value: &self.client) }()
-      case 12: try { try decoder.decodeRepeatedStringField(value: &self.secretSharingScopes) }()
-      case 30: try { try decoder.decodeSingularUInt32Field(value: &self.stepTimeoutSeconds) }()
-      case 40: try { try decoder.decodeRepeatedMessageField(value: &self.egress) }()
-      case 53: try { try decoder.decodeSingularInt64Field(value: &self.cacheTtl) }()
-      case 54: try { try decoder.decodeSingularInt64Field(value: &self.started) }()
+      case 4: try { try decoder.decodeSingularUInt32Field(value: &self.stepTimeoutSeconds) }()
+      case 5: try { try decoder.decodeSingularStringField(value: &self.scope) }()
+      case 6: try { try decoder.decodeSingularStringField(value: &self.client) }()
+      case 7: try { try decoder.decodeSingularInt64Field(value: &self.cacheTtl) }()
+      case 8: try { try decoder.decodeSingularInt64Field(value: &self.started) }()
+      case 9: try { try decoder.decodeRepeatedStringField(value: &self.secretSharingScopes) }()
+      case 10: try { try decoder.decodeRepeatedMessageField(value: &self.egress) }()
       default: break
       }
     }
@@ -5081,26 +5081,26 @@ nonisolated extension Peerbuild_Peer_V1_BuildIdentity: SwiftProtobuf.Message, Sw
     if !self.entitlements.isEmpty {
       try visitor.visitRepeatedStringField(value: self.entitlements, fieldNumber: 3)
     }
+    if self.stepTimeoutSeconds != 0 {
+      try visitor.visitSingularUInt32Field(value: self.stepTimeoutSeconds, fieldNumber: 4)
+    }
     if !self.scope.isEmpty {
-      try visitor.visitSingularStringField(value: self.scope, fieldNumber: 4)
+      try visitor.visitSingularStringField(value: self.scope, fieldNumber: 5)
     }
     if !self.client.isEmpty {
-      try visitor.visitSingularStringField(value: self.client, fieldNumber: 5)
-    }
-    if !self.secretSharingScopes.isEmpty {
-      try visitor.visitRepeatedStringField(value: self.secretSharingScopes, fieldNumber: 12)
-    }
-    if self.stepTimeoutSeconds != 0 {
-      try visitor.visitSingularUInt32Field(value: self.stepTimeoutSeconds, fieldNumber: 30)
-    }
-    if !self.egress.isEmpty {
-      try visitor.visitRepeatedMessageField(value: self.egress, fieldNumber: 40)
+      try visitor.visitSingularStringField(value: self.client, fieldNumber: 6)
     }
     if self.cacheTtl != 0 {
-      try visitor.visitSingularInt64Field(value: self.cacheTtl, fieldNumber: 53)
+      try visitor.visitSingularInt64Field(value: self.cacheTtl, fieldNumber: 7)
     }
     if self.started != 0 {
-      try visitor.visitSingularInt64Field(value: self.started, fieldNumber: 54)
+      try visitor.visitSingularInt64Field(value: self.started, fieldNumber: 8)
+    }
+    if !self.secretSharingScopes.isEmpty {
+      try visitor.visitRepeatedStringField(value: self.secretSharingScopes, fieldNumber: 9)
+    }
+    if !self.egress.isEmpty {
+      try visitor.visitRepeatedMessageField(value: self.egress, fieldNumber: 10)
     }
     try unknownFields.traverse(visitor: &visitor)
   }
@@ -5208,7 +5208,7 @@ nonisolated extension Peerbuild_Peer_V1_Requester: SwiftProtobuf.Message, SwiftP
 
 nonisolated extension Peerbuild_Peer_V1_ExecuteRequest: SwiftProtobuf.Message, SwiftProtobuf._MessageImplementationBase, SwiftProtobuf._ProtoNameProviding {
   package static let protoMessageName: String = _protobuf_package + ".ExecuteRequest"
-  package static let _protobuf_nameMap = SwiftProtobuf._NameMap(bytecode: "\0\u{1}requester\0\u{1}coordinator\0\u{1}operation\0\u{1}name\0\u{1}key\0\u{1}aliases\0\u{1}inputs\0\u{2}\u{2}resources\0\u{3}ignores_cache\0\u{3}has_session\0\u{1}build\0\u{2}\u{1c}lineage\0\u{1}debuggable\0\u{1}reads\0\u{1}generation\0\u{1}refreshes\0\u{3}reset_mounts\0\u{3}source_mark\0\u{3}proven_sources\0\u{2}\u{d}prefetch\0\u{1}movable\0\u{3}excluded_nodes\0\u{1}constraints\0\u{2}%estimate\0\u{4}\u{a}key_in_build\0")
+  package static let _protobuf_nameMap = SwiftProtobuf._NameMap(bytecode: "\0\u{1}requester\0\u{1}coordinator\0\u{1}operation\0\u{1}name\0\u{1}key\0\u{1}aliases\0\u{1}inputs\0\u{1}resources\0\u{3}ignores_cache\0\u{3}has_session\0\u{1}build\0\u{1}debuggable\0\u{1}lineage\0\u{1}reads\0\u{1}generation\0\u{1}refreshes\0\u{3}reset_mounts\0\u{3}source_mark\0\u{3}proven_sources\0\u{1}prefetch\0\u{1}movable\0\u{3}excluded_nodes\0\u{1}constraints\0\u{1}estimate\0\u{3}key_in_build\0")
 
   fileprivate class _StorageClass {
     var _requester: Peerbuild_Peer_V1_Requester? = nil
@@ -5296,24 +5296,24 @@ nonisolated extension Peerbuild_Peer_V1_ExecuteRequest: SwiftProtobuf.Message, S
         case 5: try { try decoder.decodeSingularBytesField(value: &_storage._key) }()
         case 6: try { try decoder.decodeRepeatedBytesField(value: &_storage._aliases) }()
         case 7: try { try decoder.decodeRepeatedMessageField(value: &_storage._inputs) }()
-        case 9: try { try decoder.decodeSingularBytesField(value: &_storage._resources) }()
-        case 10: try { try decoder.decodeSingularBoolField(value: &_storage._ignoresCache) }()
-        case 11: try { try decoder.decodeSingularBoolField(value: &_storage._hasSession_p) }()
-        case 12: try { try decoder.decodeSingularMessageField(value: &_storage._build) }()
-        case 40: try { try decoder.decodeSingularBytesField(value: &_storage._lineage) }()
-        case 41: try { try decoder.decodeSingularBoolField(value: &_storage._debuggable) }()
-        case 42: try { try decoder.decodeSingularBytesField(value: &_storage._reads) }()
-        case 43: try { try decoder.decodeSingularInt64Field(value: &_storage._generation) }()
-        case 44: try { try decoder.decodeSingularBoolField(value: &_storage._refreshes) }()
-        case 45: try { try decoder.decodeRepeatedStringField(value: &_storage._resetMounts) }()
-        case 46: try { try decoder.decodeSingularBytesField(value: &_storage._sourceMark) }()
-        case 47: try { try decoder.decodeRepeatedFixed64Field(value: &_storage._provenSources) }()
-        case 60: try { try decoder.decodeRepeatedMessageField(value: &_storage._prefetch) }()
-        case 61: try { try decoder.decodeSingularBoolField(value: &_storage._movable) }()
-        case 62: try { try decoder.decodeRepeatedFixed64Field(value: &_storage._excludedNodes) }()
-        case 63: try { try decoder.decodeSingularMessageField(value: &_storage._constraints) }()
-        case 100: try { try decoder.decodeSingularMessageField(value: &_storage._estimate) }()
-        case 110: try { try decoder.decodeSingularBytesField(value: &_storage._keyInBuild) }()
+        case 8: try { try decoder.decodeSingularBytesField(value: &_storage._resources) }()
+        case 9: try { try decoder.decodeSingularBoolField(value: &_storage._ignoresCache) }()
+        case 10: try { try decoder.decodeSingularBoolField(value: &_storage._hasSession_p) }()
+        case 11: try { try decoder.decodeSingularMessageField(value: &_storage._build) }()
+        case 12: try { try decoder.decodeSingularBoolField(value: &_storage._debuggable) }()
+        case 13: try { try decoder.decodeSingularBytesField(value: &_storage._lineage) }()
+        case 14: try { try decoder.decodeSingularBytesField(value: &_storage._reads) }()
+        case 15: try { try decoder.decodeSingularInt64Field(value: &_storage._generation) }()
+        case 16: try { try decoder.decodeSingularBoolField(value: &_storage._refreshes) }()
+        case 17: try { try decoder.decodeRepeatedStringField(value: &_storage._resetMounts) }()
+        case 18: try { try decoder.decodeSingularBytesField(value: &_storage._sourceMark) }()
+        case 19: try { try decoder.decodeRepeatedFixed64Field(value: &_storage._provenSources) }()
+        case 20: try { try decoder.decodeRepeatedMessageField(value: &_storage._prefetch) }()
+        case 21: try { try decoder.decodeSingularBoolField(value: &_storage._movable) }()
+        case 22: try { try decoder.decodeRepeatedFixed64Field(value: &_storage._excludedNodes) }()
+        case 23: try { try decoder.decodeSingularMessageField(value: &_storage._constraints) }()
+        case 24: try { try decoder.decodeSingularMessageField(value: &_storage._estimate) }()
+        case 25: try { try decoder.decodeSingularBytesField(value: &_storage._keyInBuild) }()
         default: break
         }
       }
@@ -5348,58 +5348,58 @@ nonisolated extension Peerbuild_Peer_V1_ExecuteRequest: SwiftProtobuf.Message, S
         try visitor.visitRepeatedMessageField(value: _storage._inputs, fieldNumber: 7)
       }
       if !_storage._resources.isEmpty {
-        try visitor.visitSingularBytesField(value: _storage._resources, fieldNumber: 9)
+        try visitor.visitSingularBytesField(value: _storage._resources, fieldNumber: 8)
       }
       if _storage._ignoresCache != false {
-        try visitor.visitSingularBoolField(value: _storage._ignoresCache, fieldNumber: 10)
+        try visitor.visitSingularBoolField(value: _storage._ignoresCache, fieldNumber: 9)
       }
       if _storage._hasSession_p != false {
-        try visitor.visitSingularBoolField(value: _storage._hasSession_p, fieldNumber: 11)
+        try visitor.visitSingularBoolField(value: _storage._hasSession_p, fieldNumber: 10)
       }
       try { if let v = _storage._build {
-        try visitor.visitSingularMessageField(value: v, fieldNumber: 12)
+        try visitor.visitSingularMessageField(value: v, fieldNumber: 11)
       } }()
-      if !_storage._lineage.isEmpty {
-        try visitor.visitSingularBytesField(value: _storage._lineage, fieldNumber: 40)
-      }
       if _storage._debuggable != false {
-        try visitor.visitSingularBoolField(value: _storage._debuggable, fieldNumber: 41)
+        try visitor.visitSingularBoolField(value: _storage._debuggable, fieldNumber: 12)
+      }
+      if !_storage._lineage.isEmpty {
+        try visitor.visitSingularBytesField(value: _storage._lineage, fieldNumber: 13)
       }
       if !_storage._reads.isEmpty {
-        try visitor.visitSingularBytesField(value: _storage._reads, fieldNumber: 42)
+        try visitor.visitSingularBytesField(value: _storage._reads, fieldNumber: 14)
       }
       if _storage._generation != 0 {
-        try visitor.visitSingularInt64Field(value: _storage._generation, fieldNumber: 43)
+        try visitor.visitSingularInt64Field(value: _storage._generation, fieldNumber: 15)
       }
       if _storage._refreshes != false {
-        try visitor.visitSingularBoolField(value: _storage._refreshes, fieldNumber: 44)
+        try visitor.visitSingularBoolField(value: _storage._refreshes, fieldNumber: 16)
       }
       if !_storage._resetMounts.isEmpty {
-        try visitor.visitRepeatedStringField(value: _storage._resetMounts, fieldNumber: 45)
+        try visitor.visitRepeatedStringField(value: _storage._resetMounts, fieldNumber: 17)
       }
       if !_storage._sourceMark.isEmpty {
-        try visitor.visitSingularBytesField(value: _storage._sourceMark, fieldNumber: 46)
+        try visitor.visitSingularBytesField(value: _storage._sourceMark, fieldNumber: 18)
       }
       if !_storage._provenSources.isEmpty {
-        try visitor.visitPackedFixed64Field(value: _storage._provenSources, fieldNumber: 47)
+        try visitor.visitPackedFixed64Field(value: _storage._provenSources, fieldNumber: 19)
       }
       if !_storage._prefetch.isEmpty {
-        try visitor.visitRepeatedMessageField(value: _storage._prefetch, fieldNumber: 60)
+        try visitor.visitRepeatedMessageField(value: _storage._prefetch, fieldNumber: 20)
       }
       if _storage._movable != false {
-        try visitor.visitSingularBoolField(value: _storage._movable, fieldNumber: 61)
+        try visitor.visitSingularBoolField(value: _storage._movable, fieldNumber: 21)
       }
       if !_storage._excludedNodes.isEmpty {
-        try visitor.visitPackedFixed64Field(value: _storage._excludedNodes, fieldNumber: 62)
+        try visitor.visitPackedFixed64Field(value: _storage._excludedNodes, fieldNumber: 22)
       }
       try { if let v = _storage._constraints {
-        try visitor.visitSingularMessageField(value: v, fieldNumber: 63)
+        try visitor.visitSingularMessageField(value: v, fieldNumber: 23)
       } }()
       try { if let v = _storage._estimate {
-        try visitor.visitSingularMessageField(value: v, fieldNumber: 100)
+        try visitor.visitSingularMessageField(value: v, fieldNumber: 24)
       } }()
       if !_storage._keyInBuild.isEmpty {
-        try visitor.visitSingularBytesField(value: _storage._keyInBuild, fieldNumber: 110)
+        try visitor.visitSingularBytesField(value: _storage._keyInBuild, fieldNumber: 25)
       }
     }
     try unknownFields.traverse(visitor: &visitor)
@@ -5490,7 +5490,7 @@ nonisolated extension Peerbuild_Peer_V1_Prefetch: SwiftProtobuf.Message, SwiftPr
 
 nonisolated extension Peerbuild_Peer_V1_ExecuteEvent: SwiftProtobuf.Message, SwiftProtobuf._MessageImplementationBase, SwiftProtobuf._ProtoNameProviding {
   package static let protoMessageName: String = _protobuf_package + ".ExecuteEvent"
-  package static let _protobuf_nameMap = SwiftProtobuf._NameMap(bytecode: "\0\u{1}started\0\u{1}log\0\u{1}progress\0\u{1}finished\0\u{1}failed\0\u{3}input_lost\0\u{1}joined\0\u{3}not_running\0\u{3}attempt_began\0\u{4}3requeued_for\0\u{1}rejected\0")
+  package static let _protobuf_nameMap = SwiftProtobuf._NameMap(bytecode: "\0\u{1}started\0\u{1}log\0\u{1}progress\0\u{1}finished\0\u{1}failed\0\u{3}input_lost\0\u{1}joined\0\u{3}not_running\0\u{3}attempt_began\0\u{3}requeued_for\0\u{1}rejected\0")
 
   package mutating func decodeMessage<D: SwiftProtobuf.Decoder>(decoder: inout D) throws {
     while let fieldNumber = try decoder.nextFieldNumber() {
@@ -5595,7 +5595,7 @@ nonisolated extension Peerbuild_Peer_V1_ExecuteEvent: SwiftProtobuf.Message, Swi
           self.event = .attemptBegan(v)
         }
       }()
-      case 60: try {
+      case 10: try {
         var v: UInt64?
         try decoder.decodeSingularFixed64Field(value: &v)
         if let v = v {
@@ -5603,7 +5603,7 @@ nonisolated extension Peerbuild_Peer_V1_ExecuteEvent: SwiftProtobuf.Message, Swi
           self.event = .requeuedFor(v)
         }
       }()
-      case 61: try {
+      case 11: try {
         var v: UInt32?
         try decoder.decodeSingularFixed32Field(value: &v)
         if let v = v {
@@ -5660,11 +5660,11 @@ nonisolated extension Peerbuild_Peer_V1_ExecuteEvent: SwiftProtobuf.Message, Swi
     }()
     case .requeuedFor?: try {
       guard case .requeuedFor(let v)? = self.event else { preconditionFailure() }
-      try visitor.visitSingularFixed64Field(value: v, fieldNumber: 60)
+      try visitor.visitSingularFixed64Field(value: v, fieldNumber: 10)
     }()
     case .rejected?: try {
       guard case .rejected(let v)? = self.event else { preconditionFailure() }
-      try visitor.visitSingularFixed32Field(value: v, fieldNumber: 61)
+      try visitor.visitSingularFixed32Field(value: v, fieldNumber: 11)
     }()
     case nil: break
     }
@@ -5765,7 +5765,7 @@ nonisolated extension Peerbuild_Peer_V1_ExecuteEvent.Progress: SwiftProtobuf.Mes
 
 nonisolated extension Peerbuild_Peer_V1_ExecuteEvent.Finished: SwiftProtobuf.Message, SwiftProtobuf._MessageImplementationBase, SwiftProtobuf._ProtoNameProviding {
   package static let protoMessageName: String = Peerbuild_Peer_V1_ExecuteEvent.protoMessageName + ".Finished"
-  package static let _protobuf_nameMap = SwiftProtobuf._NameMap(bytecode: "\0\u{1}record\0\u{1}merged\0\u{3}pulled_bytes\0\u{1}seconds\0\u{4}8deduplicated_bytes\0\u{3}resumed_bytes\0\u{3}left_out_bytes\0\u{3}registry_bytes\0\u{3}prefetched_bytes\0\u{3}served_bytes\0")
+  package static let _protobuf_nameMap = SwiftProtobuf._NameMap(bytecode: "\0\u{1}record\0\u{1}merged\0\u{3}pulled_bytes\0\u{1}seconds\0\u{3}deduplicated_bytes\0\u{3}resumed_bytes\0\u{3}left_out_bytes\0\u{3}registry_bytes\0\u{3}prefetched_bytes\0\u{3}served_bytes\0")
 
   package mutating func decodeMessage<D: SwiftProtobuf.Decoder>(decoder: inout D) throws {
     while let fieldNumber = try decoder.nextFieldNumber() {
@@ -5777,12 +5777,12 @@ nonisolated extension Peerbuild_Peer_V1_ExecuteEvent.Finished: SwiftProtobuf.Mes
       case 2: try { try decoder.decodeSingularBoolField(value: &self.merged) }()
       case 3: try { try decoder.decodeSingularInt64Field(value: &self.pulledBytes) }()
       case 4: try { try decoder.decodeSingularDoubleField(value: &self.seconds) }()
-      case 60: try { try decoder.decodeSingularInt64Field(value: &self.deduplicatedBytes) }()
-      case 61: try { try decoder.decodeSingularInt64Field(value: &self.resumedBytes) }()
-      case 62: try { try decoder.decodeSingularInt64Field(value: &self.leftOutBytes) }()
-      case 63: try { try decoder.decodeSingularInt64Field(value: &self.registryBytes) }()
-      case 64: try { try decoder.decodeSingularInt64Field(value: &self.prefetchedBytes) }()
-      case 65: try { try decoder.decodeMapField(fieldType: SwiftProtobuf._ProtobufMap<SwiftProtobuf.ProtobufFixed64,SwiftProtobuf.ProtobufInt64>.self, value: &self.servedBytes) }()
+      case 5: try { try decoder.decodeSingularInt64Field(value: &self.deduplicatedBytes) }()
+      case 6: try { try decoder.decodeSingularInt64Field(value: &self.resumedBytes) }()
+      case 7: try { try decoder.decodeSingularInt64Field(value: &self.leftOutBytes) }()
+      case 8: try { try decoder.decodeSingularInt64Field(value: &self.registryBytes) }()
+      case 9: try { try decoder.decodeSingularInt64Field(value: &self.prefetchedBytes) }()
+      case 10: try { try decoder.decodeMapField(fieldType: SwiftProtobuf._ProtobufMap<SwiftProtobuf.ProtobufFixed64,SwiftProtobuf.ProtobufInt64>.self, value: &self.servedBytes) }()
       default: break
       }
     }
@@ -5806,22 +5806,22 @@ nonisolated extension Peerbuild_Peer_V1_ExecuteEvent.Finished: SwiftProtobuf.Mes
       try visitor.visitSingularDoubleField(value: self.seconds, fieldNumber: 4)
     }
     if self.deduplicatedBytes != 0 {
-      try visitor.visitSingularInt64Field(value: self.deduplicatedBytes, fieldNumber: 60)
+      try visitor.visitSingularInt64Field(value: self.deduplicatedBytes, fieldNumber: 5)
     }
     if self.resumedBytes != 0 {
-      try visitor.visitSingularInt64Field(value: self.resumedBytes, fieldNumber: 61)
+      try visitor.visitSingularInt64Field(value: self.resumedBytes, fieldNumber: 6)
     }
     if self.leftOutBytes != 0 {
-      try visitor.visitSingularInt64Field(value: self.leftOutBytes, fieldNumber: 62)
+      try visitor.visitSingularInt64Field(value: self.leftOutBytes, fieldNumber: 7)
     }
     if self.registryBytes != 0 {
-      try visitor.visitSingularInt64Field(value: self.registryBytes, fieldNumber: 63)
+      try visitor.visitSingularInt64Field(value: self.registryBytes, fieldNumber: 8)
     }
     if self.prefetchedBytes != 0 {
-      try visitor.visitSingularInt64Field(value: self.prefetchedBytes, fieldNumber: 64)
+      try visitor.visitSingularInt64Field(value: self.prefetchedBytes, fieldNumber: 9)
     }
     if !self.servedBytes.isEmpty {
-      try visitor.visitMapField(fieldType: SwiftProtobuf._ProtobufMap<SwiftProtobuf.ProtobufFixed64,SwiftProtobuf.ProtobufInt64>.self, value: self.servedBytes, fieldNumber: 65)
+      try visitor.visitMapField(fieldType: SwiftProtobuf._ProtobufMap<SwiftProtobuf.ProtobufFixed64,SwiftProtobuf.ProtobufInt64>.self, value: self.servedBytes, fieldNumber: 10)
     }
     try unknownFields.traverse(visitor: &visitor)
   }
@@ -5879,7 +5879,7 @@ nonisolated extension Peerbuild_Peer_V1_ExecuteEvent.Attempt: SwiftProtobuf.Mess
 
 nonisolated extension Peerbuild_Peer_V1_SessionRequest: SwiftProtobuf.Message, SwiftProtobuf._MessageImplementationBase, SwiftProtobuf._ProtoNameProviding {
   package static let protoMessageName: String = _protobuf_package + ".SessionRequest"
-  package static let _protobuf_nameMap = SwiftProtobuf._NameMap(bytecode: "\0\u{1}requester\0\u{1}secret\0\u{3}credentials_host\0\u{3}has_ssh_agent\0\u{3}ssh_agent\0\u{3}file_output\0\u{3}directory_output\0\u{1}metadata\0\u{4} proxy_request\0\u{3}proxy_capture\0\u{4},registry_token\0")
+  package static let _protobuf_nameMap = SwiftProtobuf._NameMap(bytecode: "\0\u{1}requester\0\u{1}secret\0\u{3}credentials_host\0\u{3}has_ssh_agent\0\u{3}ssh_agent\0\u{3}file_output\0\u{3}directory_output\0\u{3}registry_token\0\u{3}proxy_request\0\u{3}proxy_capture\0\u{1}metadata\0")
 
   package mutating func decodeMessage<D: SwiftProtobuf.Decoder>(decoder: inout D) throws {
     while let fieldNumber = try decoder.nextFieldNumber() {
@@ -5936,29 +5936,7 @@ nonisolated extension Peerbuild_Peer_V1_SessionRequest: SwiftProtobuf.Message, S
           self.kind = .directoryOutput(v)
         }
       }()
-      case 8: try { try decoder.decodeMapField(fieldType: SwiftProtobuf._ProtobufMap<SwiftProtobuf.ProtobufString,SwiftProtobuf.ProtobufString>.self, value: &self.metadata) }()
-      case 40: try {
-        var v: String?
-        try decoder.decodeSingularStringField(value: &v)
-        if let v = v {
-          if self.kind != nil {try decoder.handleConflictingOneOf()}
-          self.kind = .proxyRequest(v)
-        }
-      }()
-      case 41: try {
-        var v: Peerbuild_Peer_V1_ProxyCapture?
-        var hadOneofValue = false
-        if let current = self.kind {
-          hadOneofValue = true
-          if case .proxyCapture(let m) = current {v = m}
-        }
-        try decoder.decodeSingularMessageField(value: &v)
-        if let v = v {
-          if hadOneofValue {try decoder.handleConflictingOneOf()}
-          self.kind = .proxyCapture(v)
-        }
-      }()
-      case 85: try {
+      case 8: try {
         var v: Peerbuild_Peer_V1_RegistryTokenRequest?
         var hadOneofValue = false
         if let current = self.kind {
@@ -5971,6 +5949,28 @@ nonisolated extension Peerbuild_Peer_V1_SessionRequest: SwiftProtobuf.Message, S
           self.kind = .registryToken(v)
         }
       }()
+      case 9: try {
+        var v: String?
+        try decoder.decodeSingularStringField(value: &v)
+        if let v = v {
+          if self.kind != nil {try decoder.handleConflictingOneOf()}
+          self.kind = .proxyRequest(v)
+        }
+      }()
+      case 10: try {
+        var v: Peerbuild_Peer_V1_ProxyCapture?
+        var hadOneofValue = false
+        if let current = self.kind {
+          hadOneofValue = true
+          if case .proxyCapture(let m) = current {v = m}
+        }
+        try decoder.decodeSingularMessageField(value: &v)
+        if let v = v {
+          if hadOneofValue {try decoder.handleConflictingOneOf()}
+          self.kind = .proxyCapture(v)
+        }
+      }()
+      case 11: try { try decoder.decodeMapField(fieldType: SwiftProtobuf._ProtobufMap<SwiftProtobuf.ProtobufString,SwiftProtobuf.ProtobufString>.self, value: &self.metadata) }()
       default: break
       }
     }
@@ -6009,25 +6009,22 @@ nonisolated extension Peerbuild_Peer_V1_SessionRequest: SwiftProtobuf.Message, S
       guard case .directoryOutput(let v)? = self.kind else { preconditionFailure() }
       try visitor.visitSingularUInt32Field(value: v, fieldNumber: 7)
     }()
-    default: break
-    }
-    if !self.metadata.isEmpty {
-      try visitor.visitMapField(fieldType: SwiftProtobuf._ProtobufMap<SwiftProtobuf.ProtobufString,SwiftProtobuf.ProtobufString>.self, value: self.metadata, fieldNumber: 8)
-    }
-    switch self.kind {
+    case .registryToken?: try {
+      guard case .registryToken(let v)? = self.kind else { preconditionFailure() }
+      try visitor.visitSingularMessageField(value: v, fieldNumber: 8)
+    }()
     case .proxyRequest?: try {
       guard case .proxyRequest(let v)? = self.kind else { preconditionFailure() }
-      try visitor.visitSingularStringField(value: v, fieldNumber: 40)
+      try visitor.visitSingularStringField(value: v, fieldNumber: 9)
     }()
     case .proxyCapture?: try {
       guard case .proxyCapture(let v)? = self.kind else { preconditionFailure() }
-      try visitor.visitSingularMessageField(value: v, fieldNumber: 41)
+      try visitor.visitSingularMessageField(value: v, fieldNumber: 10)
     }()
-    case .registryToken?: try {
-      guard case .registryToken(let v)? = self.kind else { preconditionFailure() }
-      try visitor.visitSingularMessageField(value: v, fieldNumber: 85)
-    }()
-    default: break
+    case nil: break
+    }
+    if !self.metadata.isEmpty {
+      try visitor.visitMapField(fieldType: SwiftProtobuf._ProtobufMap<SwiftProtobuf.ProtobufString,SwiftProtobuf.ProtobufString>.self, value: self.metadata, fieldNumber: 11)
     }
     try unknownFields.traverse(visitor: &visitor)
   }
@@ -6043,7 +6040,7 @@ nonisolated extension Peerbuild_Peer_V1_SessionRequest: SwiftProtobuf.Message, S
 
 nonisolated extension Peerbuild_Peer_V1_SessionReply: SwiftProtobuf.Message, SwiftProtobuf._MessageImplementationBase, SwiftProtobuf._ProtoNameProviding {
   package static let protoMessageName: String = _protobuf_package + ".SessionReply"
-  package static let _protobuf_nameMap = SwiftProtobuf._NameMap(bytecode: "\0\u{1}found\0\u{1}secret\0\u{1}username\0\u{1}password\0\u{1}error\0\u{4}#allowed_url\0\u{1}denial\0\u{2},token\0\u{3}token_lifetime_seconds\0")
+  package static let _protobuf_nameMap = SwiftProtobuf._NameMap(bytecode: "\0\u{1}found\0\u{1}secret\0\u{1}username\0\u{1}password\0\u{1}error\0\u{1}token\0\u{3}token_lifetime_seconds\0\u{3}allowed_url\0\u{1}denial\0")
 
   package mutating func decodeMessage<D: SwiftProtobuf.Decoder>(decoder: inout D) throws {
     while let fieldNumber = try decoder.nextFieldNumber() {
@@ -6056,10 +6053,10 @@ nonisolated extension Peerbuild_Peer_V1_SessionReply: SwiftProtobuf.Message, Swi
       case 3: try { try decoder.decodeSingularStringField(value: &self.username) }()
       case 4: try { try decoder.decodeSingularStringField(value: &self.password) }()
       case 5: try { try decoder.decodeSingularStringField(value: &self.error) }()
-      case 40: try { try decoder.decodeSingularStringField(value: &self.allowedURL) }()
-      case 41: try { try decoder.decodeSingularStringField(value: &self.denial) }()
-      case 85: try { try decoder.decodeSingularStringField(value: &self.token) }()
-      case 86: try { try decoder.decodeSingularInt64Field(value: &self.tokenLifetimeSeconds) }()
+      case 6: try { try decoder.decodeSingularStringField(value: &self.token) }()
+      case 7: try { try decoder.decodeSingularInt64Field(value: &self.tokenLifetimeSeconds) }()
+      case 8: try { try decoder.decodeSingularStringField(value: &self.allowedURL) }()
+      case 9: try { try decoder.decodeSingularStringField(value: &self.denial) }()
       default: break
       }
     }
@@ -6081,17 +6078,17 @@ nonisolated extension Peerbuild_Peer_V1_SessionReply: SwiftProtobuf.Message, Swi
     if !self.error.isEmpty {
       try visitor.visitSingularStringField(value: self.error, fieldNumber: 5)
     }
-    if !self.allowedURL.isEmpty {
-      try visitor.visitSingularStringField(value: self.allowedURL, fieldNumber: 40)
-    }
-    if !self.denial.isEmpty {
-      try visitor.visitSingularStringField(value: self.denial, fieldNumber: 41)
-    }
     if !self.token.isEmpty {
-      try visitor.visitSingularStringField(value: self.token, fieldNumber: 85)
+      try visitor.visitSingularStringField(value: self.token, fieldNumber: 6)
     }
     if self.tokenLifetimeSeconds != 0 {
-      try visitor.visitSingularInt64Field(value: self.tokenLifetimeSeconds, fieldNumber: 86)
+      try visitor.visitSingularInt64Field(value: self.tokenLifetimeSeconds, fieldNumber: 7)
+    }
+    if !self.allowedURL.isEmpty {
+      try visitor.visitSingularStringField(value: self.allowedURL, fieldNumber: 8)
+    }
+    if !self.denial.isEmpty {
+      try visitor.visitSingularStringField(value: self.denial, fieldNumber: 9)
     }
     try unknownFields.traverse(visitor: &visitor)
   }
@@ -6367,7 +6364,7 @@ nonisolated extension Peerbuild_Peer_V1_ContentResponse: SwiftProtobuf.Message, 
 
 nonisolated extension Peerbuild_Peer_V1_LeaseRequest: SwiftProtobuf.Message, SwiftProtobuf._MessageImplementationBase, SwiftProtobuf._ProtoNameProviding {
   package static let protoMessageName: String = _protobuf_package + ".LeaseRequest"
-  package static let _protobuf_nameMap = SwiftProtobuf._NameMap(bytecode: "\0\u{1}layers\0\u{2}1owner\0\u{3}released_owners\0")
+  package static let _protobuf_nameMap = SwiftProtobuf._NameMap(bytecode: "\0\u{1}layers\0\u{1}owner\0\u{3}released_owners\0")
 
   package mutating func decodeMessage<D: SwiftProtobuf.Decoder>(decoder: inout D) throws {
     while let fieldNumber = try decoder.nextFieldNumber() {
@@ -6376,8 +6373,8 @@ nonisolated extension Peerbuild_Peer_V1_LeaseRequest: SwiftProtobuf.Message, Swi
       // enabled. https://github.com/apple/swift-protobuf/issues/1034
       switch fieldNumber {
       case 1: try { try decoder.decodeRepeatedBytesField(value: &self.layers) }()
-      case 50: try { try decoder.decodeSingularStringField(value: &self.owner) }()
-      case 51: try { try decoder.decodeRepeatedStringField(value: &self.releasedOwners) }()
+      case 2: try { try decoder.decodeSingularStringField(value: &self.owner) }()
+      case 3: try { try decoder.decodeRepeatedStringField(value: &self.releasedOwners) }()
       default: break
       }
     }
@@ -6388,10 +6385,10 @@ nonisolated extension Peerbuild_Peer_V1_LeaseRequest: SwiftProtobuf.Message, Swi
       try visitor.visitRepeatedBytesField(value: self.layers, fieldNumber: 1)
     }
     if !self.owner.isEmpty {
-      try visitor.visitSingularStringField(value: self.owner, fieldNumber: 50)
+      try visitor.visitSingularStringField(value: self.owner, fieldNumber: 2)
     }
     if !self.releasedOwners.isEmpty {
-      try visitor.visitRepeatedStringField(value: self.releasedOwners, fieldNumber: 51)
+      try visitor.visitRepeatedStringField(value: self.releasedOwners, fieldNumber: 3)
     }
     try unknownFields.traverse(visitor: &visitor)
   }
@@ -6407,7 +6404,7 @@ nonisolated extension Peerbuild_Peer_V1_LeaseRequest: SwiftProtobuf.Message, Swi
 
 nonisolated extension Peerbuild_Peer_V1_LeaseResponse: SwiftProtobuf.Message, SwiftProtobuf._MessageImplementationBase, SwiftProtobuf._ProtoNameProviding {
   package static let protoMessageName: String = _protobuf_package + ".LeaseResponse"
-  package static let _protobuf_nameMap = SwiftProtobuf._NameMap(bytecode: "\0\u{2}\u{14}layers\0")
+  package static let _protobuf_nameMap = SwiftProtobuf._NameMap(bytecode: "\0\u{1}layers\0")
 
   package mutating func decodeMessage<D: SwiftProtobuf.Decoder>(decoder: inout D) throws {
     while let fieldNumber = try decoder.nextFieldNumber() {
@@ -6415,7 +6412,7 @@ nonisolated extension Peerbuild_Peer_V1_LeaseResponse: SwiftProtobuf.Message, Sw
       // allocates stack space for every case branch when no optimizations are
       // enabled. https://github.com/apple/swift-protobuf/issues/1034
       switch fieldNumber {
-      case 20: try { try decoder.decodeRepeatedBytesField(value: &self.layers) }()
+      case 1: try { try decoder.decodeRepeatedBytesField(value: &self.layers) }()
       default: break
       }
     }
@@ -6423,7 +6420,7 @@ nonisolated extension Peerbuild_Peer_V1_LeaseResponse: SwiftProtobuf.Message, Sw
 
   package func traverse<V: SwiftProtobuf.Visitor>(visitor: inout V) throws {
     if !self.layers.isEmpty {
-      try visitor.visitRepeatedBytesField(value: self.layers, fieldNumber: 20)
+      try visitor.visitRepeatedBytesField(value: self.layers, fieldNumber: 1)
     }
     try unknownFields.traverse(visitor: &visitor)
   }
@@ -7828,7 +7825,7 @@ nonisolated extension Peerbuild_Peer_V1_LiveResponse: SwiftProtobuf.Message, Swi
 
 nonisolated extension Peerbuild_Peer_V1_HistoryRequest: SwiftProtobuf.Message, SwiftProtobuf._MessageImplementationBase, SwiftProtobuf._ProtoNameProviding {
   package static let protoMessageName: String = _protobuf_package + ".HistoryRequest"
-  package static let _protobuf_nameMap = SwiftProtobuf._NameMap(bytecode: "\0\u{1}outlines\0\u{1}entries\0\u{1}store\0\u{1}read\0\u{1}delete\0\u{1}pin\0\u{1}unpin\0\u{1}follow\0\u{1}cancel\0\u{3}stop_orphans\0\u{1}addresses\0\u{2}\u{13}scope\0")
+  package static let _protobuf_nameMap = SwiftProtobuf._NameMap(bytecode: "\0\u{1}scope\0\u{1}outlines\0\u{1}entries\0\u{1}store\0\u{1}read\0\u{1}delete\0\u{1}pin\0\u{1}unpin\0\u{1}follow\0\u{1}cancel\0\u{3}stop_orphans\0\u{1}addresses\0")
 
   package mutating func decodeMessage<D: SwiftProtobuf.Decoder>(decoder: inout D) throws {
     while let fieldNumber = try decoder.nextFieldNumber() {
@@ -7836,7 +7833,8 @@ nonisolated extension Peerbuild_Peer_V1_HistoryRequest: SwiftProtobuf.Message, S
       // allocates stack space for every case branch when no optimizations are
       // enabled. https://github.com/apple/swift-protobuf/issues/1034
       switch fieldNumber {
-      case 1: try {
+      case 1: try { try decoder.decodeSingularStringField(value: &self.scope) }()
+      case 2: try {
         var v: UInt64?
         try decoder.decodeSingularUInt64Field(value: &v)
         if let v = v {
@@ -7844,7 +7842,7 @@ nonisolated extension Peerbuild_Peer_V1_HistoryRequest: SwiftProtobuf.Message, S
           self.request = .outlines(v)
         }
       }()
-      case 2: try {
+      case 3: try {
         var v: Peerbuild_Peer_V1_HistoryRequest.Entries?
         var hadOneofValue = false
         if let current = self.request {
@@ -7857,7 +7855,7 @@ nonisolated extension Peerbuild_Peer_V1_HistoryRequest: SwiftProtobuf.Message, S
           self.request = .entries(v)
         }
       }()
-      case 3: try {
+      case 4: try {
         var v: Data?
         try decoder.decodeSingularBytesField(value: &v)
         if let v = v {
@@ -7865,7 +7863,7 @@ nonisolated extension Peerbuild_Peer_V1_HistoryRequest: SwiftProtobuf.Message, S
           self.request = .store(v)
         }
       }()
-      case 4: try {
+      case 5: try {
         var v: Peerbuild_Peer_V1_HistoryRequest.Read?
         var hadOneofValue = false
         if let current = self.request {
@@ -7878,7 +7876,7 @@ nonisolated extension Peerbuild_Peer_V1_HistoryRequest: SwiftProtobuf.Message, S
           self.request = .read(v)
         }
       }()
-      case 5: try {
+      case 6: try {
         var v: Peerbuild_Peer_V1_HistoryRequest.Build?
         var hadOneofValue = false
         if let current = self.request {
@@ -7891,7 +7889,7 @@ nonisolated extension Peerbuild_Peer_V1_HistoryRequest: SwiftProtobuf.Message, S
           self.request = .delete(v)
         }
       }()
-      case 6: try {
+      case 7: try {
         var v: String?
         try decoder.decodeSingularStringField(value: &v)
         if let v = v {
@@ -7899,7 +7897,7 @@ nonisolated extension Peerbuild_Peer_V1_HistoryRequest: SwiftProtobuf.Message, S
           self.request = .pin(v)
         }
       }()
-      case 7: try {
+      case 8: try {
         var v: String?
         try decoder.decodeSingularStringField(value: &v)
         if let v = v {
@@ -7907,7 +7905,7 @@ nonisolated extension Peerbuild_Peer_V1_HistoryRequest: SwiftProtobuf.Message, S
           self.request = .unpin(v)
         }
       }()
-      case 8: try {
+      case 9: try {
         var v: Peerbuild_Peer_V1_HistoryRequest.Build?
         var hadOneofValue = false
         if let current = self.request {
@@ -7920,7 +7918,7 @@ nonisolated extension Peerbuild_Peer_V1_HistoryRequest: SwiftProtobuf.Message, S
           self.request = .follow(v)
         }
       }()
-      case 9: try {
+      case 10: try {
         var v: String?
         try decoder.decodeSingularStringField(value: &v)
         if let v = v {
@@ -7928,7 +7926,7 @@ nonisolated extension Peerbuild_Peer_V1_HistoryRequest: SwiftProtobuf.Message, S
           self.request = .cancel(v)
         }
       }()
-      case 10: try {
+      case 11: try {
         var v: String?
         try decoder.decodeSingularStringField(value: &v)
         if let v = v {
@@ -7936,7 +7934,7 @@ nonisolated extension Peerbuild_Peer_V1_HistoryRequest: SwiftProtobuf.Message, S
           self.request = .stopOrphans(v)
         }
       }()
-      case 11: try {
+      case 12: try {
         var v: Bool?
         try decoder.decodeSingularBoolField(value: &v)
         if let v = v {
@@ -7944,7 +7942,6 @@ nonisolated extension Peerbuild_Peer_V1_HistoryRequest: SwiftProtobuf.Message, S
           self.request = .addresses(v)
         }
       }()
-      case 30: try { try decoder.decodeSingularStringField(value: &self.scope) }()
       default: break
       }
     }
@@ -7955,55 +7952,55 @@ nonisolated extension Peerbuild_Peer_V1_HistoryRequest: SwiftProtobuf.Message, S
     // allocates stack space for every if/case branch local when no optimizations
     // are enabled. https://github.com/apple/swift-protobuf/issues/1034 and
     // https://github.com/apple/swift-protobuf/issues/1182
+    if !self.scope.isEmpty {
+      try visitor.visitSingularStringField(value: self.scope, fieldNumber: 1)
+    }
     switch self.request {
     case .outlines?: try {
       guard case .outlines(let v)? = self.request else { preconditionFailure() }
-      try visitor.visitSingularUInt64Field(value: v, fieldNumber: 1)
+      try visitor.visitSingularUInt64Field(value: v, fieldNumber: 2)
     }()
     case .entries?: try {
       guard case .entries(let v)? = self.request else { preconditionFailure() }
-      try visitor.visitSingularMessageField(value: v, fieldNumber: 2)
+      try visitor.visitSingularMessageField(value: v, fieldNumber: 3)
     }()
     case .store?: try {
       guard case .store(let v)? = self.request else { preconditionFailure() }
-      try visitor.visitSingularBytesField(value: v, fieldNumber: 3)
+      try visitor.visitSingularBytesField(value: v, fieldNumber: 4)
     }()
     case .read?: try {
       guard case .read(let v)? = self.request else { preconditionFailure() }
-      try visitor.visitSingularMessageField(value: v, fieldNumber: 4)
+      try visitor.visitSingularMessageField(value: v, fieldNumber: 5)
     }()
     case .delete?: try {
       guard case .delete(let v)? = self.request else { preconditionFailure() }
-      try visitor.visitSingularMessageField(value: v, fieldNumber: 5)
+      try visitor.visitSingularMessageField(value: v, fieldNumber: 6)
     }()
     case .pin?: try {
       guard case .pin(let v)? = self.request else { preconditionFailure() }
-      try visitor.visitSingularStringField(value: v, fieldNumber: 6)
+      try visitor.visitSingularStringField(value: v, fieldNumber: 7)
     }()
     case .unpin?: try {
       guard case .unpin(let v)? = self.request else { preconditionFailure() }
-      try visitor.visitSingularStringField(value: v, fieldNumber: 7)
+      try visitor.visitSingularStringField(value: v, fieldNumber: 8)
     }()
     case .follow?: try {
       guard case .follow(let v)? = self.request else { preconditionFailure() }
-      try visitor.visitSingularMessageField(value: v, fieldNumber: 8)
+      try visitor.visitSingularMessageField(value: v, fieldNumber: 9)
     }()
     case .cancel?: try {
       guard case .cancel(let v)? = self.request else { preconditionFailure() }
-      try visitor.visitSingularStringField(value: v, fieldNumber: 9)
+      try visitor.visitSingularStringField(value: v, fieldNumber: 10)
     }()
     case .stopOrphans?: try {
       guard case .stopOrphans(let v)? = self.request else { preconditionFailure() }
-      try visitor.visitSingularStringField(value: v, fieldNumber: 10)
+      try visitor.visitSingularStringField(value: v, fieldNumber: 11)
     }()
     case .addresses?: try {
       guard case .addresses(let v)? = self.request else { preconditionFailure() }
-      try visitor.visitSingularBoolField(value: v, fieldNumber: 11)
+      try visitor.visitSingularBoolField(value: v, fieldNumber: 12)
     }()
     case nil: break
-    }
-    if !self.scope.isEmpty {
-      try visitor.visitSingularStringField(value: self.scope, fieldNumber: 30)
     }
     try unknownFields.traverse(visitor: &visitor)
   }
