@@ -94,7 +94,7 @@ package struct ExecutionParts: Sendable {
             dialer: cluster, trees: trees)
 
         probe = RuntimeProbe(steps: steps, snapshots: snapshots)
-        health = RuntimeHealth(logger: logger) { [probe] in try await probe.run() }
+        health = RuntimeHealth(jobs: jobs, logger: logger) { [probe] in try await probe.run() }
         claimServer = ClaimServer()
         mounts = steps.synchronizeCacheMounts { [fetcher, disk, slots, claimServer, records] in
             ClusterMounts(

@@ -146,8 +146,7 @@ final class TrackedMount: Sendable {
     let writeLock = MountWriteLock()
     private let layers: MountSnapshotLayers
     private let current: Mutex<State>
-    /// Fulfilled when the current exclusive access ends; nil while no task has it.
-    private let access = Mutex<Promise<Void>?>(nil)
+    private let access = KeyedLock<NoKey>()
 
     var state: State { current.withLock { $0 } }
 
@@ -272,18 +271,10 @@ final class TrackedMount: Sendable {
     ///
     /// - Throws: `CancellationError` while waiting.
     func withExclusiveAccess<Value>(_ body: () async throws -> Value) async throws -> Value {
-        while true {
-            try Task.checkCancellation()
-            let other = access.withLock { access in
-                defer { access = access ?? Promise() }
-                return access
-            }
-            guard let other else { break }
-            try await other.value
+        try await access.withLock {
+            current.withLock { $0.accesses += 1 }
+            return try await body()
         }
-        defer { access.withLock { $0.take() }?.fulfil(()) }
-        current.withLock { $0.accesses += 1 }
-        return try await body()
     }
 
     /// Encodes the state that the node should find if it is killed now.

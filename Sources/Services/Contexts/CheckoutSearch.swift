@@ -31,8 +31,8 @@ final class CheckoutSearch: Sendable {
     private struct State {
         var name: Digest?
         var recycled: RecycledLayer?
-        /// Fulfilled when the next search for this repository may start.
-        var lock: Promise<Void>?
+        /// Released when the next search for this repository may start.
+        var lock: KeyedLock<Digest>.Ticket?
     }
 
     private let request: DirectoryRequest
@@ -72,7 +72,7 @@ final class CheckoutSearch: Sendable {
         state.withLock { $0.name = name }
         let own = cache.baseline.flatMap { Self.isReplaced($0, by: files) ? $0.id : nil }
         let lock = await cache.owner.lockCheckout(name)
-        defer { state.withLock { if $0.recycled == nil { lock.fulfil(()) } else { $0.lock = lock } } }
+        defer { state.withLock { if $0.recycled == nil { lock.release() } else { $0.lock = lock } } }
         let bytes = files.reduce(0) { $0 + min($1.size, ContextReplicator.replicaBytesMax) }
         let pullBytesMax = cluster.usesReplicas && own == nil ? bytes * Self.pullFactorMax : nil
         let latest = await cluster.replicator.checkout(name, pullBytesMax: pullBytesMax, held: held)
@@ -108,6 +108,6 @@ final class CheckoutSearch: Sendable {
 
     func release() {
         held.release()
-        state.withLock { $0.lock.take() }?.fulfil(())
+        state.withLock { $0.lock.take() }?.release()
     }
 }

@@ -44,8 +44,6 @@ package actor LocalSources {
     private struct Entry {
         var imported: DirectoryImport?
         var lastUsed: UInt64 = 0
-        var isBusy = false
-        var waiting: [CheckedContinuation<Void, Never>] = []
     }
 
     private let root: String
@@ -57,8 +55,9 @@ package actor LocalSources {
     private let integrity: StoreIntegrity?
     private var directories: [String: Entry] = [:]
     private var uses: UInt64 = 0
-    /// The last search for each checkout, until it has unlocked it.
-    private var checkoutLocks: [Digest: Promise<Void>] = [:]
+    /// Serialises the syncs of each directory.
+    private let locks = KeyedLock<String>()
+    private let checkoutLocks = KeyedLock<Digest>()
 
     package init(
         root: String, snapshots: SnapshotStore, cluster: Cluster? = nil, integrity: StoreIntegrity? = nil,
@@ -106,9 +105,9 @@ package actor LocalSources {
             return try await keylessTree(
                 request, name: name, of: source, session: session, scope: scope, progress: progress)
         }
-        await lock(name)
+        let ticket = try await lock(name)
         let directory = root + "/" + name
-        defer { unlock(name, after: request) }
+        defer { unlock(ticket, of: name, after: request) }
         let isNew = !FileManager.default.fileExists(atPath: directory)
         try FileManager.default.createDirectory(atPath: directory, withIntermediateDirectories: true)
         let replicaName = Digest.of(Array(name.utf8))
@@ -229,18 +228,19 @@ package actor LocalSources {
         progress: @escaping @Sendable (Int64) -> Void
     ) async throws -> LayerChain {
         let free = (0..<Self.keylessMax).map { "\(Self.temporaryPrefix)\(shared)-\($0)" }
-            .first { directories[$0]?.isBusy != true }
+            .first { !locks.isLocked($0) }
         let name = free ?? Self.temporaryPrefix + UUID().uuidString
         let directory = root + "/" + name
-        await lock(name)
+        let ticket = try await lock(name)
         var stays = false
         defer {
             if stays {
-                unlock(name, after: request)
+                unlock(ticket, of: name, after: request)
             } else {
                 // Anything that cannot be removed now is removed at the next start.
                 FileTree.remove(directory)
                 directories[name] = nil
+                ticket.release()
             }
         }
         try FileManager.default.createDirectory(atPath: directory, withIntermediateDirectories: true)
@@ -258,35 +258,32 @@ package actor LocalSources {
 
     /// The most recently used directory of a source, with any patterns, that is not being synced.
     private func lastIdle(of source: String) -> String? {
-        directories.filter { $0.key.hasPrefix(source + "-") && !$0.value.isBusy }
+        directories.filter { $0.key.hasPrefix(source + "-") && !locks.isLocked($0.key) }
             .max { ($0.value.lastUsed, $0.key) < ($1.value.lastUsed, $1.key) }?.key
     }
 
-    /// Serialises the syncs of a directory.
-    private func lock(_ name: String) async {
-        if directories[name, default: Entry()].isBusy {
-            await withCheckedContinuation { directories[name, default: Entry()].waiting.append($0) }
-        } else {
-            directories[name, default: Entry()].isBusy = true
+    private func lock(_ name: String) async throws -> KeyedLock<String>.Ticket {
+        if directories[name] == nil { directories[name] = Entry() }
+        let ticket = locks.request(name)
+        do { try await ticket.wait() } catch {
+            ticket.release()
+            throw error
         }
+        return ticket
     }
 
-    private func unlock(_ name: String, after request: DirectoryRequest) {
+    private func unlock(_ ticket: KeyedLock<String>.Ticket, of name: String, after request: DirectoryRequest) {
         PersistentDirectory(path: root + "/" + name).recordUse(
             "local source for \(request.name)", at: UnixTime.now() / 1_000_000_000)
         uses += 1
         directories[name]?.lastUsed = uses
-        guard directories[name]?.waiting.isEmpty == false else {
-            directories[name]?.isBusy = false
-            evict()
-            return
-        }
-        directories[name]?.waiting.removeFirst().resume()
+        ticket.release()
+        evict()
     }
 
     private func evict() {
         while directories.count > Self.entriesMax {
-            let teams = Dictionary(grouping: directories.filter { !$0.value.isBusy }) {
+            let teams = Dictionary(grouping: directories.filter { !locks.isLocked($0.key) }) {
                 scopes.owner(of: CacheScope(PersistentDirectory(path: root + "/" + $0.key).scopePath) ?? .root).team
             }
             let idle = teams.values.max { $0.count < $1.count } ?? []
@@ -301,16 +298,14 @@ package actor LocalSources {
 
     // MARK: Recycling
 
-    /// Waits for the earlier searches for a checkout, and returns a promise that the caller must fulfil.
+    /// Waits for the earlier searches for a checkout, and returns a ticket that the caller must release.
     ///
     /// A search would otherwise find no checkout between the eviction of one version and the import of the next.
-    func lockCheckout(_ name: Digest) async -> Promise<Void> {
-        checkoutLocks = checkoutLocks.filter { $0.value.outcome == nil }
-        let lock = Promise<Void>()
-        if let previous = checkoutLocks.updateValue(lock, forKey: name) {
-            _ = try? await withTimeout(Self.checkoutLockTimeout) { try await previous.value }
-        }
-        return lock
+    func lockCheckout(_ name: Digest) async -> KeyedLock<Digest>.Ticket {
+        let ticket = checkoutLocks.request(name)
+        // A stalled client delays only the next search.
+        if (try? await ticket.wait(timeout: Self.checkoutLockTimeout)) == false { ticket.takeOver() }
+        return ticket
     }
 
     /// Recycles a layer for the sync of the directory `name`, unless a build or another directory needs it.
@@ -334,9 +329,9 @@ package actor LocalSources {
     package typealias Usage = (name: String, directory: PersistentDirectory, isInUse: Bool, layer: Digest?)
 
     package func usage() -> [Usage] {
-        directories.sorted { $0.key < $1.key }.map { name, tree in
+        directories.sorted { $0.key < $1.key }.map { name, _ in
             (
-                name, PersistentDirectory(path: root + "/" + name), tree.isBusy,
+                name, PersistentDirectory(path: root + "/" + name), locks.isLocked(name),
                 CachedContext(path: root + "/" + name).baseline
             )
         }
@@ -344,7 +339,7 @@ package actor LocalSources {
 
     /// Removes a directory unless it is being synced; returns whether it is gone.
     package func remove(_ name: String) async -> Bool {
-        guard let tree = directories[name], !tree.isBusy else { return directories[name] == nil }
+        guard directories[name] != nil, !locks.isLocked(name) else { return directories[name] == nil }
         // Renamed first, so that other syncs need not wait and the next start cleans up after a crash.
         let aside = root + "/" + Self.temporaryPrefix + UUID().uuidString
         guard rename(root + "/" + name, aside) == 0 || errno == ENOENT else { return false }

@@ -47,7 +47,7 @@ package final class ClusterHistory: BuildHistory {
         self.store = store
         self.own = own
         peers = HistoryClient(dialer: dialer, logger: logger)
-        list = ClusterSummaries(store: store, peers: peers)
+        list = ClusterSummaries(store: store, peers: peers, jobs: jobs)
         self.readDocument = readDocument
         self.jobs = jobs
         self.logger = logger

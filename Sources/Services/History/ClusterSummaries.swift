@@ -2,22 +2,23 @@ internal import Cluster
 internal import ClusterModel
 internal import Gossip
 package import Interfaces
+internal import Tasks
 
 /// Caches the build summaries of all live nodes; concurrent callers share one query to each node.
 actor ClusterSummaries {
     private let store: HistoryStore
     private let peers: HistoryClient
+    private let queries: SingleFlight<NoKey, Void>
     private var known: [PeerID: (mark: UInt64, outlines: [HistoryEntry])] = [:]
     /// The start of the query that produced `known`.
     private var refreshedAt: ContinuousClock.Instant?
-    private var isRefreshing = false
-    private var waiting: [CheckedContinuation<Void, Never>] = []
     /// The merged list, which is valid until something changes.
     private var list: (mark: UInt64, outlines: [HistoryEntry])?
 
-    init(store: HistoryStore, peers: HistoryClient) {
+    init(store: HistoryStore, peers: HistoryClient, jobs: TaskRegistry) {
         self.store = store
         self.peers = peers
+        queries = SingleFlight(jobs: jobs)
     }
 
     /// Returns one summary per reference, oldest first.
@@ -42,37 +43,28 @@ actor ClusterSummaries {
     private func refresh(noOlderThan age: Duration) async {
         let earliest = ContinuousClock.now - age
         while refreshedAt.map({ $0 < earliest }) ?? true, !Task.isCancelled {
-            if isRefreshing {
-                // The running query may be too old; the first waiter to wake then starts a new one for all.
-                await withCheckedContinuation { waiting.append($0) }
-            } else {
-                await queryPeers()
-            }
+            // The running query may be too old; the first waiter to wake then starts a new one for all.
+            do { try await queries.run { try await self.queryPeers() } } catch { return }
         }
     }
 
     /// Queries all live peers, which takes at most `HistoryClient.responseTimeout`.
-    private func queryPeers() async {
-        isRefreshing = true
+    private func queryPeers() async throws {
         let began = ContinuousClock.now
         let answers = await peers.outlines(since: known.mapValues(\.mark))
-        // A cancelled query may lack answers that other callers need.
-        if !Task.isCancelled {
-            refreshedAt = began
-            let live = Set(peers.dialer.livePeers.map(\.id))
-            if known.keys.contains(where: { !live.contains($0) }) {
-                known = known.filter { live.contains($0.key) }
-                list = nil
-            }
-            for (peer, answer) in answers {
-                guard live.contains(peer), let outlines = answer.outlines else { continue }
-                known[peer] = (answer.mark, outlines)
-                list = nil
-            }
+        // A cancelled query may lack answers.
+        try Task.checkCancellation()
+        refreshedAt = began
+        let live = Set(peers.dialer.livePeers.map(\.id))
+        if known.keys.contains(where: { !live.contains($0) }) {
+            known = known.filter { live.contains($0.key) }
+            list = nil
         }
-        isRefreshing = false
-        for waiter in waiting { waiter.resume() }
-        waiting = []
+        for (peer, answer) in answers {
+            guard live.contains(peer), let outlines = answer.outlines else { continue }
+            known[peer] = (answer.mark, outlines)
+            list = nil
+        }
     }
 }
 

@@ -15,8 +15,6 @@ package actor IssuerKeys {
         var fetched: ContinuousClock.Instant?
         var attempted: ContinuousClock.Instant?
         var failure: String?
-        /// The last fetch, which concurrent logins share.
-        var fetch: Promise<Void>?
     }
 
     private static let refreshInterval = Duration.seconds(600)
@@ -27,12 +25,12 @@ package actor IssuerKeys {
     private static let fetchTimeout = Duration.seconds(8)
     private static let documentBytesMax = 1 << 20
 
-    private let jobs: TaskRegistry
+    private let fetches: SingleFlight<LoginRule.Issuer, Void>
     private let logger: Logger
     private var entries: [LoginRule.Issuer: Entry] = [:]
 
     init(jobs: TaskRegistry, logger: Logger) {
-        self.jobs = jobs
+        fetches = SingleFlight(jobs: jobs)
         self.logger = logger
     }
 
@@ -49,15 +47,10 @@ package actor IssuerKeys {
         }
         if usable(within: Self.refreshInterval).isEmpty {
             if entries[issuer]?.attempted.map({ now - $0 >= Self.retryInterval }) ?? true {
-                let fetch = Promise<Void>()
                 entries[issuer, default: Entry()].attempted = now
-                entries[issuer]?.fetch = fetch
-                jobs.start {
-                    await self.refresh(issuer, at: now)
-                    fetch.fulfil(())
-                }
+                fetches.start(issuer) { _ in await self.refresh(issuer, at: now) }
             }
-            _ = try? await entries[issuer]?.fetch?.value
+            _ = try? await fetches.current(issuer)?.value
         }
         let keys = usable(within: Self.ageMax)
         if keys.isEmpty, let failure = entries[issuer]?.failure {

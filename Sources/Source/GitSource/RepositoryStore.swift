@@ -28,16 +28,11 @@ package actor RepositoryStore {
         var progress: OperationContext.Progress = { _ in }
     }
 
-    /// The current users of a repository.
-    private struct Use {
-        var count = 0
-        /// The lock of the running fetch, which is fulfilled when that ends.
-        var fetch: Promise<Void>?
-    }
-
     private let root: String
     private let timeout: Duration
-    private var uses: [String: Use] = [:]
+    /// The number of current users of each repository.
+    private var uses: [String: Int] = [:]
+    private let fetches = KeyedLock<String>()
 
     /// Opens the store and removes the scratch directories of an earlier process.
     init(root: String, timeout: Duration = timeout) throws {
@@ -65,10 +60,10 @@ package actor RepositoryStore {
     ) async throws -> Value {
         let key = need.scope.storageKey(Digest.of((need.remote.shownURL + "\n" + need.kind).utf8))
         let name = Self.namePrefix + key.hex
-        uses[name, default: Use()].count += 1
+        uses[name, default: 0] += 1
         defer {
-            uses[name]?.count -= 1
-            if uses[name]?.count == 0 { uses[name] = nil }
+            uses[name]? -= 1
+            if uses[name] == 0 { uses[name] = nil }
         }
         let value = try await body(try await repository(name, for: need, scratch: scratch))
         directory(name).recordUse("shared git repo for \(need.remote.shownURL)", at: UnixTime.now() / 1_000_000_000)
@@ -84,28 +79,21 @@ package actor RepositoryStore {
         let path = directory(name).path
         guard !need.isPresent(path) else { return path }
         let reason = "waiting for another build to fetch \(need.remote.shownURL)"
-        guard try await WaitNotice.during(reason, need.progress, { @Sendable _ in try await self.lock(name) }) else {
+        let lock = fetches.request(name)
+        defer { lock.release() }
+        let isLocked = try await WaitNotice.during(reason, need.progress) { @Sendable [timeout] _ in
+            try await lock.wait(timeout: timeout)
+        }
+        guard isLocked else {
+            lock.release()
             let own = scratch + "/fetched"
             try await need.fetch(own)
             return own
         }
-        defer {
-            directory(name).setScope(path: need.scope.path)
-            uses[name]?.fetch.take()?.fulfil(())
-        }
+        defer { directory(name).setScope(path: need.scope.path) }
         try Task.checkCancellation()
         if !need.isPresent(path) { try await need.fetch(path) }
         return path
-    }
-
-    /// Waits until no other build is fetching, and takes the lock; returns false if the timeout expires first.
-    private func lock(_ name: String) async throws -> Bool {
-        let deadline = ContinuousClock.now + timeout
-        while let running = uses[name]?.fetch {
-            guard try await withTimeout(deadline - .now, { try await running.value }) != nil else { return false }
-        }
-        uses[name]?.fetch = Promise()
-        return true
     }
 
     // MARK: Disk usage

@@ -128,14 +128,10 @@ final class SubmoduleCache: Sendable {
         let scopePath = DiskWrite.account?.scopePath
     }
 
-    private struct State {
-        var known: [CommitLocation: [CommitLocation]] = [:]
-        var loading: [Load: Promise<Void>] = [:]
-    }
+    private let known = Mutex<[CommitLocation: [CommitLocation]]>([:])
+    private let loads = KeyedLock<Load>()
 
-    private let state = Mutex(State())
-
-    subscript(place: CommitLocation) -> [CommitLocation]? { state.withLock { $0.known[place] } }
+    subscript(place: CommitLocation) -> [CommitLocation]? { known.withLock { $0[place] } }
 
     /// Returns the cached list or loads it with `body`; concurrent calls of one cache scope share the load.
     ///
@@ -143,22 +139,14 @@ final class SubmoduleCache: Sendable {
     func load(
         _ place: CommitLocation, _ body: @Sendable () async throws -> [CommitLocation]
     ) async throws -> [CommitLocation] {
-        let key = Load(place: place)
-        let other = state.withLock { state -> Promise<Void>? in
-            if let other = state.loading[key] { return other }
-            state.loading[key] = Promise()
-            return nil
+        try await loads.withLock(Load(place: place)) {
+            if let cached = self[place] { return cached }
+            let found = try await body()
+            known.withLock { known in
+                if known.count >= Self.commitsMax { known = [:] }
+                known[place] = found
+            }
+            return found
         }
-        try await other?.value
-        defer {
-            if other == nil { state.withLock { $0.loading.removeValue(forKey: key) }?.fulfil(()) }
-        }
-        if let known = self[place] { return known }
-        let found = try await body()
-        state.withLock { state in
-            if state.known.count >= Self.commitsMax { state.known = [:] }
-            state.known[place] = found
-        }
-        return found
     }
 }

@@ -14,22 +14,15 @@ final class PeerLoads: Sendable {
     private static let watchesMax = 64
 
     private let dialer: any PeerDialer
-    private let jobs: TaskRegistry
     /// The answers that are awaited or still valid.
-    private let answers = Mutex<[PeerID: Promise<Response>]>([:])
+    private let answers: SingleFlight<PeerID, Response>
     private let changed = Mutex<Set<PeerID>>([])
 
-    init(dialer: any PeerDialer, jobs: TaskRegistry) { (self.dialer, self.jobs) = (dialer, jobs) }
+    init(dialer: any PeerDialer, jobs: TaskRegistry) { (self.dialer, answers) = (dialer, SingleFlight(jobs: jobs)) }
 
     /// Returns a peer's offer for a step without inputs; nil if it does not arrive within `limit`.
     func load(of peer: PeerID, within limit: Duration) async -> Peerbuild_Peer_V1_OfferResponse? {
-        let fresh = Promise<Response>()
-        let (answer, watches) = answers.withLock { answers in
-            let answer = answers[peer] ?? fresh
-            answers[peer] = answer
-            return (answer, answers.count <= Self.watchesMax)
-        }
-        if answer === fresh { jobs.start { await self.query(peer, watches: watches, fresh) } }
+        let answer = answers.start(peer) { try await self.query(peer, $0) }
         if case .success(let known)? = answer.outcome { return known }
         return try? await withTimeout(limit, orThrow: PeerCallError.timedOut(.offer, peer), clock: dialer.clock) {
             try await answer.value
@@ -39,10 +32,11 @@ final class PeerLoads: Sendable {
     /// Returns the peers that have reported a change since the last call.
     func takeChanged() -> Set<PeerID> { changed.withLock { exchange(&$0, with: []) } }
 
-    private func query(_ peer: PeerID, watches: Bool, _ answer: Promise<Response>) async {
+    private func query(_ peer: PeerID, _ answer: Promise<Response>) async throws -> Response {
         let (clock, late) = (dialer.clock, PeerCallError.timedOut(.offer, peer))
+        let watches = answers.count <= Self.watchesMax
         let timeout = LoadWatch.durationMax + PeerClient.defaultTimeout
-        let response = try? await dialer.withStream(.offer, to: peer, timeout: timeout) { stream in
+        let response = try await dialer.withStream(.offer, to: peer, timeout: timeout) { stream in
             let response = try await withTimeout(PeerClient.offerTimeout, orThrow: late, clock: clock) {
                 try await stream.send(Peerbuild_Peer_V1_OfferRequest.with { $0.watch = watches })
                 await stream.finish()
@@ -54,8 +48,11 @@ final class PeerLoads: Sendable {
             }
             return response
         }
-        answers.withLock { $0[peer] = nil }
-        if response?.isWatched == true { changed.withLock { _ = $0.insert(peer) } }
-        if let response { answer.fulfil(response) } else { answer.fail(late) }
+        if response.isWatched {
+            // Whoever sees the change must not get the old answer.
+            answers.forget(peer)
+            changed.withLock { _ = $0.insert(peer) }
+        }
+        return response
     }
 }

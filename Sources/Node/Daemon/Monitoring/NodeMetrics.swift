@@ -17,7 +17,7 @@ struct NodeMetrics: Sendable {
     init(_ node: Node, certificateExpiry: @escaping @Sendable () -> Int?) {
         self.node = node
         self.certificateExpiry = certificateExpiry
-        store = StoreSizes(node)
+        store = StoreSizes(node, jobs: node.jobs)
     }
 
     func response(for viewer: BuildViewer) async -> HTTPServerResponse {

@@ -1,3 +1,4 @@
+internal import Cluster
 internal import Interfaces
 internal import Tasks
 
@@ -20,19 +21,20 @@ actor StoreSizes {
 
     private let cache: any LocalCache
     private var sizes: [String: UInt64] = [:]
-    private var counting: Promise<Void>?
+    private let counts: SingleFlight<NoKey, Void>
     private var due = ContinuousClock.now
 
-    init(_ cache: any LocalCache) { self.cache = cache }
+    init(_ cache: any LocalCache, jobs: TaskRegistry) {
+        self.cache = cache
+        counts = SingleFlight(jobs: jobs)
+    }
 
     /// Returns the sizes, which are empty until the first count has finished.
     func current() async -> [String: UInt64] {
-        if counting == nil, due <= .now {
-            counting = Promise()
-            // The count outlives a scrape that times out, so that the next scrape has its result.
-            Task { await count() }
-        }
-        if let counting { try? await withTimeout(Self.timeout) { try await counting.value } }
+        guard due <= .now else { return sizes }
+        // The count outlives a scrape that times out, so that the next scrape has its result.
+        let counting = counts.start { await self.count() }
+        _ = try? await withTimeout(Self.timeout) { try await counting.value }
         return sizes
     }
 
@@ -43,6 +45,5 @@ actor StoreSizes {
             for record in records { sizes[record.kind, default: 0] += UInt64(clamping: record.size) }
         }
         due = .now + max(Self.intervalMin, began.duration(to: .now) * Self.delayFactor)
-        counting.take()?.fulfil(())
     }
 }

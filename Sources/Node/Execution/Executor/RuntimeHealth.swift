@@ -1,3 +1,4 @@
+internal import Cluster
 internal import Logging
 internal import Synchronization
 internal import Tasks
@@ -7,7 +8,7 @@ package import Worker
 ///
 /// The probe runs when the node starts, periodically while it fails, and after each failure that the node may have
 /// caused.
-package actor RuntimeHealth {
+package final class RuntimeHealth: Sendable {
     /// The time between probes while the node cannot run steps.
     static let retryInterval = Duration.seconds(10)
 
@@ -15,27 +16,21 @@ package actor RuntimeHealth {
     private let probe: @Sendable () async throws -> MissingCapability?
     private let logger: Logger
     private let known = Mutex<MissingCapability?>(nil)
-    /// Fulfilled when the running probe ends; nil while none is running.
-    private var running: Promise<Void>?
+    private let probes: SingleFlight<NoKey, Void>
 
-    init(logger: Logger, probe: @escaping @Sendable () async throws -> MissingCapability?) {
+    init(jobs: TaskRegistry, logger: Logger, probe: @escaping @Sendable () async throws -> MissingCapability?) {
         self.logger = logger
         self.probe = probe
+        probes = SingleFlight(jobs: jobs)
     }
 
     /// The capability that the last probe found missing; nil if the node is healthy.
-    package nonisolated var missing: MissingCapability? { known.withLock { $0 } }
+    package var missing: MissingCapability? { known.withLock { $0 } }
 
     /// Runs a probe, or waits for the one in progress, and returns the missing capability.
     package func check() async -> MissingCapability? {
-        if let running {
-            _ = try? await running.value
-            return missing
-        }
-        running = Promise()
         // A cancelled probe does not change the state.
-        do { record(try await probe()) } catch { logger.debug("a runtime probe was cancelled") }
-        running.take()?.fulfil(())
+        try? await probes.run { [self] in record(try await probe()) }
         return missing
     }
 

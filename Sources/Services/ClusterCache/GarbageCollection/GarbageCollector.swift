@@ -72,7 +72,6 @@ package actor GarbageCollector {
 
     private let limits: DiskLimits
     private let path: String
-    private let jobs: TaskRegistry
     private let logger: Logger
     private let meters: MetricCounters
     /// Returns the free and total size of the file system; nil if they are unavailable.
@@ -81,11 +80,10 @@ package actor GarbageCollector {
     private var tracker = DiskUsageTracker()
     private let scopes: ScopePolicies
     nonisolated let ledger = Mutex(DiskLedger())
-    /// Fulfilled when the current run ends; nil while none is in progress.
-    private var currentRun: Promise<Void>?
+    private let runs: SingleFlight<NoKey, Void>
     /// Fulfilled when the current run starts to evict, or ends without evicting; nil afterwards.
     private var currentPlan: Promise<Void>?
-    /// The largest request since the last run started.
+    /// The largest request for the current run, which reads it once, at its start.
     private var pending = SpaceRequest()
     private var lastWarning: Int64?
     /// The size of each cache mount when it was last idle.
@@ -101,7 +99,7 @@ package actor GarbageCollector {
     ) {
         self.limits = limits
         self.path = path
-        self.jobs = jobs
+        runs = SingleFlight(jobs: jobs)
         self.logger = logger
         self.meters = meters
         self.scopes = scopes
@@ -243,28 +241,29 @@ package actor GarbageCollector {
     }
 
     private func collect(for request: SpaceRequest) async {
+        let run = begin()
         pending.bytes = max(pending.bytes, request.bytes)
         pending.isUrgent = pending.isUrgent || request.isUrgent
-        begin()
-        let run = currentRun
         _ = try? await currentPlan?.value
         if request.isUrgent || needsSpace(for: request.bytes) { _ = try? await run?.value }
     }
 
-    private func waitForCurrentRun() async { _ = try? await currentRun?.value }
+    private func waitForCurrentRun() async { _ = try? await runs.current()?.value }
 
     // MARK: Runs
 
-    /// Starts a run unless one is in progress.
-    private func begin() {
-        guard currentRun == nil, let backend else { return }
-        (currentRun, currentPlan) = (Promise(), Promise())
-        jobs.start { await self.collect(backend) }
+    /// Starts a run unless one is in progress, and returns its end.
+    @discardableResult
+    private func begin() -> Promise<Void>? {
+        if let running = runs.current() { return running }
+        guard let backend else { return nil }
+        // Callers that requested space during the last run check again whether it is available.
+        (pending, currentPlan) = (SpaceRequest(), Promise())
+        return runs.start { await self.collect(backend) }
     }
 
     private func collect(_ backend: any CollectedStorage) async {
         let (began, request) = (Self.now, pending)
-        pending = SpaceRequest()
         var hasSpace = false
         do { hasSpace = try await reclaimSpace(request, backend) } catch {
             if !(error is CancellationError) {
@@ -273,10 +272,7 @@ package actor GarbageCollector {
         }
         tracker.collected(since: began, at: Self.now, hasSpace: hasSpace)
         meters.update { $0.gcDurations.add(.nanoseconds(Self.now - began)) }
-        // Callers that requested space meanwhile check again whether it is available.
-        pending = SpaceRequest()
         currentPlan.take()?.fulfil(())
-        currentRun.take()?.fulfil(())
     }
 
     private func reclaimSpace(_ request: SpaceRequest, _ backend: any CollectedStorage) async throws -> Bool {

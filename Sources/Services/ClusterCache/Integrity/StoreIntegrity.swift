@@ -49,8 +49,8 @@ package final class StoreIntegrity: Sendable {
     private let records: RecordIndex
     private let dialer: any PeerDialer
     private let jobs: TaskRegistry
-    /// Fulfilled when the last queued repair has ended; repairs run one at a time.
-    private let lastRepair = Mutex<Promise<Bool>?>(nil)
+    /// Repairs run one at a time.
+    private let repairs = KeyedLock<NoKey>()
 
     package init(
         stores: NodeStores, records: RecordIndex, dialer: any PeerDialer, jobs: TaskRegistry, logger: Logger
@@ -171,20 +171,20 @@ package final class StoreIntegrity: Sendable {
     // MARK: Repairing
 
     /// Waits until the repairs that have started so far have ended.
-    package func waitForRepairs() async throws { _ = try await lastRepair.withLock { $0 }?.value }
+    package func waitForRepairs() async throws { try await repairs.withLock {} }
 
     /// Quarantines those of `suspects` that are corrupt, and finishes all scheduled revocations.
     ///
     /// The repair continues if the caller is cancelled.
     func repair(_ suspects: [Digest]) async throws {
-        let done = Promise<Bool>()
-        let previous = lastRepair.withLock { exchange(&$0, with: done) }
+        let (ticket, done) = (repairs.request(), Promise<Void>())
         jobs.start { [self] in
-            _ = try? await previous?.value
+            defer { ticket.release() }
+            try? await ticket.wait()
             await revoke(await quarantine(suspects))
-            done.fulfil(true)
+            done.fulfil(())
         }
-        _ = try await done.value
+        try await done.value
     }
 
     /// Returns the keys of the steps that have read the quarantined layers.

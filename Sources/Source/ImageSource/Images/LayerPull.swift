@@ -98,11 +98,14 @@ final class LayerPull: Sendable {
     private func make(_ index: Int, download: Promise<Void>?) async throws {
         let layer = layers[index]
         try Task.checkCancellation()
-        let other = loader.unpacks.begin(layer.chainID)
-        defer { if other == nil { loader.unpacks.end(layer.chainID) } }
-        if let other {
+        let (unpacks, key) = (loader.unpacks, ActiveUnpacks.Key(chainID: layer.chainID))
+        var lock = unpacks.locks.tryLock(key)
+        defer { lock?.release() }
+        if lock == nil {
+            // Queued only with its blob, so that later pulls do not wait for this one's source.
             try await download?.value
-            _ = try await withTimeout(loader.unpacks.timeout) { try await other.value }
+            lock = unpacks.locks.request(key)
+            _ = try await lock?.wait(timeout: unpacks.timeout)
         }
         // Another build may have unpacked it meanwhile.
         if reuse(layer) { return }

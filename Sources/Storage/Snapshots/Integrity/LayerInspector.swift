@@ -67,8 +67,9 @@ package struct LayerInspector: Sendable {
     ///
     /// - Throws: `SnapshotError` if the layer cannot be moved; `CancellationError`.
     package func quarantine(_ layer: Digest) async throws {
-        while await store.partialPulls.waitForRunningPull(layer) { try Task.checkCancellation() }
-        defer { store.partialPulls.end(layer) }
+        let lock = store.partialPulls.locks.request(layer)
+        defer { lock.release() }
+        try await lock.wait()
         try await BlockingThread.run { try moveOut(layer, evenIfInUse: true) { try Self.damages(of: layer, in: $0) } }
     }
 

@@ -75,12 +75,10 @@ package final class LayerPuller: Sendable {
 
     /// Calls `pull` with the staging directory of layer `id`, unless the layer exists or another pull delivers it.
     private func pullOnce(_ id: Digest, _ pull: (_ directory: String) async throws -> Void) async throws {
-        while true {
-            if store.contains(id) { return }
-            guard await store.partialPulls.waitForRunningPull(id) else { break }
-            try Task.checkCancellation()
-        }
-        defer { store.partialPulls.end(id) }
+        if store.contains(id) { return }
+        let lock = store.partialPulls.locks.request(id)
+        defer { lock.release() }
+        try await lock.wait()
         guard !store.contains(id) else { return }
         let directory = store.partialPulls.path(of: id)
         do {
