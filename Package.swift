@@ -97,6 +97,7 @@ let package = Package(
         target("Files", in: "Sources/System", ["CLinux"]),
         target("HTTP", in: "Sources/System", ["CCurl"]),
         target("HTTPServing", in: "Sources/System", ["Admission", "CLinux", "CMicroHTTPD", "Files", "Tasks"]),
+        target("IPAddresses", in: "Sources/System", [], settings: core),
         target("Isolation", in: "Sources/System", ["CLinux", "Files", "Tasks"]),
         target("Processes", in: "Sources/System", ["CLinux", "Files"]),
         target("Rootless", in: "Sources/System", ["CLinux", "Files", "Processes"]),
@@ -433,6 +434,7 @@ let package = Package(
             ]),
         tests("HTTPServingTests", ["Admission", "Files", "HTTP", "HTTPServing"]),
         tests("HTTPTests", ["HTTP", "RegistryFixtures"]),
+        tests("IPAddressesTests", ["IPAddresses"]),
         tests("ImageCatalogTests", ["Authorization", "ClusterModel", "ImageCatalog", "Interfaces", "OCI"]),
         tests("ImageDiffTests", ["Archive", "ImageDiff", "OCI", "Transfer"]),
         tests(

@@ -1,4 +1,5 @@
 import HTTP
+import IPAddresses
 import RegistryFixtures
 import Testing
 

@@ -1,4 +1,5 @@
 internal import HTTP
+internal import IPAddresses
 internal import Testing
 
 @testable internal import Worker

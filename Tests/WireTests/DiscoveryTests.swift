@@ -60,7 +60,7 @@ import Testing
         link.run(until: .zero + .seconds(3))
         for (index, addresses) in link.found.enumerated() {
             let others = [1, 2, 3].filter { $0 != index + 1 }
-            #expect(Set(addresses.map(\.host)) == Set(others.flatMap { ["10.0.0.\($0)", "fd00:0:0:0:0:0:0:\($0)"] }))
+            #expect(Set(addresses.map(\.host)) == Set(others.flatMap { ["10.0.0.\($0)", "fd00::\($0)"] }))
         }
         link.handle(.stop, at: 2)
         link.wakes[2] = nil
@@ -170,13 +170,8 @@ import Testing
         }
     }
 
-    @Test func `IP addresses round-trip between bytes and text`() {
-        #expect(IPAddressText.bytes(of: "10.0.0.255") == [10, 0, 0, 255])
-        #expect(IPAddressText.bytes(of: "fd00::1") == [0xFD] + [UInt8](repeating: 0, count: 14) + [1])
-        #expect(IPAddressText.bytes(of: "::1") == [UInt8](repeating: 0, count: 15) + [1])
-        for text in ["", "10.0.0", "10.0.0.256", "1:2:3", "1::2::3", ":::", "12345::", "fe80::1%eth0"] {
-            #expect(IPAddressText.bytes(of: text) == nil, "\(text)")
-        }
-        #expect(IPAddressText.text(of: [0xFE, 0x80] + [UInt8](repeating: 1, count: 14)) == nil)
+    @Test(arguments: [[0xFE, 0x80] + [UInt8](repeating: 1, count: 14), [224, 0, 0, 251], [0, 0, 0, 0], [10, 0, 0]])
+    func `an announced address that cannot be a node's is ignored`(bytes: [UInt8]) {
+        #expect(MDNSResponder.host(of: bytes) == nil)
     }
 }

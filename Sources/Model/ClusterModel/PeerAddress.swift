@@ -1,3 +1,5 @@
+internal import IPAddresses
+
 /// The network address of a node: an IP address and a port, for both UDP and TCP.
 package struct PeerAddress: Hashable, Sendable, Comparable, Codable {
     /// An IPv4 or IPv6 address in text form without brackets; never a DNS name once it is on the wire.
@@ -28,7 +30,7 @@ package struct PeerAddress: Hashable, Sendable, Comparable, Codable {
     }
 
     /// Whether only this machine can reach the address.
-    package var isLoopback: Bool { host == "::1" || host == "localhost" || host.hasPrefix("127.") }
+    package var isLoopback: Bool { host == "localhost" || IPAddress(anySpelling: host)?.isLoopback == true }
 
     package static func < (left: PeerAddress, right: PeerAddress) -> Bool {
         (left.host, left.port) < (right.host, right.port)

@@ -1,3 +1,5 @@
+internal import IPAddresses
+
 /// The base URL and settings of a registry or one of its mirrors.
 struct RegistryEndpoint: Sendable, Hashable {
     enum Scheme {
@@ -49,7 +51,7 @@ struct RegistryEndpoint: Sendable, Hashable {
     /// Returns the registry endpoint for the host of a reference.
     static func registry(_ host: String, in configuration: RegistryConfiguration) -> RegistryEndpoint {
         let settings = configuration.hosts[host] ?? RegistryHostConfiguration()
-        let allowsHTTP = settings.http ?? isLoopback(host)
+        let allowsHTTP = settings.http ?? IPAddress.isLoopback(authority: host)
         return RegistryEndpoint(
             host: host == "docker.io" ? hubHost : host,
             scheme: !allowsHTTP ? .https : settings.insecure ? .httpsOrHTTP : .http, settings: settings)
@@ -82,22 +84,13 @@ struct RegistryEndpoint: Sendable, Hashable {
         endpoint.mirrors = host
         return endpoint
     }
-
-    /// Whether `host[:port]` is this machine: `localhost`, 127.0.0.0/8 or ::1.
-    static func isLoopback(_ host: String) -> Bool {
-        if host == "[::1]" || host.hasPrefix("[::1]:") { return true }
-        let name = host.split(separator: ":", maxSplits: 1).first.map(String.init) ?? ""
-        if name == "localhost" { return true }
-        let parts = name.split(separator: ".", omittingEmptySubsequences: false)
-        return parts.count == 4 && parts[0] == "127" && parts.allSatisfy { UInt8($0) != nil }
-    }
 }
 
 extension RegistryClient {
     /// Whether a URL, an image name or a host names this machine's loopback, which other machines do not reach.
     package static func isLoopback(_ address: String) -> Bool {
         let rest = address.firstRange(of: "://").map { address[$0.upperBound...] } ?? address[...]
-        return RegistryEndpoint.isLoopback(String(rest.prefix { $0 != "/" }))
+        return IPAddress.isLoopback(authority: String(rest.prefix { $0 != "/" }))
     }
 }
 

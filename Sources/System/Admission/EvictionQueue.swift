@@ -1,4 +1,5 @@
 internal import Glibc
+internal import IPAddresses
 
 /// The connections that a full listener may close to accept a new one.
 ///
@@ -55,14 +56,11 @@ extension EvictionQueue.Entry {
     package init(number: UInt64, socket: Int32) {
         var storage = sockaddr_storage()
         var length = socklen_t(MemoryLayout<sockaddr_storage>.size)
-        var host = [CChar](repeating: 0, count: 128)
-        withUnsafeMutablePointer(to: &storage) { pointer in
-            pointer.withMemoryRebound(to: sockaddr.self, capacity: 1) { address in
-                guard getpeername(socket, address, &length) == 0, address.pointee.sa_family != AF_UNIX else { return }
-                _ = getnameinfo(address, length, &host, socklen_t(host.count), nil, 0, NI_NUMERICHOST)
+        let peer = withUnsafeMutablePointer(to: &storage) { pointer in
+            pointer.withMemoryRebound(to: sockaddr.self, capacity: 1) { name in
+                getpeername(socket, name, &length) == 0 ? IPAddress.parse(socketAddress: name) : nil
             }
         }
-        let bytes = host.prefix { $0 != 0 }.map(UInt8.init(bitPattern:))
-        self.init(number: number, source: String(decoding: bytes, as: UTF8.self))
+        self.init(number: number, source: peer?.address.text ?? "")
     }
 }

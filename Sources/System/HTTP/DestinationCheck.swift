@@ -1,5 +1,6 @@
 internal import CCurl
 internal import Glibc
+internal import IPAddresses
 
 /// Applies the egress policy and the egress lists to one libcurl transfer.
 ///

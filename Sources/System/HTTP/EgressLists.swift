@@ -1,22 +1,21 @@
+package import IPAddresses
+
 /// An entry of an allow or deny list: a host name, `*.DOMAIN`, `*`, an IP address or a CIDR range.
 package enum HostPattern: Sendable, Hashable {
     case any
     case name(String)
     /// The suffix starts with a dot, so the domain itself does not match.
     case subdomains(suffix: String)
-    case range(IPAddress, prefixLength: Int)
+    case range(IPNetwork)
 
     package init?(_ text: String) {
-        let parts = text.split(separator: "/", omittingEmptySubsequences: false).map(String.init)
         if text == "*" {
             self = .any
-        } else if let address = IPAddress(parts[0]) {
-            // inet_aton(3) would read 10/8 as 0.0.0.10/8, and 010.0.0.0 as octal.
-            guard parts.count <= 2, parts[0].contains(":") || parts[0] == address.description,
-                let length = parts.count == 2 ? Int(parts[1]) : address.bitCount,
-                (0...address.bitCount).contains(length)
-            else { return nil }
-            self = .range(address, prefixLength: length)
+        } else if let network = IPNetwork(text) {
+            self = .range(network)
+        } else if IPAddress(anySpelling: text) != nil {
+            // As a name it would match nothing, because a resolver takes it for an address.
+            return nil
         } else if let name = Self.canonical(name: text.hasPrefix("*.") ? String(text.dropFirst(2)) : text) {
             // No top-level domain is a number, so this is a mistyped address.
             guard name.split(separator: ".").last?.allSatisfy(\.isNumber) == false else { return nil }
@@ -42,7 +41,7 @@ package enum HostPattern: Sendable, Hashable {
         case .any: true
         case .name(let own): name == own
         case .subdomains(let suffix): name?.hasSuffix(suffix) == true
-        case .range(let network, let length): address?.hasPrefix(network, bits: length) == true
+        case .range(let network): address.map(network.contains) == true
         }
     }
 }
@@ -82,7 +81,7 @@ package struct EgressLists: Sendable, Hashable {
     /// Returns why the host of a URL is blocked, worded to follow "is blocked: "; nil if it is allowed.
     package func refusal(ofHost host: String, _ resolution: Resolution) -> String? {
         guard !isEmpty else { return nil }
-        var address = IPAddress(host.filter { $0 != "[" && $0 != "]" })
+        var address = IPAddress(anySpelling: host)
         let name = address == nil ? HostPattern.canonical(name: host) : nil
         guard name != nil || address != nil else { return "it is not an ASCII host name; use its xn-- form" }
         if case .resolved(let resolved) = resolution { address = resolved }

@@ -1,4 +1,5 @@
 internal import Glibc
+package import IPAddresses
 internal import Synchronization
 
 /// Decides which addresses a node connects to on behalf of a build.
@@ -26,12 +27,12 @@ package struct EgressPolicy: Sendable, Hashable {
     ///
     /// The rest of 169.254.0.0/16 stays reachable: it has package mirrors, NodeLocal DNS and the host of Podman.
     package static let metadataAddresses =
-        metadataAddresses4 + metadataAddresses6 + metadataAddresses4.map(behindNAT64)
+        metadataAddresses4 + metadataAddresses6 + metadataAddresses4.compactMap(behindNAT64)
     /// The well-known names of those services, for requests whose name a proxy resolves.
     package static let metadataNames = [
         "metadata.google.internal", "metadata.goog", "metadata.tencentyun.com", "instance-data.ec2.internal",
     ]
-    private static let metadata = Set(metadataAddresses.compactMap(IPAddress.init))
+    private static let metadata = Set(metadataAddresses.compactMap { IPAddress($0) })
     /// Google's and Azure's resolvers have the address of a metadata service.
     private static let dnsPort: UInt16 = 53
 
@@ -53,11 +54,11 @@ package struct EgressPolicy: Sendable, Hashable {
         if !allowsMetadata, port != Self.dnsPort, Self.metadata.contains(address) {
             return Self.metadataRefusal("\(address):\(port)")
         }
-        if !allowsLoopback, port != Self.dnsPort, address.isLoopbackOrUnspecified {
+        if !allowsLoopback, port != Self.dnsPort, address.isLoopback || address.isUnspecified {
             return Self.loopbackRefusal("\(address):\(port)")
         }
         func isLocal(_ address: IPAddress) -> Bool {
-            address.isLoopbackOrUnspecified || local()?.contains(address) != false
+            address.isLoopback || address.isUnspecified || local()?.contains(address) != false
         }
         // A node on this machine may listen on all of its addresses.
         let members = memberPorts?.addresses(at: port) ?? []
@@ -71,7 +72,7 @@ package struct EgressPolicy: Sendable, Hashable {
 
     /// Returns why a connection to a `sockaddr` is blocked, or nil if it is allowed or not an IP address.
     package func refusal(ofSocketAddress bytes: UnsafeRawPointer) -> String? {
-        IPAddress.parse(socketAddress: bytes).flatMap { refusal(of: $0.address, port: $0.port, local: IPAddress.local) }
+        IPAddress.parse(socketAddress: bytes).flatMap { refusal(of: $0.address, port: $0.port, local: Self.localAddresses) }
     }
 
     /// Returns why a URL is blocked, as far as that is known without resolving its host.
@@ -80,16 +81,15 @@ package struct EgressPolicy: Sendable, Hashable {
         if !allowsMetadata, Self.metadataNames.contains(host) { return Self.metadataRefusal(url.authority) }
         // RFC 6761 §6.3.
         if !allowsLoopback, ("." + host).hasSuffix(".localhost") { return Self.loopbackRefusal(url.authority) }
-        guard let address = IPAddress(host.filter { $0 != "[" && $0 != "]" }), let port = UInt16(url.effectivePort)
+        guard let address = IPAddress(anySpelling: host), let port = UInt16(url.effectivePort)
         else { return nil }
-        return refusal(of: address, port: port, local: IPAddress.local)
+        return refusal(of: address, port: port, local: Self.localAddresses)
     }
 
+    private static func localAddresses() -> Set<IPAddress>? { IPAddress.ofInterfaces().map { Set($0.map(\.address)) } }
+
     /// Returns the address in hexadecimal, because nft rejects a dotted quad after this prefix.
-    private static func behindNAT64(_ address: String) -> String {
-        let number = address.split(separator: ".").reduce(0) { $0 * 256 + (Int($1) ?? 0) }
-        return "64:ff9b::\(String(number >> 16, radix: 16)):\(String(number & 0xffff, radix: 16))"
-    }
+    private static func behindNAT64(_ address: String) -> String? { IPAddress("64:ff9b::" + address)?.text }
 
     private static func loopbackRefusal(_ destination: String) -> String {
         "the connection to \(destination) is blocked: the build's scope may not reach the node's loopback; use another "
@@ -112,7 +112,7 @@ package final class MemberPorts: Sendable, Hashable {
     package func replace(with listeners: some Sequence<(hosts: Set<String>, ports: Set<UInt16>)>) {
         var all: [UInt16: Set<IPAddress>] = [:]
         for (hosts, ports) in listeners {
-            for port in ports { all[port, default: []].formUnion(hosts.compactMap(IPAddress.init)) }
+            for port in ports { all[port, default: []].formUnion(hosts.compactMap(IPAddress.init(anySpelling:))) }
         }
         addressesByPort.withLock { $0 = all }
     }

@@ -1,4 +1,4 @@
-internal import Glibc
+internal import IPAddresses
 
 /// `HTTP_PROXY`, `HTTPS_PROXY` and `NO_PROXY`, with the meaning that they have for Go programs such as BuildKit.
 ///
@@ -6,7 +6,7 @@ internal import Glibc
 package struct ProxySettings: Sendable {
     private enum Exclusion {
         case all
-        case network(address: [UInt8], prefixLength: Int)
+        case network(IPNetwork)
         /// `suffix` starts with a dot.
         case domain(suffix: String, includesApex: Bool)
     }
@@ -32,14 +32,12 @@ package struct ProxySettings: Sendable {
 
     /// Whether `NO_PROXY` matches the address, or it is a loopback address.
     package func excludes(_ address: HTTPAddress) -> Bool {
-        let ip = Self.ipAddress(address.host[...])
+        let ip = IPAddress(urlHost: address.host[...])
         return exclusions.contains { hosts, port in
             guard port == nil || port == address.effectivePort else { return false }
             switch hosts {
             case .all: return true
-            case .network(let network, let length):
-                guard let ip, ip.count == network.count else { return false }
-                return (0..<length).allSatisfy { (ip[$0 / 8] ^ network[$0 / 8]) & (0x80 >> UInt8($0 % 8)) == 0 }
+            case .network(let network): return ip.map(network.contains) == true
             case .domain(let suffix, let includesApex):
                 return ip == nil && (address.host.hasSuffix(suffix) || includesApex && "." + address.host == suffix)
             }
@@ -54,29 +52,16 @@ package struct ProxySettings: Sendable {
 
     private static func exclusion(_ entry: Substring) -> (hosts: Exclusion, port: String?)? {
         guard entry != "*" else { return (.all, nil) }
-        if let slash = entry.firstIndex(of: "/") {
-            guard let ip = ipAddress(entry[..<slash]), let length = Int(entry[slash...].dropFirst()),
-                (0...ip.count * 8).contains(length)
-            else { return nil }
-            return (.network(address: ip, prefixLength: length), nil)
-        }
+        if entry.contains("/") { return IPNetwork(String(entry)).map { (.network($0), nil) } }
         var host = entry
         var port: String?
-        if ipAddress(entry) == nil, let colon = entry.lastIndex(of: ":") {
+        if IPAddress(urlHost: entry) == nil, let colon = entry.lastIndex(of: ":") {
             host = entry[..<colon]
             port = entry.last == ":" ? nil : String(entry[colon...].dropFirst())
         }
-        if let ip = ipAddress(host) { return (.network(address: ip, prefixLength: ip.count * 8), port) }
+        if let ip = IPAddress(urlHost: host) { return (.network(IPNetwork(ip)), port) }
         if host.hasPrefix("*.") { host = host.dropFirst() }
         guard let first = host.first else { return nil }
         return (.domain(suffix: first == "." ? String(host) : "." + host, includesApex: first != "."), port)
-    }
-
-    /// The 4 or 16 bytes of an IP address, which may be in brackets.
-    private static func ipAddress(_ text: Substring) -> [UInt8]? {
-        let text = String(text.first == "[" && text.last == "]" ? text.dropFirst().dropLast() : text)
-        var bytes = [UInt8](repeating: 0, count: 16)
-        if inet_pton(AF_INET, text, &bytes) == 1 { return Array(bytes.prefix(4)) }
-        return inet_pton(AF_INET6, text, &bytes) == 1 ? bytes : nil
     }
 }

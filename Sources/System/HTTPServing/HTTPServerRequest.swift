@@ -1,3 +1,5 @@
+internal import IPAddresses
+
 /// A request to an `HTTPServer`; it has no body, because only `GET` and `HEAD` are served.
 package struct HTTPServerRequest: Sendable {
     package var method: String
@@ -18,9 +20,6 @@ package struct HTTPServerRequest: Sendable {
     /// that name. The port is ignored, because tunnels change it.
     package var hasLoopbackHost: Bool {
         guard let host = headers["host"]?.lowercased() else { return true }  // Browsers always send one.
-        if host == "[::1]" || host.hasPrefix("[::1]:") { return true }
-        let name = host.prefix { $0 != ":" }
-        let parts = name.split(separator: ".", omittingEmptySubsequences: false)
-        return name == "localhost" || (parts.count == 4 && parts[0] == "127" && parts.allSatisfy { UInt8($0) != nil })
+        return IPAddress.isLoopback(authority: host)
     }
 }

@@ -1,5 +1,6 @@
 internal import CUV
 internal import Glibc
+internal import IPAddresses
 
 extension SocketAddress {
     /// Returns the source address of packets to `target`, or nil if there is no route.
@@ -26,10 +27,7 @@ extension SocketAddress {
     package var isWildcard: Bool { host == "0.0.0.0" || host == "::" }
 
     /// Whether the address is link-local (RFC 3927, RFC 4291 section 2.5.6).
-    package var isLinkLocal: Bool {
-        host.hasPrefix("169.254.") || host.lowercased().hasPrefix("fe8") || host.lowercased().hasPrefix("fe9")
-            || host.lowercased().hasPrefix("fea") || host.lowercased().hasPrefix("feb")
-    }
+    package var isLinkLocal: Bool { IPAddress(host)?.isLinkLocal == true }
 }
 
 /// A network interface with one of its addresses.

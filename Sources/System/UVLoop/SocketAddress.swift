@@ -1,5 +1,6 @@
 internal import CUV
 internal import Glibc
+internal import IPAddresses
 
 /// An IPv4 or IPv6 address in text form and a port.
 package struct SocketAddress: Hashable, Sendable, CustomStringConvertible {
@@ -16,26 +17,10 @@ package struct SocketAddress: Hashable, Sendable, CustomStringConvertible {
 
     package var isIPv6: Bool { host.utf8.contains(UInt8(ascii: ":")) }
 
-    private static let mappedPrefix = "::ffff:"
-
     /// Converts a `sockaddr`; fails for families other than IPv4 and IPv6.
     init?(_ address: UnsafePointer<sockaddr>) {
-        var text = [CChar](repeating: 0, count: Int(INET6_ADDRSTRLEN) + 1)
-        let raw = UnsafeRawPointer(address)
-        switch Int32(address.pointee.sa_family) {
-        case AF_INET:
-            let v4 = raw.assumingMemoryBound(to: sockaddr_in.self)
-            guard uv_ip4_name(v4, &text, text.count) == 0 else { return nil }
-            port = UInt16(bigEndian: v4.pointee.sin_port)
-        case AF_INET6:
-            let v6 = raw.assumingMemoryBound(to: sockaddr_in6.self)
-            guard uv_ip6_name(v6, &text, text.count) == 0 else { return nil }
-            port = UInt16(bigEndian: v6.pointee.sin6_port)
-        default: return nil
-        }
-        let name = String(decoding: text.prefix { $0 != 0 }.map { UInt8(bitPattern: $0) }, as: UTF8.self)
-        let isMapped = name.hasPrefix(Self.mappedPrefix) && name.utf8.contains(UInt8(ascii: "."))
-        host = isMapped ? String(name.dropFirst(Self.mappedPrefix.count)) : name
+        guard let parsed = IPAddress.parse(socketAddress: address) else { return nil }
+        self.init(host: parsed.address.text, port: parsed.port)
     }
 
     /// Formats a binary address; fails if it has no text form.

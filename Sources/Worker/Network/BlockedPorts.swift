@@ -1,5 +1,5 @@
 package import ClusterModel
-internal import Glibc
+internal import IPAddresses
 
 /// The peer and client ports of all nodes, which steps must not reach.
 package struct BlockedPorts: Hashable, Sendable {
@@ -42,13 +42,8 @@ package struct BlockedPorts: Hashable, Sendable {
                 for port in listener.ports { all.insert(PeerAddress(host: host, port: port)) }
             }
         }
-        let sorted = all.sorted()
-        return (sorted.filter { Self.isAddress($0.host, AF_INET) }, sorted.filter { Self.isAddress($0.host, AF_INET6) })
-    }
-
-    /// Validates an address from another member before it is put into an nftables script.
-    private static func isAddress(_ text: String, _ family: Int32) -> Bool {
-        var address = in6_addr()
-        return inet_pton(family, text, &address) == 1
+        // The hosts come from other members, and go into an nftables script.
+        let sorted = all.filter { IPAddress($0.host) != nil }.sorted()
+        return (sorted.filter { !$0.host.contains(":") }, sorted.filter { $0.host.contains(":") })
     }
 }

@@ -1,5 +1,6 @@
 internal import Files
 internal import Glibc
+internal import IPAddresses
 internal import OCI
 
 /// The routes and addresses of the node's network namespace, and the sysctls that steps need in it.
@@ -95,40 +96,19 @@ package struct HostNetwork {
     }()
 
     /// Returns all addresses of this host except loopback addresses.
-    static func addresses() -> Set<String> { Set(interfaceAddresses().map(\.address)) }
+    static func addresses() -> Set<String> { Set(interfaceAddresses().map(\.address.text)) }
 
     /// Returns the addresses at which other hosts may reach this one, excluding link-local ones and those of step
     /// networks.
     ///
     /// They are sorted by interface index, so physical interfaces come before container networks.
     package static func routableAddresses() -> [String] {
-        interfaceAddresses().filter { entry in
-            !RouterScripts.isOwn(interface: entry.interface)
-                && !["169.254.", "fe80:"].contains { entry.address.hasPrefix($0) }
-        }.sorted { if_nametoindex($0.interface) < if_nametoindex($1.interface) }.map(\.address)
+        interfaceAddresses().filter { !RouterScripts.isOwn(interface: $0.interface) && !$0.address.isLinkLocal }
+            .sorted { if_nametoindex($0.interface) < if_nametoindex($1.interface) }.map(\.address.text)
     }
 
-    private static func interfaceAddresses() -> [(interface: String, address: String)] {
-        var first: UnsafeMutablePointer<ifaddrs>?
-        guard getifaddrs(&first) == 0 else { return [] }
-        defer { freeifaddrs(first) }
-        var found: [(interface: String, address: String)] = []
-        var next = first
-        while let entry = next?.pointee {
-            next = entry.ifa_next
-            guard let address = entry.ifa_addr else { continue }
-            let family = Int32(address.pointee.sa_family)
-            guard family == AF_INET || family == AF_INET6 else { continue }
-            let length = family == AF_INET ? MemoryLayout<sockaddr_in>.size : MemoryLayout<sockaddr_in6>.size
-            var name = [CChar](repeating: 0, count: Int(NI_MAXHOST))
-            guard getnameinfo(address, socklen_t(length), &name, socklen_t(name.count), nil, 0, NI_NUMERICHOST) == 0
-            else { continue }
-            let text = String(nulTerminated: name)
-            // Filter by address: the loopback interface may also have routable addresses, such as anycast ones.
-            if text == "::1" || text.hasPrefix("127.") { continue }
-            // Link-local addresses end with a zone.
-            found.append((String(cString: entry.ifa_name), String(text.prefix { $0 != "%" })))
-        }
-        return found
+    private static func interfaceAddresses() -> [(interface: String, address: IPAddress)] {
+        // Filter by address: the loopback interface may also have routable addresses, such as anycast ones.
+        (IPAddress.ofInterfaces() ?? []).filter { !$0.address.isLoopback }
     }
 }

@@ -1,4 +1,4 @@
-internal import Glibc
+internal import IPAddresses
 
 /// An IPv4 subnet in CIDR form.
 package struct IPv4Subnet: Hashable, Sendable, CustomStringConvertible {
@@ -15,9 +15,9 @@ package struct IPv4Subnet: Hashable, Sendable, CustomStringConvertible {
 
     /// Parses a subnet such as `10.112.0.0/20`; fails if it is malformed or has host bits set.
     package init?(_ text: String) {
-        let parts = text.split(separator: "/", omittingEmptySubsequences: false)
-        guard parts.count == 2, let length = Int(parts[1]), let address = Self.number(String(parts[0])),
-            let block = IPv4Subnet(address, prefixLength: length), block.first == address
+        guard text.contains("/"), !text.contains(":"), let network = IPNetwork(text),
+            let block = IPv4Subnet(Self.number(network.address), prefixLength: network.prefixLength),
+            block.first == Self.number(network.address)
         else { return nil }
         self = block
     }
@@ -27,7 +27,9 @@ package struct IPv4Subnet: Hashable, Sendable, CustomStringConvertible {
     package var count: Int { 1 << (32 - prefixLength) }
 
     /// The address at this offset in the subnet, as text.
-    subscript(_ index: Int) -> String { Self.text(first + UInt32(index)) }
+    subscript(_ index: Int) -> String {
+        IPAddress(bytes: withUnsafeBytes(of: (first + UInt32(index)).bigEndian) { Array($0) }).text
+    }
 
     package func overlaps(_ other: IPv4Subnet) -> Bool {
         let mask = Self.mask(min(prefixLength, other.prefixLength))
@@ -35,17 +37,10 @@ package struct IPv4Subnet: Hashable, Sendable, CustomStringConvertible {
     }
 
     func contains(_ address: String) -> Bool {
-        Self.number(address).map { $0 & Self.mask(prefixLength) == first } ?? false
+        IPAddress(address).map { $0.isIPv4 && Self.number($0) & Self.mask(prefixLength) == first } ?? false
     }
 
     private static func mask(_ length: Int) -> UInt32 { length == 0 ? 0 : ~0 << UInt32(32 - length) }
 
-    private static func number(_ text: String) -> UInt32? {
-        var address = in_addr()
-        return inet_pton(AF_INET, text, &address) == 1 ? UInt32(bigEndian: address.s_addr) : nil
-    }
-
-    private static func text(_ number: UInt32) -> String {
-        [24, 16, 8, 0].map { String(number >> $0 & 255) }.joined(separator: ".")
-    }
+    private static func number(_ address: IPAddress) -> UInt32 { address.bytes.reduce(0) { $0 << 8 | UInt32($1) } }
 }

@@ -1,5 +1,6 @@
 internal import Files
 internal import Glibc
+internal import IPAddresses
 internal import OCI
 
 /// Edits the contents of `/etc/resolv.conf` for steps (resolv.conf(5)).
@@ -49,10 +50,10 @@ package struct ResolvConf: Sendable {
         return words.count > 1 && words[0] == "nameserver" ? String(words[1]) : nil
     }
 
-    /// Returns whether a server has a loopback, unspecified or link-local address.
+    /// Returns whether a server has a loopback, unspecified or link-local IPv6 address.
     private static func isLocal(_ server: String) -> Bool {
-        server.hasPrefix("127.") || server == "::1" || server == "0.0.0.0" || server == "::"
-            || server.lowercased().hasPrefix("fe80:")
+        guard let address = IPAddress(anySpelling: String(server.prefix { $0 != "%" })) else { return false }
+        return address.isLoopback || address.isUnspecified || (address.isLinkLocal && !address.isIPv4)
     }
 }
 
@@ -69,10 +70,6 @@ package struct DNSSettings: Sendable, Hashable {
 
     /// The name servers that are not IP addresses; an IPv6 address may have a zone.
     package var invalidNameServers: [String] {
-        nameServers.filter { server in
-            var address = in6_addr()
-            return inet_pton(AF_INET, server, &address) != 1
-                && inet_pton(AF_INET6, String(server.prefix { $0 != "%" }), &address) != 1
-        }
+        nameServers.filter { IPAddress($0.contains(":") ? String($0.prefix { $0 != "%" }) : $0) == nil }
     }
 }

@@ -1,6 +1,7 @@
 internal import Authorization
 internal import COpenSSL
 internal import Glibc
+internal import IPAddresses
 
 /// An X.509 certificate, parsed by OpenSSL.
 final class Certificate {
@@ -66,12 +67,9 @@ final class Certificate {
             let name = OPENSSL_sk_value(names, index)?.assumingMemoryBound(to: GENERAL_NAME.self)
             guard let value = GENERAL_NAME_get0_value(name, &type), type == GEN_IPADD else { return nil }
             let bytes = value.assumingMemoryBound(to: ASN1_STRING.self)
-            guard let family = [4: AF_INET, 16: AF_INET6][ASN1_STRING_length(bytes)] else { return nil }
-            var text = [CChar](repeating: 0, count: Int(INET6_ADDRSTRLEN))
-            guard inet_ntop(family, ASN1_STRING_get0_data(bytes), &text, socklen_t(INET6_ADDRSTRLEN)) != nil else {
-                return nil
-            }
-            return String(decoding: text.prefix { $0 != 0 }.map { UInt8(truncatingIfNeeded: $0) }, as: UTF8.self)
+            let count = Int(ASN1_STRING_length(bytes))
+            guard count == 4 || count == 16 else { return nil }
+            return IPAddress(bytes: Array(UnsafeBufferPointer(start: ASN1_STRING_get0_data(bytes), count: count))).text
         }
     }
 

@@ -2,6 +2,7 @@ package import Authorization
 internal import COpenSSL
 package import ClusterModel
 internal import Glibc
+internal import IPAddresses
 
 /// The CA of `peerbuild cert`, which issues certificates with new P-256 keys.
 package struct CertificateAuthority {
@@ -143,8 +144,7 @@ package struct CertificateAuthority {
     package func issueServer(hosts: [String], seconds: Int) throws(TLSError) -> Issued {
         var names: [String] = []
         for host in hosts {
-            var address = in6_addr()
-            let isAddress = inet_pton(AF_INET, host, &address) == 1 || inet_pton(AF_INET6, host, &address) == 1
+            let isAddress = IPAddress(host) != nil
             let labels = host.dropFirst(host.hasPrefix("*.") ? 2 : 0)
                 .split(separator: ".", omittingEmptySubsequences: false)
             let isName = labels.allSatisfy { label in

@@ -1,4 +1,5 @@
 internal import GoFormats
+internal import IPAddresses
 internal import LLB
 internal import OCI
 
@@ -136,12 +137,9 @@ struct DockerfileOptions: Sendable {
             guard parts.count == 2 else {
                 throw failure("invalid key-value pair \(entry): add-hosts expects host=address")
             }
-            // An IPv4 address has four numbers, and an IPv6 address has colons.
-            let numbers = parts[1].split(separator: ".", omittingEmptySubsequences: false).compactMap { UInt8($0) }
-            let isAddress = numbers.count == 4 && parts[1].count { $0 == "." } == 3
-            guard
-                isAddress || (parts[1].contains(":") && parts[1].allSatisfy { $0.isHexDigit || $0 == ":" || $0 == "." })
-            else { throw failure("failed to parse additional hosts: failed to parse IP \(parts[1])") }
+            guard IPAddress(parts[1]) != nil else {
+                throw failure("failed to parse additional hosts: failed to parse IP \(parts[1])")
+            }
             var host = Pb_HostIP()
             host.host = parts[0].lowercased()
             host.ip = parts[1]

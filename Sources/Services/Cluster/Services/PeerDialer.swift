@@ -87,9 +87,7 @@ extension PeerDialer {
     }
 
     /// Whether `localhost` is the same machine for all live nodes, because they reach each other over loopback.
-    package var sharesLoopback: Bool {
-        livePeers.allSatisfy { $0.address.host.hasPrefix("127.") || $0.address.host == "::1" }
-    }
+    package var sharesLoopback: Bool { livePeers.allSatisfy(\.address.isLoopback) }
 
     /// Whether the peer is this node or a live peer.
     package func isLive(_ peer: PeerID) -> Bool { peer == selfID || livePeers.contains { $0.id == peer } }

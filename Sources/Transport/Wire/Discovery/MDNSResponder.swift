@@ -1,4 +1,5 @@
 package import ClusterModel
+internal import IPAddresses
 
 /// The state machine for discovering nodes by multicast DNS and DNS-SD (RFC 6762, RFC 6763).
 ///
@@ -144,7 +145,7 @@ package struct MDNSResponder: Sendable {
             DNSMessage.Record(name: instance, lifetime: lifetime, content: .text([0]), isUnique: true),
         ]
         for address in addresses where address.port == port {
-            guard let bytes = IPAddressText.bytes(of: address.host) else { continue }
+            guard let bytes = IPAddress(address.host)?.bytes else { continue }
             message.records.append(
                 DNSMessage.Record(name: host, lifetime: lifetime, content: .address(bytes), isUnique: true))
         }
@@ -193,7 +194,7 @@ package struct MDNSResponder: Sendable {
                 continue
             }
             let known = hosts[target, default: []].prefix(Self.addressesMax).compactMap { bytes in
-                IPAddressText.text(of: bytes).map { PeerAddress(host: $0, port: port) }
+                Self.host(of: bytes).map { PeerAddress(host: $0, port: port) }
             }
             guard !known.isEmpty, found[record.name] != nil || found.count < Self.foundMax else { continue }
             hasChanged = hasChanged || found[record.name]?.addresses != known
@@ -209,5 +210,18 @@ package struct MDNSResponder: Sendable {
 
     private mutating func reportFound() {
         effects.append(.found(found.values.flatMap(\.addresses).sorted()))
+    }
+}
+
+extension MDNSResponder {
+    /// Formats the address in a record; nil if it is malformed, or cannot be a node's.
+    static func host(of bytes: [UInt8]) -> String? {
+        guard [4, 16].contains(bytes.count) else { return nil }
+        let address = IPAddress(bytes: bytes)
+        // Neither unspecified nor multicast; a link-local IPv6 address would need a zone.
+        let isUsable =
+            address.isIPv4
+            ? (1..<224).contains(address.bytes[0]) : bytes[0] != 0xFF && !address.isLinkLocal && !address.isUnspecified
+        return isUsable ? address.text : nil
     }
 }

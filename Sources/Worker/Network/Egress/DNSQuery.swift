@@ -1,4 +1,5 @@
 package import HTTP
+package import IPAddresses
 
 /// A DNS query with one question (RFC 1035 §4.1), which is passed on as it arrived.
 package struct DNSQuery: Sendable {

@@ -2,6 +2,7 @@ internal import Dispatch
 internal import Files
 internal import Glibc
 package import HTTP
+internal import IPAddresses
 package import Isolation
 internal import Processes
 internal import Synchronization

@@ -1,6 +1,7 @@
 internal import Files
 internal import Glibc
 internal import HTTP
+internal import IPAddresses
 internal import Processes
 internal import Synchronization
 
