@@ -2,6 +2,7 @@ internal import ArgumentParser
 internal import Client
 internal import Foundation
 internal import GRPCCore
+internal import Interfaces
 internal import Rootless
 
 /// The flags that select a node and configure TLS for the connection.
@@ -28,18 +29,18 @@ struct ConnectionFlags: ParsableArguments {
 
     /// The addresses to try, and whether the user chose them.
     struct Choice: Hashable {
-        let addresses: [NodeAddress]
+        let addresses: [APIAddress]
         let isExplicit: Bool
     }
 
     /// Returns the addresses from `--addr`, `PEERBUILD_HOST` or `BUILDKIT_HOST`, or else the user's and the system's
     /// sockets.
-    func choice(environment: [String: String]) throws(NodeAddressError) -> Choice {
+    func choice(environment: [String: String]) throws(APIAddressError) -> Choice {
         for text in [address, environment["PEERBUILD_HOST"], environment["BUILDKIT_HOST"]] {
             guard let text, !text.isEmpty else { continue }
-            return Choice(addresses: try NodeAddress.list(text), isExplicit: true)
+            return Choice(addresses: try APIAddress.list(text), isExplicit: true)
         }
-        let own = UserDirectories.current.map { [NodeAddress.unix(path: $0.socket)] } ?? []
+        let own = UserDirectories.current.map { [APIAddress.unix(path: $0.socket)] } ?? []
         return Choice(addresses: own + [.standard], isExplicit: false)
     }
 

@@ -3,6 +3,7 @@ internal import COpenSSL
 internal import Client
 internal import Foundation
 internal import Glibc
+internal import Interfaces
 internal import Processes
 
 /// The `peerbuild` executable.
@@ -140,7 +141,7 @@ struct CommandError: Error, Hashable, CustomStringConvertible, UserFacing {
 }
 
 extension CallError: UserFacing {}
-extension NodeAddressError: UserFacing {
+extension APIAddressError: UserFacing {
     var isUsage: Bool { true }
 }
 extension DockerConfigError: UserFacing {}

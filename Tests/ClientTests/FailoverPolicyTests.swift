@@ -1,13 +1,14 @@
 import Client
+import Interfaces
 import Testing
 
 struct FailoverPolicyTests {
-    private let balancer = NodeAddress.tcp(host: "balancer", port: 1234)
-    private let other = NodeAddress.tcp(host: "other", port: 1234)
-    private let socket = NodeAddress.unix(path: "/run/node.sock")
+    private let balancer = APIAddress.tcp(host: "balancer", port: 1234)
+    private let other = APIAddress.tcp(host: "other", port: 1234)
+    private let socket = APIAddress.unix(path: "/run/node.sock")
 
     private func fail(
-        _ policy: inout FailoverPolicy, _ failure: FailoverPolicy.Failure, at address: NodeAddress, second: Int
+        _ policy: inout FailoverPolicy, _ failure: FailoverPolicy.Failure, at address: APIAddress, second: Int
     ) -> Duration? {
         policy.failed(failure, at: address, start: .seconds(second), now: .seconds(second))
     }

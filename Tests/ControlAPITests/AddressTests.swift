@@ -24,12 +24,12 @@ struct AddressTests {
 
     @Test(arguments: ["", "/run/a.sock", "unix://a.sock", "tcp://host", "tcp://:80", "tcp://h:70000", "http://h:1"])
     func `an invalid address is rejected with the expected format`(text: String) {
-        let error = #expect(throws: APIServerError.self) { try APIAddress(text) }
+        let error = #expect(throws: APIAddressError.self) { try APIAddress(text) }
         #expect(error?.description.hasPrefix("address '\(text)' is not valid: ") == true)
     }
 
     @Test func `a Unix socket path that the kernel cannot accept is rejected`() {
-        #expect(throws: APIServerError.self) { try APIAddress("unix:///" + String(repeating: "a", count: 107)) }
+        #expect(throws: APIAddressError.self) { try APIAddress("unix:///" + String(repeating: "a", count: 107)) }
         #expect(throws: Never.self) { try APIAddress("unix:///" + String(repeating: "a", count: 106)) }
     }
 

@@ -48,9 +48,9 @@ struct DoctorCommand: AsyncParsableCommand {
         var addresses = choice.addresses
         if !choice.isExplicit {
             let own = ((try? load(environment))?.configuration.api.addresses ?? []).map(\.description)
-            let sockets = own.filter { $0.hasPrefix("unix:") }.compactMap { try? NodeAddress(parsing: $0) }
+            let sockets = own.filter { $0.hasPrefix("unix:") }.compactMap { try? APIAddress($0) }
             addresses =
-                config == nil ? addresses + sockets + (try NodeAddress.list(BuildkitdArguments.socket)) : sockets
+                config == nil ? addresses + sockets + (try APIAddress.list(BuildkitdArguments.socket)) : sockets
         }
         let messages = try await NodeConnection.with(anyOf: addresses, tls: node.tls) { connection in
             try await connection.call("doctor", timeout: Self.timeout) {

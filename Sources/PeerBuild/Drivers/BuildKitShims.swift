@@ -2,6 +2,7 @@ internal import ArgumentParser
 internal import Client
 internal import ControlAPI
 internal import Foundation
+internal import Interfaces
 internal import LLB
 internal import Protos
 
@@ -44,9 +45,9 @@ private struct BuildctlCommand: ParsableCommand {
     @OptionGroup var node: ConnectionFlags
 
     /// Returns the address from the flag or the environment, or else the sockets of `buildkitd` and `peerbuild node`.
-    private static func addresses(_ node: ConnectionFlags) throws -> [NodeAddress] {
+    private static func addresses(_ node: ConnectionFlags) throws -> [APIAddress] {
         let choice = try node.choice(environment: ProcessInfo.processInfo.environment)
-        return try (choice.isExplicit ? [] : NodeAddress.list(BuildkitdArguments.socket)) + choice.addresses
+        return try (choice.isExplicit ? [] : APIAddress.list(BuildkitdArguments.socket)) + choice.addresses
     }
 
     struct Dial: AsyncParsableCommand {
@@ -64,7 +65,7 @@ private struct BuildctlCommand: ParsableCommand {
             try await StdioProxy.run(to: path)
         }
 
-        private func listeningAddress() async throws -> NodeAddress {
+        private func listeningAddress() async throws -> APIAddress {
             let (addresses, deadline) = (try BuildctlCommand.addresses(node), ContinuousClock.now + Self.startTimeout)
             while true {
                 do { return try await NodeConnection.firstListening(addresses) } catch let error as UnreachableError {

@@ -20,7 +20,7 @@ struct EmbeddedNode {
     private static let nameFileTimeout = Duration.seconds(2)
 
     /// The address of its client API.
-    let address: NodeAddress
+    let address: APIAddress
     private let running: RunningNode
     private let directory: String
 

@@ -20,7 +20,7 @@ struct BuilderUnderTest: Sendable {
     private let base: BaseImage
     private let baseDigest: String
     /// By node; the same address for all if the builder is a buildkitd.
-    private let addresses: [NodeAddress]
+    private let addresses: [APIAddress]
     private let isCluster: Bool
 
     /// Starts a cluster, or the given buildkitd.
@@ -50,7 +50,7 @@ struct BuilderUnderTest: Sendable {
         }
         let index = try workspace.text(of: base.directory + "/index.json")
         baseDigest = try JSONDecoder().decode(Index.self, from: Data(index.utf8)).manifests[0].digest
-        self.addresses = try addresses.map { try NodeAddress(parsing: $0) }
+        self.addresses = try addresses.map { try APIAddress($0) }
         (self.workspace, self.registry, self.base, self.isCluster) = (workspace, registry, base, isCluster)
     }
 

@@ -1,4 +1,5 @@
 internal import GRPCCore
+package import Interfaces
 internal import Protos
 internal import SwiftProtobuf
 internal import Synchronization
@@ -17,7 +18,7 @@ package struct AttachedBuild: Sendable {
     /// - Throws: `SolveError` if the build failed or was cancelled, `CallError` if no node knows its result, or
     ///   `UnreachableError`.
     package func follow(
-        atAnyOf addresses: [NodeAddress], tls: NodeConnection.TLS?, notice: @escaping @Sendable (String) -> Void,
+        atAnyOf addresses: [APIAddress], tls: NodeConnection.TLS?, notice: @escaping @Sendable (String) -> Void,
         report: @escaping @Sendable (ProgressUpdate) async -> Void
     ) async throws -> [String] {
         let wasRunning = Atomic(false)

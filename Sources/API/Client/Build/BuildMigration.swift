@@ -1,12 +1,13 @@
 internal import GRPCCore
+internal import Interfaces
 internal import Protos
 internal import SwiftProtobuf
 internal import Synchronization
 
 /// Signals that a draining node has ended a build, which continues on another node.
 package struct BuildMigrated: Error, Sendable, CustomStringConvertible {
-    let from: NodeAddress
-    let to: NodeAddress
+    let from: APIAddress
+    let to: APIAddress
 
     package var description: String { "the node at \(from) is draining; the build fails over to \(to)" }
 }
@@ -21,7 +22,7 @@ struct BuildMigration: Sendable {
     let reference: String
     let coordinator: NodeConnection
     /// The addresses that the user specified.
-    let addresses: [NodeAddress]
+    let addresses: [APIAddress]
     let tls: NodeConnection.TLS?
 
     private var options: CallOptions { NodeConnection.options(timeout: Self.responseTimeout) }
@@ -44,7 +45,7 @@ struct BuildMigration: Sendable {
         }
     }
 
-    private final class Destination: Sendable { let address = Mutex<NodeAddress?>(nil) }
+    private final class Destination: Sendable { let address = Mutex<APIAddress?>(nil) }
 
     private func migrateWhenRequested(_ next: Destination) async throws {
         let request = Peerbuild_V1_HandOverRequest.with { $0.ref = reference }
@@ -76,13 +77,13 @@ struct BuildMigration: Sendable {
     /// Returns the first node that accepts builds.
     ///
     /// It tries the user's addresses, then the coordinator's own address (it may be a load balancer), then `named`.
-    private func nextNode(among named: [Peerbuild_V1_HandOverResponse.Node]) async -> NodeAddress? {
+    private func nextNode(among named: [Peerbuild_V1_HandOverResponse.Node]) async -> APIAddress? {
         for address in ClientBuild.failoverOrder(after: coordinator.address, in: addresses) + [coordinator.address]
         where await worker(at: address) != nil {
             return address
         }
         for node in named {
-            guard let address = try? NodeAddress(parsing: node.address) else { continue }
+            guard let address = try? APIAddress(node.address) else { continue }
             switch (address, coordinator.address) {
             // The same path or port on this machine may belong to another cluster.
             case (.unix, .unix), (.tcp, .tcp): if await worker(at: address) == node.id { return address }
@@ -94,7 +95,7 @@ struct BuildMigration: Sendable {
     }
 
     /// Returns the ID of the node at an address, or nil if no node responds or it rejects new clients.
-    private func worker(at address: NodeAddress) async -> String? {
+    private func worker(at address: APIAddress) async -> String? {
         try? await NodeConnection.with(anyOf: [address], tls: tls) { connection in
             try await connection.control.listWorkers(.init(), options: options).record.first?.id
         }

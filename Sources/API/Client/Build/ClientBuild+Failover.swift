@@ -1,5 +1,6 @@
 internal import GRPCCore
 internal import GRPCTransport
+package import Interfaces
 internal import Protos
 internal import Synchronization
 
@@ -19,7 +20,7 @@ extension ClientBuild {
     /// A failed attempt that another node may complete.
     private struct FailedAttempt: Error {
         let failure: FailoverPolicy.Failure
-        let address: NodeAddress
+        let address: APIAddress
         let error: any Error
     }
 
@@ -34,8 +35,8 @@ extension ClientBuild {
     ///
     /// - Throws: the build's error, or `UnreachableError` if no node responds.
     package static func run(
-        _ request: SolveOptions, atAnyOf addresses: [NodeAddress], tls: NodeConnection.TLS?, wantsReport: Bool = false,
-        onFailover: @Sendable (NodeAddress, any Error) -> Void,
+        _ request: SolveOptions, atAnyOf addresses: [APIAddress], tls: NodeConnection.TLS?, wantsReport: Bool = false,
+        onFailover: @Sendable (APIAddress, any Error) -> Void,
         report: @escaping @Sendable (ProgressUpdate) async -> Void
     ) async throws -> Outcome {
         let reference = randomID()
@@ -91,11 +92,11 @@ extension ClientBuild {
 
     /// Runs `body` on one node after another, as `FailoverPolicy` decides.
     static func withFailover<Result: Sendable>(
-        at addresses: [NodeAddress], tls: NodeConnection.TLS?, onFailover: @Sendable (NodeAddress, any Error) -> Void,
+        at addresses: [APIAddress], tls: NodeConnection.TLS?, onFailover: @Sendable (APIAddress, any Error) -> Void,
         _ body: @escaping @Sendable (NodeConnection) async throws -> Result
     ) async throws -> Result {
         var policy = FailoverPolicy(addresses)
-        var reported: Set<NodeAddress> = []
+        var reported: Set<APIAddress> = []
         let origin = ContinuousClock.now
         while true {
             let start = origin.duration(to: .now)
@@ -122,7 +123,7 @@ extension ClientBuild {
     ///
     /// - Throws: `FailedAttempt` if the node caused the failure and there are `others`, or else the error of `body`.
     private static func attempt<Result: Sendable>(
-        on connection: NodeConnection, others: [NodeAddress], _ tls: NodeConnection.TLS?,
+        on connection: NodeConnection, others: [APIAddress], _ tls: NodeConnection.TLS?,
         _ body: @escaping @Sendable (NodeConnection) async throws -> Result
     ) async throws -> Result {
         guard !others.isEmpty else { return try await body(connection) }
@@ -157,14 +158,14 @@ extension ClientBuild {
 
     /// Returns the addresses to try after a node is lost: the later ones, then the earlier ones, which may have
     /// recovered.
-    package static func failoverOrder(after lost: NodeAddress, in addresses: [NodeAddress]) -> [NodeAddress] {
+    package static func failoverOrder(after lost: APIAddress, in addresses: [APIAddress]) -> [APIAddress] {
         guard let index = addresses.firstIndex(of: lost) else { return addresses }
         return Array(addresses[(index + 1)...] + addresses[..<index])
     }
 
     /// Returns once the node has stopped responding, because it hangs or is partitioned, and another node is available.
     private static func waitForIdleTimeout(
-        on connection: NodeConnection, others: [NodeAddress], _ tls: NodeConnection.TLS?
+        on connection: NodeConnection, others: [APIAddress], _ tls: NodeConnection.TLS?
     ) async throws -> FailedAttempt {
         var lastReceived = (bytes: connection.transport.receivedBytes, at: SuspendingClock.now)
         while true {
@@ -184,7 +185,7 @@ extension ClientBuild {
         }
     }
 
-    private static func anyResponds(_ addresses: [NodeAddress], _ tls: NodeConnection.TLS?) async -> Bool {
+    private static func anyResponds(_ addresses: [APIAddress], _ tls: NodeConnection.TLS?) async -> Bool {
         for address in addresses {
             let result: Void? = try? await NodeConnection.with(anyOf: [address], tls: tls) { connection in
                 // Throwing also aborts a hanging TLS handshake.

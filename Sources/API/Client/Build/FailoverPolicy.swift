@@ -1,3 +1,5 @@
+package import Interfaces
+
 /// Decides where a client dials after it has lost its coordinator, and when it gives up.
 ///
 /// A TCP address may be a load balancer with other nodes behind it, so it is dialed again, after the other addresses. A Unix
@@ -24,18 +26,18 @@ package struct FailoverPolicy: Sendable {
     private static let lossesMax = 3
 
     /// The addresses to dial, in order.
-    package private(set) var candidates: [NodeAddress] = []
+    package private(set) var candidates: [APIAddress] = []
     private var lossesLeft: Int
     /// Nil before the first loss or refusal, so that a wrong address or certificate fails at once.
     private var deadline: Duration?
 
-    package init(_ addresses: [NodeAddress]) {
+    package init(_ addresses: [APIAddress]) {
         for address in addresses where !candidates.contains(address) { candidates.append(address) }
         lossesLeft = max(Self.lossesMax, candidates.count - 1)
     }
 
     /// The addresses that may lead to another node than the one that was reached at `address`.
-    package func alternatives(to address: NodeAddress) -> [NodeAddress] {
+    package func alternatives(to address: APIAddress) -> [APIAddress] {
         let others = ClientBuild.failoverOrder(after: address, in: candidates)
         return if case .tcp = address { others + [address] } else { others }
     }
@@ -44,7 +46,7 @@ package struct FailoverPolicy: Sendable {
     ///
     /// - Returns: the delay before `candidates` are dialed, or nil to give up.
     package mutating func failed(
-        _ failure: Failure, at address: NodeAddress, start: Duration, now: Duration
+        _ failure: Failure, at address: APIAddress, start: Duration, now: Duration
     ) -> Duration? {
         // A node that shuts down ends a long build with a refusal.
         let isLoss = failure == .lost || (failure == .refused && now - start > Self.redialTimeout)

@@ -1,6 +1,7 @@
 internal import Foundation
 package import GRPCCore
 package import GRPCTransport
+package import Interfaces
 package import Protos
 
 /// A connection to one node or buildkitd, for the duration of one command.
@@ -14,7 +15,7 @@ package struct NodeConnection: Sendable {
     /// Flow-control window of the connection and of each call.
     private static let windowBytes = 8 << 20
 
-    package let address: NodeAddress
+    package let address: APIAddress
     package let client: GRPCClient<Transport>
     let transport: Transport
 
@@ -54,7 +55,7 @@ package struct NodeConnection: Sendable {
     ///
     /// Throws `UnreachableError` if no address accepts, or if `body` makes a call after the connection has closed.
     package static func with<Result: Sendable>(
-        anyOf addresses: [NodeAddress], tls: TLS? = nil, _ body: @Sendable (NodeConnection) async throws -> Result
+        anyOf addresses: [APIAddress], tls: TLS? = nil, _ body: @Sendable (NodeConnection) async throws -> Result
     ) async throws -> Result {
         let context = try tls.map { tls throws(CallError) in try tls.context() }
         let (address, socket) = try await connect(anyOf: addresses)
@@ -70,13 +71,13 @@ package struct NodeConnection: Sendable {
     }
 
     /// Returns the first address that accepts a connection.
-    package static func firstListening(_ addresses: [NodeAddress]) async throws -> NodeAddress {
+    package static func firstListening(_ addresses: [APIAddress]) async throws -> APIAddress {
         let (address, socket) = try await connect(anyOf: addresses)
         socket.close()
         return address
     }
 
-    private static func connect(anyOf addresses: [NodeAddress]) async throws -> (NodeAddress, Socket) {
+    private static func connect(anyOf addresses: [APIAddress]) async throws -> (APIAddress, Socket) {
         let watch = try SocketPoller()
         let limit = Duration.seconds(connectTimeoutSeconds)
         var failures: [UnreachableError.Failure] = []
@@ -88,7 +89,7 @@ package struct NodeConnection: Sendable {
                 case .tcp(let host, let port):
                     return (
                         address,
-                        try await Socket.connect(host: host, port: UInt16(clamping: port), within: limit, on: watch)
+                        try await Socket.connect(host: host, port: port, within: limit, on: watch)
                     )
                 }
             } catch {
@@ -105,7 +106,7 @@ package struct NodeConnection: Sendable {
     }
 
     private static func transport(
-        over socket: Socket, to address: NodeAddress, _ tls: TLS?, _ context: TLSContext?
+        over socket: Socket, to address: APIAddress, _ tls: TLS?, _ context: TLSContext?
     ) -> Transport {
         var limits = HTTP2Limits()
         limits.windowBytes = windowBytes
@@ -137,7 +138,7 @@ extension NodeConnection.TLS {
 /// No node listens at any of the addresses.
 package struct UnreachableError: Error, Sendable, CustomStringConvertible {
     package struct Failure: Sendable {
-        package let address: NodeAddress
+        package let address: APIAddress
         package let reason: String
         /// Whether the user lacks permission for the socket.
         ///
@@ -167,7 +168,7 @@ package struct UnreachableError: Error, Sendable, CustomStringConvertible {
 
 extension UnreachableError {
     /// Creates the error for a call after the connection has closed.
-    init(endedAt address: NodeAddress) {
+    init(endedAt address: APIAddress) {
         self.init(failures: [Failure(address: address, reason: "the connection has ended")])
     }
 }

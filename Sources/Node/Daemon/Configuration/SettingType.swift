@@ -241,9 +241,8 @@ extension SettingType<PeerAddress> {
 extension SettingType<APIAddress> {
     static var listenAddress: Self {
         .scalar("address", "unix:///PATH or tcp://HOST:PORT") { text in
-            if text.hasPrefix("unix:///") { return .unix(path: String(text.dropFirst("unix://".count))) }
-            guard text.hasPrefix("tcp://") else { return nil }
-            return PeerAddress(String(text.dropFirst("tcp://".count))).map { .tcp(host: $0.host, port: $0.port) }
+            // The listener explains what is wrong with a path.
+            text.hasPrefix("unix:///") ? .unix(path: String(text.dropFirst("unix://".count))) : try? APIAddress(text)
         }
     }
 }

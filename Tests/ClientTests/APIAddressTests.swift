@@ -1,26 +1,18 @@
+internal import Interfaces
 internal import Testing
 
 @testable internal import Client
 
-@Suite struct NodeAddressTests {
-    @Test(arguments: [
-        ("unix:///run/x.sock", NodeAddress.unix(path: "/run/x.sock")), ("tcp://h:1", .tcp(host: "h", port: 1)),
-        ("tcp://[::1]:65535", .tcp(host: "::1", port: 65_535)),
-    ])
-    func `node addresses are parsed and formatted`(text: String, address: NodeAddress) throws {
-        #expect(try NodeAddress(parsing: text) == address)
-        #expect(address.description == text)
-    }
-
+@Suite struct APIAddressTests {
     @Test(arguments: [
         "", "unix://relative", "tcp://", "tcp://h", "tcp://:1", "tcp://h:0", "tcp://h:65536", "http://h:1", "tcp:/",
     ])
-    func `invalid node addresses are rejected`(text: String) {
-        #expect(throws: NodeAddressError.self) { try NodeAddress(parsing: text) }
+    func `an address that a client cannot connect to is rejected`(text: String) {
+        #expect(throws: APIAddressError.self) { try APIAddress.list(text) }
     }
 
     @Test func `the error for unreachable nodes lists all addresses`() async throws {
-        let addresses: [NodeAddress] = [.unix(path: "/no/such/socket"), .tcp(host: "127.0.0.1", port: 1)]
+        let addresses: [APIAddress] = [.unix(path: "/no/such/socket"), .tcp(host: "127.0.0.1", port: 1)]
         let error = await #expect(throws: UnreachableError.self) {
             _ = try await NodeConnection.firstListening(addresses)
         }
@@ -28,8 +20,8 @@ internal import Testing
     }
 
     @Test func `failover cycles through the addresses and never retries a lost one`() {
-        var rest = (1...4).map { NodeAddress.tcp(host: "n\($0)", port: 1) }
-        var lost: [NodeAddress] = []
+        var rest = (1...4).map { APIAddress.tcp(host: "n\($0)", port: 1) }
+        var lost: [APIAddress] = []
         // The first node was unreachable at the start, and is tried last.
         for index in [1, 0, 0, 0] {
             lost.append(rest[index])
