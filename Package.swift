@@ -93,10 +93,12 @@ let package = Package(
         .target(name: "DashboardAssets", path: "Sources/Services/DashboardAssets", exclude: ["site"]),
 
         // System interfaces.
-        target("Admission", in: "Sources/System", []),
+        target("Admission", in: "Sources/System", ["IPAddresses"]),
         target("Files", in: "Sources/System", ["CLinux"]),
-        target("HTTP", in: "Sources/System", ["CCurl"]),
-        target("HTTPServing", in: "Sources/System", ["Admission", "CLinux", "CMicroHTTPD", "Files", "Tasks"]),
+        target("HTTP", in: "Sources/System", ["CCurl", "IPAddresses"]),
+        target(
+            "HTTPServing", in: "Sources/System",
+            ["Admission", "CLinux", "CMicroHTTPD", "Files", "IPAddresses", "Tasks"]),
         target("IPAddresses", in: "Sources/System", [], settings: core),
         target("Isolation", in: "Sources/System", ["CLinux", "Files", "Tasks"]),
         target("Processes", in: "Sources/System", ["CLinux", "Files"]),
@@ -105,11 +107,11 @@ let package = Package(
         target("Sockets", in: "Sources/System", ["CLinux", "Files"]),
         target("Tasks", in: "Sources/System", []),
         target("Telemetry", in: "Sources/System", ["Tasks"]),
-        target("UVLoop", in: "Sources/System", ["CLinux", "CUV"]),
+        target("UVLoop", in: "Sources/System", ["CLinux", "CUV", "IPAddresses"]),
 
         // Values and formats.
         target("Authorization", in: "Sources/Model", ["Admission", "ClusterModel", "GoFormats"]),
-        target("ClusterModel", in: "Sources/Model", ["OCI"], settings: core),
+        target("ClusterModel", in: "Sources/Model", ["IPAddresses", "OCI"], settings: core),
         target("GoFormats", in: "Sources/Model", ["CRE2"], settings: core),
         target(
             "Interfaces", in: "Sources/Model",
@@ -127,7 +129,7 @@ let package = Package(
         target("Sodium", in: "Sources/Transport", ["ClusterKeys", "ClusterModel", "COpenSSL", "CSodium"]),
         target(
             "Wire", in: "Sources/Transport",
-            ["Admission", "ClusterKeys", "ClusterModel", "Sodium", "UVLoop", deque, logging]),
+            ["Admission", "ClusterKeys", "ClusterModel", "IPAddresses", "Sodium", "UVLoop", deque, logging]),
 
         // Decision logic: no I/O, clock or tasks.
         target("CacheMap", ["ClusterModel", "OCI"], settings: core),
@@ -141,22 +143,25 @@ let package = Package(
             "Worker",
             [
                 "Admission", "Archive", "ClusterModel", "CSeccomp", "CYAML", "Files", "GoFormats", "HTTP",
-                "HTTPServing",
-                "Interfaces", "Isolation", "LLB", "OCI", "PathPatterns", "Processes", "Snapshots", "Sockets", "Tasks",
-                "Transfer",
+                "HTTPServing", "Interfaces", "IPAddresses", "Isolation", "LLB", "OCI", "PathPatterns", "Processes",
+                "Snapshots", "Sockets", "Tasks", "Transfer",
             ]),
 
         // Storage.
         target("Archive", in: "Sources/Storage", ["CISAL", "CZstd", "Files", "OCI", "Transfer"]),
         target("ContentStore", in: "Sources/Storage", ["CDeflate", "ClusterModel", "Files", "OCI", "Tasks"]),
         target("ImageDiff", in: "Sources/Storage", ["Archive", "Files", "OCI", "Registry", "Transfer"]),
-        target("Registry", in: "Sources/Storage", ["ClusterModel", "GoFormats", "HTTP", "Interfaces", "OCI", logging]),
+        target(
+            "Registry", in: "Sources/Storage",
+            ["ClusterModel", "GoFormats", "HTTP", "Interfaces", "IPAddresses", "OCI", logging]),
         target(
             "Snapshots", in: "Sources/Storage",
             ["Archive", "ClusterModel", "ContentStore", "CZstd", "Files", "OCI", "Tasks", "Transfer"]),
 
         // Frontends, sources and exporters.
-        target("DockerfileFrontend", in: "Sources/Frontend", ["GoFormats", "LLB", "OCI", "PathPatterns", protobuf]),
+        target(
+            "DockerfileFrontend", in: "Sources/Frontend",
+            ["GoFormats", "IPAddresses", "LLB", "OCI", "PathPatterns", protobuf]),
         target(
             "GitSource", in: "Sources/Source",
             [
@@ -298,8 +303,8 @@ let package = Package(
         target(
             "GRPCTransport", in: "Sources/API",
             [
-                "Admission", "Authorization", "ClusterModel", "CNGHTTP2", "COpenSSL", "CZlib", "Files", "Sockets",
-                "Tasks", deque, grpcCore,
+                "Admission", "Authorization", "ClusterModel", "CNGHTTP2", "COpenSSL", "CZlib", "Files", "IPAddresses",
+                "Sockets", "Tasks", deque, grpcCore,
             ]),
         target("Protos", in: "Sources/API", ["Interfaces", "LLB", grpcCore, grpcProtobuf, protobuf]),
         target("TraceExport", in: "Sources/API", ["GRPCTransport", "HTTP", "Tasks", "Telemetry", grpcCore, logging]),
@@ -365,7 +370,7 @@ let package = Package(
                 "Snapshots", "Solver", "Tasks", "Transfer", "Wire", "Worker", protobuf,
             ]),
         tests("CacheRecordsTests", ["CacheMap", "CacheRecords", "ClusterModel", "OCI"]),
-        tests("ClientTests", ["Client", "LLB", "Protos", grpcCore, protobuf]),
+        tests("ClientTests", ["Client", "Interfaces", "LLB", "Protos", grpcCore, protobuf]),
         tests(
             "ClusterCacheTests",
             [
@@ -386,7 +391,7 @@ let package = Package(
         tests("ContentStoreTests", ["ContentStore", "OCI", "Tasks"]),
         tests(
             "ContextsTests",
-            ["ClusterModel", "Contexts", "Files", "Interfaces", "NodeFixtures", "OCI", "Snapshots", "Solver"]),
+            ["ClusterModel", "Contexts", "Files", "Interfaces", "NodeFixtures", "OCI", "Snapshots"]),
         tests(
             "ControlAPITests",
             [
@@ -433,7 +438,7 @@ let package = Package(
                 "Tasks", logging, protobuf,
             ]),
         tests("HTTPServingTests", ["Admission", "Files", "HTTP", "HTTPServing"]),
-        tests("HTTPTests", ["HTTP", "RegistryFixtures"]),
+        tests("HTTPTests", ["HTTP", "IPAddresses", "RegistryFixtures"]),
         tests("IPAddressesTests", ["IPAddresses"]),
         tests("ImageCatalogTests", ["Authorization", "ClusterModel", "ImageCatalog", "Interfaces", "OCI"]),
         tests("ImageDiffTests", ["Archive", "ImageDiff", "OCI", "Transfer"]),
@@ -464,9 +469,9 @@ let package = Package(
             "PeerBuildTests",
             [
                 "Authorization", "CacheMounts", "Client", "ClusterModel", "Daemon", "Execution", "Files",
-                "GarbageCollection", "GoFormats", "History", "HTTP", "ImageDiff", "Interfaces", "Isolation", "LLB",
-                "OCI", "PeerBuild", "Processes", "Protos", "Provenance", "Registry", "RegistryFixtures",
-                "SourcePolicies", "Tasks", "Worker", argumentParser, protobuf,
+                "GarbageCollection", "GoFormats", "History", "HTTP", "ImageDiff", "Interfaces", "IPAddresses",
+                "Isolation", "LLB", "OCI", "PeerBuild", "Processes", "Protos", "Provenance", "Registry",
+                "RegistryFixtures", "SourcePolicies", "Tasks", "Worker", argumentParser, protobuf,
             ]),
         tests(
             "ProvenanceTests", ["ClusterModel", "GoFormats", "LLB", "OCI", "Provenance", "SourcePolicies", protobuf]),

@@ -1,6 +1,7 @@
 import Client
 import Foundation
 import GRPCCore
+import Interfaces
 import Protos
 import Testing
 

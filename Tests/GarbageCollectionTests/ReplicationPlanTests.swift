@@ -13,7 +13,7 @@ struct ReplicationPlanTests {
         let results = (UInt8(0)..<20).map { number in
             ReplicationPlan.Item(anchor: Digest.of([number % 5]), hinted: nodes.filter { _ in random.next() % 4 == 0 })
         }
-        var plan = ReplicationPlan(results, copies: copies, among: nodes)
+        var plan = ReplicationPlan(results, copies: copies, placement: ReplicaPlacement(among: nodes))
         while case let round = plan.nextRound(), !round.isEmpty {
             for (target, requested) in round {
                 if unwilling.contains(target) {
@@ -31,10 +31,13 @@ struct ReplicationPlanTests {
         }
     }
 
-    @Test func `preferred nodes are asked before existing holders, and the others if they all refuse`() {
+    @Test func `nodes in other zones are asked before existing holders, and the others if they all refuse`() {
         let nodes = (UInt64(1)...9).map(PeerID.init(rawValue:))
         let item = ReplicationPlan.Item(anchor: Digest.of([1]), hinted: [nodes[0]])
-        var plan = ReplicationPlan([item], copies: 1, among: nodes, preferred: Set(nodes.suffix(7)))
+        let zones = Dictionary(uniqueKeysWithValues: nodes.suffix(7).map { ($0, "b") })
+        var plan = ReplicationPlan(
+            [item], copies: 1, placement: ReplicaPlacement(among: nodes, zones: zones),
+            apartFrom: [PeerID(rawValue: 10)])
         var asked: [PeerID] = []
         while let next = plan.nextRound().first { asked.append(next.target) }
         #expect(Set(asked.prefix(5)).isSubset(of: nodes.suffix(7)))

@@ -136,7 +136,10 @@ struct SavedImageTableTests {
     @Test(arguments: 0..<4) func `the node with the repository's earlier layers is preferred`(keeper: Int) throws {
         var (old, new) = (try Self.image(1, 9), try Self.image(2, 9))
         (old.holders, new.holders) = ([Self.nodes[keeper]], [Self.nodes[(keeper + 1) % 4]])
-        let ranked = Self.table([old]).ranked(Self.nodes, toHold: new, at: 0)
+        let affinity = Self.table([old]).affinity(to: new, at: 0)
+        let ranked = ReplicaPlacement(among: Self.nodes).targets(for: Digest.of([]), apartFrom: []) {
+            affinity[$0] ?? 0
+        }
         #expect(Array(ranked.prefix(2)) == new.holders + old.holders)
     }
 

@@ -29,20 +29,16 @@ package struct ReplicationPlan: Sendable {
     private var candidates: [ArraySlice<PeerID>]
     private let copies: Int
 
-    /// Creates a plan for `copies` replicas of each result among `targets`.
+    /// Creates a plan for `copies` replicas of each result.
     ///
-    /// The `preferred` targets come before all others, even those that list a result.
-    package init(_ results: [Item], copies: Int, among targets: [PeerID], preferred: Set<PeerID> = []) {
+    /// The zones without one of `holders` come first, even before the nodes that list a result.
+    package init(_ results: [Item], copies: Int, placement: ReplicaPlacement, apartFrom holders: [PeerID] = []) {
         self.copies = copies
         confirmedBy = results.map { _ in [] }
         candidates = results.map { result in
-            let ranked = RendezvousHash.ranked(targets, for: result.anchor)
-            let hinted = Set(result.hinted)
-            let ordered = ranked.filter(hinted.contains) + ranked.filter { !hinted.contains($0) }
-            let count = copies + Self.refusalsMax
-            let first: ArraySlice<PeerID> = ordered.filter(preferred.contains).prefix(count)
-            let rest: ArraySlice<PeerID> = ordered.filter { !preferred.contains($0) }.prefix(count)
-            return first + rest
+            let (hinted, limit) = (Set(result.hinted), copies + Self.refusalsMax)
+            return ArraySlice(
+                placement.targets(for: result.anchor, apartFrom: holders, limit: limit) { hinted.contains($0) ? 1 : 0 })
         }
     }
 

@@ -9,20 +9,19 @@ extension SavedImageTable {
     /// The most holders of an entry, including absent ones that could not be replaced.
     package static let holdersMax = 4
 
-    /// Orders nodes by their suitability as holders of an image.
+    /// Returns the nodes' affinity to an image, for `ReplicaPlacement`.
     ///
     /// Its present holders come first, then the nodes that keep most of its bytes for other images of the repository.
-    package func ranked(_ nodes: [PeerID], toHold image: SavedImage, at now: Int64) -> [PeerID] {
+    package func affinity(to image: SavedImage, at now: Int64) -> [PeerID: Int64] {
         var held: [PeerID: Set<Digest>] = [:]
         for (_, other) in live(in: image.repository, at: now) {
             for holder in other.holders { held[holder, default: []].formUnion(other.blobs.lazy.map(\.digest)) }
         }
-        let name = Digest.of(image.repository.utf8)
-        let others = nodes.filter { !image.holders.contains($0) }.map { node in
-            let bytes = image.blobs.filter { held[node]?.contains($0.digest) == true }.reduce(0) { $0 + $1.size }
-            return (bytes, RendezvousHash.weight(of: node, for: name), node)
+        var affinity = held.mapValues { blobs in
+            image.blobs.filter { blobs.contains($0.digest) }.reduce(Int64(0)) { $0 + $1.size }
         }
-        return image.holders.filter(nodes.contains) + others.sorted { $0 > $1 }.map(\.2)
+        for (index, holder) in image.holders.enumerated() { affinity[holder] = .max - Int64(index) }
+        return affinity
     }
 }
 

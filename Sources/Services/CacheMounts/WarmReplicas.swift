@@ -48,12 +48,16 @@ extension ClusterMounts {
             guard (try? await Task.sleep(for: settings.warmReplicaDelay)) != nil, !mount.state.isRemoved else { return }
             await save(mount)
             guard !Task.isCancelled, let snapshot = mount.state.snapshot else { return }
-            let (own, members) = (dialer.selfID, dialer.livePeers.map(\.id))
-            let ranked = RendezvousHash.ranked(members + [own], for: Self.name(of: key))
+            let (own, name) = (dialer.selfID, Self.name(of: key))
+            let placement = dialer.replicaPlacement(among: dialer.peersInService + [own])
+            // All writers choose the same nodes. Each adds its first target in another zone.
+            let warm = Set(
+                placement.targets(for: name, apartFrom: [], limit: Self.nodesMax)
+                    + placement.targets(for: name, apartFrom: [own]).prefix(1))
             let message = MountMessage.replicate(
                 id: mount.state.id, scope: mount.state.scope, bytes: snapshot.layer.bytes, isUrgent: false)
             await withDiscardingTaskGroup { group in
-                for node in ranked.prefix(Self.nodesMax) where node != own {
+                for node in warm.sorted() where node != own {
                     group.addTask { try? await self.peers.request(message, about: key, at: node) }
                 }
             }
@@ -132,7 +136,7 @@ extension ClusterMounts {
 
 /// Replicates cache mounts at once to nodes in service, for a drain or the failover of a build.
 package actor MountReplicator {
-    /// The maximum number of nodes that are offered one mount in a pass.
+    /// The maximum number of nodes that are offered one mount in a pass in other zones, and again in this one.
     private static let targetsMax = 4
 
     private let mounts: ClusterMounts
@@ -164,17 +168,20 @@ package actor MountReplicator {
         }
         remaining = unreplicated.count + unsaved
         if remaining > 0, targets.isEmpty { lastError = "no other node accepts replicas" }
-        for (key, vector) in unreplicated where !Task.isCancelled { await replicate(key, vector) }
+        // A drain offers all mounts, and this node's zone will keep no replica.
+        let holders = ids == nil ? [] : [mounts.dialer.selfID]
+        for (key, vector) in unreplicated where !Task.isCancelled { await replicate(key, vector, apartFrom: holders) }
     }
 
-    private func replicate(_ key: String, _ vector: VersionVector) async {
+    private func replicate(_ key: String, _ vector: VersionVector, apartFrom holders: [PeerID]) async {
         let replicas = mounts.replicas(of: key).map(\.state)
         let (id, bytes) = (replicas.first?.id ?? "", replicas.compactMap(\.snapshot?.layer.bytes).max() ?? 0)
         let scope = replicas.first?.scope ?? .root
-        let targets = mounts.dialer.livePeers.map(\.id).filter(self.targets.contains)
+        let targets = mounts.dialer.replicaPlacement.targets(
+            for: ClusterMounts.name(of: key), apartFrom: holders, limit: Self.targetsMax)
         let offer = MountMessage.replicate(id: id, scope: scope, bytes: bytes, isUrgent: true)
         // These nodes are offered warm replicas, so the first one usually has the writes already.
-        for target in RendezvousHash.ranked(targets, for: ClusterMounts.name(of: key)).prefix(Self.targetsMax) {
+        for target in targets {
             do {
                 try await mounts.peers.request(offer, about: key, at: target)
                 confirmed[key] = (target, vector)

@@ -92,8 +92,7 @@ package final class ContextReplicator: Sendable {
 
     /// Asks another node to pull a replica of a context now.
     func replicate(_ layer: LayerDescriptor, of directory: Digest, in scope: CacheScope = .root) async {
-        let members = dialer.livePeers.map(\.id)
-        guard let replicaNode = ContextReplicaPlacement.owner(of: directory, coordinator: dialer.selfID, among: members)
+        guard let replicaNode = dialer.replicaPlacement.targets(for: directory, apartFrom: [dialer.selfID]).first
         else { return }
         do {
             _ = try await call(replicaNode, about: directory, offering: layer, in: scope)
@@ -161,9 +160,11 @@ package final class ContextReplicator: Sendable {
 
     private func find(_ directory: Digest) async -> (LayerDescriptor, holder: PeerID)? {
         if let own = replica(of: directory) { return (own, dialer.selfID) }
-        let members = [dialer.selfID] + dialer.livePeers.map(\.id)
-        let candidates = ContextReplicaPlacement.candidates(for: directory, among: members)
-        return await find(directory, at: candidates, bytesMax: Self.replicaBytesMax)
+        // Nodes may have started or stopped draining since.
+        let candidates = Set([dialer.peersInService, dialer.livePeers.map(\.id)]).flatMap {
+            dialer.replicaPlacement(among: $0).likelyHolders(of: directory)
+        }
+        return await find(directory, at: Set(candidates).sorted(), bytesMax: Self.replicaBytesMax)
     }
 
     private func find(

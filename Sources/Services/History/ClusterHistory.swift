@@ -99,17 +99,14 @@ package final class ClusterHistory: BuildHistory {
         replicaChecks.withLock { $0.missed() }
     }
 
-    /// Replicates a record to one other node, chosen by rendezvous hash of its reference.
+    /// Replicates a record to one other node.
     ///
     /// - Returns: whether no further attempt is needed.
     private func replicate(_ reference: String) async -> Bool {
         // It may have been deleted or pinned meanwhile.
         guard let entry = store.entry(of: reference), !entry.isDeleted, entry.completed != nil else { return true }
-        let key = Digest.of(reference.utf8)
-        let candidates = peers.dialer.livePeers.map(\.id).sorted {
-            RendezvousHash.weight(of: $0, for: key) > RendezvousHash.weight(of: $1, for: key)
-        }
-        for peer in candidates.prefix(Self.candidatesMax) {
+        let (key, dialer) = (Digest.of(reference.utf8), peers.dialer)
+        for peer in dialer.replicaPlacement.targets(for: key, apartFrom: [dialer.selfID], limit: Self.candidatesMax) {
             do {
                 try await peers.replicate(entry, from: store.blobs, to: peer)
                 return true
@@ -122,7 +119,7 @@ package final class ClusterHistory: BuildHistory {
         return false
     }
 
-    /// The number of nodes that one replication attempt tries.
+    /// The number of nodes that one replication attempt tries in other zones, and again in this one.
     private static let candidatesMax = 3
 
     // MARK: Maintenance

@@ -53,12 +53,14 @@ actor SavedImageHolders {
         _ image: SavedImage, at nodes: [PeerID], count: Int = SavedImageTable.copies
     ) async throws(CancellationError) -> (holders: [PeerID], failure: String?) {
         var (holders, failure) = ([PeerID](), String?.none)
-        var ranked = exchange.store.table.ranked(nodes, toHold: image, at: UnixTime.seconds)
-        for _ in 0..<min(ranked.count, Self.attemptsMax) where holders.count < count {
-            let zones = holders.map { cluster.zone(of: $0) }
+        let (key, placement) = (Digest.of(image.repository.utf8), cluster.replicaPlacement(among: nodes))
+        let affinity = exchange.store.table.affinity(to: image, at: UnixTime.seconds)
+        var asked: Set<PeerID> = []
+        while holders.count < count, asked.count < Self.attemptsMax {
             // After a failure, any zone will do: the attempts must not all go to one that is unreachable.
-            let elsewhere = failure == nil ? ranked.firstIndex { !zones.contains(cluster.zone(of: $0)) } : nil
-            let node = ranked.remove(at: elsewhere ?? 0)
+            let targets = placement.targets(for: key, apartFrom: failure == nil ? holders : []) { affinity[$0] ?? 0 }
+            guard let node = targets.first(where: { !asked.contains($0) }) else { break }
+            asked.insert(node)
             do {
                 try await hold(image, at: node)
                 holders.append(node)

@@ -72,7 +72,9 @@ package struct EgressPolicy: Sendable, Hashable {
 
     /// Returns why a connection to a `sockaddr` is blocked, or nil if it is allowed or not an IP address.
     package func refusal(ofSocketAddress bytes: UnsafeRawPointer) -> String? {
-        IPAddress.parse(socketAddress: bytes).flatMap { refusal(of: $0.address, port: $0.port, local: Self.localAddresses) }
+        IPAddress.parse(socketAddress: bytes).flatMap {
+            refusal(of: $0.address, port: $0.port, local: Self.localAddresses)
+        }
     }
 
     /// Returns why a URL is blocked, as far as that is known without resolving its host.

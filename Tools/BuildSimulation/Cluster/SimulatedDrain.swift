@@ -13,7 +13,7 @@ final class SimulatedDrain {
     private unowned let node: SimulatedNode
     private let began: MonotonicInstant
     private var state = DrainState(timeout: timeout)
-    private var plan = ReplicationPlan([], copies: 1, among: [])
+    private var plan = ReplicationPlan([], copies: 1, placement: ReplicaPlacement(among: []))
     private var keepers: [CacheKey: PeerID] = [:]
     private var isReplicating = false
     private var cluster: BuildCluster { node.cluster }
@@ -58,7 +58,7 @@ final class SimulatedDrain {
                 anchor: layers[min(1, layers.count - 1)].id,
                 hinted: cluster.announced[record.canonicalKey]?.map(\.node) ?? [])
         }
-        plan = ReplicationPlan(wanted, copies: 1, among: targets)
+        plan = ReplicationPlan(wanted, copies: 1, placement: ReplicaPlacement(among: targets))
         isReplicating = true
         replicateRound(of: results)
     }

@@ -1,4 +1,5 @@
 package import GRPCCore
+internal import Interfaces
 internal import Protos
 internal import SwiftProtobuf
 

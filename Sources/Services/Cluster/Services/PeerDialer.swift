@@ -50,6 +50,19 @@ extension PeerDialer {
         return near + far
     }
 
+    /// The live peers that are not draining, and so may store replicas.
+    package var peersInService: [PeerID] { livePeers.filter { !$0.load.isDraining }.map(\.id) }
+
+    /// Returns the placement of replicas among some members, with their current zones.
+    package func replicaPlacement(among nodes: [PeerID]) -> ReplicaPlacement {
+        var zones: [PeerID: String] = [:]
+        for node in nodes + [selfID] { zones[node] = zone(of: node) }
+        return ReplicaPlacement(among: nodes, zones: zones)
+    }
+
+    /// The placement of replicas among the peers in service.
+    package var replicaPlacement: ReplicaPlacement { replicaPlacement(among: peersInService) }
+
     /// Makes a unary call: sends one request and returns the one response.
     ///
     /// - Throws: `PeerCallError.timedOut` after `timeout`, or the error of the link.

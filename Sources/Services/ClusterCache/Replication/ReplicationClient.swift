@@ -44,8 +44,8 @@ package struct ReplicationClient: Sendable {
             return offer
         }
         // The order is fixed per build, so that each batch can build on the layers of the previous one.
-        let (near, far) = dialer.byZone(RendezvousHash.ranked(dialer.peersInService, for: build))
-        for target in (far + near).prefix(checkpointTargetsMax) {
+        let placement = dialer.replicaPlacement
+        for target in placement.targets(for: build, apartFrom: [dialer.selfID], limit: checkpointTargetsMax) {
             let kept = Mutex(0)
             try? await ReplicationClient(dialer: dialer, target: target).replicate(offers) { _, response in
                 if response.refusal.isEmpty { kept.withLock { $0 += 1 } }

@@ -1,7 +1,7 @@
 internal import CacheMap
 internal import CacheRecords
 package import Cluster
-package import ClusterModel
+internal import ClusterModel
 internal import GarbageCollection
 internal import Gossip
 internal import Interfaces
@@ -44,7 +44,7 @@ package actor Replicator {
     private let dialer: any PeerDialer
     private var replicated: [CacheKey: (confirmedBy: [PeerID], lastUsed: Int64)] = [:]
     /// The plan for the current batch.
-    private var plan = ReplicationPlan([], copies: 0, among: [])
+    private var plan = ReplicationPlan([], copies: 0, placement: ReplicaPlacement(among: []))
     /// Updated during a pass.
     package private(set) var status = Status()
 
@@ -85,15 +85,14 @@ package actor Replicator {
     ///
     /// The caller must run only one pass at a time. A drain prefers no zone, so that it transfers less.
     package func runPass(prefersOtherZones: Bool = false) async {
-        let preferred = Set(prefersOtherZones ? dialer.byZone(dialer.peersInService).far : [])
-        do { try await replicateAll(preferred: preferred) } catch {
+        do { try await replicateAll(apartFrom: prefersOtherZones ? [dialer.selfID] : []) } catch {
             guard !(error is CancellationError) else { return }
             status.remaining = max(1, status.remaining)
             status.lastError = "\(error)"
         }
     }
 
-    private func replicateAll(preferred: Set<PeerID>) async throws {
+    private func replicateAll(apartFrom holders: [PeerID]) async throws {
         let entries = try await BlockingThread.run { [stores, costMin] in
             try stores.records.entries(worth: costMin)
         }
@@ -110,7 +109,7 @@ package actor Replicator {
             replicated[entry.key].map { $0.confirmedBy.count < possible || $0.lastUsed < entry.lastUsed } ?? true
         }[...]
         while !rest.isEmpty, !targets.isEmpty {
-            try await replicate(rest.prefix(Self.batchSize), to: targets, preferred: preferred)
+            try await replicate(rest.prefix(Self.batchSize), to: targets, apartFrom: holders)
             rest = rest.dropFirst(Self.batchSize)
             targets.removeAll(where: plan.failed.contains)
         }
@@ -120,7 +119,9 @@ package actor Replicator {
         targets == 0 ? "no other node accepts replicas" : "only \(targets + 1) nodes accept replicas"
     }
 
-    private func replicate(_ entries: ArraySlice<MapEntry>, to targets: [PeerID], preferred: Set<PeerID>) async throws {
+    private func replicate(
+        _ entries: ArraySlice<MapEntry>, to targets: [PeerID], apartFrom holders: [PeerID]
+    ) async throws {
         let held = LayerPins(stores.snapshots)
         defer { held.release() }
         var page: [CacheRecord] = []
@@ -142,7 +143,7 @@ package actor Replicator {
             zip(page, hints).map {
                 .init(anchor: Self.anchor(of: $0), hinted: $1 + (replicated[$0.key]?.confirmedBy ?? []))
             },
-            copies: copies, among: targets, preferred: preferred)
+            copies: copies, placement: dialer.replicaPlacement(among: targets), apartFrom: holders)
         for record in page { update([], of: record) }
         while case let round = plan.nextRound(), !round.isEmpty {
             await withDiscardingTaskGroup { [page] group in
@@ -201,9 +202,4 @@ package actor Replicator {
         status.complete += gain
         status.remaining -= gain
     }
-}
-
-extension PeerDialer {
-    /// The live peers that are not draining, and so may store replicas.
-    package var peersInService: [PeerID] { livePeers.filter { !$0.load.isDraining }.map(\.id) }
 }

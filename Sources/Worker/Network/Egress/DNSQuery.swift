@@ -1,4 +1,4 @@
-package import HTTP
+internal import HTTP
 package import IPAddresses
 
 /// A DNS query with one question (RFC 1035 §4.1), which is passed on as it arrived.

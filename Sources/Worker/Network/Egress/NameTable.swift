@@ -1,5 +1,5 @@
 internal import HTTP
-package import IPAddresses
+internal import IPAddresses
 
 /// Decides which DNS queries of a `FilteredNetwork` reach the name servers, and remembers the names of addresses.
 ///
