@@ -278,7 +278,7 @@ let package = Package(
             [
                 "Admission", "Authorization", "CacheMap", "CacheMounts", "CacheRecords", "Cluster", "ClusterCache",
                 "ClusterModel", "ContentStore", "DashboardModel", "Exporters", "Files", "GarbageCollection",
-                "GitSource", "GoFormats", "Gossip", "HTTP", "ImageSource", "Interfaces", "LLB", "OCI", "Registry",
+                "GitSource", "GoFormats", "Gossip", "ImageSource", "Interfaces", "LLB", "OCI", "Registry",
                 "RemoteCache", "Scheduler", "Snapshots", "Solver", "Tasks", "Telemetry", "Worker", logging, protobuf,
             ]),
 
@@ -407,7 +407,7 @@ let package = Package(
                 "GarbageCollection", "GitSource", "Gossip", "History", "HTTP", "HTTPServing", "ImageCatalog",
                 "ImageSource", "Interfaces", "LLB", "Login", "NodeFixtures", "OCI", "Provenance", "Registry",
                 "RegistryFixtures", "RemoteCache", "SavedImages", "Scheduler", "Snapshots", "Sodium", "Solver",
-                "SourcePolicies", "Tasks", "Wire", "Worker", logging, protobuf,
+                "SourcePolicies", "Tasks", "Transfer", "Wire", "Worker", logging, protobuf,
             ]),
         tests("DashboardModelTests", ["ClusterModel", "DashboardModel", "Interfaces", "OCI"]),
         tests("DockerfileFrontendTests", ["DockerfileFrontend", "LLB", "OCI"], exclude: ["Golden"]),

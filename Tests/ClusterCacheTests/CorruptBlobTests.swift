@@ -29,17 +29,17 @@ struct CorruptBlobTests {
             damaged[7] ^= 1
             try blob.store(at: bench.first, as: damaged)
             try blob.store(at: bench.second)
-            try await bench.share.fetchBlob(blob.descriptor, from: bench.source)
+            try await bench.fetcher.fetch(blob.descriptor, from: bench.source)
             #expect(try blob.stored(at: bench.puller) == blob.bytes)
             #expect(bench.dialer.requested == [bench.first.selfID, bench.second.selfID])
-            #expect(bench.share.reputation.distrustedPeers == [bench.first.selfID])
+            #expect(bench.fetcher.reputation.distrustedPeers == [bench.first.selfID])
             // The holder received a report and has deleted its replica.
             #expect(!bench.first.parts.blobs.contains(blob.digest))
             #expect(bench.first.executing.integrity.counts.found == [.blob: 1])
 
             let later = bench.blob(seed: 2)
             for node in [bench.first, bench.second] { try later.store(at: node) }
-            try await bench.share.fetchBlob(later.descriptor, from: bench.source)
+            try await bench.fetcher.fetch(later.descriptor, from: bench.source)
             #expect(try later.stored(at: bench.puller) == later.bytes)
             #expect(bench.dialer.requested.dropFirst(2) == [bench.second.selfID])
         }
@@ -52,10 +52,10 @@ struct CorruptBlobTests {
             let blob = bench.blob(seed: 3)
             bench.dialer.breakOff(bench.first.selfID, [UInt8](repeating: 0, count: blob.bytes.count))
             try blob.store(at: bench.second)
-            try await bench.share.fetchBlob(blob.descriptor, from: bench.source)
+            try await bench.fetcher.fetch(blob.descriptor, from: bench.source)
             #expect(try blob.stored(at: bench.puller) == blob.bytes)
             #expect(bench.dialer.requested.last == bench.second.selfID)
-            #expect(bench.share.reputation.distrustedPeers.isEmpty)
+            #expect(bench.fetcher.reputation.distrustedPeers.isEmpty)
         }
     }
 
@@ -64,10 +64,33 @@ struct CorruptBlobTests {
             let blob = bench.blob(seed: 4)
             bench.dialer.breakOff(bench.first.selfID, blob.bytes)
             try blob.store(at: bench.second)
-            try await bench.share.fetchBlob(blob.descriptor, from: bench.source)
+            try await bench.fetcher.fetch(blob.descriptor, from: bench.source)
             #expect(try blob.stored(at: bench.puller) == blob.bytes)
-            #expect(bench.share.counters.current.layerBytesPulled == UInt64(blob.bytes.count))
-            #expect(bench.share.reputation.distrustedPeers.isEmpty)
+            #expect(bench.fetcher.counters.current.layerBytesPulled == UInt64(blob.bytes.count))
+            #expect(bench.fetcher.reputation.distrustedPeers.isEmpty)
+        }
+    }
+
+    @Test func `a stored copy is fetched from another node if its holder's is corrupt`() async throws {
+        try await Bench.with { bench in
+            let blob = bench.blob(seed: 1)
+            try blob.store(at: bench.first, as: blob.bytes.reversed())
+            try blob.store(at: bench.second)
+            #expect(try await bench.fetcher.fetchFromPeers(blob.descriptor, holders: [bench.first.selfID]))
+            #expect(try blob.stored(at: bench.puller) == blob.bytes)
+            #expect(bench.dialer.requested == [bench.first.selfID, bench.second.selfID])
+            #expect(!bench.first.parts.blobs.contains(blob.digest))
+        }
+    }
+
+    @Test func `a holder whose streams break is asked three times, and other nodes once`() async throws {
+        try await Bench.with { bench in
+            let blob = bench.blob(seed: 1)
+            let (holder, other) = (bench.first.selfID, bench.second.selfID)
+            for peer in [holder, other] { bench.dialer.breakOff(peer, blob.bytes) }
+            let isFetched = try await bench.fetcher.fetchFromPeers(blob.descriptor, holders: [holder])
+            #expect(!isFetched)
+            #expect(bench.dialer.requested == [holder, other, holder, holder])
         }
     }
 
@@ -85,10 +108,10 @@ struct CorruptBlobTests {
             let server = try await LoopbackHTTPServer.start { _ in LoopbackHTTPServer.Response(200, body: blob.bytes) }
             let settings = RegistryConfiguration(
                 hosts: [server.host: RegistryHostConfiguration(mirrors: [mirror.host])])
-            let client = RegistryClient(configuration: settings, logger: bench.share.logger)
+            let client = RegistryClient(configuration: settings, logger: bench.fetcher.logger)
             let reference = try Reference(parsing: "\(server.host)/team/base:1")
             let provider = RegistryBlobs(client.repository(of: reference, credentials: AnonymousCredentials()))
-            try await bench.share.fetchBlob(
+            try await bench.fetcher.fetch(
                 blob.descriptor,
                 from: SharedSource(reference: reference, provider: provider, credentials: AnonymousCredentials()))
             #expect(try blob.stored(at: bench.puller) == blob.bytes)
@@ -109,7 +132,7 @@ struct CorruptBlobTests {
             fetchRequest.blob = Peerbuild_Peer_V1_Blob(blob.descriptor)
             (fetchRequest.offset, fetchRequest.repository) = (offset, bench.source.reference.name)
             try await near.send(ShareMessage.fetch(fetchRequest).proto)
-            try await bench.first.executing.sharing.serve(far)
+            try await bench.first.executing.sharing.serve(far, blobs: bench.first.executing.blobServer)
             let answer = try await near.receive()
             guard case .refused = try ShareMessage(decoding: answer) else {
                 Issue.record("it is served")
@@ -142,7 +165,7 @@ private struct Bench: Sendable {
     let first: Node
     let second: Node
     let dialer: BreakingDialer
-    let share: ImageShare
+    let fetcher: BlobFetcher
     let source: SharedSource
 
     static func with(_ body: @escaping @Sendable (Bench) async throws -> Void) async throws {
@@ -168,15 +191,13 @@ private struct Bench: Sendable {
         let source = SharedSource(reference: reference, provider: provider, credentials: AnonymousCredentials())
         try await TestCluster.with(3) { cluster in
             let dialer = BreakingDialer(cluster.nodes[0].cluster)
-            let share = ImageShare(
-                content: cluster.nodes[0].parts.blobs, registry: registry, resolutions: ResolutionCache(),
-                proofs: cluster.nodes[0].executing.loader.index.proofs,
-                dialer: dialer, counters: RuntimeCounters(), reputation: PeerReputation(), hasClusterKey: false,
-                logger: logger)
+            let fetcher = BlobFetcher(
+                content: cluster.nodes[0].parts.blobs, proofs: cluster.nodes[0].executing.loader.index.proofs,
+                dialer: dialer, counters: RuntimeCounters(), hasClusterKey: false, logger: logger)
             try await body(
                 Bench(
                     puller: cluster.nodes[0], first: cluster.nodes[1], second: cluster.nodes[2], dialer: dialer,
-                    share: share, source: source))
+                    fetcher: fetcher, source: source))
         }
     }
 

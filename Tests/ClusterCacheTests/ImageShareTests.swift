@@ -69,7 +69,7 @@ import Testing
             await cluster.nodes[3].stop(leaving: false)
             let start = ContinuousClock.now
             _ = try await Self.fetch(reference, at: cluster.nodes[..<3], AnonymousCredentials())
-            #expect(ContinuousClock.now - start < ImageShare.ownerIdleTimeout)
+            #expect(ContinuousClock.now - start < BlobFetcher.idleTimeout)
             try await Self.expectOnce(blobs, at: registry)
         }
     }

@@ -33,9 +33,9 @@ import Testing
         for node in Self.nodes {
             let plan = Self.plan(blob, node)
             let others = Self.nodes.filter { $0 != node }
-            #expect(plan.leadsToRegistry == (node == owner))
             if node == owner {
                 #expect(plan.steps.count == 2 * others.count + 1 && plan.steps[others.count] == .registry)
+                #expect(plan == Self.plan(blob, node, skipsOwners: true))
             } else {
                 #expect(plan.steps.first == owner.map(SharePlan.Step.owner))
                 #expect(plan.steps.contains(.registry))
@@ -51,7 +51,6 @@ import Testing
         let blob = Digest.of([seed])
         for node in Self.nodes {
             let plan = Self.plan(blob, node, skipsOwners: true)
-            #expect(plan.leadsToRegistry)
             #expect(plan.steps.allSatisfy { if case .owner = $0 { false } else { true } })
         }
     }
@@ -94,7 +93,7 @@ import Testing
         .fetch(.with { ($0.blob, $0.repository) = (Peerbuild_Peer_V1_Blob(blob), "registry.example:5000/team/image") }),
         .refused("no"), .credentialsHost("registry.example"), .anonymous(true),
         .credentials(.with { $0.secret = "s3cr3t\n" }), .waiting(true), .data(Data()), .data(Data([1, 2, 3])),
-        .end(true), .tokenRequest(.with { $0.scopes = ["a:b:c", "d:e:f"] }), .noToken(true),
+        .end(true), .stored(true), .tokenRequest(.with { $0.scopes = ["a:b:c", "d:e:f"] }), .noToken(true),
         .token(.with { $0.text = "jwt" }), .resolve(.with { $0.reference = "a/b:1" }),
         .resolution(.with { $0.ageSeconds = 9 }),
     ]

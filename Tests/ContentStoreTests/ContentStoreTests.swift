@@ -130,3 +130,38 @@ private final class Directory {
         #expect(try writer.commit() == Digest.of([1, 2]))
     }
 }
+
+@Suite struct GrowingBlobTests {
+    private static let digest = Digest.of([1, 2, 3])
+
+    @Test func `readers get bytes as they arrive, and the last byte of a range only after verification`() async throws {
+        let directory = Directory()
+        let store = try ContentStore(root: directory.path)
+        let file = try GrowingBlob(Self.digest, in: store)
+        async let first = file.bytes(at: 0, count: 2)
+        try file.write([1, 2, 3])
+        #expect(try await first == [1, 2])
+        #expect(try await file.readableEnd(of: 0..<3) == 2)
+        try await file.commit()
+        try store.delete(Self.digest)
+        #expect(try await file.readableEnd(of: 2..<3) == 3)
+        #expect(try await file.bytes(at: 2, count: 9) == [3])
+        #expect(try await file.bytes(at: 3, count: 9).isEmpty)
+    }
+
+    @Test func `no reader reaches the end of a file with the wrong digest`() async throws {
+        let directory = Directory()
+        let store = try ContentStore(root: directory.path)
+        let stream = GrowingBlob.Stream(of: Self.digest, in: store)
+        defer { stream.close() }
+        let file = try GrowingBlob(Self.digest, in: store)
+        var buffer = [UInt8](repeating: 0, count: 9)
+        try file.write([1, 2, 4])
+        #expect(try buffer.withUnsafeMutableBytes { try stream.read(into: $0) } == 3)
+        await #expect(throws: ContentStoreError.self) { try await file.commit() }
+        file.abort()
+        await #expect(throws: ContentStoreError.self) { try await file.bytes(at: 3, count: 9) }
+        #expect(throws: ContentStoreError.self) { try buffer.withUnsafeMutableBytes { try stream.read(into: $0) } }
+        #expect(try store.list().isEmpty)
+    }
+}

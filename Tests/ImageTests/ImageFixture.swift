@@ -50,7 +50,7 @@ final class ImageFixture: Sendable {
         try FileManager.default.removeItem(atPath: directory)
     }
 
-    func exporter(fetcher: BlobFetcher? = nil) -> ImageWriter {
+    func exporter(fetcher: FetchBlob? = nil) -> ImageWriter {
         ImageWriter(loader: loader, registry: registry, credentials: AnonymousCredentials(), blobFetcher: fetcher)
     }
 

@@ -1,5 +1,4 @@
 internal import ClusterModel
-internal import ContentStore
 internal import Files
 internal import OCI
 internal import Synchronization
@@ -119,45 +118,6 @@ internal import Transfer
         }
         await #expect(throws: StreamReset.self) { _ = try await near.receive() }
         try holder.snapshots.remove(layer)
-    }
-
-    @Test func `a blob transfer times out if the peer stops sending or receiving`() async throws {
-        let directory = TestStore.freshDirectory()
-        defer { FileTree.remove(directory) }
-        let store = try ContentStore(root: directory + "/blobs")
-        let digest = try store.put([UInt8](repeating: 7, count: 4 * MemoryStream.windowBytes))
-        let (near, far) = MemoryStream.pair()
-        await #expect(throws: TransferError.idle(Self.hasty.servingIdleTimeout)) {
-            try await store.serveBlob(digest, on: far, limits: Self.hasty)
-        }
-        near.reset()
-        let (puller, silent) = MemoryStream.pair()
-        await #expect(throws: TransferError.stalled(Self.limits)) {
-            try await store.pullBlob(Digest.of([1]), from: puller, limits: Self.limits)
-        }
-        silent.reset()
-    }
-
-    @Test func `a blob pull from a busy peer either fails at once or waits, as requested`() async throws {
-        let directory = TestStore.freshDirectory()
-        defer { FileTree.remove(directory) }
-        let (holder, store) = (try ContentStore(root: directory + "/a"), try ContentStore(root: directory + "/b"))
-        let digest = try holder.put([1, 2, 3])
-        for waitsIfBusy in [false, true] {
-            let (near, far) = MemoryStream.pair()
-            try await far.send(TransferMessage.waiting.encoded())
-            async let served: Void? = try? holder.serveBlob(digest, on: far)
-            if waitsIfBusy {
-                try await store.pullBlob(digest, from: near)
-                #expect(try store.read(digest) == [1, 2, 3])
-            } else {
-                await #expect(throws: TransferError.busy) {
-                    try await store.pullBlob(digest, from: near, waitsIfBusy: false)
-                }
-                #expect(!store.contains(digest))
-            }
-            _ = await served
-        }
     }
 }
 

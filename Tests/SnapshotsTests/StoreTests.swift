@@ -1,7 +1,6 @@
 internal import Archive
 internal import ArchiveFixtures
 internal import ClusterModel
-internal import ContentStore
 internal import Files
 internal import Glibc
 internal import OCI
@@ -126,27 +125,6 @@ internal import Transfer
         await #expect(throws: PullFailure.self) {
             _ = try await transfer(Digest.of([1]), from: holder.snapshots, to: puller.puller)
         }
-    }
-
-    @Test func `blobs are pulled by digest`() async throws {
-        let directory = TestStore.freshDirectory()
-        defer { FileTree.remove(directory) }
-        let holder = try ContentStore(root: directory + "/a")
-        let puller = try ContentStore(root: directory + "/b")
-        for content in [[], [1, 2, 3], [UInt8](repeating: 7, count: 1_000_000)] {
-            let digest = try holder.put(content)
-            let (near, far) = MemoryStream.pair()
-            async let served: Void = holder.serveBlob(digest, on: far)
-            try await puller.pullBlob(digest, from: near)
-            try await served
-            #expect(try puller.read(digest) == content)
-        }
-        let (near, far) = MemoryStream.pair { $0.map { $0 ^ 1 } }
-        let digest = try holder.put([9, 9])
-        async let served: Void? = try? holder.serveBlob(digest, on: far)
-        await #expect(throws: TransferError.self) { try await puller.pullBlob(digest, from: near) }
-        _ = await served
-        #expect(!puller.contains(digest))
     }
 
     @Test func `a full disk is reported and leaves no partial data`() async throws {

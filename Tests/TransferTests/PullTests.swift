@@ -116,7 +116,7 @@ internal import Transfer
     @Test func `messages round-trip, and truncation or bit flips never crash the decoder`() throws {
         let pack = TransferMessage.Pack(request: 3, coding: .zstd, plainBytes: 900, encodedBytes: 500, bytes: [1, 2])
         let messages: [TransferMessage] = [
-            .head(total: 300, [1, 2]), .part([]), .getManifest, .manifest(total: 1 << 40), .failure("why"),
+            .part([]), .getManifest, .manifest(total: 1 << 40), .failure("why"),
             .want(request: 70_000, [0..<4, 70_000..<70_001]), .pack(pack), .getOutline(request: 1, [2..<3]),
             .outline(request: 5, [.init(length: 4_096, key: 1), .init(length: 1, key: .max)]),
             .wantPieces(request: 6, [0..<1, 2..<9], pieces: [3..<5]), .waiting,

@@ -116,7 +116,7 @@ extension FuzzTargets {
         var base = PatchBase(layer: Digest.of([1]))
         base.append(.init(location: .init(entry: 3, offset: 70_000), length: 900))
         let messages: [TransferMessage] = [
-            .head(total: 1 << 33, [1, 2, 3]), .part([UInt8](repeating: 4, count: 40)[...]),
+            .part([UInt8](repeating: 4, count: 40)[...]),
             .getManifest, .manifest(total: 70_000), .want(request: 3, [0..<4, 7..<9]),
             .pack(.init(request: 3, coding: .zstd, plainBytes: 90, encodedBytes: 40, bytes: [5, 6, 7])),
             .wantPatch(request: 1, [2..<3], base), .noBase(request: 1),

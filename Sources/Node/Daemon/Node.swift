@@ -196,7 +196,7 @@ package final class Node: Sendable {
             let use = blobs.lease()
             defer { use.end() }
             // The image may have been exported on the node that holds its layers.
-            _ = try await fetcher.fetchBlob(document)
+            _ = try await fetcher.blobs.fetchFromPeers(document)
             return try blobs.read(document.digest, maximum: document.size)
         }
     }
@@ -247,7 +247,7 @@ package final class Node: Sendable {
 
     /// Joins the cluster and serves peers until the task is cancelled or the node leaves.
     package func run() async throws {
-        await peers.links.setQueuedMessage { [server] in server.services[$0]?.service.queuedMessage }
+        await peers.links.setQueuePolicy { [server] in server.services[$0]?.service.queuePolicy ?? .silent }
         await peers.links.setHandler { [server] service, peer, stream in
             await server.serve(service, from: peer, stream)
         }

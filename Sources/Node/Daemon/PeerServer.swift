@@ -88,8 +88,8 @@ struct PeerServer: Sendable {
         services.register(.directories) { try await coordinator.contextReplicator.serve($0, from: $1) }
 
         services.register(.layer) { stream, _ in try await layer(stream) }
-        services.register(.blob) { stream, _ in try await blob(stream) }
-        services.register(.image) { stream, _ in try await executing.sharing.serve(stream) }
+        services.register(.blob) { stream, _ in try await executing.blobServer.serveStored(stream) }
+        services.register(.image) { stream, _ in try await executing.sharing.serve(stream, blobs: executing.blobServer) }
         savedImages.register(in: &services)
         let imagePush = SavedImagePush(exports, index: savedImages, blobs: executing.savedBlobs)
         services.register(.imagePush) { stream, _ in try await imagePush.serve(stream) }
@@ -121,8 +121,6 @@ struct PeerServer: Sendable {
             return stream.reset()
         }
         do {
-            let use = service.pinsBlobs ? stores.blobs.lease() : nil
-            defer { use?.end() }
             let trace = BuildTraceContext(build: "", traceparent: stream.traceparent, spans: spans)
             try await BuildTraceContext.$current.withValue(trace) {
                 try await drains.own.counting(service) { try await handler(stream, peer) }
@@ -227,13 +225,6 @@ struct PeerServer: Sendable {
     ) async throws -> Google_Protobuf_Empty {
         try await executing.integrity.verifyReported(try PeerMessage.digest(request.digest), by: peer)
         return Google_Protobuf_Empty()
-    }
-
-    private func blob(_ stream: any PeerStream) async throws {
-        let digest = try await requestedDigest(stream)
-        guard stores.blobs.contains(digest) else { return stream.reset() }
-        executing.counters.add(\.layerBytesServed, UInt64(try stores.blobs.size(of: digest)))
-        try await stores.blobs.serveBlob(digest, on: stream)
     }
 }
 

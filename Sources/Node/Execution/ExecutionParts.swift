@@ -32,6 +32,7 @@ package struct ExecutionParts: Sendable {
     package let loader: ImageLoader
     package let images: RegistryImageSource
     package let repositories: GitSource
+    package let blobServer: BlobServer
     package let sharing: ImageShare
     package let savedBlobs: SavedBlobs
     package let exports: PeerExportService
@@ -67,22 +68,21 @@ package struct ExecutionParts: Sendable {
             dialer: cluster, counters: counters, logger: logger)
         integrity = try StoreIntegrity(stores: stores, records: records, dialer: cluster, jobs: jobs, logger: logger)
         leases = LeaseRenewal(dialer: cluster, interval: leaseRenewalInterval, logger: logger)
+        loader = ImageLoader(
+            content: blobs, snapshots: snapshots, index: try LayerBlobIndex(directory: stores.root + "/layer-blobs"))
+        let blobFetcher = BlobFetcher(
+            content: blobs, proofs: loader.index.proofs, dialer: cluster, counters: counters,
+            hasClusterKey: hasClusterKey, logger: logger)
         fetcher = LayerFetcher(
-            snapshots: snapshots, blobs: blobs, dialer: cluster, counters: counters, leases: leases,
+            snapshots: snapshots, blobs: blobFetcher, dialer: cluster, counters: counters, leases: leases,
             integrity: integrity, disk: disk, logger: logger)
         reconciliation = RecordReconciliation(
             store: stores.records, records: records, fetcher: fetcher, dialer: cluster, jobs: jobs, logger: logger)
 
-        loader = ImageLoader(
-            content: blobs, snapshots: snapshots, index: try LayerBlobIndex(directory: stores.root + "/layer-blobs"))
         let resolutions = ResolutionCache()
-        sharing = ImageShare(
-            content: blobs, registry: registry, resolutions: resolutions, proofs: loader.index.proofs,
-            dialer: cluster, counters: counters, reputation: fetcher.reputation, hasClusterKey: hasClusterKey,
-            disk: disk, logger: logger)
-        savedBlobs = SavedBlobs(
-            content: blobs, disk: disk, dialer: cluster, counters: counters, reputation: fetcher.reputation, jobs: jobs,
-            logger: logger)
+        blobServer = BlobServer(fetcher: blobFetcher, registry: registry, disk: disk)
+        sharing = ImageShare(fetcher: blobFetcher, registry: registry, resolutions: resolutions)
+        savedBlobs = SavedBlobs(fetcher: blobFetcher, disk: disk, jobs: jobs)
         images = RegistryImageSource(registry: registry, loader: loader, resolutions: resolutions, sharing: sharing)
         repositories = try GitSource(
             snapshots: snapshots, directory: stores.root + "/git", limits: registry.limits(for:),

@@ -125,7 +125,7 @@ package struct DistributionRoutes: Sendable {
             response.body = .file(
                 source.reader.file, range ?? 0..<blob.size, growing: source.isComplete ? nil : readableEnd)
             return response
-        } catch let error as SavedBlobError {
+        } catch let error as BlobFetchError {
             let unknown: DistributionError.Code = isManifest ? .manifestUnknown : .blobUnknown
             throw DistributionError(error == .lost(blob.digest) ? unknown : .tooManyRequests, error.description)
         }
@@ -143,7 +143,7 @@ package struct DistributionRoutes: Sendable {
         var found: [JSONValue] = []
         for (blob, image) in page.names.compactMap({ candidates[$0] }) {
             let content: [UInt8]
-            do { content = try await blobs.document(blob, of: image) } catch SavedBlobError.lost { continue }
+            do { content = try await blobs.document(blob, of: image) } catch BlobFetchError.lost { continue }
             guard let referrer = Referrer(blob, content: content), referrer.subject == subject else { continue }
             if type == nil || referrer.artifactType == type { found.append(referrer.json) }
         }

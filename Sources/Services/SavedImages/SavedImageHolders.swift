@@ -95,9 +95,8 @@ actor SavedImageHolders {
         if !missing.isEmpty, await !disk.reclaimSpace(forReplicaOf: bytes) {
             throw BuildError("its disk is full, or --cache-max is too low")
         }
-        let source = image.holders.first { $0 != cluster.selfID && cluster.isLive($0) }
         for blob in missing {
-            guard try await fetcher.fetchBlob(blob, first: source) else {
+            guard try await fetcher.blobs.fetchFromPeers(blob, holders: image.holders) else {
                 throw BuildError("no reachable node has blob \(blob.digest)")
             }
         }

@@ -16,17 +16,14 @@ package final class BlobWriter: Sendable {
 
     private let store: ContentStore
     private let path: String
-    /// The digest under which followers find the writer.
-    private let announced: Digest?
     private let state: Mutex<State>
     private let account = DiskWrite.account
     private let charged = DiskWrite()
 
-    init(store: ContentStore, path: String, announced: Digest?) throws(ContentStoreError) {
+    init(store: ContentStore, path: String) throws(ContentStoreError) {
         let file = try ContentStoreError.converting(FileDescriptor.open(path, O_RDWR | O_CREAT | O_EXCL, mode: 0o600))
         self.store = store
         self.path = path
-        self.announced = announced
         state = Mutex(State(file: file))
     }
 
@@ -39,7 +36,7 @@ package final class BlobWriter: Sendable {
     package var digest: Digest { state.withLock { $0.hasher.finish() } }
 
     /// Opens the unfinished file, which grows beyond the reader's `size` and stays readable after commit or abort.
-    package func reader(as digest: Digest) throws(ContentStoreError) -> BlobReader {
+    func reader(as digest: Digest) throws(ContentStoreError) -> BlobReader {
         try BlobReader(path: path, digest: digest)
     }
 
@@ -55,21 +52,11 @@ package final class BlobWriter: Sendable {
             state.checksum = ChecksumCache.checksum(bytes, after: state.checksum)
             state.written += Int64(bytes.count)
         }
-        notifyFollowers(.growing)
     }
 
     package func write(_ bytes: some Sequence<UInt8>) throws(ContentStoreError) {
         try [UInt8](bytes).withUnsafeBufferPointer { buffer throws(ContentStoreError) in
             try write(UnsafeRawBufferPointer(buffer))
-        }
-    }
-
-    /// Reads up to `count` of the bytes written so far, from `offset`; returns nil after commit or abort.
-    package func bytes(at offset: Int64, count: Int) throws(ContentStoreError) -> [UInt8]? {
-        try state.withLock { state throws(ContentStoreError) in
-            guard let file = state.file else { return nil }
-            let wanted = Int(max(0, min(Int64(count), state.written - offset)))
-            return try ContentStoreError.converting(file.bytes(at: offset, count: wanted, name: path))
         }
     }
 
@@ -83,7 +70,6 @@ package final class BlobWriter: Sendable {
             abort()
             throw .digestMismatch(expected: expected, actual: digest)
         }
-        notifyFollowers(digest == announced ? .verified : .abandoned)
         store.checksums.insert(state.withLock { $0.checksum }, for: digest)
         if try store.verify(digest) {
             abort()
@@ -107,14 +93,6 @@ package final class BlobWriter: Sendable {
             unlink(path)
             charged.end()
             state.file = nil
-        }
-        notifyFollowers(.abandoned)
-    }
-
-    private func notifyFollowers(_ status: BlobFollower.Status) {
-        guard let announced else { return }
-        for follower in store.followers.withLock({ $0 }) where follower.scopePath == account?.scopePath {
-            follower.update(announced, at: path, to: status)
         }
     }
 }

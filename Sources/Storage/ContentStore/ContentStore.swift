@@ -15,7 +15,7 @@ package final class ContentStore: Sendable {
     let damageObserver = Mutex<(@Sendable (String) -> Void)?>(nil)
     private let ingests = Atomic<UInt64>(0)
     let leases = Mutex(BlobLeases())
-    let followers = Mutex<[BlobFollower]>([])
+    let streams = Mutex<[GrowingBlob.Stream]>([])
 
     /// Opens the store at `root`, creates its directories, and removes unfinished writes.
     package init(root: String, disk: DiskCalls = .system) throws(ContentStoreError) {
@@ -61,11 +61,10 @@ package final class ContentStore: Sendable {
 
     /// Starts writing a blob.
     ///
-    /// The blob is invisible until `BlobWriter.commit`; releasing the writer discards it. With its `digest`, it can
-    /// be followed while it is written.
-    package func ingest(_ digest: Digest? = nil) throws(ContentStoreError) -> BlobWriter {
+    /// The blob is invisible until `BlobWriter.commit`; releasing the writer discards it.
+    package func ingest() throws(ContentStoreError) -> BlobWriter {
         let number = ingests.add(1, ordering: .relaxed).newValue
-        return try BlobWriter(store: self, path: root + "/ingest/\(number)", announced: digest)
+        return try BlobWriter(store: self, path: root + "/ingest/\(number)")
     }
 
     /// Stores a blob from memory.

@@ -8,7 +8,6 @@ package enum TransferError: Error, Hashable, CustomStringConvertible {
     case manifestMismatch(expected: Digest, actual: Digest)
     case manifest(ManifestError)
     case chunkMismatch(path: String, expected: Digest)
-    case blobMismatch(expected: Digest, actual: Digest)
     case endedEarly
     /// The peer exceeded the idle timeout or fell below the minimum rate.
     case stalled(TransferLimits)
@@ -28,7 +27,6 @@ package enum TransferError: Error, Hashable, CustomStringConvertible {
         case .manifest(let error): "the peer sent an invalid layer manifest: \(error)"
         case .chunkMismatch(let path, let expected):
             "the data that the peer sent for \(path) does not match chunk \(expected)"
-        case .blobMismatch(let expected, let actual): "the peer sent blob \(actual) instead of \(expected)"
         case .endedEarly: "the peer ended the transfer early; another holder or a retry may succeed"
         case .stalled(let limits):
             "the peer sent nothing for \(limits.idleTimeout), or less than \(limits.rateMin) bytes per second for "
@@ -43,7 +41,7 @@ package enum TransferError: Error, Hashable, CustomStringConvertible {
     package var isProtocolViolation: Bool {
         switch self {
         case .endedEarly, .stalled, .idle, .busy, .refused: false
-        case .malformedMessage, .unexpectedMessage, .manifestMismatch, .manifest, .chunkMismatch, .blobMismatch: true
+        case .malformedMessage, .unexpectedMessage, .manifestMismatch, .manifest, .chunkMismatch: true
         }
     }
 }

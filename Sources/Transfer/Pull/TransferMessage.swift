@@ -16,7 +16,6 @@
 /// both    holder → puller   waiting     the holder is busy; repeated before the first response, never after it
 /// ```
 package enum TransferMessage: Sendable, Hashable {
-    case head(total: Int64, ArraySlice<UInt8>)
     case part(ArraySlice<UInt8>)
     case getManifest
     case manifest(total: Int64)
@@ -70,7 +69,7 @@ package enum TransferMessage: Sendable, Hashable {
     private static let failureBytesMax = 4_096
 
     private enum Tag: UInt8 {
-        case head = 1, part
+        case part = 2
         case failure = 6
         case getManifest, manifest, want, pack, getOutline, outline, wantPieces, waiting, wantPatch, noBase
     }
@@ -78,10 +77,6 @@ package enum TransferMessage: Sendable, Hashable {
     package func encoded() -> [UInt8] {
         var writer = CanonicalWriter()
         switch self {
-        case .head(let total, let bytes):
-            writer.append(Tag.head.rawValue)
-            writer.append(number: UInt64(total))
-            writer.append(bytes)
         case .part(let bytes):
             writer.append(Tag.part.rawValue)
             writer.append(bytes)
@@ -139,9 +134,6 @@ package enum TransferMessage: Sendable, Hashable {
             var reader = CanonicalReader(bytes)
             guard let tag = Tag(rawValue: try reader.byte()) else { throw .unknownFormat }
             switch tag {
-            case .head:
-                let total = Int64(try reader.number(atMost: UInt64(LayerManifest.contentBytesMax)))
-                self = .head(total: total, try reader.take(reader.remaining))
             case .part: self = .part(try reader.take(reader.remaining))
             case .getManifest: self = .getManifest
             case .manifest: self = .manifest(total: Int64(clamping: try reader.number()))

@@ -145,7 +145,7 @@ import Testing
             let blob = try #require(
                 (0...UInt8.max).lazy.map { Descriptor(mediaType: "application/x", digest: Digest.of([$0]), size: 1) }
                     .first {
-                        node.executing.sharing.plan(for: $0.digest, skipsOwners: false).steps.first
+                        node.executing.fetcher.blobs.plan(for: $0.digest, skipsOwners: false).steps.first
                             == .owner(cluster.nodes[1].selfID)
                     })
             for rules in [EgressRules(allow: []), EgressRules(allowsLoopback: false), EgressRules()] {

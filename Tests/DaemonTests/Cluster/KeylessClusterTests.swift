@@ -56,10 +56,10 @@ struct KeylessClusterTests {
         let registry = RegistryClient(configuration: RegistryConfiguration(), logger: logger)
         defer { registry.shutdown() }
         let dialer = CredentialsProbingDialer(isUntrusted ? .untrusted : [])
-        let share = ImageShare(
-            content: try ContentStore(root: root), registry: registry, resolutions: ResolutionCache(),
-            proofs: BlobProofs(path: root + "/proofs"), dialer: dialer,
-            counters: RuntimeCounters(), reputation: PeerReputation(), hasClusterKey: hasKey, logger: logger)
+        let fetcher = BlobFetcher(
+            content: try ContentStore(root: root), proofs: BlobProofs(path: root + "/proofs"), dialer: dialer,
+            counters: RuntimeCounters(), hasClusterKey: hasKey, logger: logger)
+        let share = ImageShare(fetcher: fetcher, registry: registry, resolutions: ResolutionCache())
         let registryCredentials = RegistryCredentials(username: "ann", secret: "word")
         let reference = try Reference(parsing: "registry.test/team/base:1")
         let source = SharedSource(

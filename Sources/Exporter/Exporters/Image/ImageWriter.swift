@@ -24,7 +24,7 @@ package struct ImageWriter: Sendable {
     let loader: ImageLoader
     let registry: RegistryClient
     let credentials: any CredentialSource
-    let blobFetcher: BlobFetcher?
+    let blobFetcher: FetchBlob?
     let progress: OperationContext.Progress
     private let verified = VerifiedBlobs()
 
@@ -36,7 +36,7 @@ package struct ImageWriter: Sendable {
     /// the registry.
     package init(
         loader: ImageLoader, registry: RegistryClient, credentials: any CredentialSource,
-        blobFetcher: BlobFetcher? = nil,
+        blobFetcher: FetchBlob? = nil,
         progress: @escaping OperationContext.Progress = { _ in }
     ) {
         self.loader = loader

@@ -54,7 +54,7 @@ package struct ExportRunner: ExportHost {
     ) -> ImageWriter {
         ImageWriter(
             loader: loader, registry: registry, credentials: SessionCredentials(session, of: build),
-            blobFetcher: { [fetcher] in try await fetcher.fetchBlob($0) }, progress: progress)
+            blobFetcher: { [fetcher] in try await fetcher.blobs.fetchFromPeers($0) }, progress: progress)
     }
 
     package func filesystemWriter(progress: @escaping OperationContext.Progress) -> FilesystemWriter {

@@ -37,7 +37,7 @@ package struct PeerExportService: Sendable {
         _ request: ExportRunner.Request, for coordinator: PeerID, _ progress: @escaping OperationContext.Progress
     ) async throws -> (response: [String: String], moved: TransferredBytes) {
         for draft in request.input.items.flatMap(\.statements) {
-            guard try await runner.fetcher.fetchBlob(draft.predicate, first: coordinator) else {
+            guard try await runner.fetcher.blobs.fetchFromPeers(draft.predicate, holders: [coordinator]) else {
                 throw PeerCallError.malformed("a statement \(draft.predicate.digest) that no node has")
             }
         }

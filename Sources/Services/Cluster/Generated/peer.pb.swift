@@ -1815,7 +1815,7 @@ package nonisolated struct Peerbuild_Peer_V1_LeaseResponse: Sendable {
   package init() {}
 }
 
-/// Services "layer" and "blob": the first message, which the Transfer protocol follows. Also the request of "corruption".
+/// Service "layer": the first message, which the Transfer protocol follows. Also the request of "corruption".
 package nonisolated struct Peerbuild_Peer_V1_PullRequest: Sendable {
   // SwiftProtobuf.Message conformance is added in an extension below. See the
   // `Message` and `Message+*Additions` files in the SwiftProtobuf library for
@@ -2891,8 +2891,8 @@ package nonisolated struct Peerbuild_Peer_V1_MountMessage: Sendable {
   package init() {}
 }
 
-/// Service "image": both directions of a call about a registry blob or a tag. The first message is `fetch`, `resolve`
-/// or `proofs`.
+/// Services "image" and "blob": both directions of a call about a blob or a tag. The first message is `fetch`, or for
+/// "image" also `resolve` or `proofs`.
 package nonisolated struct Peerbuild_Peer_V1_ImageMessage: Sendable {
   // SwiftProtobuf.Message conformance is added in an extension below. See the
   // `Message` and `Message+*Additions` files in the SwiftProtobuf library for
@@ -3016,6 +3016,15 @@ package nonisolated struct Peerbuild_Peer_V1_ImageMessage: Sendable {
     set {kind = .proofs(newValue)}
   }
 
+  /// The peer has the blob, and sends it through the queue of the service "blob".
+  package var stored: Bool {
+    get {
+      if case .stored(let v)? = kind {return v}
+      return false
+    }
+    set {kind = .stored(newValue)}
+  }
+
   package var unknownFields = SwiftProtobuf.UnknownStorage()
 
   package nonisolated enum OneOf_Kind: Equatable, Sendable {
@@ -3037,6 +3046,8 @@ package nonisolated struct Peerbuild_Peer_V1_ImageMessage: Sendable {
     case resolution(Peerbuild_Peer_V1_ImageMessage.Resolution)
     /// Asks for proofs of blobs; the reply lists those of them that the peer has.
     case proofs(Peerbuild_Peer_V1_ImageMessage.Proofs)
+    /// The peer has the blob, and sends it through the queue of the service "blob".
+    case stored(Bool)
 
   }
 
@@ -3059,7 +3070,7 @@ package nonisolated struct Peerbuild_Peer_V1_ImageMessage: Sendable {
 
     package var offset: UInt64 = 0
 
-    /// `HOST/REPOSITORY`.
+    /// `HOST/REPOSITORY`; empty if only a stored copy is wanted.
     package var repository: String = String()
 
     /// The scope of the build; empty for the root.
@@ -8525,7 +8536,7 @@ nonisolated extension Peerbuild_Peer_V1_MountMessage.Replicate: SwiftProtobuf.Me
 
 nonisolated extension Peerbuild_Peer_V1_ImageMessage: SwiftProtobuf.Message, SwiftProtobuf._MessageImplementationBase, SwiftProtobuf._ProtoNameProviding {
   package static let protoMessageName: String = _protobuf_package + ".ImageMessage"
-  package static let _protobuf_nameMap = SwiftProtobuf._NameMap(bytecode: "\0\u{1}fetch\0\u{1}refused\0\u{3}credentials_host\0\u{1}credentials\0\u{1}anonymous\0\u{3}token_request\0\u{1}token\0\u{3}no_token\0\u{1}waiting\0\u{1}data\0\u{1}end\0\u{1}resolve\0\u{1}resolution\0\u{1}proofs\0")
+  package static let _protobuf_nameMap = SwiftProtobuf._NameMap(bytecode: "\0\u{1}fetch\0\u{1}refused\0\u{3}credentials_host\0\u{1}credentials\0\u{1}anonymous\0\u{3}token_request\0\u{1}token\0\u{3}no_token\0\u{1}waiting\0\u{1}data\0\u{1}end\0\u{1}resolve\0\u{1}resolution\0\u{1}proofs\0\u{1}stored\0")
 
   package mutating func decodeMessage<D: SwiftProtobuf.Decoder>(decoder: inout D) throws {
     while let fieldNumber = try decoder.nextFieldNumber() {
@@ -8680,6 +8691,14 @@ nonisolated extension Peerbuild_Peer_V1_ImageMessage: SwiftProtobuf.Message, Swi
           self.kind = .proofs(v)
         }
       }()
+      case 15: try {
+        var v: Bool?
+        try decoder.decodeSingularBoolField(value: &v)
+        if let v = v {
+          if self.kind != nil {try decoder.handleConflictingOneOf()}
+          self.kind = .stored(v)
+        }
+      }()
       default: break
       }
     }
@@ -8746,6 +8765,10 @@ nonisolated extension Peerbuild_Peer_V1_ImageMessage: SwiftProtobuf.Message, Swi
     case .proofs?: try {
       guard case .proofs(let v)? = self.kind else { preconditionFailure() }
       try visitor.visitSingularMessageField(value: v, fieldNumber: 14)
+    }()
+    case .stored?: try {
+      guard case .stored(let v)? = self.kind else { preconditionFailure() }
+      try visitor.visitSingularBoolField(value: v, fieldNumber: 15)
     }()
     case nil: break
     }

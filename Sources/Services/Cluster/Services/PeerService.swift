@@ -16,20 +16,17 @@ package struct PeerService: Hashable, Sendable {
     ///
     /// Layer pulls do not count: they fail over to another holder.
     package let delaysDrain: Bool
-    /// Whether the blobs that a call has seen are protected from GC until the call ends.
-    package let pinsBlobs: Bool
-    /// The keepalive for a call that is queued behind the limit of served transfers; nil lets the caller time out.
-    package let queuedMessage: [UInt8]?
+    /// How its bulk streams wait behind the limit of served transfers.
+    package let queuePolicy: QueuePolicy
 
     package init(
-        _ name: String, priority: StreamPriority = .control, delaysDrain: Bool = false, pinsBlobs: Bool = false,
-        queuedMessage: [UInt8]? = nil
+        _ name: String, priority: StreamPriority = .control, delaysDrain: Bool = false,
+        queuePolicy: QueuePolicy = .silent
     ) {
         self.name = name
         self.priority = priority
         self.delaysDrain = delaysDrain
-        self.pinsBlobs = pinsBlobs
-        self.queuedMessage = queuedMessage
+        self.queuePolicy = queuePolicy
     }
 }
 
@@ -88,14 +85,7 @@ extension PeerService {
     // MARK: Transfers
 
     /// Sends a layer.
-    package static let layer = Self("layer", priority: .pull, queuedMessage: TransferMessage.waiting.encoded())
-    /// Sends a blob.
-    package static let blob = Self(
-        "blob", priority: .pull, pinsBlobs: true, queuedMessage: TransferMessage.waiting.encoded())
-    /// Sends a registry blob, which one node pulls for the whole cluster.
-    ///
-    /// It has no keepalive: two nodes that pull for each other would both wait forever.
-    package static let image = Self("image", priority: .pull)
+    package static let layer = Self("layer", priority: .pull, queuePolicy: .keepalive(TransferMessage.waiting.encoded()))
     /// Asks a node to fetch a snapshot that a later step reads.
     package static let prefetch = Self("prefetch")
     /// Reports that a holder sent wrong bytes; it replies after it has verified its copy.

@@ -1,6 +1,6 @@
 package import Cluster
 package import ClusterModel
-package import ContentStore
+internal import ContentStore
 internal import Foundation
 internal import Gossip
 package import Interfaces
@@ -30,10 +30,10 @@ package struct LayersUnavailable: Error, CustomStringConvertible {
     }
 }
 
-/// Fetches missing layers and blobs directly from the nodes that hold them.
+/// Fetches missing layers directly from the nodes that hold them.
 package struct LayerFetcher: Sendable {
     package let snapshots: SnapshotStore
-    let blobs: ContentStore
+    package private(set) var blobs: BlobFetcher
     let dialer: any PeerDialer
     private(set) var counters: RuntimeCounters
     let leases: LeaseRenewal
@@ -42,14 +42,15 @@ package struct LayerFetcher: Sendable {
     let disk: GarbageCollector
     /// Whether the cache is evicted to make space for a pull.
     private var evicts = true
-    package let reputation = PeerReputation()
     package let linkRates = LinkRates()
     /// The priority of its streams on peer links.
     var priority = StreamPriority.pull
     private let puller: LayerPuller
 
+    private var reputation: PeerReputation { blobs.reputation }
+
     package init(
-        snapshots: SnapshotStore, blobs: ContentStore, dialer: any PeerDialer, counters: RuntimeCounters,
+        snapshots: SnapshotStore, blobs: BlobFetcher, dialer: any PeerDialer, counters: RuntimeCounters,
         leases: LeaseRenewal, integrity: StoreIntegrity, disk: GarbageCollector, logger: Logger
     ) {
         self.snapshots = snapshots
@@ -70,13 +71,14 @@ package struct LayerFetcher: Sendable {
         var fetcher = self
         fetcher.priority = .prefetch
         fetcher.counters = RuntimeCounters()
+        fetcher.blobs.counters = fetcher.counters
         fetcher.evicts = false
         return fetcher
     }
 
     /// Runs the work of a cache scope: it is charged to the scope's share of the disk, and its blobs are kept meanwhile.
     package func charging<Value>(_ scope: CacheScope, _ work: () async throws -> Value) async rethrows -> Value {
-        try await blobs.charging(disk.account(of: scope), work)
+        try await blobs.content.charging(disk.account(of: scope), work)
     }
 
     /// Fetches a layer without pinning it; use `hold` for layers that are read afterwards.
@@ -208,47 +210,6 @@ package struct LayerFetcher: Sendable {
                 ])
         }
         return observer
-    }
-
-    /// Pulls a blob from any peer that has it, trying `first` before the others; returns false if none does.
-    package func fetchBlob(_ blob: Descriptor, first: PeerID? = nil) async throws -> Bool {
-        if blobs.contains(blob.digest) { return true }
-        // A busy peer may not even have the blob, so it is only waited for after all others were tried.
-        let peers = dialer.nearestFirst(dialer.livePeers.map(\.id))
-        var candidates = (peers.filter { $0 == first } + peers.filter { $0 != first }).map {
-            (peer: $0, waitsIfBusy: false)
-        }[...]
-        while let (peer, waitsIfBusy) = candidates.popFirst() {
-            try Task.checkCancellation()
-            do {
-                try await pull(blob, from: peer, waitsIfBusy: waitsIfBusy)
-                return true
-            } catch is CancellationError {
-                throw CancellationError()
-            } catch ContentStoreError.shareExceeded(let share) {
-                throw share
-            } catch TransferError.busy {
-                candidates.append((peer: peer, waitsIfBusy: true))
-            } catch TransferError.blobMismatch {
-                await integrity.report(blob.digest, to: [peer])
-            } catch {
-                continue
-            }
-        }
-        return false
-    }
-
-    private func pull(_ blob: Descriptor, from peer: PeerID, waitsIfBusy: Bool) async throws {
-        let received = Mutex<Int64>(0)
-        try await dialer.withStream(.blob, to: peer) { stream in
-            try await stream.send(Peerbuild_Peer_V1_PullRequest.with { $0.digest = Data(blob.digest.bytes) })
-            try await self.blobs.pullBlob(blob.digest, from: stream, waitsIfBusy: waitsIfBusy) { bytes in
-                received.withLock { $0 += bytes }
-            }
-        }
-        let pulled = received.withLock { $0 }
-        counters.add(pulled: pulled, from: peer)
-        TransferStats.current?.add(pulled: pulled, from: peer)
     }
 }
 

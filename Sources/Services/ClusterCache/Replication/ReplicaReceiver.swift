@@ -102,7 +102,7 @@ package struct ReplicaReceiver: Sendable {
         }
         // The blobs are optional, because an export can fetch a missing one elsewhere.
         for blob in missing.compactMap(\.blob) where await disk.reclaimSpace(forReplicaOf: blob.size) {
-            _ = try await fetcher.fetchBlob(blob, first: source)
+            _ = try await fetcher.blobs.fetchFromPeers(blob, holders: [source])
         }
         return missing.totalBytes
     }

@@ -7,7 +7,7 @@ package import Snapshots
 internal import Tasks
 
 /// Tries to fetch a blob into the content store from another source, such as a peer; returns whether it succeeded.
-package typealias BlobFetcher = @Sendable (Descriptor) async throws -> Bool
+package typealias FetchBlob = @Sendable (Descriptor) async throws -> Bool
 
 /// Loads the manifests, blobs and layers of images from any provider into this node's stores.
 package struct ImageLoader: Sendable {
@@ -97,7 +97,7 @@ package struct ImageLoader: Sendable {
     ///
     /// `blobFetcher` is tried for each blob before the provider.
     func layers(
-        of image: Loaded, limit: Int?, from provider: any BlobProvider, blobFetcher: BlobFetcher?,
+        of image: Loaded, limit: Int?, from provider: any BlobProvider, blobFetcher: FetchBlob?,
         progress: @escaping OperationContext.Progress
     ) async throws -> LayerChain {
         try await layers(
@@ -109,7 +109,7 @@ package struct ImageLoader: Sendable {
     /// Each blob is paired with its diff id, which is verified only if the layer is new. A scoped build must pass
     /// `BlobAccess` first.
     package func layers(
-        _ wanted: [(Descriptor, Digest)], from provider: any BlobProvider, blobFetcher: BlobFetcher? = nil,
+        _ wanted: [(Descriptor, Digest)], from provider: any BlobProvider, blobFetcher: FetchBlob? = nil,
         progress: @escaping OperationContext.Progress
     ) async throws -> LayerChain {
         try Self.checkTypes(of: wanted, in: provider.name)
@@ -164,7 +164,7 @@ package struct ImageLoader: Sendable {
 
     /// Fetches a blob into the content store unless it is already there.
     package func fetch(
-        _ blob: Descriptor, from provider: any BlobProvider, blobFetcher: BlobFetcher?,
+        _ blob: Descriptor, from provider: any BlobProvider, blobFetcher: FetchBlob?,
         progress: @escaping OperationContext.Progress
     ) async throws {
         let id = blob.digest.description
@@ -194,7 +194,7 @@ package struct ImageLoader: Sendable {
         _ blob: Descriptor, from provider: any BlobProvider, progress: @escaping OperationContext.Progress
     ) async throws {
         let id = blob.digest.description
-        let writer = try content.ingest(blob.digest)
+        let writer = try GrowingBlob(blob.digest, in: content)
         defer { writer.abort() }
         progress(ProgressStatus(id, total: blob.size))
         try await provider.read(blob) { bytes in
@@ -205,7 +205,7 @@ package struct ImageLoader: Sendable {
             try writer.write(bytes)
             progress(ProgressStatus(id, current: writer.written, total: blob.size))
         }
-        _ = try await BlockingThread.run { try writer.commit(expected: blob.digest) }
+        try await writer.commit()
         progress(ProgressStatus(id, current: blob.size, total: blob.size, isDone: true))
     }
 }

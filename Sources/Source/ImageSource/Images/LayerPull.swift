@@ -136,11 +136,11 @@ final class LayerPull: Sendable {
 
     /// Unpacks a blob while it arrives, or else from the content store.
     private func unpack(_ layer: Layer, download: Promise<Void>?) async throws -> UnpackedArchive {
-        let follower = loader.content.follow(layer.blob.digest)
+        let stream = GrowingBlob.Stream(of: layer.blob.digest, in: loader.content)
         // This fails if the blob was already stored or its download restarts; other errors recur below.
-        async let arriving = try? archives.unpack(follower, diffID: layer.diffID)
+        async let arriving = try? archives.unpack(stream, diffID: layer.diffID)
         if (try? await download?.value) != nil { report(layer, isDone: false) }
-        follower.close()
+        stream.close()
         if let archive = await arriving { return archive }
         try Task.checkCancellation()
         do {

@@ -169,7 +169,7 @@ package final class RegistryImageSource: Sendable {
     /// registry request. `blobFetcher` is tried for each blob before the registry.
     package func fetch(
         _ reference: Reference, platform: Platform, attributes: ImageAttributes = ImageAttributes(),
-        credentials: any CredentialSource, isAuthorized: Bool = false, blobFetcher: BlobFetcher? = nil,
+        credentials: any CredentialSource, isAuthorized: Bool = false, blobFetcher: FetchBlob? = nil,
         progress: @escaping OperationContext.Progress = { _ in }
     ) async throws -> LayerChain {
         if let image = try await openSaved(reference, credentials, isAuthorized: isAuthorized) {

@@ -166,4 +166,4 @@ package struct LayerArchives: Sendable {
 /// Lets a blob be read as an archive.
 extension BlobReader: ByteSource {}
 
-extension BlobFollower: ByteSource {}
+extension GrowingBlob.Stream: ByteSource {}

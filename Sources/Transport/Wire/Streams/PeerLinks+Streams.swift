@@ -3,17 +3,15 @@ internal import UVLoop
 
 /// Opens and accepts streams, and handles their events.
 extension PeerLinks {
-    /// Returns the keepalive message for a queued stream of a service; nil sends none.
-    package typealias QueuedMessage = @Sendable (_ service: String) -> [UInt8]?
-
     /// Sets the handler for the streams that peers open; without one they are reset.
     package func setHandler(_ handler: @escaping Handler) { server.handler = handler }
 
-    /// Sets the keepalive for queued streams, which is sent at once and then every
-    /// `LinkTimeouts.queuedKeepaliveInterval`.
+    /// Sets how the bulk streams of each service are queued; the default is `.silent`.
     ///
-    /// All keepalives precede the handler's messages. By default none is sent.
-    package func setQueuedMessage(_ message: @escaping QueuedMessage) { server.queuedMessage = message }
+    /// Keepalives are sent every `LinkTimeouts.queuedKeepaliveInterval`, and precede the handler's messages.
+    package func setQueuePolicy(_ policy: @escaping @Sendable (_ service: String) -> QueuePolicy) {
+        server.queuePolicy = policy
+    }
 
     /// Opens a stream for `service` on the link to a node, and dials if there is no link.
     ///

@@ -9,7 +9,7 @@ internal import UVLoop
 final class StreamServer {
     /// Without one, streams of peers are reset.
     var handler: PeerLinks.Handler?
-    var queuedMessage: PeerLinks.QueuedMessage?
+    var queuePolicy: (_ service: String) -> QueuePolicy = { _ in .silent }
     /// Fires `sendKeepalives`.
     var keepaliveTimer: LoopTimer?
     private var isKeepaliveScheduled = false
@@ -32,6 +32,8 @@ final class StreamServer {
 
     /// Serves a stream now, or queues it.
     func accept(_ accepted: PendingStream, as handle: UInt64, in links: isolated PeerLinks) {
+        var accepted = accepted
+        if queuePolicy(accepted.service) == .exempt { accepted.priority = .control }
         if slots.admit(handle, accepted.priority) {
             serve(accepted, in: links)
         } else {
@@ -71,7 +73,7 @@ final class StreamServer {
     /// Queues a keepalive on the stream; the caller must pump the link.
     private func sendKeepalive(_ handle: UInt64, in links: isolated PeerLinks) {
         guard let entry = links.streams[handle], entry.link.failure == nil,
-            let message = queuedMessage?(entry.service), entry.link.machine.streams.hasCapacity(entry.id),
+            case .keepalive(let message) = queuePolicy(entry.service), entry.link.machine.streams.hasCapacity(entry.id),
             entry.link.machine.streams.send(message, on: entry.id)
         else { return }
         links.telemetry.counted.count(service: entry.service) { $0.bytesOut += UInt64(message.count) }
@@ -101,7 +103,8 @@ final class StreamServer {
 /// A stream that a peer opened and that has not been passed to the handler yet.
 struct PendingStream {
     let service: String
-    let priority: StreamPriority
+    /// The priority with which it is admitted; the link keeps the one with which it was opened.
+    var priority: StreamPriority
     let peer: PeerID
     let stream: LinkStream
 }

@@ -1,9 +1,11 @@
 package import Cluster
+internal import ClusterModel
 internal import Foundation
 internal import OCI
 internal import SwiftProtobuf
+internal import Tasks
 
-/// A message of the `image` peer service; `peer.proto` describes the cases.
+/// A message of the peer services `image` and `blob`; `peer.proto` describes the cases.
 ///
 /// A call starts with `fetch`, `resolve` or `proofs`.
 package typealias ShareMessage = Peerbuild_Peer_V1_ImageMessage.OneOf_Kind
@@ -36,6 +38,17 @@ extension ShareMessage {
         _ = try PeerMessage.text(text, bytesMax: Self.shortTextBytesMax)
         self = message
     }
+
+    /// Receives a message; throws `ShareError.stalled` after `timeout`.
+    init(from stream: any PeerStream, within timeout: Duration) async throws {
+        let bytes = try await withTimeout(timeout, orThrow: ShareError.stalled) { try await stream.receive() }
+        try self.init(decoding: bytes)
+    }
+}
+
+extension PeerStream {
+    /// Tells the caller of `image` or `blob` why its request is not served.
+    func refuse(_ reason: String) async throws { try await send(ShareMessage.refused(reason).proto) }
 }
 
 extension Peerbuild_Peer_V1_Blob {

@@ -45,9 +45,4 @@ struct SharePlan: Equatable {
         let beforeRegistry: [Step] = owners.map(Step.owner) + first.map(Step.holder)
         steps = beforeRegistry + [.registry] + last.map(Step.holder)
     }
-
-    /// Whether other nodes may wait for this plan, because it leads to the registry rather than to another owner.
-    var leadsToRegistry: Bool {
-        if case .owner = steps.first { false } else { true }
-    }
 }
