@@ -36,7 +36,8 @@ struct LayerFetcherTests {
     private func fetcher(of node: Node, _ dialer: RecordingDialer, period: Duration) -> LayerFetcher {
         let logger = Logger(label: "test") { _ in SwiftLogNoOpLogHandler() }
         return LayerFetcher(
-            snapshots: node.parts.snapshots, blobs: node.executing.fetcher.blobs, dialer: dialer, counters: RuntimeCounters(),
+            snapshots: node.parts.snapshots, blobs: node.executing.fetcher.blobs, dialer: dialer,
+            counters: RuntimeCounters(),
             leases: LeaseRenewal(dialer: dialer, interval: period, logger: logger),
             integrity: node.executing.integrity, disk: node.executing.disk, logger: logger)
     }

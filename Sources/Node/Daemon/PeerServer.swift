@@ -73,8 +73,9 @@ struct PeerServer: Sendable {
         services.register(.scopeSlots) { stream, _ in try await executing.executor.scopeSlots.serve(stream) }
         services.register(.execute) { stream, _ in try await execution.serve(stream) }
         services.register(.inputs) { stream, _ in try await execution.serveInputs(stream) }
-        services.register(.export) { stream, _ in try await exports.serve(stream) }
-        services.register(.cachePush) { stream, _ in try await CachePush(exports).serve(stream) }
+        let imagePush = SavedImagePush(exports, index: savedImages, blobs: executing.savedBlobs)
+        let exportServer = ExportServer(exports: exports, cachePush: CachePush(exports), imagePush: imagePush)
+        services.register(.export) { stream, _ in try await exportServer.serve(stream) }
         services.register(.session) { stream, _ in try await coordinator.sessions.serve(stream) }
 
         services.register(.digests) { stream, _ in try await peers.digests.serve(stream) }
@@ -89,11 +90,9 @@ struct PeerServer: Sendable {
 
         services.register(.layer) { stream, _ in try await layer(stream) }
         services.register(.blob) { stream, _ in try await executing.blobServer.serveStored(stream) }
-        services.register(.image) { stream, _ in try await executing.sharing.serve(stream, blobs: executing.blobServer) }
+        services.register(.image) { stream, _ in try await executing.sharing.serve(stream, blobs: executing.blobServer)
+        }
         savedImages.register(in: &services)
-        let imagePush = SavedImagePush(exports, index: savedImages, blobs: executing.savedBlobs)
-        services.register(.imagePush) { stream, _ in try await imagePush.serve(stream) }
-        services.register(unary: .prefetch) { request, _ in try prefetch(request) }
         services.register(unary: .corruption) { try await corruption($0, from: $1) }
 
         services.register(.drain) { stream, _ in try await drains.serve(stream) }
@@ -186,11 +185,6 @@ struct PeerServer: Sendable {
             response.error = "\(error)"
         }
         return response
-    }
-
-    private func prefetch(_ message: Peerbuild_Peer_V1_Prefetch) throws -> Google_Protobuf_Empty {
-        executing.executor.runner.prefetch(try PeerMessage.prefetch(message), in: try PeerMessage.scope(message.scope))
-        return Google_Protobuf_Empty()
     }
 
     private func lease(_ request: Peerbuild_Peer_V1_LeaseRequest) throws -> Peerbuild_Peer_V1_LeaseResponse {

@@ -1,6 +1,6 @@
 package import OCI
 
-/// A failure to pull or serve a layer or blob.
+/// A failure to pull or serve a layer.
 package enum TransferError: Error, Hashable, CustomStringConvertible {
     case malformedMessage(String)
     /// A message that is not valid at this point of the protocol.

@@ -1,4 +1,4 @@
-/// The messages between a holder and a puller of a layer or blob, one per stream message.
+/// The messages between a holder and a puller of a layer, one per stream message.
 ///
 /// ```
 /// layer   puller → holder   getManifest
@@ -12,7 +12,6 @@
 ///         puller → holder   wantPatch   like want, with extents of an older layer as the pack's zstd prefix
 ///         holder → puller   noBase      replaces that pack if the holder lacks the older layer
 ///                           failure     the reason why the holder cannot serve
-/// blob    holder → puller   head, part, failure
 /// both    holder → puller   waiting     the holder is busy; repeated before the first response, never after it
 /// ```
 package enum TransferMessage: Sendable, Hashable {

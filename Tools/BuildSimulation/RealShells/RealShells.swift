@@ -67,7 +67,6 @@ final class RealShells: NodeShells, @unchecked Sendable {
             _ = cache.lease(layers: try request.layers.map(PeerMessage.digest), to: request.owner, releasing: [])
             return Peerbuild_Peer_V1_LeaseResponse()
         }
-        services.register(unary: .prefetch) { (_: Peerbuild_Peer_V1_Prefetch, _) in Google_Protobuf_Empty() }
 
         runner.beforeGC = { [unowned self] in await refreshNeededLayers() }
         if settings.rebalances { jobs.start { [scheduler] in await scheduler.rebalance() } }

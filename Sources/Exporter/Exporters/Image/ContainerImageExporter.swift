@@ -49,7 +49,7 @@ extension ImageWriter {
         let image = try await assemble(input, kind: .image)
         for name in destinations.pushed {
             try await push(
-                image, to: name, isInsecure: try input.flag("registry.insecure", default: false),
+                Upload(image), to: name, isInsecure: try input.flag("registry.insecure", default: false),
                 byDigest: destinations.isByDigest)
         }
         var response = image.response.merging(input.responseMetadata) { own, _ in own }
@@ -97,50 +97,5 @@ extension ImageWriter {
         }
         for warning in try await client.save(images) { progress(.done("warning: " + warning)) }
         progress(.done("saving image"))
-    }
-
-    /// Pushes blobs and configs, then manifests, then the root under its tag.
-    func push(_ image: AssembledImage, to name: Reference, isInsecure: Bool, byDigest: Bool) async throws {
-        let repository = registry.repository(of: name, credentials: credentials, isInsecure: isInsecure) {
-            [progress] text, isOver in progress(ProgressStatus(text, action: "waiting", isDone: isOver))
-        }
-        do {
-            progress(.started("pushing layers"))
-            let origins = image.origins
-            let blobs = image.blobs.filter { $0.kind == "layer" || $0.kind == "config" }.map(\.descriptor)
-                .filter { !ForeignLayer.isType($0.mediaType) }
-            _ = try await blobs.concurrentMap(limit: ImageLoader.parallelMax) { blob in
-                try await upload(blob, origins: origins[blob.digest] ?? [], to: repository)
-            }
-            progress(.done("pushing layers"))
-            let id = "pushing manifest for \(name)@\(image.root.digest)"
-            progress(.started(id))
-            if image.isIndex {
-                for manifest in image.manifests {
-                    try await put(manifest, as: manifest.digest.description, to: repository)
-                }
-            }
-            try await put(
-                image.root, as: byDigest ? image.root.digest.description : name.tag ?? "latest", to: repository)
-            progress(.done(id))
-        } catch let error as RegistryError {
-            throw ExportError.push(name.description, error.description)
-        }
-    }
-
-    private func upload(_ blob: Descriptor, origins: [BlobOrigin], to repository: Repository) async throws {
-        let sources = origins.filter { $0.host == repository.reference.host }.map(\.repository)
-        let report = progress
-        try await repository.upload(blob, mountSources: sources) {
-            report(ProgressStatus(blob.digest.description, current: $0, total: blob.size, isDone: $0 == blob.size))
-        } from: {
-            try await require(blob, origins: origins)
-            return try storedSource(of: blob.digest)
-        }
-    }
-
-    private func put(_ manifest: Descriptor, as name: String, to repository: Repository) async throws {
-        let bytes = try content.read(manifest.digest)
-        try await repository.putManifest(bytes, mediaType: manifest.mediaType, as: name)
     }
 }

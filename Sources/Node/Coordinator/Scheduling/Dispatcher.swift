@@ -15,7 +15,6 @@ internal import OCI
 internal import Registry
 internal import Scheduler
 internal import Solver
-internal import SwiftProtobuf
 internal import Synchronization
 package import Tasks
 internal import Worker
@@ -216,11 +215,8 @@ package final class Dispatcher: Sendable {
 
     /// Asks a node that runs a step to prefetch the input of a later step.
     func prefetch(_ reading: SnapshotSelection, in scope: CacheScope, at node: PeerID) async {
-        guard node != dialer.selfID else { return executor.runner.prefetch(reading, in: scope) }
-        var request = PeerMessage.prefetch(reading)
-        request.scope = scope.path
         do {
-            let _: Google_Protobuf_Empty = try await dialer.call(.prefetch, at: node, request)
+            try await executor.prefetch(reading, in: scope, at: node)
         } catch {
             logger.debug(
                 "cannot ask a node to prefetch a tree",

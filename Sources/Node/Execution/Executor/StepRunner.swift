@@ -56,8 +56,8 @@ package protocol StepRunner: Sendable {
 extension StepRunner {
     package func diskAccount(of scope: CacheScope) -> (any DiskAccount)? { nil }
 
-    /// Fetches a snapshot in the background, at the cost of a cache scope.
-    package func prefetch(_ snapshot: SnapshotSelection, in scope: CacheScope) {
-        DiskWrite.$account.withValue(diskAccount(of: scope)) { prefetch([snapshot]) }
+    /// Fetches snapshots in the background, at the cost of a cache scope.
+    func prefetch(_ snapshots: [SnapshotSelection], in scope: CacheScope) {
+        DiskWrite.$account.withValue(diskAccount(of: scope)) { prefetch(snapshots) }
     }
 }

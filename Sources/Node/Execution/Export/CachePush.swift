@@ -12,7 +12,7 @@ internal import Tasks
 
 /// Writes layers to a remote cache, on a node that holds them.
 ///
-/// It is also the client and server of the `cachePush` service, by which a coordinator has a holder do so.
+/// A coordinator has a holder do so through the `export` service.
 package struct CachePush: Sendable {
     /// The maximum number of layers per request, so that request and response each fit one stream message.
     package static let layersMax = 256
@@ -126,14 +126,12 @@ package struct CachePush: Sendable {
 
     // MARK: Peer service
 
-    /// Serves a coordinator's request, and stops if the coordinator ends the stream.
-    package func serve(_ stream: any PeerStream) async throws {
-        let message = try await stream.receive(Peerbuild_Peer_V1_CachePushRequest.self)
+    func serve(_ message: Peerbuild_Peer_V1_CachePushRequest, on stream: any PeerStream) async throws {
         let request = try request(message)
         try await stream.respond(for: message.build.id, span: "export cache from a holder") { progress in
-            var event = Peerbuild_Peer_V1_CachePushEvent()
+            var result = Peerbuild_Peer_V1_CachePushResult()
             let blobs = try await run(request, progress: progress)
-            event.done.blobs = blobs.sorted { $0.key < $1.key }.map { layer, blob in
+            result.blobs = blobs.sorted { $0.key < $1.key }.map { layer, blob in
                 .with {
                     $0.layer = Data(layer.bytes)
                     $0.mediaType = blob.mediaType
@@ -142,7 +140,7 @@ package struct CachePush: Sendable {
                     $0.annotations = blob.annotations ?? [:]
                 }
             }
-            return event
+            return .cachePushed(result)
         }
     }
 
@@ -166,29 +164,21 @@ package struct CachePush: Sendable {
     package func push(
         _ request: Request, at peer: PeerID, progress: @escaping OperationContext.Progress
     ) async throws -> [Digest: Descriptor] {
-        try await dialer.withStream(.cachePush, to: peer) { stream in
-            try await stream.send(
-                Peerbuild_Peer_V1_CachePushRequest.with {
-                    $0.build = PeerMessage.identity(request.build)
-                    $0.coordinator = dialer.selfID.rawValue
-                    $0.hasSession_p = request.session != nil
-                    $0.type = request.cache.type
-                    $0.attributes = request.cache.attributes
-                    $0.layers = request.layers.map(PeerMessage.layer)
-                })
-            while true {
-                switch try await stream.receive(Peerbuild_Peer_V1_CachePushEvent.self).event {
-                case .progress(let status): progress(PeerMessage.progress(status))
-                case .done(let done): return try Self.blobs(done, of: request)
-                case .failed(let failure): throw PeerMessage.failure(failure)
-                case nil: throw PeerCallError.malformed("a response of an unknown type")
-                }
-            }
+        let message = Peerbuild_Peer_V1_CachePushRequest.with {
+            $0.build = PeerMessage.identity(request.build)
+            $0.coordinator = dialer.selfID.rawValue
+            $0.hasSession_p = request.session != nil
+            $0.type = request.cache.type
+            $0.attributes = request.cache.attributes
+            $0.layers = request.layers.map(PeerMessage.layer)
         }
+        guard case .cachePushed(let result) = try await dialer.export(.cachePush(message), at: peer, progress: progress)
+        else { throw PeerCallError.malformed("a response of an unknown type") }
+        return try Self.blobs(result, of: request)
     }
 
     private static func blobs(
-        _ done: Peerbuild_Peer_V1_CachePushEvent.Done, of request: Request
+        _ done: Peerbuild_Peer_V1_CachePushResult, of request: Request
     ) throws -> [Digest: Descriptor] {
         let wanted = Set(request.layers.map(\.id))
         var blobs: [Digest: Descriptor] = [:]

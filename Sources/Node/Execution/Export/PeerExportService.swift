@@ -7,10 +7,8 @@ package import Interfaces
 internal import OCI
 internal import Solver
 internal import SwiftProtobuf
-internal import Telemetry
 
-/// The client and server of the `export` service, by which a coordinator has a result exported by the node that holds
-/// it.
+/// Has a result exported by the node that holds it, through the `export` service.
 package struct PeerExportService: Sendable {
     private static let itemsMax = 64
 
@@ -18,18 +16,16 @@ package struct PeerExportService: Sendable {
     let dialer: any PeerDialer
     let trees: (any TreeSender)?
 
-    /// Serves a coordinator's request, and stops if the coordinator ends the stream.
-    package func serve(_ stream: any PeerStream) async throws {
-        let message = try await stream.receive(Peerbuild_Peer_V1_ExportRequest.self)
+    func serve(_ message: Peerbuild_Peer_V1_ExportRequest, on stream: any PeerStream) async throws {
         let request = try request(message)
         try await stream.respond(for: message.build.id, span: "export from a holder") { progress in
             let outcome = try await runner.fetcher.charging(request.build.scope) {
                 try await export(request, for: PeerID(rawValue: message.coordinator), progress)
             }
-            return Peerbuild_Peer_V1_ExportEvent.with {
-                $0.done.response = outcome.response
-                PeerMessage.set(outcome.moved, in: &$0.done)
-            }
+            var done = Peerbuild_Peer_V1_ExportEvent.Done()
+            done.response = outcome.response
+            PeerMessage.set(outcome.moved, in: &done)
+            return .done(done)
         }
     }
 
@@ -89,19 +85,9 @@ package struct PeerExportService: Sendable {
     package func export(
         _ request: ExportRunner.Request, at peer: PeerID, progress: @escaping OperationContext.Progress
     ) async throws -> (response: [String: String], moved: TransferredBytes) {
-        try await dialer.withStream(.export, to: peer) { stream in
-            try await stream.send(message(request))
-            while true {
-                switch try await stream.receive(Peerbuild_Peer_V1_ExportEvent.self).event {
-                case .progress(let status): progress(PeerMessage.progress(status))
-                case .done(let done): return (done.response, PeerMessage.moved(done))
-                case .failed(let failure) where failure.cause == FailureCause.work.code:
-                    throw BuildError(failure.message)
-                case .failed(let failure): throw PeerMessage.failure(failure)
-                case nil: throw PeerCallError.malformed("a response of an unknown type")
-                }
-            }
-        }
+        guard case .done(let done) = try await dialer.export(.export(message(request)), at: peer, progress: progress)
+        else { throw PeerCallError.malformed("a response of an unknown type") }
+        return (done.response, PeerMessage.moved(done))
     }
 
     private func message(_ request: ExportRunner.Request) -> Peerbuild_Peer_V1_ExportRequest {
@@ -165,54 +151,6 @@ extension PeerMessage {
                 subjects: message.subjects.map {
                     $0.exported ? .exported(name: $0.name) : .named($0.name, digests: $0.digests)
                 }, isInlineOnly: message.inlineOnly, isCoreSBOM: message.coreSbom)
-        }
-    }
-}
-
-/// A message from a node that exports for a coordinator: progress, a failure, or the result.
-protocol ExportEventMessage: Message {
-    var progress: Peerbuild_Peer_V1_ExecuteEvent.Progress { get set }
-    var failed: Peerbuild_Peer_V1_Failure { get set }
-}
-
-extension Peerbuild_Peer_V1_ExportEvent: ExportEventMessage {}
-extension Peerbuild_Peer_V1_CachePushEvent: ExportEventMessage {}
-
-extension PeerStream {
-    /// Runs `work` in a span of a build, and sends its progress and then its result or failure.
-    ///
-    /// The work is cancelled if the peer ends the stream.
-    func respond<Event: ExportEventMessage>(
-        for build: String, span: String,
-        with work: @escaping @Sendable (@escaping OperationContext.Progress) async throws -> Event
-    ) async throws {
-        // A slow coordinator loses the oldest progress. The result is the newest event, so it is never dropped.
-        let (events, continuation) = AsyncStream.makeStream(of: Event.self, bufferingPolicy: .bufferingNewest(256))
-        let progress: OperationContext.Progress = { status in
-            continuation.yield(Event.with { $0.progress = PeerMessage.progress(status) })
-        }
-        try await withThrowingTaskGroup(of: Void.self) { group in
-            group.addTask {
-                do {
-                    let result = try await BuildTraceContext.joining(build) {
-                        try await Span.around(span) { try await work(progress) }
-                    }
-                    continuation.yield(result)
-                } catch {
-                    let failure = VertexFailure("\(error)", cause: FailureCause(of: error))
-                    continuation.yield(Event.with { $0.failed = PeerMessage.failure(failure) })
-                }
-                continuation.finish()
-            }
-            group.addTask { for await event in events { try await self.send(event) } }
-            group.addTask {
-                while try await self.receive() != nil {}
-                throw CancellationError()
-            }
-            // Waits for the work and the sender. The third task only ends by throwing.
-            for _ in 0..<2 { try await group.next() }
-            await finish()
-            group.cancelAll()
         }
     }
 }

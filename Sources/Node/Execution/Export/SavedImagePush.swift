@@ -1,10 +1,9 @@
-package import Cluster
+internal import Cluster
 internal import ClusterCache
-package import ClusterModel
-internal import ContentStore
+internal import ClusterModel
+internal import Exporters
 internal import Foundation
 internal import GoFormats
-internal import HTTP
 internal import ImageSource
 package import Interfaces
 internal import OCI
@@ -12,14 +11,8 @@ internal import Registry
 internal import Solver
 internal import SwiftProtobuf
 internal import Synchronization
-internal import Tasks
 
-extension PeerService {
-    /// Copies a saved image to a registry from a node that holds it.
-    package static let imagePush = Self("imagePush", delaysDrain: true)
-}
-
-/// Copies saved images to registries, byte for byte; the client and server of the `imagePush` service.
+/// Copies saved images to registries, byte for byte, here or through the `export` service.
 package struct SavedImagePush: Sendable {
     /// An upload reports its progress each time that it has sent this much.
     private static let reportBytes: Int64 = 32_000_000
@@ -58,49 +51,45 @@ package struct SavedImagePush: Sendable {
         try await runner.fetcher.charging(push.clientScope) { try await upload(push, egress: [], progress) }
     }
 
-    /// Uploads layers and configs, then manifests, and last the root under its tag.
+    /// Pushes from this node.
     ///
     /// `egress` has the rules of the node that asked for the push, which apply in addition to this node's.
     private func upload(
         _ push: ImagePush, egress: [EgressRules], _ progress: @escaping @Sendable (String) -> Void
     ) async throws {
-        let (image, content) = (push.image, runner.loader.content)
-        let repository = runner.registry.repository(
-            of: push.destination, credentials: PushCredentials(push: push, egress: egress), isInsecure: push.isInsecure
-        ) { text, isOver in if !isOver { progress(text) } }
-        let manifests = image.blobs.filter { [MediaType.ociManifest, MediaType.dockerManifest].contains($0.mediaType) }
-        let others = image.blobs.filter {
-            $0.digest != image.root.digest && !manifests.contains($0) && !ForeignLayer.isType($0.mediaType)
-        }
-        _ = try await others.concurrentMap(limit: ImageLoader.parallelMax) { blob in
-            let name = "\(blob.digest.hex.prefix(12)):"
-            let reported = Atomic<Int64>(0)
-            let outcome = try await runner.fetcher.integrity.checking {
-                try await repository.upload(blob) { sent in
-                    let step = sent / Self.reportBytes
-                    guard reported.exchange(step, ordering: .relaxed) < step else { return }
-                    progress("\(name) \(ByteSize.format(sent)) of \(ByteSize.format(blob.size))")
-                } from: {
-                    try await blobs.fetch(blob, of: image)
-                    let reader = try content.reader(of: blob.digest)
-                    return HTTPBody(size: reader.size) { try reader.bytes(at: $0, count: $1) }
-                }
-            }
-            progress(outcome == .uploaded ? "\(name) pushed \(ByteSize.format(blob.size))" : "\(name) already exists")
-        }
-        for manifest in manifests.filter({ $0.digest != image.root.digest }) + [image.root] {
-            let tag = manifest.digest == image.root.digest ? push.destination.tag : nil
-            try await repository.putManifest(
-                blobs.document(manifest, of: image), mediaType: manifest.mediaType,
-                as: tag ?? manifest.digest.description)
+        let image = push.image
+        let reported = Mutex<[String: Int64]>([:])
+        let writer = ImageWriter(
+            loader: runner.loader, registry: runner.registry, credentials: PushCredentials(push: push, egress: egress),
+            blobFetcher: {
+                try await blobs.fetch($0, of: image)
+                return true
+            },
+            progress: { status in
+                if status.action == ImageWriter.waitingAction, !status.isDone { return progress(status.id) }
+                let step = status.current / Self.reportBytes
+                guard let blob = Digest(status.id),
+                    reported.withLock({ $0.updateValue(step, forKey: status.id) }) ?? 0 < step
+                else { return }
+                progress("\(Self.label(blob)) \(ByteSize.format(status.current)) of \(ByteSize.format(status.total))")
+            })
+        let parts = image.blobs.filter { $0.digest != image.root.digest }
+        let manifests = parts.filter { [MediaType.ociManifest, MediaType.dockerManifest].contains($0.mediaType) }
+        for manifest in manifests + [image.root] { _ = try await blobs.document(manifest, of: image) }
+        try await writer.push(
+            ImageWriter.Upload(blobs: parts.filter { !manifests.contains($0) }, manifests: manifests, root: image.root),
+            to: push.destination, isInsecure: push.isInsecure, byDigest: push.destination.tag == nil
+        ) { blob, outcome in
+            let result = outcome == .uploaded ? "pushed \(ByteSize.format(blob.size))" : "already exists"
+            progress("\(Self.label(blob.digest)) \(result)")
         }
     }
 
+    private static func label(_ blob: Digest) -> String { "\(blob.hex.prefix(12)):" }
+
     // MARK: Peer service
 
-    /// Serves a peer's request, and stops if the peer ends the stream.
-    package func serve(_ stream: any PeerStream) async throws {
-        let message = try await stream.receive(Peerbuild_Peer_V1_ImagePushRequest.self)
+    func serve(_ message: Peerbuild_Peer_V1_ImagePushRequest, on stream: any PeerStream) async throws {
         let (scope, digest) = (try PeerMessage.scope(message.scope), try PeerMessage.digest(message.digest))
         try await stream.respond(for: "", span: "push a saved image from a holder") { progress in
             let images = await index.images(in: message.repository, containing: digest, for: scope)
@@ -116,7 +105,7 @@ package struct SavedImagePush: Sendable {
             try await runner.fetcher.charging(push.clientScope) {
                 try await upload(push, egress: PeerMessage.egress(message.egress)) { progress(ProgressStatus($0)) }
             }
-            return Peerbuild_Peer_V1_ExportEvent.with { $0.done = .init() }
+            return .imagePushed(true)
         }
     }
 
@@ -129,17 +118,8 @@ package struct SavedImagePush: Sendable {
             ($0.token, $0.clientScope) = (push.token?.text ?? "", push.clientScope.path)
             $0.egress = PeerMessage.egress(runner.registry.egressRules(of: push.clientScope))
         }
-        try await dialer.withStream(.imagePush, to: peer) { stream in
-            try await stream.send(request)
-            while true {
-                switch try await stream.receive(Peerbuild_Peer_V1_ExportEvent.self).event {
-                case .progress(let status): progress(status.id)
-                case .done: return
-                case .failed(let failure): throw BuildError(failure.message)
-                case nil: throw PeerCallError.malformed("a response of an unknown type")
-                }
-            }
-        }
+        let result = try await dialer.export(.imagePush(request), at: peer) { progress($0.id) }
+        guard case .imagePushed = result else { throw PeerCallError.malformed("a response of an unknown type") }
     }
 }
 

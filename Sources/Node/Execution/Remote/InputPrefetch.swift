@@ -2,7 +2,7 @@ internal import Cluster
 package import ClusterModel
 internal import Interfaces
 internal import LLB
-internal import Solver
+package import Solver
 internal import SwiftProtobuf
 internal import Tasks
 
@@ -10,6 +10,15 @@ internal import Tasks
 extension Executor {
     /// A step that has waited this long for a prefetch may move without one.
     private static let prefetchTimeout = Duration.seconds(600)
+
+    /// Makes a node fetch the input of a later step in the background.
+    package func prefetch(_ input: SnapshotSelection, in scope: CacheScope, at node: PeerID) async throws {
+        guard node != dialer.selfID else { return runner.prefetch([input], in: scope) }
+        let request = Peerbuild_Peer_V1_InputsRequest.with {
+            ($0.inputs, $0.scope, $0.background) = ([PeerMessage.prefetch(input)], scope.path, true)
+        }
+        let _: Google_Protobuf_Empty = try await dialer.call(.inputs, at: node, request)
+    }
 
     /// Returns once `node` has the inputs of a step that is queued here; throws if it cannot fetch them.
     func prefetchInputs(of step: StepRequest, at node: PeerID) async throws {
@@ -32,15 +41,21 @@ extension Executor {
 extension ExecutionService {
     /// Serves the peer service `inputs`.
     ///
-    /// The step counts as load during the transfer, so that other queues do not choose the same free slot.
+    /// A step that is waited for counts as load meanwhile, so that other queues do not choose the same free slot.
     package func serveInputs(_ stream: any PeerStream) async throws {
         let request = try await stream.receive(Peerbuild_Peer_V1_InputsRequest.self)
         guard request.inputs.count <= Self.inputsMax else {
             throw PeerCallError.malformed("\(request.inputs.count) inputs")
         }
         let inputs: [SnapshotSelection] = try request.inputs.map(PeerMessage.prefetch)
+        let scope = try PeerMessage.scope(request.scope)
+        guard !request.background else {
+            executor.runner.prefetch(inputs, in: scope)
+            try await stream.send(Google_Protobuf_Empty())
+            return await stream.finish()
+        }
         let estimate = request.hasEstimate ? PeerMessage.estimate(request.estimate) : nil
-        let account = executor.runner.diskAccount(of: try PeerMessage.scope(request.scope))
+        let account = executor.runner.diskAccount(of: scope)
         try await firstToEnd(
             {
                 try await executor.waiting.arriving(estimate: estimate) {

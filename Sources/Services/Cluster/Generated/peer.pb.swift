@@ -882,7 +882,7 @@ package nonisolated struct Peerbuild_Peer_V1_OfferResponse: Sendable {
   fileprivate var _waitSeconds: Double? = nil
 }
 
-/// Service "inputs": fetches the inputs of a step that is queued on the caller, and replies with an empty message once
+/// Service "inputs": fetches the inputs of a step that may run on the peer, and replies with an empty message once
 /// they have arrived. The caller keeps the stream open; its end cancels the transfer.
 package nonisolated struct Peerbuild_Peer_V1_InputsRequest: Sendable {
   // SwiftProtobuf.Message conformance is added in an extension below. See the
@@ -902,6 +902,9 @@ package nonisolated struct Peerbuild_Peer_V1_InputsRequest: Sendable {
 
   /// The cache scope that the inputs are charged to.
   package var scope: String = String()
+
+  /// The peer replies at once, and fetches the inputs at a low priority.
+  package var background: Bool = false
 
   package var unknownFields = SwiftProtobuf.UnknownStorage()
 
@@ -1276,7 +1279,7 @@ package nonisolated struct Peerbuild_Peer_V1_ExecuteRequest: @unchecked Sendable
   fileprivate var _storage = _StorageClass.defaultInstance
 }
 
-/// Service "prefetch", and part of "execute": fetches a snapshot, or a part of it, before a step needs it.
+/// A snapshot, or a part of it, that is fetched before a step needs it.
 package nonisolated struct Peerbuild_Peer_V1_Prefetch: Sendable {
   // SwiftProtobuf.Message conformance is added in an extension below. See the
   // `Message` and `Message+*Additions` files in the SwiftProtobuf library for
@@ -1293,9 +1296,6 @@ package nonisolated struct Peerbuild_Peer_V1_Prefetch: Sendable {
 
   /// If empty, the whole snapshot.
   package var selections: [Peerbuild_Peer_V1_Selection] = []
-
-  /// For the service "prefetch": the cache scope that the snapshot is charged to.
-  package var scope: String = String()
 
   package var unknownFields = SwiftProtobuf.UnknownStorage()
 
@@ -1828,8 +1828,53 @@ package nonisolated struct Peerbuild_Peer_V1_PullRequest: Sendable {
   package init() {}
 }
 
-/// Service "export": exports snapshots that the peer holds. It pushes images directly to the registry, and sends other
-/// outputs through the coordinator to the client.
+/// Service "export": work at the node that holds its data. The peer responds with ExportEvents, of which the last is the
+/// result or a failure. The caller keeps the stream open; its end cancels the work.
+package nonisolated struct Peerbuild_Peer_V1_ExportCall: Sendable {
+  // SwiftProtobuf.Message conformance is added in an extension below. See the
+  // `Message` and `Message+*Additions` files in the SwiftProtobuf library for
+  // methods supported on all messages.
+
+  package var work: Peerbuild_Peer_V1_ExportCall.OneOf_Work? = nil
+
+  package var export: Peerbuild_Peer_V1_ExportRequest {
+    get {
+      if case .export(let v)? = work {return v}
+      return Peerbuild_Peer_V1_ExportRequest()
+    }
+    set {work = .export(newValue)}
+  }
+
+  package var cachePush: Peerbuild_Peer_V1_CachePushRequest {
+    get {
+      if case .cachePush(let v)? = work {return v}
+      return Peerbuild_Peer_V1_CachePushRequest()
+    }
+    set {work = .cachePush(newValue)}
+  }
+
+  package var imagePush: Peerbuild_Peer_V1_ImagePushRequest {
+    get {
+      if case .imagePush(let v)? = work {return v}
+      return Peerbuild_Peer_V1_ImagePushRequest()
+    }
+    set {work = .imagePush(newValue)}
+  }
+
+  package var unknownFields = SwiftProtobuf.UnknownStorage()
+
+  package nonisolated enum OneOf_Work: Equatable, Sendable {
+    case export(Peerbuild_Peer_V1_ExportRequest)
+    case cachePush(Peerbuild_Peer_V1_CachePushRequest)
+    case imagePush(Peerbuild_Peer_V1_ImagePushRequest)
+
+  }
+
+  package init() {}
+}
+
+/// Exports snapshots. The peer pushes images directly to the registry, and sends other outputs through the coordinator
+/// to the client.
 package nonisolated struct Peerbuild_Peer_V1_ExportRequest: @unchecked Sendable {
   // SwiftProtobuf.Message conformance is added in an extension below. See the
   // `Message` and `Message+*Additions` files in the SwiftProtobuf library for
@@ -1998,12 +2043,30 @@ package nonisolated struct Peerbuild_Peer_V1_ExportEvent: Sendable {
     set {event = .failed(newValue)}
   }
 
+  package var cachePushed: Peerbuild_Peer_V1_CachePushResult {
+    get {
+      if case .cachePushed(let v)? = event {return v}
+      return Peerbuild_Peer_V1_CachePushResult()
+    }
+    set {event = .cachePushed(newValue)}
+  }
+
+  package var imagePushed: Bool {
+    get {
+      if case .imagePushed(let v)? = event {return v}
+      return false
+    }
+    set {event = .imagePushed(newValue)}
+  }
+
   package var unknownFields = SwiftProtobuf.UnknownStorage()
 
   package nonisolated enum OneOf_Event: Equatable, Sendable {
     case progress(Peerbuild_Peer_V1_ExecuteEvent.Progress)
     case done(Peerbuild_Peer_V1_ExportEvent.Done)
     case failed(Peerbuild_Peer_V1_Failure)
+    case cachePushed(Peerbuild_Peer_V1_CachePushResult)
+    case imagePushed(Bool)
 
   }
 
@@ -2033,7 +2096,7 @@ package nonisolated struct Peerbuild_Peer_V1_ExportEvent: Sendable {
   package init() {}
 }
 
-/// Service "imagePush": a holder copies a saved image to a registry, and responds with ExportEvents.
+/// Copies a saved image to a registry.
 package nonisolated struct Peerbuild_Peer_V1_ImagePushRequest: Sendable {
   // SwiftProtobuf.Message conformance is added in an extension below. See the
   // `Message` and `Message+*Additions` files in the SwiftProtobuf library for
@@ -2065,7 +2128,7 @@ package nonisolated struct Peerbuild_Peer_V1_ImagePushRequest: Sendable {
   package init() {}
 }
 
-/// Service "cachePush": compresses layers that the peer holds and writes them to a remote cache.
+/// Compresses layers and writes them to a remote cache.
 package nonisolated struct Peerbuild_Peer_V1_CachePushRequest: Sendable {
   // SwiftProtobuf.Message conformance is added in an extension below. See the
   // `Message` and `Message+*Additions` files in the SwiftProtobuf library for
@@ -2098,45 +2161,14 @@ package nonisolated struct Peerbuild_Peer_V1_CachePushRequest: Sendable {
   fileprivate var _build: Peerbuild_Peer_V1_BuildIdentity? = nil
 }
 
-package nonisolated struct Peerbuild_Peer_V1_CachePushEvent: Sendable {
+package nonisolated struct Peerbuild_Peer_V1_CachePushResult: Sendable {
   // SwiftProtobuf.Message conformance is added in an extension below. See the
   // `Message` and `Message+*Additions` files in the SwiftProtobuf library for
   // methods supported on all messages.
 
-  package var event: Peerbuild_Peer_V1_CachePushEvent.OneOf_Event? = nil
-
-  package var progress: Peerbuild_Peer_V1_ExecuteEvent.Progress {
-    get {
-      if case .progress(let v)? = event {return v}
-      return Peerbuild_Peer_V1_ExecuteEvent.Progress()
-    }
-    set {event = .progress(newValue)}
-  }
-
-  package var done: Peerbuild_Peer_V1_CachePushEvent.Done {
-    get {
-      if case .done(let v)? = event {return v}
-      return Peerbuild_Peer_V1_CachePushEvent.Done()
-    }
-    set {event = .done(newValue)}
-  }
-
-  package var failed: Peerbuild_Peer_V1_Failure {
-    get {
-      if case .failed(let v)? = event {return v}
-      return Peerbuild_Peer_V1_Failure()
-    }
-    set {event = .failed(newValue)}
-  }
+  package var blobs: [Peerbuild_Peer_V1_CachePushResult.Blob] = []
 
   package var unknownFields = SwiftProtobuf.UnknownStorage()
-
-  package nonisolated enum OneOf_Event: Equatable, Sendable {
-    case progress(Peerbuild_Peer_V1_ExecuteEvent.Progress)
-    case done(Peerbuild_Peer_V1_CachePushEvent.Done)
-    case failed(Peerbuild_Peer_V1_Failure)
-
-  }
 
   /// A layer as stored in the remote cache.
   package nonisolated struct Blob: Sendable {
@@ -2153,18 +2185,6 @@ package nonisolated struct Peerbuild_Peer_V1_CachePushEvent: Sendable {
     package var size: Int64 = 0
 
     package var annotations: Dictionary<String,String> = [:]
-
-    package var unknownFields = SwiftProtobuf.UnknownStorage()
-
-    package init() {}
-  }
-
-  package nonisolated struct Done: Sendable {
-    // SwiftProtobuf.Message conformance is added in an extension below. See the
-    // `Message` and `Message+*Additions` files in the SwiftProtobuf library for
-    // methods supported on all messages.
-
-    package var blobs: [Peerbuild_Peer_V1_CachePushEvent.Blob] = []
 
     package var unknownFields = SwiftProtobuf.UnknownStorage()
 
@@ -4752,7 +4772,7 @@ nonisolated extension Peerbuild_Peer_V1_OfferResponse: SwiftProtobuf.Message, Sw
 
 nonisolated extension Peerbuild_Peer_V1_InputsRequest: SwiftProtobuf.Message, SwiftProtobuf._MessageImplementationBase, SwiftProtobuf._ProtoNameProviding {
   package static let protoMessageName: String = _protobuf_package + ".InputsRequest"
-  package static let _protobuf_nameMap = SwiftProtobuf._NameMap(bytecode: "\0\u{1}inputs\0\u{1}estimate\0\u{1}scope\0")
+  package static let _protobuf_nameMap = SwiftProtobuf._NameMap(bytecode: "\0\u{1}inputs\0\u{1}estimate\0\u{1}scope\0\u{1}background\0")
 
   package mutating func decodeMessage<D: SwiftProtobuf.Decoder>(decoder: inout D) throws {
     while let fieldNumber = try decoder.nextFieldNumber() {
@@ -4763,6 +4783,7 @@ nonisolated extension Peerbuild_Peer_V1_InputsRequest: SwiftProtobuf.Message, Sw
       case 1: try { try decoder.decodeRepeatedMessageField(value: &self.inputs) }()
       case 2: try { try decoder.decodeSingularMessageField(value: &self._estimate) }()
       case 3: try { try decoder.decodeSingularStringField(value: &self.scope) }()
+      case 4: try { try decoder.decodeSingularBoolField(value: &self.background) }()
       default: break
       }
     }
@@ -4782,6 +4803,9 @@ nonisolated extension Peerbuild_Peer_V1_InputsRequest: SwiftProtobuf.Message, Sw
     if !self.scope.isEmpty {
       try visitor.visitSingularStringField(value: self.scope, fieldNumber: 3)
     }
+    if self.background != false {
+      try visitor.visitSingularBoolField(value: self.background, fieldNumber: 4)
+    }
     try unknownFields.traverse(visitor: &visitor)
   }
 
@@ -4789,6 +4813,7 @@ nonisolated extension Peerbuild_Peer_V1_InputsRequest: SwiftProtobuf.Message, Sw
     if lhs.inputs != rhs.inputs {return false}
     if lhs._estimate != rhs._estimate {return false}
     if lhs.scope != rhs.scope {return false}
+    if lhs.background != rhs.background {return false}
     if lhs.unknownFields != rhs.unknownFields {return false}
     return true
   }
@@ -5457,7 +5482,7 @@ nonisolated extension Peerbuild_Peer_V1_ExecuteRequest: SwiftProtobuf.Message, S
 
 nonisolated extension Peerbuild_Peer_V1_Prefetch: SwiftProtobuf.Message, SwiftProtobuf._MessageImplementationBase, SwiftProtobuf._ProtoNameProviding {
   package static let protoMessageName: String = _protobuf_package + ".Prefetch"
-  package static let _protobuf_nameMap = SwiftProtobuf._NameMap(bytecode: "\0\u{1}input\0\u{1}selections\0\u{1}scope\0")
+  package static let _protobuf_nameMap = SwiftProtobuf._NameMap(bytecode: "\0\u{1}input\0\u{1}selections\0")
 
   package mutating func decodeMessage<D: SwiftProtobuf.Decoder>(decoder: inout D) throws {
     while let fieldNumber = try decoder.nextFieldNumber() {
@@ -5467,7 +5492,6 @@ nonisolated extension Peerbuild_Peer_V1_Prefetch: SwiftProtobuf.Message, SwiftPr
       switch fieldNumber {
       case 1: try { try decoder.decodeSingularMessageField(value: &self._input) }()
       case 2: try { try decoder.decodeRepeatedMessageField(value: &self.selections) }()
-      case 3: try { try decoder.decodeSingularStringField(value: &self.scope) }()
       default: break
       }
     }
@@ -5484,16 +5508,12 @@ nonisolated extension Peerbuild_Peer_V1_Prefetch: SwiftProtobuf.Message, SwiftPr
     if !self.selections.isEmpty {
       try visitor.visitRepeatedMessageField(value: self.selections, fieldNumber: 2)
     }
-    if !self.scope.isEmpty {
-      try visitor.visitSingularStringField(value: self.scope, fieldNumber: 3)
-    }
     try unknownFields.traverse(visitor: &visitor)
   }
 
   package static func ==(lhs: Peerbuild_Peer_V1_Prefetch, rhs: Peerbuild_Peer_V1_Prefetch) -> Bool {
     if lhs._input != rhs._input {return false}
     if lhs.selections != rhs.selections {return false}
-    if lhs.scope != rhs.scope {return false}
     if lhs.unknownFields != rhs.unknownFields {return false}
     return true
   }
@@ -6473,6 +6493,90 @@ nonisolated extension Peerbuild_Peer_V1_PullRequest: SwiftProtobuf.Message, Swif
   }
 }
 
+nonisolated extension Peerbuild_Peer_V1_ExportCall: SwiftProtobuf.Message, SwiftProtobuf._MessageImplementationBase, SwiftProtobuf._ProtoNameProviding {
+  package static let protoMessageName: String = _protobuf_package + ".ExportCall"
+  package static let _protobuf_nameMap = SwiftProtobuf._NameMap(bytecode: "\0\u{1}export\0\u{3}cache_push\0\u{3}image_push\0")
+
+  package mutating func decodeMessage<D: SwiftProtobuf.Decoder>(decoder: inout D) throws {
+    while let fieldNumber = try decoder.nextFieldNumber() {
+      // The use of inline closures is to circumvent an issue where the compiler
+      // allocates stack space for every case branch when no optimizations are
+      // enabled. https://github.com/apple/swift-protobuf/issues/1034
+      switch fieldNumber {
+      case 1: try {
+        var v: Peerbuild_Peer_V1_ExportRequest?
+        var hadOneofValue = false
+        if let current = self.work {
+          hadOneofValue = true
+          if case .export(let m) = current {v = m}
+        }
+        try decoder.decodeSingularMessageField(value: &v)
+        if let v = v {
+          if hadOneofValue {try decoder.handleConflictingOneOf()}
+          self.work = .export(v)
+        }
+      }()
+      case 2: try {
+        var v: Peerbuild_Peer_V1_CachePushRequest?
+        var hadOneofValue = false
+        if let current = self.work {
+          hadOneofValue = true
+          if case .cachePush(let m) = current {v = m}
+        }
+        try decoder.decodeSingularMessageField(value: &v)
+        if let v = v {
+          if hadOneofValue {try decoder.handleConflictingOneOf()}
+          self.work = .cachePush(v)
+        }
+      }()
+      case 3: try {
+        var v: Peerbuild_Peer_V1_ImagePushRequest?
+        var hadOneofValue = false
+        if let current = self.work {
+          hadOneofValue = true
+          if case .imagePush(let m) = current {v = m}
+        }
+        try decoder.decodeSingularMessageField(value: &v)
+        if let v = v {
+          if hadOneofValue {try decoder.handleConflictingOneOf()}
+          self.work = .imagePush(v)
+        }
+      }()
+      default: break
+      }
+    }
+  }
+
+  package func traverse<V: SwiftProtobuf.Visitor>(visitor: inout V) throws {
+    // The use of inline closures is to circumvent an issue where the compiler
+    // allocates stack space for every if/case branch local when no optimizations
+    // are enabled. https://github.com/apple/swift-protobuf/issues/1034 and
+    // https://github.com/apple/swift-protobuf/issues/1182
+    switch self.work {
+    case .export?: try {
+      guard case .export(let v)? = self.work else { preconditionFailure() }
+      try visitor.visitSingularMessageField(value: v, fieldNumber: 1)
+    }()
+    case .cachePush?: try {
+      guard case .cachePush(let v)? = self.work else { preconditionFailure() }
+      try visitor.visitSingularMessageField(value: v, fieldNumber: 2)
+    }()
+    case .imagePush?: try {
+      guard case .imagePush(let v)? = self.work else { preconditionFailure() }
+      try visitor.visitSingularMessageField(value: v, fieldNumber: 3)
+    }()
+    case nil: break
+    }
+    try unknownFields.traverse(visitor: &visitor)
+  }
+
+  package static func ==(lhs: Peerbuild_Peer_V1_ExportCall, rhs: Peerbuild_Peer_V1_ExportCall) -> Bool {
+    if lhs.work != rhs.work {return false}
+    if lhs.unknownFields != rhs.unknownFields {return false}
+    return true
+  }
+}
+
 nonisolated extension Peerbuild_Peer_V1_ExportRequest: SwiftProtobuf.Message, SwiftProtobuf._MessageImplementationBase, SwiftProtobuf._ProtoNameProviding {
   package static let protoMessageName: String = _protobuf_package + ".ExportRequest"
   package static let _protobuf_nameMap = SwiftProtobuf._NameMap(bytecode: "\0\u{1}build\0\u{1}coordinator\0\u{3}has_session\0\u{1}attributes\0\u{1}metadata\0\u{1}items\0\u{1}exporter\0\u{1}index\0\u{1}platforms\0")
@@ -6755,7 +6859,7 @@ nonisolated extension Peerbuild_Peer_V1_ExportRequest.Subject: SwiftProtobuf.Mes
 
 nonisolated extension Peerbuild_Peer_V1_ExportEvent: SwiftProtobuf.Message, SwiftProtobuf._MessageImplementationBase, SwiftProtobuf._ProtoNameProviding {
   package static let protoMessageName: String = _protobuf_package + ".ExportEvent"
-  package static let _protobuf_nameMap = SwiftProtobuf._NameMap(bytecode: "\0\u{1}progress\0\u{1}done\0\u{1}failed\0")
+  package static let _protobuf_nameMap = SwiftProtobuf._NameMap(bytecode: "\0\u{1}progress\0\u{1}done\0\u{1}failed\0\u{3}cache_pushed\0\u{3}image_pushed\0")
 
   package mutating func decodeMessage<D: SwiftProtobuf.Decoder>(decoder: inout D) throws {
     while let fieldNumber = try decoder.nextFieldNumber() {
@@ -6802,6 +6906,27 @@ nonisolated extension Peerbuild_Peer_V1_ExportEvent: SwiftProtobuf.Message, Swif
           self.event = .failed(v)
         }
       }()
+      case 4: try {
+        var v: Peerbuild_Peer_V1_CachePushResult?
+        var hadOneofValue = false
+        if let current = self.event {
+          hadOneofValue = true
+          if case .cachePushed(let m) = current {v = m}
+        }
+        try decoder.decodeSingularMessageField(value: &v)
+        if let v = v {
+          if hadOneofValue {try decoder.handleConflictingOneOf()}
+          self.event = .cachePushed(v)
+        }
+      }()
+      case 5: try {
+        var v: Bool?
+        try decoder.decodeSingularBoolField(value: &v)
+        if let v = v {
+          if self.event != nil {try decoder.handleConflictingOneOf()}
+          self.event = .imagePushed(v)
+        }
+      }()
       default: break
       }
     }
@@ -6824,6 +6949,14 @@ nonisolated extension Peerbuild_Peer_V1_ExportEvent: SwiftProtobuf.Message, Swif
     case .failed?: try {
       guard case .failed(let v)? = self.event else { preconditionFailure() }
       try visitor.visitSingularMessageField(value: v, fieldNumber: 3)
+    }()
+    case .cachePushed?: try {
+      guard case .cachePushed(let v)? = self.event else { preconditionFailure() }
+      try visitor.visitSingularMessageField(value: v, fieldNumber: 4)
+    }()
+    case .imagePushed?: try {
+      guard case .imagePushed(let v)? = self.event else { preconditionFailure() }
+      try visitor.visitSingularBoolField(value: v, fieldNumber: 5)
     }()
     case nil: break
     }
@@ -7026,9 +7159,9 @@ nonisolated extension Peerbuild_Peer_V1_CachePushRequest: SwiftProtobuf.Message,
   }
 }
 
-nonisolated extension Peerbuild_Peer_V1_CachePushEvent: SwiftProtobuf.Message, SwiftProtobuf._MessageImplementationBase, SwiftProtobuf._ProtoNameProviding {
-  package static let protoMessageName: String = _protobuf_package + ".CachePushEvent"
-  package static let _protobuf_nameMap = SwiftProtobuf._NameMap(bytecode: "\0\u{1}progress\0\u{1}done\0\u{1}failed\0")
+nonisolated extension Peerbuild_Peer_V1_CachePushResult: SwiftProtobuf.Message, SwiftProtobuf._MessageImplementationBase, SwiftProtobuf._ProtoNameProviding {
+  package static let protoMessageName: String = _protobuf_package + ".CachePushResult"
+  package static let _protobuf_nameMap = SwiftProtobuf._NameMap(bytecode: "\0\u{1}blobs\0")
 
   package mutating func decodeMessage<D: SwiftProtobuf.Decoder>(decoder: inout D) throws {
     while let fieldNumber = try decoder.nextFieldNumber() {
@@ -7036,82 +7169,28 @@ nonisolated extension Peerbuild_Peer_V1_CachePushEvent: SwiftProtobuf.Message, S
       // allocates stack space for every case branch when no optimizations are
       // enabled. https://github.com/apple/swift-protobuf/issues/1034
       switch fieldNumber {
-      case 1: try {
-        var v: Peerbuild_Peer_V1_ExecuteEvent.Progress?
-        var hadOneofValue = false
-        if let current = self.event {
-          hadOneofValue = true
-          if case .progress(let m) = current {v = m}
-        }
-        try decoder.decodeSingularMessageField(value: &v)
-        if let v = v {
-          if hadOneofValue {try decoder.handleConflictingOneOf()}
-          self.event = .progress(v)
-        }
-      }()
-      case 2: try {
-        var v: Peerbuild_Peer_V1_CachePushEvent.Done?
-        var hadOneofValue = false
-        if let current = self.event {
-          hadOneofValue = true
-          if case .done(let m) = current {v = m}
-        }
-        try decoder.decodeSingularMessageField(value: &v)
-        if let v = v {
-          if hadOneofValue {try decoder.handleConflictingOneOf()}
-          self.event = .done(v)
-        }
-      }()
-      case 3: try {
-        var v: Peerbuild_Peer_V1_Failure?
-        var hadOneofValue = false
-        if let current = self.event {
-          hadOneofValue = true
-          if case .failed(let m) = current {v = m}
-        }
-        try decoder.decodeSingularMessageField(value: &v)
-        if let v = v {
-          if hadOneofValue {try decoder.handleConflictingOneOf()}
-          self.event = .failed(v)
-        }
-      }()
+      case 1: try { try decoder.decodeRepeatedMessageField(value: &self.blobs) }()
       default: break
       }
     }
   }
 
   package func traverse<V: SwiftProtobuf.Visitor>(visitor: inout V) throws {
-    // The use of inline closures is to circumvent an issue where the compiler
-    // allocates stack space for every if/case branch local when no optimizations
-    // are enabled. https://github.com/apple/swift-protobuf/issues/1034 and
-    // https://github.com/apple/swift-protobuf/issues/1182
-    switch self.event {
-    case .progress?: try {
-      guard case .progress(let v)? = self.event else { preconditionFailure() }
-      try visitor.visitSingularMessageField(value: v, fieldNumber: 1)
-    }()
-    case .done?: try {
-      guard case .done(let v)? = self.event else { preconditionFailure() }
-      try visitor.visitSingularMessageField(value: v, fieldNumber: 2)
-    }()
-    case .failed?: try {
-      guard case .failed(let v)? = self.event else { preconditionFailure() }
-      try visitor.visitSingularMessageField(value: v, fieldNumber: 3)
-    }()
-    case nil: break
+    if !self.blobs.isEmpty {
+      try visitor.visitRepeatedMessageField(value: self.blobs, fieldNumber: 1)
     }
     try unknownFields.traverse(visitor: &visitor)
   }
 
-  package static func ==(lhs: Peerbuild_Peer_V1_CachePushEvent, rhs: Peerbuild_Peer_V1_CachePushEvent) -> Bool {
-    if lhs.event != rhs.event {return false}
+  package static func ==(lhs: Peerbuild_Peer_V1_CachePushResult, rhs: Peerbuild_Peer_V1_CachePushResult) -> Bool {
+    if lhs.blobs != rhs.blobs {return false}
     if lhs.unknownFields != rhs.unknownFields {return false}
     return true
   }
 }
 
-nonisolated extension Peerbuild_Peer_V1_CachePushEvent.Blob: SwiftProtobuf.Message, SwiftProtobuf._MessageImplementationBase, SwiftProtobuf._ProtoNameProviding {
-  package static let protoMessageName: String = Peerbuild_Peer_V1_CachePushEvent.protoMessageName + ".Blob"
+nonisolated extension Peerbuild_Peer_V1_CachePushResult.Blob: SwiftProtobuf.Message, SwiftProtobuf._MessageImplementationBase, SwiftProtobuf._ProtoNameProviding {
+  package static let protoMessageName: String = Peerbuild_Peer_V1_CachePushResult.protoMessageName + ".Blob"
   package static let _protobuf_nameMap = SwiftProtobuf._NameMap(bytecode: "\0\u{1}layer\0\u{3}media_type\0\u{1}digest\0\u{1}size\0\u{1}annotations\0")
 
   package mutating func decodeMessage<D: SwiftProtobuf.Decoder>(decoder: inout D) throws {
@@ -7149,42 +7228,12 @@ nonisolated extension Peerbuild_Peer_V1_CachePushEvent.Blob: SwiftProtobuf.Messa
     try unknownFields.traverse(visitor: &visitor)
   }
 
-  package static func ==(lhs: Peerbuild_Peer_V1_CachePushEvent.Blob, rhs: Peerbuild_Peer_V1_CachePushEvent.Blob) -> Bool {
+  package static func ==(lhs: Peerbuild_Peer_V1_CachePushResult.Blob, rhs: Peerbuild_Peer_V1_CachePushResult.Blob) -> Bool {
     if lhs.layer != rhs.layer {return false}
     if lhs.mediaType != rhs.mediaType {return false}
     if lhs.digest != rhs.digest {return false}
     if lhs.size != rhs.size {return false}
     if lhs.annotations != rhs.annotations {return false}
-    if lhs.unknownFields != rhs.unknownFields {return false}
-    return true
-  }
-}
-
-nonisolated extension Peerbuild_Peer_V1_CachePushEvent.Done: SwiftProtobuf.Message, SwiftProtobuf._MessageImplementationBase, SwiftProtobuf._ProtoNameProviding {
-  package static let protoMessageName: String = Peerbuild_Peer_V1_CachePushEvent.protoMessageName + ".Done"
-  package static let _protobuf_nameMap = SwiftProtobuf._NameMap(bytecode: "\0\u{1}blobs\0")
-
-  package mutating func decodeMessage<D: SwiftProtobuf.Decoder>(decoder: inout D) throws {
-    while let fieldNumber = try decoder.nextFieldNumber() {
-      // The use of inline closures is to circumvent an issue where the compiler
-      // allocates stack space for every case branch when no optimizations are
-      // enabled. https://github.com/apple/swift-protobuf/issues/1034
-      switch fieldNumber {
-      case 1: try { try decoder.decodeRepeatedMessageField(value: &self.blobs) }()
-      default: break
-      }
-    }
-  }
-
-  package func traverse<V: SwiftProtobuf.Visitor>(visitor: inout V) throws {
-    if !self.blobs.isEmpty {
-      try visitor.visitRepeatedMessageField(value: self.blobs, fieldNumber: 1)
-    }
-    try unknownFields.traverse(visitor: &visitor)
-  }
-
-  package static func ==(lhs: Peerbuild_Peer_V1_CachePushEvent.Done, rhs: Peerbuild_Peer_V1_CachePushEvent.Done) -> Bool {
-    if lhs.blobs != rhs.blobs {return false}
     if lhs.unknownFields != rhs.unknownFields {return false}
     return true
   }

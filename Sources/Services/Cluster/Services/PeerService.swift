@@ -44,7 +44,7 @@ extension PeerService {
 
     /// Reports a node's load and the bytes that it would have to fetch for a step.
     package static let offer = Self("offer")
-    /// Fetches the inputs of a step that is queued on the caller.
+    /// Fetches the inputs of a step that may run on the node.
     package static let inputs = Self("inputs")
     /// Stores and returns the run times of steps.
     package static let times = Self("times")
@@ -54,10 +54,6 @@ extension PeerService {
     package static let scopeSlots = Self("scopeSlots")
     /// Runs a step.
     package static let execute = Self("execute", delaysDrain: true)
-    /// Exports a result from the node that holds it.
-    package static let export = Self("export", delaysDrain: true)
-    /// Writes layers to a remote cache from the node that holds them.
-    package static let cachePush = Self("cachePush", delaysDrain: true)
     /// Forwards a step's requests to the client's session at the coordinator.
     package static let session = Self("session")
 
@@ -85,9 +81,8 @@ extension PeerService {
     // MARK: Transfers
 
     /// Sends a layer.
-    package static let layer = Self("layer", priority: .pull, queuePolicy: .keepalive(TransferMessage.waiting.encoded()))
-    /// Asks a node to fetch a snapshot that a later step reads.
-    package static let prefetch = Self("prefetch")
+    package static let layer = Self(
+        "layer", priority: .pull, queuePolicy: .keepalive(TransferMessage.waiting.encoded()))
     /// Reports that a holder sent wrong bytes; it replies after it has verified its copy.
     package static let corruption = Self("corruption")
 

@@ -359,7 +359,8 @@ package struct BlobFetcher: Sendable {
             guard let token = try await source?.token(for: PeerMessage.tokenRequest(challenge)) else {
                 return .noToken(true)
             }
-            return .token(.with { ($0.text, $0.lifetimeSeconds) = (token.text, UInt32(clamping: token.lifetimeSeconds)) })
+            return .token(
+                .with { ($0.text, $0.lifetimeSeconds) = (token.text, UInt32(clamping: token.lifetimeSeconds)) })
         default: throw ShareError.malformed("an unexpected message")
         }
     }
