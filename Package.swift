@@ -126,6 +126,7 @@ let package = Package(
 
         // Encrypted connections between nodes.
         target("ClusterKeys", in: "Sources/Transport", ["ClusterModel"], settings: core),
+        target("ReplicatedState", in: "Sources/Transport", ["ClusterModel", "OCI"], settings: core),
         target("Sodium", in: "Sources/Transport", ["ClusterKeys", "ClusterModel", "COpenSSL", "CSodium"]),
         target(
             "Wire", in: "Sources/Transport",
@@ -210,8 +211,9 @@ let package = Package(
         target(
             "Cluster", in: "Sources/Services",
             [
-                "CacheMap", "ClusterKeys", "ClusterModel", "GoFormats", "Gossip", "Interfaces", "OCI", "Scheduler",
-                "Sodium", "Solver", "Tasks", "Telemetry", "Transfer", "Wire", logging, protobuf,
+                "CacheMap", "ClusterKeys", "ClusterModel", "Files", "GoFormats", "Gossip", "Interfaces", "OCI",
+                "ReplicatedState", "Scheduler", "Sodium", "Solver", "Tasks", "Telemetry", "Transfer", "Wire", logging,
+                protobuf,
             ]),
         target(
             "ClusterCache", in: "Sources/Services",
@@ -244,13 +246,13 @@ let package = Package(
             "Login", in: "Sources/Services",
             [
                 "Authorization", "Cluster", "ClusterKeys", "ClusterModel", "GoFormats", "Gossip", "HTTP", "HTTPServing",
-                "Signatures", "Sodium", "Tasks", logging, protobuf,
+                "Interfaces", "Signatures", "Sodium", "Tasks", logging, protobuf,
             ]),
         target(
             "SavedImages", in: "Sources/Services",
             [
                 "Authorization", "CacheMap", "Cluster", "ClusterCache", "ClusterModel", "ContentStore", "GoFormats",
-                "Gossip", "HTTPServing", "ImageCatalog", "Interfaces", "OCI", "Sodium", "Tasks", logging, protobuf,
+                "Gossip", "HTTPServing", "ImageCatalog", "Interfaces", "OCI", "Tasks", logging, protobuf,
             ]),
 
         // The node: the path of a build.
@@ -333,8 +335,8 @@ let package = Package(
             "Fuzz", in: "Tools",
             [
                 "Archive", "ArchiveFixtures", "Authorization", "CacheMap", "Cluster", "ClusterCache", "ClusterKeys",
-                "ClusterModel", "DashboardModel", "Gossip", "History", "HTTP", "HTTPServing",
-                "ImageCatalog", "Interfaces", "OCI", "SavedImages", "Signatures", "Snapshots", "Sodium", "Solver",
+                "ClusterModel", "DashboardModel", "Gossip", "History", "HTTP", "HTTPServing", "ImageCatalog",
+                "Interfaces", "OCI", "ReplicatedState", "SavedImages", "Signatures", "Snapshots", "Sodium", "Solver",
                 "Transfer", "Wire", "Worker", protobuf,
             ]),
         tool(
@@ -452,8 +454,8 @@ let package = Package(
         tests(
             "LoginTests",
             [
-                "Authorization", "ClusterKeys", "ClusterModel", "Daemon", "Interfaces", "Login", "NodeFixtures",
-                "Sodium",
+                "Authorization", "Cluster", "ClusterKeys", "ClusterModel", "Daemon", "Interfaces", "Login",
+                "NodeFixtures", "Sodium",
             ]),
         // A test target, because it needs `@testable` imports, which a release build does not allow.
         tests(
@@ -483,6 +485,7 @@ let package = Package(
                 "ClusterModel", "ContentStore", "Exporters", "GitSource", "GoFormats", "HTTP", "ImageSource",
                 "Interfaces", "LLB", "OCI", "Registry", "RegistryFixtures", "RemoteCache", "Solver", logging, protobuf,
             ]),
+        tests("ReplicatedStateTests", ["ClusterModel", "ReplicatedState"]),
         tests(
             "SavedImagesTests",
             [

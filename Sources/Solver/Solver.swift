@@ -167,6 +167,7 @@ package struct Solver: Sendable {
         case .remoteCacheHit(let id, let key, let hit): remoteCacheHit(id, key, hit, reads: hit.reads)
         case .skipped(let id, let key, let reads): remoteCacheHit(id, key, nil, reads: reads)
         case .invalidated(let invalidations): invalidated(invalidations)
+        case .resultsRevoked: for scope in Set(live.values.map(\.scope)) { epochs[scope, default: 0] += 1 }
         case .contentDigested(let id, let input, let digest):
             guard live[id]?.state == .digesting else { break }
             live[id]?.contentDigests[input] = digest

@@ -95,8 +95,8 @@ import Testing
             "github:acme/shop": [0, 1, 2, 3, 4], "github:acme/*": [0, 1, 2, 3, 4], "github:acme/sho": [],
         ]
         for (pattern, expected) in table {
-            var list = RevocationList()
-            _ = list.set(pattern, isRevoked: true, at: 1)
+            var list = EntryTable<RevokedIdentity>()
+            list.merge([RevokedIdentity(name: pattern, generation: 1, isRevoked: true)])
             #expect(clients.indices.filter { list.revokes(clients[$0].name) } == expected, "\(pattern)")
             #expect(clients.indices.filter { clients[$0].isMatched(by: pattern) } == expected, "\(pattern)")
             let tokens = try clients.map {
@@ -208,9 +208,9 @@ import Testing
         #expect(slipped.doubts.count == 4)
         #expect(rule(.github, ["repository_id": "1", "tag": "v*"]).doubts == [] && generic().doubts == [])
         let slips = ["acme/shop#pr-9", "shop/main/pr-9", "github:acme/shop#9", "github:acme/shop/pr-9", "acme/shop"]
-        #expect(slips.filter(RevocationList.isMistakenLogin) == slips)
+        #expect(slips.filter(RevokedIdentity.isMistakenLogin) == slips)
         let names = ["ci", "guest:*", "github:acme/*", "github:acme/shop#pr-9", "github:acme/shop#*", "gitlab:a/b/c"]
-        #expect(names.filter(RevocationList.isMistakenLogin) == [])
+        #expect(names.filter(RevokedIdentity.isMistakenLogin) == [])
     }
 
     @Test func `values of claims neither nest nor collide`() {
@@ -246,16 +246,16 @@ import Testing
         #expect(!ClientIdentity.unauthenticatedAdmin.isMatched(by: "*"))
     }
 
-    @Test func `revocations converge, and a clock that is behind can still undo one`() {
-        var (first, second) = (RevocationList(), RevocationList())
-        _ = first.set("github:acme/*", isRevoked: true, at: 100)
-        second.merge(first.entries)
-        #expect(second.revokes("github:acme/shop") && !second.revokes("github:acme2/shop"))
-        _ = second.set("github:acme/*", isRevoked: false, at: 50)
-        _ = first.set("ci", isRevoked: true, at: 100)
-        second.merge(first.entries)
-        first.merge(second.entries)
-        #expect(first == second && first.revokes("ci") && !first.revokes("github:acme/shop"))
+    @Test func `a clock that is behind can still undo a revocation, but not an equally new one`() throws {
+        var list = EntryTable<RevokedIdentity>()
+        let revoked = try #require(list.entry(for: "github:acme/*", isRevoked: true, at: 100))
+        list.merge([try RevokedIdentity(decoding: revoked.encoded)])
+        #expect(list.revokes("github:acme/shop") && !list.revokes("github:acme2/shop"))
+        let restored = try #require(list.entry(for: "github:acme/*", isRevoked: false, at: 50))
+        list.merge([restored, revoked])
+        #expect(!list.revokes("github:acme/shop"))
+        list.merge([RevokedIdentity(name: "github:acme/*", generation: restored.generation, isRevoked: true), restored])
+        #expect(list.revokes("github:acme/shop"))
     }
 
     @Test func `the rate limit counts each source in each minute`() {

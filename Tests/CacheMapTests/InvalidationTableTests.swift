@@ -42,24 +42,16 @@ import Testing
         #expect(table.nextGeneration(now: 2_000_000, jitter: 9) == 2_000_000)
     }
 
-    @Test(arguments: UInt64(0)..<20)
-    func `replicas that lost broadcasts converge by anti-entropy`(seed: UInt64) {
-        var random = SplitMix64(seed: seed)
-        var replicas = [InvalidationTable](repeating: InvalidationTable(), count: 5)
-        var all = InvalidationTable()
-        for _ in 0..<300 {
-            let entry = Self.entry(Int(random.next() % 100), Int64(1 + random.next() % 1_000))
-            _ = all.merge([entry])
-            for _ in 0..<2 { _ = replicas[Int(random.next() % 5)].merge([entry]) }
+    @Test func `every node keeps the same one of two invalidations with one generation`() throws {
+        let revocation = Self.entry(1, 5)
+        let refreshes = [1, 2].map { Invalidation(key: Self.key(1), generation: 5, holder: PeerID(rawValue: $0)) }
+        for (versions, winner) in [(refreshes, refreshes[1]), (refreshes + [revocation], revocation)] {
+            for order in [versions, versions.reversed()] {
+                var table = InvalidationTable()
+                _ = table.merge(try order.map { try Invalidation(decoding: $0.encoded) })
+                #expect(table[Self.key(1)] == winner)
+            }
         }
-        for step in 0..<10 {
-            let (sender, receiver) = (replicas[step % 5], (step + 1) % 5)
-            let buckets = replicas[receiver].buckets(differingFrom: sender.checksums)
-            _ = replicas[receiver].merge(sender.entries(in: Set(buckets)))
-        }
-        let buckets = Set(0..<InvalidationTable.bucketCount)
-        #expect(replicas.allSatisfy { $0.entries(in: buckets) == all.entries(in: buckets) })
-        #expect(replicas.allSatisfy { $0.buckets(differingFrom: all.checksums).isEmpty })
     }
 
     private static func entries(_ numbers: ClosedRange<Int>, in path: String) throws -> [Invalidation] {
@@ -74,8 +66,6 @@ import Testing
         table.remove(table.superseded)
     }
 
-    private static let allBuckets = Set(0..<InvalidationTable.bucketCount)
-
     @Test func `a scope that floods the table costs its ancestors and other teams nothing`() throws {
         let others = try [(1...2, ""), (3...4, "bank"), (5...6, "shop")].flatMap { try Self.entries($0, in: $1) }
         // Narrowing the scope gains nothing.
@@ -85,7 +75,7 @@ import Testing
         Self.compact(&table)
         #expect(others.allSatisfy { table[$0.key] == $0 })
         #expect(others.allSatisfy { table.isValid(Self.lineage((999, 0, 7)), in: $0.scope) })
-        #expect(table.entries(in: Self.allBuckets).count <= others.count + 8 + 4)
+        #expect(table.entries.count <= others.count + 8 + 4)
         // A peer sends the dropped entries again.
         #expect(table.merge(flood).isEmpty)
     }
@@ -112,12 +102,12 @@ import Testing
             if random.next() % 10 == 0 { Self.compact(&replicas[number % 2]) }
         }
         for step in 0..<4 {
-            let sent = replicas[step % 2].entries(in: Self.allBuckets)
+            let sent = replicas[step % 2].entries.values.sorted { $0.key < $1.key }
             _ = replicas[1 - step % 2].merge(sent)
             Self.compact(&replicas[1 - step % 2])
         }
-        #expect(replicas[0].checksums == replicas[1].checksums)
-        #expect(replicas[0].entries(in: Self.allBuckets).count <= 64 + 4)
+        #expect(replicas[0].entries == replicas[1].entries)
+        #expect(replicas[0].entries.count <= 64 + 4)
         for (number, scope) in published {
             let reader = try #require(CacheScope((scope.components + ["child"]).joined(separator: "/")))
             let replaced = Self.lineage((number, Int64(number - 1), 7))

@@ -21,6 +21,12 @@ import Testing
 
     private func lineage(_ numbers: [Int]) -> Lineage { Lineage(numbers.map { .init(key: key($0), id: 5) }) }
 
+    private func table(_ entries: [Invalidation]) -> InvalidationTable {
+        var table = InvalidationTable()
+        _ = table.merge(entries)
+        return table
+    }
+
     private func record(_ number: Int, from parents: [Int] = []) -> CacheRecord {
         var record = CacheRecord(
             key: key(number), canonicalKey: key(number), outputs: [], created: 10, lastUsed: 10, cost: 1,
@@ -34,8 +40,7 @@ import Testing
         try store.addAlias(key(2), to: key(1_000))
         try store.addAlias(key(3), reads: lineage([1]), to: key(1_001))
         try store.addAlias(key(4), reads: lineage([9]), to: key(1_001))
-        try store.store([Invalidation(key: key(1), generation: 7, holder: nil)])
-        let deleted = try store.sweep(store.invalidations())
+        let deleted = try store.sweep(table([Invalidation(key: key(1), generation: 7, holder: nil)]))
         #expect(Set(deleted) == Set(([2, 3] + stride(from: 1_000, to: 1_600, by: 2)).map(key)))
         #expect(try Set(store.allKeys()) == Set(([4] + stride(from: 1_001, to: 1_600, by: 2)).map(key)))
     }
@@ -50,29 +55,14 @@ import Testing
             #expect(try store.record(for: key(3).scoped(scope))?.scope == scope)
         }
         let invalidated = [key(1).scoped(scopes[1]), key(9).scoped(scopes[3])]
-        try store.store(invalidated.map { Invalidation(key: $0, generation: 7, holder: nil) })
-        _ = try store.sweep(store.invalidations())
+        _ = try store.sweep(table(invalidated.map { Invalidation(key: $0, generation: 7, holder: nil) }))
         #expect(try Set(store.allKeys()) == [key(2), key(3), key(2).scoped(scopes[3])])
     }
 
-    @Test func `an invalidation keeps its scope until a sweep drops it`() throws {
-        let scope = try #require(CacheScope("main"))
-        let entries = [1, 2].map { Invalidation(key: key($0), generation: 7, holder: nil, scope: scope) }
-        try store.store(entries)
-        _ = try store.sweep(store.invalidations(), dropping: [entries[0]])
-        let stored = try store.invalidations()
-        #expect(stored[key(1)] == nil)
-        #expect(stored[key(2)] == entries[1])
-    }
-
-    @Test func `a horizon outlasts the entries that it replaces, and deletes older records`() throws {
+    @Test func `a horizon deletes older records`() throws {
         var newer = record(2)
         newer.lineage = Lineage([.init(key: key(2), generation: 20, id: 5)])
         try store.store([(record(1), []), (newer, [])])
-        try store.store([Invalidation(key: key(9), generation: 7, holder: PeerID(rawValue: .max))])
-        var table = try store.invalidations()
-        _ = table.merge([.horizon(20, of: .root)])
-        #expect(try store.sweep(table, dropping: table.superseded) == [key(1)])
-        #expect(try store.invalidations().entries(in: Set(0..<256)) == [.horizon(20, of: .root)])
+        #expect(try store.sweep(table([.horizon(20, of: .root)])) == [key(1)])
     }
 }

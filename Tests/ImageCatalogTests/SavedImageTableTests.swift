@@ -46,10 +46,11 @@ struct SavedImageTableTests {
     @Test func `an expired image does not return its tag to an older one`() throws {
         var table = Self.table([try Self.image(1, expires: 20), try Self.image(2, expires: 10)])
         #expect(try Self.tagged(table, at: 9).count == 1)
-        table.purge(at: 10)
+        table.remove(table.expired(at: 10))
         #expect(try Self.tagged(table, at: 10).isEmpty)
-        #expect(table.purge(at: 20).count == 2)
-        #expect(table.count == 0 && table.checksum == 0 && table.entries.isEmpty)
+        #expect(table.expired(at: 20).count == 2)
+        table.remove(table.expired(at: 20))
+        #expect(table.count == 0 && table.entries.isEmpty)
     }
 
     @Test func `a reader finds the nearest scope's tag, and only what its ancestors share`() throws {
@@ -163,7 +164,7 @@ struct SavedImageTableTests {
         var sent: [SavedImageEntry] = []
         for step in Int64(0)..<200 {
             let (node, now) = (Int.random(in: 0..<4, using: &random), step / 4)
-            let own = tables[node].entries.sorted { $0.fingerprint < $1.fingerprint }
+            let own = tables[node].entries.sorted { $0.versionHash < $1.versionHash }
             var made: [SavedImageEntry] = []
             switch Int.random(in: 0..<6, using: &random) {
             case 0:
@@ -179,17 +180,17 @@ struct SavedImageTableTests {
                 let images = tables[node].images(below: .root, at: now).shuffled(using: &random)
                 made = tables[node].tombstones(for: Array(images.prefix(1)), at: now)
             case 2: made = own.shuffled(using: &random).prefix(1).map { $0.held(by: [Self.nodes[node]]) }
-            case 3: tables[node].purge(at: now)
+            case 3: tables[node].remove(tables[node].expired(at: now))
             default: tables[node].merge(Array(sent.shuffled(using: &random).prefix(3)))
             }
             tables[node].merge(made)
             sent += made
         }
-        let all = tables.flatMap(\.entries).sorted { $0.fingerprint < $1.fingerprint }
+        let all = tables.flatMap(\.entries).sorted { $0.versionHash < $1.versionHash }
         for node in tables.indices {
             tables[node].merge(all.shuffled(using: &random))
-            tables[node].purge(at: 50)
-            #expect(tables[node].checksum == tables[node].entries.reduce(0) { $0 ^ $1.fingerprint })
+            tables[node].remove(tables[node].expired(at: 50))
+            #expect(tables[node].count == tables[node].entries.count)
             #expect(Set(tables[node].entries) == Set(tables[0].entries))
             #expect(try Self.tagged(tables[node], at: 50) == Self.tagged(tables[0], at: 50))
         }

@@ -16,4 +16,9 @@ extension Node {
     var slots: Slots { executing.slots }
     var health: RuntimeHealth { executing.health }
     var parts: Coordinator { coordinator }
+
+    /// Returns maps that read and write a root directory as after a restart, and that no peer calls.
+    func separateMaps(in root: String) -> ReplicatedMaps {
+        ReplicatedMaps(storage: MapDirectory(root: root), dialer: cluster, seed: 0, jobs: jobs, logger: logger)
+    }
 }

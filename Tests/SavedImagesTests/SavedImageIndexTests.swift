@@ -174,33 +174,38 @@ struct SavedImageIndexTests {
         }
     }
 
-    @Test func `anti-entropy repairs both tables, which survive a restart except for damaged entries`() async throws {
-        try await TestCluster.with(2) { cluster in
-            let (near, far) = (cluster.nodes[0], cluster.nodes[1])
-            // More than one message holds.
-            let images = try (0..<70).map { try Self.image("far", tag: "\($0)", at: far) }
-            _ = try await far.savedImages.save(images)
-
-            let (directory, blobs) = (cluster.root + "/index", try ContentStore(root: cluster.root + "/blobs"))
+    @Test func `a former index is imported without its damaged entries, and stays pinned after a restart`() async throws
+    {
+        try await TestCluster.with(1) { cluster in
+            let (node, root) = (cluster.nodes[0], cluster.root)
+            let (former, blobs) = (root + "/saved-images", try ContentStore(root: root + "/blobs"))
+            try FileManager.default.createDirectory(atPath: former, withIntermediateDirectories: true)
+            // Stamp 7, writer 1, and an access mark: the fields keep their numbers, because they are on disk.
+            let digest = Digest.of("manifest".utf8)
+            let blob: [UInt8] = [0x0A, 1, 0x6D, 0x12, 32] + digest.bytes + [0x18, 8]
+            let holder = withUnsafeBytes(of: node.selfID.rawValue.littleEndian) { Array($0) }
+            let fields: [[UInt8]] = [
+                [0x12, 3], Array("app".utf8), [0x1A, 1, 0x31], [0x22, 32], digest.bytes, [0x2A, UInt8(blob.count)],
+                blob,
+                [0x48, 0x80, 0x80, 0x80, 0x80, 0x80, 0x01], [0x52, 8], holder, [0x58, 7],
+                [0x61, 1, 0, 0, 0, 0, 0, 0, 0], [0xF8, 0x01, 1],
+            ]
+            let body = Array(fields.joined())
+            try Data(Digest.of(body).bytes + body).write(to: URL(filePath: former + "/intact"))
+            try Data(digest.bytes + body + [0x1A, 1, 0x32]).write(to: URL(filePath: former + "/damaged"))
             func open() throws -> SavedImageStore {
-                try SavedImageStore(directory: directory, selfID: near.selfID, blobs: blobs, logger: near.logger)
+                try SavedImageStore(
+                    maps: node.separateMaps(in: root), root: root, selfID: node.selfID, blobs: blobs,
+                    logger: node.logger)
             }
-            var own = try Self.image("near", tag: "near", at: near)
-            (own.expires, own.holders) = (UnixTime.seconds + 3_600, [near.selfID])
-            let store = try open()
-            store.update { [$0.entry(saving: own, by: near.selfID, atMilliseconds: 1)] }
-            try await SavedImageExchange(store: store, dialer: near.cluster).synchronize(with: far.selfID)
-            #expect(store.table.count == 71)
-            #expect(await far.savedImages.image(in: "app", tagged: "near", for: .root) == own)
+            await (try open()).finishImport()
+            #expect(!FileManager.default.fileExists(atPath: former))
 
             blobs.setPinned([])
-            #expect(try open().table.checksum == store.table.checksum)
-            #expect(blobs.isPinned(own.root.digest))
-            let file = URL(fileURLWithPath: directory + "/" + SavedImageEntry.Key(own).digest.hex)
-            var bytes = try Data(contentsOf: file)
-            bytes[bytes.count - 1] ^= 1
-            try bytes.write(to: file)
-            #expect(try open().table.count == 70)
+            let entries = try open().table.entries
+            #expect(entries.map { "\($0.image.repository):\($0.image.tag ?? "") \($0.stamp)" } == ["app:1 7"])
+            #expect(entries.map(\.image.isSecret) == [false])
+            #expect(blobs.isPinned(digest))
         }
     }
 }

@@ -7,6 +7,7 @@ internal import Foundation
 internal import ImageCatalog
 internal import Interfaces
 internal import OCI
+internal import ReplicatedState
 internal import SavedImages
 internal import Solver
 internal import SwiftProtobuf
@@ -32,7 +33,7 @@ extension FuzzTargets {
             var table = SavedImageTable()
             table.merge([entry, table.entry(saving: entry.image, by: entry.writer, atMilliseconds: 0)])
             _ = try table.evictions(toSave: [image], quota: entry.image.bytes, ScopePolicies(), at: 1)
-            table.purge(at: 9)
+            table.remove(table.expired(at: 9))
         }
     }
 
@@ -71,24 +72,34 @@ extension FuzzTargets {
     private static func revocations(of build: BuildIdentity) throws -> [FuzzTarget] {
         var lineage = Lineage([.init(key: CacheKey(Digest.of([1])), id: 1 << 60)])
         lineage.markOrigin(build, at: 1 << 60, after: 0)
-        let rule = Revocation(ResultSelection(), generation: .max)
-        var list = RevocationList()
-        _ = list.set("guest:*", isRevoked: true, at: 9)
-        let encoder = JSONEncoder()
-        encoder.outputFormatting = .sortedKeys
+        let rule = ResultRevocation(ResultSelection(), generation: .max)
+        let identity = RevokedIdentity(name: "guest:*", generation: 9, isRevoked: true)
+        let invalidation = Invalidation(
+            key: CacheKey(Digest.of([1])), generation: 9, holder: PeerID(rawValue: 1), scope: build.scope)
+        var replica = Replica<Invalidation>()
+        replica.merge([invalidation])
+        let (maps, items): ([String: any ReplicaContents], _) = (["a": replica], [MapItem(map: "a", entry: [1])])
+        let requests: [MapMessage] = [
+            .broadcast(items), .repair(items), .compare(["a": 0]), .list(map: "a", buckets: [1]),
+            .fetch(map: "a", [replica.checksum]),
+        ]
+        let messages = requests + requests.compactMap { $0.reply(from: maps, isCurrent: true) }
         return [
-            .crashOnly("revocation rule", corpus: [rule.entry.key.digest.bytes]) { [lineage] bytes in
-                guard let digest = Digest(bytes: bytes),
-                    let rule = Revocation(Invalidation(key: CacheKey(digest), generation: .max, holder: nil))
-                else { throw Refused() }
-                _ = rule.covers(lineage)
+            .crashOnly("revocation rule", corpus: [rule.encoded]) { [lineage] in
+                _ = try ResultRevocation(decoding: $0).covers(lineage)
             },
             .crashOnly("lineage markers", corpus: [lineage.encoded]) { _ = rule.covers(try Lineage(decoding: $0)) },
-            .crashOnly("revoked identities", corpus: [Array(try encoder.encode(list))]) {
-                var merged = RevocationList()
-                merged.merge(try JSONDecoder().decode(RevocationList.self, from: Data($0)).entries)
-                _ = merged.set("guest:*", isRevoked: !merged.revokes("guest:1"), at: 1)
+            .crashOnly("revoked identities", corpus: [identity.encoded]) {
+                var table = EntryTable<RevokedIdentity>()
+                table.merge([try RevokedIdentity(decoding: $0)])
+                _ = table.entry(for: "guest:*", isRevoked: !table.revokes("guest:1"), at: 1)
             },
+            .codec(
+                "invalidation", corpus: [invalidation.encoded], decode: Invalidation.init(decoding:),
+                encode: \.encoded),
+            .codec(
+                "replicated map message", corpus: messages.map(\.encoded), decode: MapMessage.init(decoding:),
+                encode: \.encoded),
         ]
     }
 

@@ -1,60 +1,45 @@
 package import CacheMap
 internal import ClusterModel
 
-/// Stores this node's replica of the cluster's `InvalidationTable`, and deletes the records that it invalidates.
+/// Deletes the records that an `InvalidationTable` invalidates.
 extension RecordStore {
     /// The number of rows that a scan reads per query; lookups are blocked meanwhile.
     private static let scanPageRows = 256
 
-    /// Reads the stored table.
-    package func invalidations() throws(RecordStoreError) -> InvalidationTable {
-        var table = InvalidationTable()
-        let query = """
-            SELECT key, generation, holder, scope FROM invalidations LEFT JOIN invalidation_scopes USING (key)
-            ORDER BY generation
-            """
-        _ = table.merge(
-            try rows(query).compactMap { row in
-                guard let key = row[0].digest, let generation = row[1].integer else { return nil }
-                let holder = row[2].integer.map { PeerID(rawValue: UInt64(bitPattern: $0)) }
-                return Invalidation(
-                    key: CacheKey(key), generation: generation, holder: holder, scope: row[3].scope ?? .root)
-            })
-        // Earlier versions stored one horizon, outside the table.
+    /// Reads the invalidations that were kept here before they became a replicated map; none once they are dropped.
+    ///
+    /// Some are rules, which `ResultRevocation.init(former:)` reads.
+    package func formerInvalidations() throws(RecordStoreError) -> [Invalidation] {
+        let tables = try rows("SELECT name FROM sqlite_master WHERE type = 'table'")
+        guard tables.contains([.text("invalidations")]) else { return [] }
+        let query =
+            tables.contains([.text("invalidation_scopes")])
+            ? "SELECT key, generation, holder, scope FROM invalidations LEFT JOIN invalidation_scopes USING (key)"
+            : "SELECT key, generation, holder, NULL FROM invalidations"
+        let entries = try rows(query).compactMap { row -> Invalidation? in
+            guard let key = row[0].cacheKey, let generation = row[1].integer else { return nil }
+            let holder = row[2].integer.map { PeerID(rawValue: UInt64(bitPattern: $0)) }
+            return Invalidation(key: key, generation: generation, holder: holder, scope: row[3].scope ?? .root)
+        }
         let horizon = try rows("SELECT generation FROM invalidation_horizon").first?.first?.integer ?? 0
-        _ = table.merge([.horizon(horizon, of: .root)])
-        return table
+        return entries + (horizon > 0 ? [.horizon(horizon, of: .root)] : [])
     }
 
-    /// Durably adds invalidations to the stored table.
-    package func store(_ invalidations: [Invalidation]) throws(RecordStoreError) {
+    /// Drops the tables of `formerInvalidations`.
+    package func dropFormerInvalidations() throws(RecordStoreError) {
         try transaction { (connection) throws(RecordStoreError) in
-            for entry in invalidations {
-                try connection.run(
-                    """
-                    INSERT INTO invalidations VALUES (?1, ?2, ?3)
-                    ON CONFLICT (key) DO UPDATE SET generation = ?2, holder = ?3 WHERE generation < ?2
-                    """,
-                    [
-                        entry.key.value, .integer(entry.generation),
-                        entry.holder.map { .integer(Int64(bitPattern: $0.rawValue)) } ?? .null,
-                    ])
-                guard !entry.scope.isRoot else { continue }
-                try connection.run(
-                    "INSERT OR IGNORE INTO invalidation_scopes VALUES (?, ?)",
-                    [entry.key.value, .text(entry.scope.path)])
+            for table in ["invalidation_scopes", "invalidations", "invalidation_horizon"] {
+                try connection.run("DROP TABLE IF EXISTS \(table)")
             }
         }
     }
 
-    /// Deletes the records and aliases that `table` invalidates, and its entries that are `superseded`.
+    /// Deletes the records and aliases that `table` invalidates.
     ///
     /// Layers stay until garbage collection evicts them.
     ///
     /// - Returns: the deleted keys, aliases included; some may have a new record by now.
-    package func sweep(
-        _ table: InvalidationTable, dropping superseded: [Invalidation] = []
-    ) throws(RecordStoreError) -> [CacheKey] {
+    package func sweep(_ table: InvalidationTable) throws(RecordStoreError) -> [CacheKey] {
         let records = try invalidRows(
             """
             SELECT key, lineage, scope, canonical FROM records LEFT JOIN record_scopes USING (key)
@@ -67,18 +52,11 @@ extension RecordStore {
             """, table)
         var deleted = (records + aliases).compactMap { $0[0].cacheKey }
         for key in deleted.prefix(records.count) { deleted += try self.aliases(of: key) }
-        guard !deleted.isEmpty || !superseded.isEmpty else { return [] }
-        // An entry must not be deleted before the horizon that replaces it is durable.
-        if !superseded.isEmpty { try store(table.horizons) }
+        guard !deleted.isEmpty else { return [] }
         try transaction { (connection) throws(RecordStoreError) in
             // Comparing the lineage keeps a row that was replaced since the scan.
             for row in records { try connection.run("DELETE FROM records WHERE key = ? AND lineage = ?", row) }
             for row in aliases { try connection.run("DELETE FROM aliases WHERE alias = ? AND reads = ?", row) }
-            for entry in superseded {
-                try connection.run(
-                    "DELETE FROM invalidations WHERE key = ? AND generation <= ?",
-                    [entry.key.value, .integer(entry.generation)])
-            }
         }
         return deleted
     }

@@ -68,7 +68,6 @@ package final class RecordStore: Sendable {
             }
         }
         try connection.run(scopesTable)
-        try connection.run(invalidationScopesTable)
         try connection.run("CREATE INDEX IF NOT EXISTS record_scopes_by_scope ON record_scopes (scope)")
     }
 
@@ -78,13 +77,6 @@ package final class RecordStore: Sendable {
     private static let scopesTable = """
         CREATE TABLE IF NOT EXISTS record_scopes (
             key BLOB PRIMARY KEY REFERENCES records (key) ON DELETE CASCADE, scope TEXT NOT NULL
-        ) WITHOUT ROWID
-        """
-
-    /// Like `scopesTable`, for invalidations.
-    private static let invalidationScopesTable = """
-        CREATE TABLE IF NOT EXISTS invalidation_scopes (
-            key BLOB PRIMARY KEY REFERENCES invalidations (key) ON DELETE CASCADE, scope TEXT NOT NULL
         ) WITHOUT ROWID
         """
 
@@ -122,13 +114,6 @@ package final class RecordStore: Sendable {
             key BLOB PRIMARY KEY REFERENCES records (key) ON DELETE CASCADE, uses INTEGER NOT NULL
         ) WITHOUT ROWID
         """,
-        """
-        CREATE TABLE invalidations (
-            key BLOB PRIMARY KEY CHECK (length(key) = 32), generation INTEGER NOT NULL, holder INTEGER
-        ) WITHOUT ROWID
-        """,
-        "CREATE TABLE invalidation_horizon (generation INTEGER NOT NULL)",
-        "INSERT INTO invalidation_horizon VALUES (0)",
     ]
 
     // MARK: Writes

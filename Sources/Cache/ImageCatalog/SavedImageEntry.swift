@@ -28,14 +28,14 @@ package struct SavedImageEntry: Hashable, Sendable {
     package let isRemoved: Bool
     /// The number of changes of the holders.
     package let generation: UInt32
-    /// A hash of the key and the version, by which nodes compare their tables.
-    package let fingerprint: UInt64
+    /// A hash of the key and the version, which orders concurrent changes of the holders.
+    package let versionHash: UInt64
 
     package init(_ image: SavedImage, stamp: Int64, writer: PeerID, isRemoved: Bool = false, generation: UInt32 = 0) {
         (self.image, self.stamp, self.writer) = (image, stamp, writer)
         (self.isRemoved, self.generation) = (isRemoved, generation)
         let text = "\(Key(image).digest) \(stamp) \(writer) \(isRemoved) \(generation) \(image.holders.map(\.rawValue))"
-        fingerprint = Digest.of(text.utf8).bytes.prefix(8).reduce(0) { $0 << 8 | UInt64($1) }
+        versionHash = Digest.of(text.utf8).bytes.prefix(8).reduce(0) { $0 << 8 | UInt64($1) }
     }
 
     package var key: Key { Key(image) }
@@ -58,10 +58,10 @@ package struct SavedImageEntry: Hashable, Sendable {
     }
 
     /// Orders all versions and saves totally, so that every node picks the same winner.
-    func isNewer(than other: Self) -> Bool {
-        (stamp, writer, image.root.digest, isRemoved ? 1 : 0, generation, fingerprint) > (
+    package func supersedes(_ other: Self) -> Bool {
+        (stamp, writer, image.root.digest, isRemoved ? 1 : 0, generation, versionHash) > (
             other.stamp, other.writer, other.image.root.digest, other.isRemoved ? 1 : 0, other.generation,
-            other.fingerprint
+            other.versionHash
         )
     }
 }

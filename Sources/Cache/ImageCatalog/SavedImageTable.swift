@@ -8,13 +8,11 @@ package import OCI
 /// Merging is commutative and idempotent. A tag belongs to its newest entry, and to no image if that one has expired or
 /// was removed. Older entries of the tag remain as untagged images. `now` is always a Unix time in seconds.
 package struct SavedImageTable: Sendable {
-    /// The most entries, with tombstones; their fingerprints must fit into one message.
+    /// The most entries, with tombstones; every node has them in memory.
     package static let entriesMax = 40_000
 
     private var repositories: [String: [SavedImageEntry.Key: SavedImageEntry]] = [:]
     package private(set) var count = 0
-    /// Equal at nodes that have the same entries; zero for none.
-    package private(set) var checksum: UInt64 = 0
 
     package init() {}
 
@@ -30,38 +28,37 @@ package struct SavedImageTable: Sendable {
     package mutating func merge(_ entries: [SavedImageEntry]) -> [SavedImageEntry] {
         entries.filter { entry in
             let known = self[entry.key]
-            guard known.map(entry.isNewer) ?? (count < Self.entriesMax) else { return false }
+            guard known.map(entry.supersedes) ?? (count < Self.entriesMax) else { return false }
             repositories[entry.image.repository, default: [:]][entry.key] = entry
-            checksum ^= entry.fingerprint ^ (known?.fingerprint ?? 0)
             if known == nil { count += 1 }
             return true
         }
     }
 
-    /// Deletes the expired entries and returns them.
+    package mutating func remove(_ entries: [SavedImageEntry]) {
+        for key in entries.map(\.key) where repositories[key.repository]?.removeValue(forKey: key) != nil {
+            count -= 1
+            if repositories[key.repository]?.isEmpty == true { repositories[key.repository] = nil }
+        }
+    }
+
+    /// Returns the expired entries that may be removed.
     ///
     /// An entry stays while an older one of its tag does, because that one would otherwise get the tag back.
-    @discardableResult
-    package mutating func purge(at now: Int64) -> [SavedImageEntry] {
-        var purged: [SavedImageEntry] = []
-        for (name, entries) in repositories where entries.values.contains(where: { $0.image.expires <= now }) {
+    package func expired(at now: Int64) -> [SavedImageEntry] {
+        var expired: [SavedImageEntry] = []
+        for entries in repositories.values where entries.values.contains(where: { $0.image.expires <= now }) {
             var lasting: Set<Tag> = []
-            for entry in entries.values.sorted(by: { $1.isNewer(than: $0) }) {
+            for entry in entries.values.sorted(by: { $1.supersedes($0) }) {
                 let tag = Tag(entry.image)
                 if now < entry.image.expires {
                     if let tag { lasting.insert(tag) }
                 } else if tag.map(lasting.contains) != true {
-                    purged.append(entry)
+                    expired.append(entry)
                 }
             }
-            if purged.count(where: { $0.image.repository == name }) == entries.count { repositories[name] = nil }
         }
-        for entry in purged {
-            repositories[entry.image.repository]?[entry.key] = nil
-            checksum ^= entry.fingerprint
-        }
-        count -= purged.count
-        return purged
+        return expired
     }
 
     /// Returns the entry for a save, which wins over all that this table has for the name, whatever the clock says.
@@ -133,12 +130,12 @@ package struct SavedImageTable: Sendable {
 
     /// Returns the live entries, newest first.
     func live(at now: Int64) -> [Resolved] {
-        repositories.keys.flatMap { live(in: $0, at: now) }.sorted { $0.entry.isNewer(than: $1.entry) }
+        repositories.keys.flatMap { live(in: $0, at: now) }.sorted { $0.entry.supersedes($1.entry) }
     }
 
     func live(in repository: String, at now: Int64) -> [Resolved] {
         var taken: Set<Tag> = []
-        return (repositories[repository] ?? [:]).values.sorted { $0.isNewer(than: $1) }.compactMap { entry in
+        return (repositories[repository] ?? [:]).values.sorted { $0.supersedes($1) }.compactMap { entry in
             var image = entry.image
             if let tag = Tag(image), !taken.insert(tag).inserted { image.tag = nil }
             return entry.isLive(at: now) ? (entry, image) : nil

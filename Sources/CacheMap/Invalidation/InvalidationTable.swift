@@ -20,6 +20,36 @@ package struct Invalidation: Hashable, Sendable {
     }
 }
 
+extension Invalidation: ReplicatedEntry {
+    package typealias Table = InvalidationTable
+
+    /// Of two with one generation, a revocation wins.
+    package func supersedes(_ other: Self) -> Bool {
+        (generation, holder?.rawValue ?? .max, scope) > (other.generation, other.holder?.rawValue ?? .max, other.scope)
+    }
+
+    package var encoded: [UInt8] {
+        var writer = ByteWriter()
+        writer.append(contentsOf: key.digest.bytes)
+        writer.append(UInt64(bitPattern: generation))
+        writer.append(text: scope.path)
+        if let holder { writer.append(holder.rawValue) }
+        return writer.bytes
+    }
+
+    package init(decoding bytes: [UInt8]) throws {
+        var reader = ByteReader(bytes)
+        let digest = Digest(bytes: try reader.read(count: Digest.byteCount))
+        let generation = Int64(bitPattern: try reader.read(UInt64.self))
+        guard let digest, let scope = CacheScope(try reader.readText("scope", limit: bytes.count)) else {
+            throw CodecError.invalid(field: "scope")
+        }
+        let holder = reader.remaining > 0 ? PeerID(rawValue: try reader.read(UInt64.self)) : nil
+        try reader.finish()
+        self.init(key: CacheKey(digest), generation: generation, holder: holder, scope: scope)
+    }
+}
+
 /// Horizons: entries that stand for all of a scope's entries up to a generation, which can then be dropped.
 extension Invalidation {
     private static let everyStep = Lineage.marker("every step")
@@ -41,32 +71,29 @@ extension Invalidation {
 ///
 /// Every node has a replica; replicas converge whatever the order of merges. The table never forgets that a run is
 /// obsolete: it drops an entry only for a horizon, which invalidates all runs of that age in the entry's scope.
-package struct InvalidationTable: Sendable {
+package struct InvalidationTable: ReplicatedTable {
     /// The number of entries beyond which horizons replace the oldest; the table then takes about 8 MB.
     package static let capacityDefault = 65_536
-    /// Anti-entropy compares one checksum per bucket, and sends the buckets that differ.
-    package static let bucketCount = 256
     /// A run that ended this many nanoseconds after a horizon began after it, despite long steps and clock skew: a day.
     package static let horizonMargin: Int64 = 86_400 * 1_000_000_000
 
     private let capacity: Int
-    private var entries: [CacheKey: Invalidation] = [:]
-    /// The XOR of the hashes of each bucket's entries.
-    package private(set) var checksums = [UInt64](repeating: 0, count: bucketCount)
+    package private(set) var entries: [CacheKey: Invalidation] = [:]
     private var newest: Int64 = 0
     /// The entries that are horizons, by scope.
     private var horizonsByScope: [CacheScope: [CacheKey: Invalidation]] = [:]
-    /// The entries that are rules of `peerbuild cache revoke`, by key.
-    ///
-    /// They are never dropped, because cache mounts and saved images are not swept.
-    private var revocations: [CacheKey: Revocation] = [:]
+    /// The rules of `peerbuild cache revoke` that the queries apply too; they are replicated as a map of their own.
+    package var revocations = EntryTable<ResultRevocation>()
+
+    package init() { capacity = Self.capacityDefault }
+
+    package init(capacity: Int) { self.capacity = capacity }
+
     /// The generation of the newest revocation; 0 if there is none.
-    package private(set) var revocationGeneration: Int64 = 0
+    package var revocationGeneration: Int64 { revocations.entries.lazy.map(\.generation).max() ?? 0 }
 
-    package init(capacity: Int = capacityDefault) { self.capacity = capacity }
-
-    /// Whether no key was ever invalidated.
-    package var isEmpty: Bool { newest == 0 }
+    /// Whether nothing was ever invalidated or revoked.
+    package var isEmpty: Bool { newest == 0 && revocations.entries.isEmpty }
 
     /// The newest invalidation of a key.
     package subscript(key: CacheKey) -> Invalidation? { entries[key] }
@@ -80,7 +107,7 @@ package struct InvalidationTable: Sendable {
 
     /// Whether none of the runs was revoked, or invalidated by `scope` or one of its ancestors.
     package func isValid(_ lineage: Lineage, in scope: CacheScope = .root) -> Bool {
-        guard !revocations.values.contains(where: { $0.covers(lineage) }) else { return false }
+        guard !revocations.entries.contains(where: { $0.covers(lineage) }) else { return false }
         guard !entries.isEmpty else { return true }
         let (readable, horizon) = (scope.readable, horizons(in: scope).map(\.generation).max() ?? 0)
         return lineage.runs.allSatisfy { run in
@@ -104,62 +131,40 @@ package struct InvalidationTable: Sendable {
     ///
     /// Cache mounts do not record their writers, so each such revocation replaces them.
     package func revocationGeneration(in scope: CacheScope) -> Int64 {
-        revocations.values.filter { $0.affects(scope) }.map(\.generation).max() ?? 0
+        revocations.entries.filter { $0.affects(scope) }.map(\.generation).max() ?? 0
     }
 
     /// Whether a remote cache's result from that Unix time in nanoseconds may be a revoked one.
     ///
     /// Remote caches do not record who made a result.
     package func mayBeRevoked(remoteResultFrom time: Int64, in scope: CacheScope) -> Bool {
-        revocations.values.contains { time < $0.end && $0.affects(scope) }
+        revocations.entries.contains { time < $0.end && $0.affects(scope) }
     }
 
     /// Returns a generation above all known ones, even if this node's clock is behind.
     ///
     /// `now` is in Unix nanoseconds. The random `jitter` separates nodes that start from the same generation.
     package func nextGeneration(now: Int64, jitter: UInt16) -> Int64 {
-        max(now, min(newest, .max - 1 - Int64(jitter)) + 1 + Int64(jitter))
+        max(now, min(max(newest, revocationGeneration), .max - 1 - Int64(jitter)) + 1 + Int64(jitter))
     }
 
     /// Adds invalidations, and returns those that are newer than the table's.
     package mutating func merge(_ invalidations: [Invalidation]) -> [Invalidation] {
         invalidations.filter { entry in
-            let rule = Revocation(entry)
-            guard entry.generation > entries[entry.key]?.generation ?? 0, !isSuperseded(entry) else { return false }
-            if entry.isHorizon { horizonsByScope[entry.scope, default: [:]][entry.key] = entry }
-            if let rule {
-                revocations[entry.key] = rule
-                revocationGeneration = max(revocationGeneration, rule.generation)
+            guard entries[entry.key].map(entry.supersedes) ?? (entry.generation > 0), !isSuperseded(entry) else {
+                return false
             }
-            if let old = entries.updateValue(entry, forKey: entry.key) { toggle(old) }
-            toggle(entry)
+            if entry.isHorizon { horizonsByScope[entry.scope, default: [:]][entry.key] = entry }
+            entries[entry.key] = entry
             newest = max(newest, entry.generation)
             return true
         }
     }
 
-    private mutating func toggle(_ entry: Invalidation) {
-        let seed = entry.key.digest.bytes.suffix(8).reduce(0) { $0 << 8 | UInt64($1) }
-        var hash = SplitMix64(seed: seed ^ UInt64(bitPattern: entry.generation))
-        checksums[Self.bucket(of: entry.key)] ^= hash.next()
-    }
-
-    private static func bucket(of key: CacheKey) -> Int { Int(key.digest.bytes[0]) }
-
-    /// The buckets in which another replica's `checksums` differ from this one's.
-    package func buckets(differingFrom other: [UInt64]) -> [Int] {
-        zip(checksums, other).enumerated().filter { $0.element.0 != $0.element.1 }.map(\.offset)
-    }
-
-    /// The entries of some buckets, in ascending order of keys.
-    package func entries(in buckets: Set<Int>) -> [Invalidation] {
-        entries.values.filter { buckets.contains(Self.bucket(of: $0.key)) }.sorted { $0.key < $1.key }
-    }
-
     // MARK: Compaction
 
     /// All entries that are horizons.
-    package var horizons: [Invalidation] { horizonsByScope.values.flatMap(\.values) }
+    private var horizons: [Invalidation] { horizonsByScope.values.flatMap(\.values) }
 
     /// The horizons that bring the table back within its capacity; none while every scope fits in its share.
     ///
@@ -172,9 +177,7 @@ package struct InvalidationTable: Sendable {
             if horizon.generation > needed[horizon.key]?.generation ?? 0 { needed[horizon.key] = horizon }
         }
         func share(of scope: CacheScope) -> Int { scope.isRoot ? capacity : capacity >> (scope.components.count + 1) }
-        let steps = entries.values.filter {
-            revocations[$0.key] == nil && horizonsByScope[$0.scope]?[$0.key] == nil && !isSuperseded($0)
-        }
+        let steps = entries.values.filter { horizonsByScope[$0.scope]?[$0.key] == nil && !isSuperseded($0) }
         var counts: [CacheScope: Int] = [:]
         for entry in steps.sorted(by: {
             ($1.scope.components.count, $0.generation, $0.key) > ($0.scope.components.count, $1.generation, $1.key)
@@ -203,13 +206,11 @@ package struct InvalidationTable: Sendable {
 
     private func isSuperseded(_ entry: Invalidation) -> Bool {
         horizons(in: entry.scope).contains { $0.generation >= entry.generation && $0.key != entry.key }
-            && Revocation(entry) == nil
     }
 
     /// Drops superseded entries, unless they were replaced since.
     package mutating func remove(_ dropped: [Invalidation]) {
         for entry in dropped where entries[entry.key] == entry {
-            toggle(entry)
             entries[entry.key] = nil
             horizonsByScope[entry.scope]?[entry.key] = nil
             if horizonsByScope[entry.scope]?.isEmpty == true { horizonsByScope[entry.scope] = nil }

@@ -112,9 +112,9 @@ package struct LoginRule: Sendable, Hashable {
         let trusted = policies.untrustedAncestor(of: scope)?.parent?.components ?? names
         let child = names.dropFirst(trusted.prefix { !Self.isChild($0) }.count).joined(separator: "/")
         let full = job.name + rest + (child.isEmpty ? "" : "\(BuildIdentity.jobSeparator)\(child)")
-        guard job.name.utf8.count + rest.utf8.count <= RevocationList.nameBytesMax else {
+        guard job.name.utf8.count + rest.utf8.count <= RevokedIdentity.nameBytesMax else {
             throw .denied(
-                "the name \(ClientIdentity.escaped(full)) has more than \(RevocationList.nameBytesMax) bytes; "
+                "the name \(ClientIdentity.escaped(full)) has more than \(RevokedIdentity.nameBytesMax) bytes; "
                     + "have an administrator use a shorter claim in the rule's name")
         }
         return ClientIdentity(name: full, role: child.isEmpty ? role : min(role, .build), scope: scope)

@@ -14,11 +14,12 @@ internal import Tasks
 internal import Wire
 internal import Worker
 
-/// The components of a node that deal with other nodes: links, membership, keys and the cache map.
+/// The components of a node that deal with other nodes: links, membership, keys, the cache map and replicated maps.
 struct ClusterComponents: Sendable {
     let links: PeerLinks
     let cluster: ClusterShell
     let digests: CacheMapShell
+    let maps: ReplicatedMaps
     let keys: KeyShell
     let pullTokens: PullTokenSigner
     let stalls: StallMonitor
@@ -79,6 +80,9 @@ struct ClusterComponents: Sendable {
             })
         cluster = ClusterShell(own: membership.own, shell: shell, links: links, file: snapshotFile, logger: logger)
         stalls = StallMonitor(cluster: cluster, links: links, jobs: jobs, logger: logger)
+        maps = ReplicatedMaps(
+            storage: MapDirectory(root: root.path), dialer: cluster, seed: settings.process.randomSeed, jobs: jobs,
+            logger: logger)
 
         let loadChanged = { @Sendable [reportLoad] () async -> Void in await (try? reportLoad.outcome?.get())?() }
         let makeExchange = Self.exchangeMaker(settings, root, membership, period: gossip.period)

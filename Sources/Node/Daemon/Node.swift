@@ -95,17 +95,20 @@ package final class Node: Sendable {
             policies: settings.scopes, memoryBytes: Int(clamping: steps.machineMemoryBytes ?? 0), cpus: CPULimit.count)
         var mounts = settings.mounts
         mounts.scopes = settings.scopes
+        let invalidations = try Invalidations(
+            maps: peers.maps, former: root.stores.records.formerInvalidations(),
+            seed: settings.process.randomSeed)
         executing = try ExecutionParts(
             slotCount: settings.worker.slots, spareSlots: settings.worker.spareSlots,
             leaseRenewalInterval: settings.process.leaseRenewalInterval, hasClusterKey: hasClusterKey,
             trees: settings.process.treeSender, diskLimits: settings.disk, mountSettings: mounts,
             stores: root.stores, steps: steps, capabilities: settings.capabilities(of: root.selfID, steps: steps),
-            registry: registry, cluster: peers.cluster, digests: peers.digests, shares: shares, jobs: jobs,
-            logger: logger)
+            registry: registry, cluster: peers.cluster, digests: peers.digests, invalidations: invalidations,
+            shares: shares, jobs: jobs, logger: logger)
         savedImages = try SavedImageService(
             settings.savedImages, scopes: settings.scopes, stores: root.stores, cluster: peers.cluster,
-            expectsPeers: peers.remembersPeers || !settings.cluster.join.isEmpty, fetcher: executing.fetcher,
-            disk: executing.disk, invalidations: executing.records.invalidations, jobs: jobs, logger: logger)
+            maps: peers.maps, expectsPeers: peers.remembersPeers || !settings.cluster.join.isEmpty,
+            fetcher: executing.fetcher, disk: executing.disk, invalidations: invalidations, jobs: jobs, logger: logger)
 
         coordinator = try Coordinator(
             stores: root.stores, executing: executing, cluster: peers.cluster, jobs: jobs,
@@ -128,9 +131,10 @@ package final class Node: Sendable {
             settings, root.stores, executing, hasClusterKey: hasClusterKey, cluster: peers.cluster, jobs: jobs, logger)
         let drain = NodeDrain(
             settings, stores: root.stores, peers: peers, executing: executing, builds: builds, images: savedImages)
-        let revocations = try Revocations(
-            root: root.path, startupTimeout: Revocations.startupTimeout(settings, remembersPeers: peers.remembersPeers),
-            dialer: peers.cluster, jobs: jobs, logger: logger)
+        let revoked = try RevokedIdentities(
+            maps: peers.maps, root: root.path, authenticatesClients: settings.api.authenticatesClients,
+            seedTimeout: settings.cluster.join.isEmpty ? .zero : settings.cluster.seedTimeout,
+            remembersPeers: peers.remembersPeers, logger: logger)
         var server = PeerServer(
             stores: root.stores, peers: peers, executing: executing, coordinator: coordinator, history: history.server,
             dashboard: DashboardService(
@@ -138,11 +142,11 @@ package final class Node: Sendable {
                 shares: shares, jobs: jobs
             ), drains: DrainService(cluster: peers.cluster, own: drain),
             doctor: Doctor(settings, peers: peers, executing: executing, steps: steps),
-            revocations: revocations, savedImages: savedImages,
+            revokedIdentities: revoked, savedImages: savedImages,
             logins: LoginService(
                 settings.login, policies: settings.scopes, sign: settings.process.signCertificate,
                 hasClusterKey: settings.process.hasClusterKey, dialer: peers.cluster,
-                isRevoked: { revocations.revokes($0) }, jobs: jobs, logger: logger),
+                isRevoked: { revoked.revokes($0) }, jobs: jobs, logger: logger),
             spans: settings.process.spans, logger: logger)
         server.services = server.registry()
         self.server = server
@@ -221,14 +225,14 @@ package final class Node: Sendable {
     private func connectComponents() async {
         peers.reportLoad.fulfil { [weak self] in await self?.reportLoad() }
         await peers.digests.start { [server] in server.answer($0) }
-        await executing.records.invalidations.start { [weak solver = coordinator.solver] in
-            await solver?.invalidated($0)
-        }
+        executing.records.invalidations.observe(
+            invalidated: { [weak solver = coordinator.solver] in await solver?.invalidated($0) },
+            revoked: { [weak solver = coordinator.solver] in await solver?.resultsRevoked() })
         executing.images.saved.connect(
             settings.savedImages, pullHost: settings.savedImages.registryNames.first ?? registryHosts.first,
             images: savedImages, reader: executing.savedBlobs)
-        executing.executor.orphans.revocation.fulfil { [revocations = server.revocations] in
-            try await revocations.waitUntilRevoked($0)
+        executing.executor.orphans.revocation.fulfil { [revoked = server.revokedIdentities] in
+            try await revoked.waitUntilRevoked($0)
         }
         dashboard.show(self)
         stores.snapshots.observeFailedCopies { [logger] layer, error in
@@ -262,7 +266,11 @@ package final class Node: Sendable {
             }
         }
         jobs.start { [executing] in await executing.runner.capabilities.watchNetwork() }
-        jobs.start { [server] in await server.revocations.run() }
+        jobs.start { [peers] in await peers.maps.run() }
+        let sweeper = InvalidationSweeper(
+            executing.records.invalidations, store: stores.records, digests: peers.digests, logger: logger)
+        jobs.start { await sweeper.run() }
+        jobs.start { [server] in await server.revokedIdentities.run() }
         jobs.start { [savedImages] in await savedImages.run() }
         jobs.start { [dashboard] in await dashboard.run() }
         jobs.start { [scheduler = coordinator.scheduler, path = stores.root + "/step-times.json", logger] in
@@ -344,10 +352,9 @@ package final class Node: Sendable {
         if peer != selfID, change.member.isUp { joinDeadline.withLock { $0 = nil } }
         if change.kind != .load, change.kind != .cacheSummary { listeners.put(()) }
         await peers.digests.memberChanged(change, clusterSize: peers.cluster.livePeers.count + 1)
-        server.revocations.memberChanged(change)
+        peers.maps.memberChanged(change)
         savedImages.memberChanged(change)
         await executing.reconciliation.memberChanged(change)
-        await executing.records.invalidations.memberChanged(change)
         guard peer != selfID, change.kind == .died || change.kind == .left || change.kind == .restarted else { return }
         await executing.claimServer.nodeLost(peer)
         await coordinator.solver.nodeLost(peer, hasLeft: change.kind == .left)

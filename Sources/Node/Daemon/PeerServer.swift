@@ -43,7 +43,7 @@ struct PeerServer: Sendable {
     let dashboard: DashboardService
     let drains: DrainService
     let doctor: Doctor
-    let revocations: Revocations
+    let revokedIdentities: RevokedIdentities
     let savedImages: SavedImageService
     let logins: LoginService
     let spans: SpanQueue?
@@ -66,6 +66,7 @@ struct PeerServer: Sendable {
         services.register(.gossip) { stream, _ in try await cluster.serveExchange(stream) }
         services.register(.keys) { stream, _ in try await peers.keys.serve(stream) }
         services.register(.echo) { await peers.stalls.serve($0, from: $1) }
+        peers.maps.register(in: &services)
 
         services.register(.offer) { try await coordinator.scheduler.serveOffer($0, from: $1) }
         services.register(unary: .times) { request, _ in try await coordinator.scheduler.serveTimes(request) }
@@ -83,7 +84,6 @@ struct PeerServer: Sendable {
         services.register(unary: .content) { request, _ in try await content(request) }
         services.register(unary: .lease) { request, _ in try lease(request) }
         services.register(.reconcile) { try await executing.reconciliation.serve($0, from: $1) }
-        services.register(.invalidations) { stream, _ in try await executing.records.invalidations.serve(stream) }
         services.register(.copies) { try await replicaReceiver.serve($0, from: $1) }
         services.register(.mounts) { try await executing.mounts.serve($0, from: $1) { cluster.isDraining } }
         services.register(.directories) { try await coordinator.contextReplicator.serve($0, from: $1) }
@@ -103,7 +103,6 @@ struct PeerServer: Sendable {
         services.register(unary: .scopeUsage) { request, _ in try scopeUsage.serve(request) }
         services.register(.history) { stream, _ in try await history.serve(stream) }
         services.register(.live) { stream, _ in try await dashboard.serve(stream) }
-        services.register(unary: .revocations) { request, _ in try await revocations.serve(request) }
         services.register(unary: .login) { request, _ in await logins.serve(request) }
         services.register(.doctor) { try await doctor.serve($0, from: $1) }
         return services

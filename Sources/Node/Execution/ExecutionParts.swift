@@ -47,7 +47,7 @@ package struct ExecutionParts: Sendable {
         slotCount: Int, spareSlots: Int?, leaseRenewalInterval: Duration, hasClusterKey: Bool, trees: (any TreeSender)?,
         diskLimits: DiskLimits, mountSettings: MountSettings, stores: NodeStores, steps: ContainerExecutor,
         capabilities: LocalCapabilities, registry: RegistryClient, cluster: any PeerDialer, digests: CacheMapShell,
-        shares: NodeShares, jobs: TaskRegistry, logger: Logger
+        invalidations: Invalidations, shares: NodeShares, jobs: TaskRegistry, logger: Logger
     ) throws {
         let (snapshots, blobs) = (stores.snapshots, stores.blobs)
         disk = GarbageCollector(
@@ -62,9 +62,7 @@ package struct ExecutionParts: Sendable {
                     below: group.path, untrusted: group.untrusted, isUnified: group.isUnified, KernelFile.content(of:))
             })
         records = RecordIndex(
-            store: stores.records, snapshots: snapshots, digests: digests,
-            invalidations: try Invalidations(
-                store: stores.records, digests: digests, dialer: cluster, jobs: jobs, logger: logger),
+            store: stores.records, snapshots: snapshots, digests: digests, invalidations: invalidations,
             dialer: cluster, counters: counters, logger: logger)
         integrity = try StoreIntegrity(stores: stores, records: records, dialer: cluster, jobs: jobs, logger: logger)
         leases = LeaseRenewal(dialer: cluster, interval: leaseRenewalInterval, logger: logger)

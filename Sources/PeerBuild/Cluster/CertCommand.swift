@@ -126,7 +126,7 @@ struct CertCommand: ParsableCommand {
                 try await $0.cluster.revokeIdentity(request, options: $1)
             }
             for name in response.revoked { Terminal.printResult(name) }
-            if let name, !undo, RevocationList.isMistakenLogin(name) {
+            if let name, !undo, RevokedIdentity.isMistakenLogin(name) {
                 Terminal.printError(
                     "warning: \"\(name)\" does not look like the name of a login, so it may revoke nobody; a pull request "
                         + "has a name like github:acme/shop#pr-7, which `peerbuild whoami` and the audit log show")

@@ -49,12 +49,12 @@ package final class ClusterMounts: CacheMountSynchronizer {
     let jobs: TaskRegistry
     let logger: Logger
     private let claims: ClaimClient
-    let invalidations: any InvalidationProvider
+    let invalidations: Invalidations
     private let table: Mutex<Table>
 
     package init(
         _ shelf: CacheMountStore, _ settings: MountSettings, fetcher: LayerFetcher, disk: GarbageCollector,
-        isIdle: @escaping @Sendable () -> Bool, claims: ClaimClient, invalidations: any InvalidationProvider,
+        isIdle: @escaping @Sendable () -> Bool, claims: ClaimClient, invalidations: Invalidations,
         jobs: TaskRegistry, logger: Logger
     ) {
         self.shelf = shelf

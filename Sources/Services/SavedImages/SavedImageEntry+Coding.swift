@@ -7,6 +7,19 @@ package import Interfaces
 internal import OCI
 internal import SwiftProtobuf
 
+extension SavedImageEntry: ReplicatedEntry {
+    package typealias Table = SavedImageTable
+
+    /// Encoding fails only for messages with required fields.
+    package var encoded: [UInt8] { (try? PeerMessage.savedImage(self).serializedBytes()) ?? [] }
+
+    package init(decoding bytes: [UInt8]) throws {
+        self = try PeerMessage.savedImageEntry(Peerbuild_Peer_V1_SavedImage(serializedBytes: bytes))
+    }
+}
+
+extension SavedImageTable: ReplicatedTable {}
+
 /// The wire and disk form of saved images.
 extension PeerMessage {
     private static let savedTextBytesMax = 255

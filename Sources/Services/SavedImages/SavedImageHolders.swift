@@ -1,4 +1,4 @@
-internal import Cluster
+package import Cluster
 internal import ClusterCache
 internal import ClusterModel
 internal import ContentStore
@@ -10,6 +10,11 @@ internal import OCI
 internal import SwiftProtobuf
 internal import Tasks
 
+extension PeerService {
+    /// Asks a node to fetch and pin the blobs of a saved image.
+    package static let holdImage = PeerService("holdImage")
+}
+
 /// Copies saved images to their holders, and replaces the holders and blobs that are lost.
 actor SavedImageHolders {
     /// The most nodes that are asked to hold one image.
@@ -18,7 +23,7 @@ actor SavedImageHolders {
     private static let copyTimeoutMin = Duration.seconds(60)
     private static let bytesPerSecondMin: Int64 = 2_000_000
 
-    private let exchange: SavedImageExchange
+    private let store: SavedImageStore
     private let cluster: any ClusterMembership
     private let blobs: ContentStore
     private let fetcher: LayerFetcher
@@ -33,16 +38,16 @@ actor SavedImageHolders {
     private var unrepaired = 0
 
     init(
-        exchange: SavedImageExchange, cluster: any ClusterMembership, blobs: ContentStore, fetcher: LayerFetcher,
+        store: SavedImageStore, cluster: any ClusterMembership, blobs: ContentStore, fetcher: LayerFetcher,
         disk: GarbageCollector, bytesMax: Int64, repairDelay: Duration, logger: Logger
     ) {
-        (self.exchange, self.cluster, self.blobs, self.fetcher) = (exchange, cluster, blobs, fetcher)
+        (self.store, self.cluster, self.blobs, self.fetcher) = (store, cluster, blobs, fetcher)
         (self.disk, self.bytesMax, self.repairDelay, self.logger) = (disk, bytesMax, repairDelay, logger)
     }
 
     /// The current members, none of which counts as lost.
     nonisolated var view: HolderRepair {
-        let (own, peers) = (cluster.selfID, exchange.peers)
+        let (own, peers) = (cluster.selfID, cluster.livePeers)
         return HolderRepair(
             own: own, live: [own] + peers.map(\.id),
             inService: (cluster.isDraining ? [] : [own]) + peers.filter { !$0.load.isDraining }.map(\.id))
@@ -54,7 +59,7 @@ actor SavedImageHolders {
     ) async throws(CancellationError) -> (holders: [PeerID], failure: String?) {
         var (holders, failure) = ([PeerID](), String?.none)
         let (key, placement) = (Digest.of(image.repository.utf8), cluster.replicaPlacement(among: nodes))
-        let affinity = exchange.store.table.affinity(to: image, at: UnixTime.seconds)
+        let affinity = store.table.affinity(to: image, at: UnixTime.seconds)
         var asked: Set<PeerID> = []
         while holders.count < count, asked.count < Self.attemptsMax {
             // After a failure, any zone will do: the attempts must not all go to one that is unreachable.
@@ -90,7 +95,7 @@ actor SavedImageHolders {
         let bytes = missing.reduce(0) { $0 + $1.size }
         guard
             missing.isEmpty
-                || exchange.store.table.bytes(with: image, heldBy: cluster.selfID, at: UnixTime.seconds) <= bytesMax
+                || store.table.bytes(with: image, heldBy: cluster.selfID, at: UnixTime.seconds) <= bytesMax
         else { throw BuildError("its disk is too small for more saved images; set --saved-image-quota to allow them") }
         if !missing.isEmpty, await !disk.reclaimSpace(forReplicaOf: bytes) {
             throw BuildError("its disk is full, or --cache-max is too low")
@@ -100,12 +105,12 @@ actor SavedImageHolders {
                 throw BuildError("no reachable node has blob \(blob.digest)")
             }
         }
-        exchange.store.reserve(image)
+        store.reserve(image)
     }
 
     /// Fetches the blobs that this node has lost, as to corruption, and replaces the holders that are lost.
     func repair() async {
-        let entries = exchange.store.table.entries.filter { $0.isLive(at: UnixTime.seconds) }
+        let entries = store.table.entries.filter { $0.isLive(at: UnixTime.seconds) }
         var view = view
         let absent = Set(entries.flatMap(\.image.holders)).subtracting(view.inService)
         absentSince = Dictionary(uniqueKeysWithValues: absent.map { ($0, absentSince[$0] ?? .now) })
@@ -115,7 +120,7 @@ actor SavedImageHolders {
         for entry in entries where !Task.isCancelled {
             let image = entry.image
             let (isHolder, isDue) = (image.holders.contains(view.own), view.isDue(image.holders))
-            guard isHolder || isDue, exchange.store.table[entry.key] == entry else { continue }
+            guard isHolder || isDue, store.table[entry.key] == entry else { continue }
             for blob in image.blobs where isStored[blob.digest] == nil {
                 isStored[blob.digest] = blobs.facts(of: blob.digest) != nil
             }
@@ -135,7 +140,7 @@ actor SavedImageHolders {
     /// Makes sure that a node in service holds each of this node's images; returns the last failure.
     nonisolated func handOver() async -> String? {
         var failure: String?
-        for entry in exchange.store.table.entries where entry.image.holders.contains(cluster.selfID) {
+        for entry in store.table.entries where entry.image.holders.contains(cluster.selfID) {
             guard entry.isLive(at: UnixTime.seconds), !Task.isCancelled else { continue }
             do { try await move(entry, to: view.inService, count: 1) } catch { failure = "\(error)" }
         }
@@ -146,12 +151,12 @@ actor SavedImageHolders {
         _ entry: SavedImageEntry, to nodes: [PeerID], count: Int = SavedImageTable.copies
     ) async throws {
         let (confirmed, failure) = try await place(entry.image, at: nodes, count: count)
-        let changed = exchange.store.update { table in
+        let changed = await store.index.update { table in
             guard let current = table[entry.key], current.stamp == entry.stamp, !current.isRemoved else { return [] }
             let holders = HolderRepair.holders(confirmed: confirmed, former: current.image.holders)
             return holders == current.image.holders ? [] : [current.held(by: holders)]
         }
-        if !changed.isEmpty { _ = try await exchange.publish(changed) }
+        if !changed.isEmpty { _ = try await store.index.publish(changed) }
         if confirmed.count < count, let failure { throw BuildError(failure) }
     }
 }

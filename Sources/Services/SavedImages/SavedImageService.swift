@@ -29,20 +29,15 @@ package final class SavedImageService: Sendable {
         package let quota: Int64
     }
 
-    /// The longest time between two rounds of expiry, anti-entropy and repair.
+    /// The longest time between two rounds of expiry and repair.
     private static let maintenanceInterval = Duration.seconds(15)
     /// The time after the start, and after joining, for which reads wait for the tables of peers.
     private static let startupTimeout = Duration.seconds(5)
-    /// The number of tables that a joining node reads; one is not enough, because that peer may be new too.
-    private static let startupPeers = 3
-    private static let retryDelay = Duration.seconds(1)
-    private static let attempts = 5
 
     package let settings: SavedImageSettings
     private let quota: Int64
     private let scopes: ScopePolicies
     private let store: SavedImageStore
-    private let exchange: SavedImageExchange
     private let holders: SavedImageHolders
     private let invalidations: Invalidations
     private let selfID: PeerID
@@ -56,24 +51,21 @@ package final class SavedImageService: Sendable {
     /// Reads the index, and pins the blobs that this node holds.
     package init(
         _ settings: SavedImageSettings, scopes: ScopePolicies, stores: NodeStores, cluster: any ClusterMembership,
-        expectsPeers: Bool, fetcher: LayerFetcher, disk: GarbageCollector, invalidations: Invalidations,
-        jobs: TaskRegistry, logger: Logger
+        maps: ReplicatedMaps, expectsPeers: Bool, fetcher: LayerFetcher, disk: GarbageCollector,
+        invalidations: Invalidations, jobs: TaskRegistry, logger: Logger
     ) throws {
         (self.settings, self.scopes, self.jobs, self.logger) = (settings, scopes, jobs, logger)
         self.invalidations = invalidations
         selfID = cluster.selfID
         quota = settings.quota(forCacheOf: disk.capacity)
-        store = try SavedImageStore(
-            directory: stores.root + "/saved-images", selfID: selfID, blobs: stores.blobs, logger: logger)
-        exchange = SavedImageExchange(store: store, dialer: cluster)
+        store = try SavedImageStore(maps: maps, root: stores.root, selfID: selfID, blobs: stores.blobs, logger: logger)
         holders = SavedImageHolders(
-            exchange: exchange, cluster: cluster, blobs: stores.blobs, fetcher: fetcher, disk: disk,
+            store: store, cluster: cluster, blobs: stores.blobs, fetcher: fetcher, disk: disk,
             bytesMax: settings.quota == nil ? quota : .max, repairDelay: settings.repairDelay, logger: logger)
         if !expectsPeers { started.fulfil(()) }
     }
 
     package func register(in services: inout PeerServiceRegistry) {
-        services.register(unary: .savedImages) { [exchange] request, _ in try await exchange.serve(request) }
         services.register(unary: .holdImage) { [holders] (request: Peerbuild_Peer_V1_SavedImage, _) in
             let image = try PeerMessage.savedImageEntry(request).image
             do { try await holders.hold(image) } catch { return Google_Protobuf_StringValue("\(error)") }
@@ -81,7 +73,7 @@ package final class SavedImageService: Sendable {
         }
     }
 
-    /// Expires, replicates and repairs images until the task is cancelled.
+    /// Expires and repairs images until the task is cancelled.
     package func run() async {
         let interval = min(Self.maintenanceInterval, settings.repairDelay)
         await withDiscardingTaskGroup { group in
@@ -91,18 +83,16 @@ package final class SavedImageService: Sendable {
             }
             // Copies can take minutes, which must not delay the index.
             group.addTask { while (try? await Task.sleep(for: interval)) != nil { await self.holders.repair() } }
+            await store.finishImport()
             var checked: [UInt64] = []
             while (try? await Task.sleep(for: interval)) != nil {
                 store.purge()
                 do {
-                    let tables = invalidations.table.checksums + [store.table.checksum]
+                    let tables = [invalidations.revocationChecksum, store.index.checksum]
                     if tables != checked { try await removeRevoked() }
                     checked = tables
-                    try await store.flush()
-                    guard store.table.count > 0, let peer = exchange.peers.randomElement() else { continue }
-                    try await exchange.synchronize(with: peer.id)
                 } catch {
-                    logger.debug("cannot synchronize the saved images", metadata: ["error": "\(error)"])
+                    logger.debug("cannot remove revoked images", metadata: ["error": "\(error)"])
                 }
             }
         }
@@ -137,16 +127,9 @@ package final class SavedImageService: Sendable {
         logger.notice("audit", metadata: fields.compactMapValues { $0.map { .string($0) } })
     }
 
-    /// Compares the index with that of a peer that has joined or returned.
+    /// Makes reads wait for the index of peers when the node gets its first one.
     package func memberChanged(_ change: MemberChange) {
         guard change.member.id != selfID, change.member.isUp else { return }
-        readTablesOnce()
-        guard [.joined, .restarted, .returned, .refuted].contains(change.kind), store.table.count > 0 else { return }
-        synchronizeSoon(with: change.member.id)
-    }
-
-    /// Reads the tables of a few peers when the node has joined; reads wait for that.
-    private func readTablesOnce() {
         let done = Promise<Void>()
         let isFirst = joined.withLock { joined in
             guard joined == nil else { return false }
@@ -154,31 +137,11 @@ package final class SavedImageService: Sendable {
             return true
         }
         guard isFirst else { return }
-        jobs.start { [exchange, started] in
-            let peers = Array(exchange.peers.shuffled().prefix(Self.startupPeers))
-            _ = try? await withTimeout(Self.startupTimeout) {
-                await peers.concurrentMap { (try? await exchange.synchronize(with: $0.id)) != nil }
-            }
+        jobs.start { [store, started] in
+            _ = await store.index.waitUntilCurrent(within: Self.startupTimeout)
             done.fulfil(())
             started.fulfil(())
         }
-    }
-
-    private func synchronizeSoon(with peer: PeerID) {
-        jobs.start { [exchange] in
-            for _ in 0..<Self.attempts {
-                guard (try? await exchange.synchronize(with: peer)) == nil,
-                    (try? await Task.sleep(for: Self.retryDelay)) != nil
-                else { return }
-            }
-        }
-    }
-
-    /// Sends entries to all live peers, and returns the names of those that did not confirm, which it keeps trying.
-    private func publish(_ entries: [SavedImageEntry]) async throws -> [String] {
-        let missed = try await exchange.publish(entries)
-        for peer in missed { synchronizeSoon(with: peer.id) }
-        return missed.map(\.name)
     }
 
     /// Copies the images that no other node in service holds, for a drain; returns the last failure.
@@ -231,7 +194,7 @@ extension SavedImageService: SavedImageIndex {
     }
 
     package func remove(_ images: [SavedImage]) async throws {
-        let missed = try await publish(store.update { $0.tombstones(for: images, at: UnixTime.seconds) })
+        let missed = try await store.index.publish(store.table.tombstones(for: images, at: UnixTime.seconds))
         guard !missed.isEmpty else { return }
         logger.warning(
             "nodes did not confirm the removal of saved images, and serve them until they are reached",
@@ -271,7 +234,7 @@ extension SavedImageService: SavedImageWriter {
                     + "revoked meanwhile; run it again")
         }
         var previous: [SavedImage] = []
-        let entries = try store.update { table in
+        let entries = try await store.index.update { table in
             let time = Int64(UnixTime.milliseconds)
             previous = images.flatMap { table.images(in: $0.repository, for: $0.scope, scopes, at: UnixTime.seconds) }
             return try evictions(toSave: images, in: table)
@@ -288,7 +251,9 @@ extension SavedImageService: SavedImageWriter {
             audit(moved == nil ? "saving" : "moving", image, method: "save", by: image, replacing: moved)
         }
         return try await warnings
-            + publish(entries).map { "node \($0) did not confirm the save, and may not serve the image yet" }
+            + store.index.publish(entries).map {
+                "node \($0) did not confirm the save, and may not serve the image yet"
+            }
     }
 
     private func evictions(toSave images: [SavedImage], in table: SavedImageTable) throws -> [SavedImageEntry] {

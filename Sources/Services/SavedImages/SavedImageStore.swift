@@ -6,121 +6,88 @@ internal import ImageCatalog
 internal import Interfaces
 internal import Logging
 internal import OCI
-internal import Sodium
-internal import SwiftProtobuf
 internal import Synchronization
 internal import Tasks
 
-/// Keeps a node's `SavedImageTable` on disk, and pins the blobs of the images that the node holds.
-///
-/// Each entry is one file: the SHA-256 of its message, then the message.
-final class SavedImageStore: Sendable {
+/// The replicated index of saved images, and the pins on the blobs of those that this node holds.
+struct SavedImageStore: Sendable {
     /// The time for which a new copy is pinned before an entry must name this node as its holder.
     private static let reservationTTL = Duration.seconds(1_800)
 
-    private struct State {
-        var table = SavedImageTable()
-        /// The entries whose files are out of date.
-        var unwritten: Set<SavedImageEntry.Key> = []
-        var reservations: [SavedImageEntry.Key: (blobs: [Digest], until: ContinuousClock.Instant)] = [:]
+    private typealias Reservations = [SavedImageEntry.Key: (blobs: [Digest], until: ContinuousClock.Instant)]
+
+    private final class Pins: Sendable {
+        let selfID: PeerID
+        private let blobs: ContentStore
+        private let reservations = Mutex(Reservations())
+
+        init(selfID: PeerID, blobs: ContentStore) { (self.selfID, self.blobs) = (selfID, blobs) }
+
+        /// Changes the reservations and sets the pins; the table is read under the lock, so the last call wins.
+        func update(_ table: () -> SavedImageTable, _ change: (inout Reservations, SavedImageTable) -> Void) {
+            reservations.withLock { reservations in
+                let table = table()
+                change(&reservations, table)
+                let held = table.blobs(heldBy: selfID, at: UnixTime.seconds)
+                blobs.setPinned(held.union(reservations.values.flatMap(\.blobs)))
+            }
+        }
     }
 
-    private let state: Mutex<State>
-    /// Orders the writes.
-    private let writing = Mutex(())
-    private let directory: String
-    private let selfID: PeerID
-    private let blobs: ContentStore
+    let index: ReplicatedMap<SavedImageEntry>
+    private let pins: Pins
+    /// Where a root directory kept the index before it became a replicated map.
+    private let formerDirectory: String
 
-    /// Reads the entries; damaged ones are deleted, and come back from other nodes.
-    init(directory: String, selfID: PeerID, blobs: ContentStore, logger: Logger) throws {
-        (self.directory, self.selfID, self.blobs) = (directory, selfID, blobs)
+    init(maps: ReplicatedMaps, root: String, selfID: PeerID, blobs: ContentStore, logger: Logger) throws {
+        formerDirectory = root + "/saved-images"
+        pins = Pins(selfID: selfID, blobs: blobs)
+        index = try maps.open(
+            SavedImageEntry.self, named: "saved-images", importing: Self.formerEntries(in: formerDirectory, logger)
+        ) { [pins] added, table in
+            pins.update(table) { reservations, _ in
+                for entry in added where entry.image.holders.contains(selfID) { reservations[entry.key] = nil }
+            }
+        }
+        pins.update({ table }, { _, _ in })
+    }
+
+    /// Each file has the SHA-256 of an entry, and then the entry.
+    private static func formerEntries(in directory: String, _ logger: Logger) throws -> [SavedImageEntry] {
         let files = FileManager.default
-        var read = State()
-        for name in files.fileExists(atPath: directory) ? try files.contentsOfDirectory(atPath: directory) : [] {
+        guard files.fileExists(atPath: directory) else { return [] }
+        return try files.contentsOfDirectory(atPath: directory).compactMap { name in
             let path = directory + "/" + name
             let bytes = Array(files.contents(atPath: path) ?? Data())
             let body = Array(bytes.dropFirst(Digest.byteCount))
-            if bytes.starts(with: Digest.of(body).bytes),
-                let entry = try? PeerMessage.savedImageEntry(.init(serializedBytes: body)), entry.key.digest.hex == name
-            {
-                read.table.merge([entry])
-            } else {
-                logger.warning("deleting a damaged entry of a saved image", metadata: ["path": "\(path)"])
-                try? files.removeItem(atPath: path)
+            if bytes.starts(with: Digest.of(body).bytes), let entry = try? SavedImageEntry(decoding: body) {
+                return entry
             }
-        }
-        state = Mutex(read)
-        state.withLock { pin($0) }
-    }
-
-    var table: SavedImageTable { state.withLock { $0.table } }
-
-    /// Merges the entries that `change` derives from the current table, and returns them.
-    ///
-    /// They are durable after `flush`.
-    @discardableResult
-    func update(_ change: (SavedImageTable) throws -> [SavedImageEntry]) rethrows -> [SavedImageEntry] {
-        try state.withLock { state in
-            let entries = try change(state.table)
-            let merged = state.table.merge(entries)
-            for entry in merged {
-                state.unwritten.insert(entry.key)
-                if entry.image.holders.contains(selfID) { state.reservations[entry.key] = nil }
-            }
-            if !merged.isEmpty { pin(state) }
-            return entries
+            logger.warning("deleting a damaged entry of a saved image", metadata: ["path": "\(path)"])
+            return nil
         }
     }
+
+    /// Deletes the former index once its entries are durable; after a failure, the next start imports it again.
+    func finishImport() async {
+        guard (try? await index.persist()) != nil else { return }
+        try? await BlockingThread.runPooled { try FileManager.default.removeItem(atPath: formerDirectory) }
+    }
+
+    var table: SavedImageTable { index.table }
 
     /// Pins the blobs of an image of which this node is about to become a holder.
     func reserve(_ image: SavedImage) {
-        state.withLock { state in
+        pins.update({ table }) { reservations, table in
             let key = SavedImageEntry.Key(image)
-            if let known = state.table[key], known.image == image, image.holders.contains(selfID) { return }
-            state.reservations[key] = (image.blobs.map(\.digest), .now + Self.reservationTTL)
-            pin(state)
+            guard table[key]?.image != image || !image.holders.contains(pins.selfID) else { return }
+            reservations[key] = (image.blobs.map(\.digest), .now + Self.reservationTTL)
         }
     }
 
     /// Deletes the expired entries and reservations, and unpins their blobs.
     func purge() {
-        state.withLock { state in
-            guard state.table.count > 0 || !state.reservations.isEmpty else { return }
-            let purged = state.table.purge(at: UnixTime.seconds)
-            state.unwritten.formUnion(purged.map(\.key))
-            state.reservations = state.reservations.filter { $0.value.until > .now }
-            pin(state)
-        }
-    }
-
-    /// Writes all changes; the next call repeats those that fail.
-    func flush() async throws {
-        guard state.withLock({ !$0.unwritten.isEmpty }) else { return }
-        try await BlockingThread.runPooled { [self] in
-            try writing.withLock { _ in
-                try FileManager.default.createDirectory(atPath: directory, withIntermediateDirectories: true)
-                for key in state.withLock({ $0.unwritten }) {
-                    let entry = state.withLock { $0.table[key] }
-                    try write(entry, to: directory + "/" + key.digest.hex)
-                    state.withLock { if $0.table[key] == entry { $0.unwritten.remove(key) } }
-                }
-            }
-        }
-    }
-
-    private func write(_ entry: SavedImageEntry?, to path: String) throws {
-        guard let entry else {
-            // A file that remains is purged again after the next start.
-            try? FileManager.default.removeItem(atPath: path)
-            return
-        }
-        let body: [UInt8] = try PeerMessage.savedImage(entry).serializedBytes()
-        try SecretFile.write(Digest.of(body).bytes + body, to: path)
-    }
-
-    private func pin(_ state: State) {
-        let held = state.table.blobs(heldBy: selfID, at: UnixTime.seconds)
-        blobs.setPinned(held.union(state.reservations.values.lazy.flatMap(\.blobs)))
+        index.remove(table.expired(at: UnixTime.seconds))
+        pins.update({ table }) { reservations, _ in reservations = reservations.filter { $0.value.until > .now } }
     }
 }

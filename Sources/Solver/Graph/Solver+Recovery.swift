@@ -109,12 +109,9 @@ extension Solver {
 
     /// Applies invalidations to the live graph.
     ///
-    /// After a refresh or a `Revocation`, running builds keep their results, and later builds do not share their
-    /// vertices. After the revocation of a key, or of the writes to a cache mount, running builds rebuild the results.
+    /// After a refresh, running builds keep their results, and later builds do not share their vertices. After the
+    /// revocation of a key, or of the writes to a cache mount, running builds rebuild the results.
     mutating func invalidated(_ invalidations: [Invalidation]) {
-        if invalidations.contains(where: { Revocation($0) != nil }) {
-            for scope in Set(live.values.map(\.scope)) { epochs[scope, default: 0] += 1 }
-        }
         let byKey = Dictionary(invalidations.map { ($0.key, $0) }) { $1 }
         let hasRevokedKeys = invalidations.contains { $0.holder == nil }
         func applying(to vertex: LiveVertex) -> [Invalidation] {

@@ -30,6 +30,8 @@ package enum SolverEvent: Sendable {
     case skipped(VertexID, key: CacheKey, reads: Lineage = Lineage())
     /// These keys were refreshed or revoked, here or at another node.
     case invalidated([Invalidation])
+    /// A `ResultRevocation` has arrived: running builds keep their results, and later builds do not share them.
+    case resultsRevoked
     case contentDigested(VertexID, input: Int, Digest)
     /// The vertex was placed on a node.
     case placed(VertexID, on: PeerID)

@@ -40,7 +40,11 @@ final class RealShells: NodeShells, @unchecked Sendable {
         let logger = Logger(label: "simulation") { _ in SwiftLogNoOpLogHandler() }
         clock = VirtualClock(node.cluster)
         let dialer = SimulatedDialer(node, clock: clock)
-        let cache = SimulatedCache(node)
+        let maps = ReplicatedMaps(storage: SimulatedMapStorage(), dialer: dialer, seed: 0, jobs: jobs, logger: logger)
+        guard let invalidations = try? Invalidations(maps: maps, seed: node.id.rawValue) else {
+            preconditionFailure("the maps of node \(node.id) cannot be read from memory")
+        }
+        let cache = SimulatedCache(node, invalidations: invalidations)
         runner = SimulatedRunner(node, clock: clock)
         executor = Executor(
             runner: runner, layers: cache, records: cache,
@@ -56,6 +60,7 @@ final class RealShells: NodeShells, @unchecked Sendable {
             leases: LeaseRenewal(dialer: dialer, interval: LeaseRenewal.defaultInterval, logger: logger))
 
         let execution = ExecutionService(executor: executor, dialer: dialer) { _ in nil }
+        maps.register(in: &services)
         services.register(.execute) { stream, _ in try await execution.serve(stream) }
         services.register(.inputs) { stream, _ in try await execution.serveInputs(stream) }
         services.register(.claim) { [claimServer] in try await claimServer.serve($0, from: $1) }

@@ -12,10 +12,12 @@ internal import Telemetry
 final class SimulatedCache: @unchecked Sendable {
     private unowned let node: SimulatedNode
     let meters = MetricCounters()
-    let invalidations = NoInvalidations()
+    let invalidations: Invalidations
     private var store: SimulatedStore { node.store }
 
-    init(_ node: SimulatedNode) { self.node = node }
+    init(_ node: SimulatedNode, invalidations: Invalidations) {
+        (self.node, self.invalidations) = (node, invalidations)
+    }
 }
 
 /// Pins have no effect: the store's GC protects the inputs of unfinished runs itself.
@@ -86,14 +88,4 @@ extension SimulatedCache: SourceResolver {
         }
         return digest
     }
-}
-
-/// The workload has no `--no-cache` builds and no corrupt data, so no key is ever invalidated.
-struct NoInvalidations: InvalidationProvider {
-    let table = InvalidationTable()
-
-    func nextGeneration() -> Int64 { 1 }
-    func apply(_ entries: [Invalidation]) {}
-    func publish(_ entries: [Invalidation]) {}
-    func flush() {}
 }

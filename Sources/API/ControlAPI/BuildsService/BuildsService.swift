@@ -172,7 +172,7 @@ struct BuildsService: Peerbuild_V1_Builds.SimpleServiceProtocol {
                 target: selection.auditText)
             generation = await backend.revoke(selection)
         }
-        let query = RevocationQuery(history: history, revocation: Revocation(selection, generation: generation))
+        let query = RevocationQuery(history: history, revocation: ResultRevocation(selection, generation: generation))
         let removed = request.dryRun ? [] : query.affected(among: await images?.images(below: .root) ?? [])
         for image in removed {
             authorizer.audit(

@@ -25,7 +25,7 @@ struct RevocationQuery: Sendable {
     }
 
     let history: any BuildHistory
-    let revocation: Revocation
+    let revocation: ResultRevocation
 
     /// Returns the images that a selected build has saved, or that derive from a selected result or such an image.
     func affected(among saved: [SavedImage]) -> [SavedImage] {

@@ -150,11 +150,7 @@ package final class BuildController: BuildBackend {
     }
 
     package func revoke(_ selection: ResultSelection) async -> Int64 {
-        let invalidations = coordinator.solver.records.invalidations
-        let revocation = Revocation(selection, generation: invalidations.nextGeneration())
-        await invalidations.publish([revocation.entry])
-        await invalidations.flush()
-        return revocation.generation
+        await coordinator.solver.records.invalidations.revoke(selection)
     }
 
     private func crashes(of build: Build) -> StepCrashes {

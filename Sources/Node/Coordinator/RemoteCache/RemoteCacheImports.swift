@@ -82,7 +82,7 @@ actor RemoteCacheImports {
     private let keys: VertexKeys
     private let loader: ImageLoader
     private let fetcher: LayerFetcher
-    private let invalidations: any InvalidationProvider
+    private let invalidations: Invalidations
     private let importer: BuildIdentity
     private let progress: BuildProgress
     /// The caches of all backends, once they were read.

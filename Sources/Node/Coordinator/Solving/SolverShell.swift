@@ -175,6 +175,9 @@ package actor SolverShell {
     /// Applies new invalidations to the running builds.
     package func invalidated(_ invalidations: [Invalidation]) { handle(.invalidated(invalidations)) }
 
+    /// Keeps later builds from sharing the results of running ones, which `cache revoke` may have selected.
+    package func resultsRevoked() { handle(.resultsRevoked) }
+
     /// Records that no holder serves a result's layers.
     ///
     /// The next request looks it up again, and rebuilds it if necessary.

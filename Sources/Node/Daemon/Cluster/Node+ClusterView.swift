@@ -171,22 +171,22 @@ extension Node: ClusterView {
         return LinksView(counters, reports, name: peers.cluster.name(of:))
     }
 
-    package var revokedIdentities: [String] { server.revocations.names }
+    package var revokedIdentities: [String] { server.revokedIdentities.names }
 
-    package func isRevoked(_ identity: String) -> Bool { server.revocations.revokes(identity) }
+    package func isRevoked(_ identity: String) -> Bool { server.revokedIdentities.revokes(identity) }
 
     package func waitUntilRevoked(_ identity: String) async throws {
-        try await server.revocations.waitUntilRevoked(identity)
+        try await server.revokedIdentities.waitUntilRevoked(identity)
     }
 
     package func waitForRevocations() async -> String? {
-        if await server.revocations.waitUntilCurrent() { return nil }
+        if await server.revokedIdentities.waitUntilCurrent() { return nil }
         return "node \(settings.name) has not reached its cluster yet, so it does not know which clients are revoked; "
             + "try again, or use another node"
     }
 
     package func setRevoked(_ identity: String, _ isRevoked: Bool) async throws -> [String] {
-        try await server.revocations.set(identity, isRevoked: isRevoked)
+        try await server.revokedIdentities.set(identity, isRevoked: isRevoked)
     }
 
     package func signPullToken(_ token: PullToken) throws -> String { try peers.pullTokens.sign(token) }

@@ -77,7 +77,7 @@ package nonisolated struct Peerbuild_Peer_V1_Blob: Sendable {
   package init() {}
 }
 
-/// An entry of the index of saved images. Also the request of service "holdImage", which replies with a
+/// An entry of the index of saved images, also on disk. Also the request of service "holdImage", which replies with a
 /// google.protobuf.StringValue: empty, or the reason why the node does not hold the image.
 package nonisolated struct Peerbuild_Peer_V1_SavedImage: @unchecked Sendable {
   // SwiftProtobuf.Message conformance is added in an extension below. See the
@@ -187,35 +187,6 @@ package nonisolated struct Peerbuild_Peer_V1_SavedImage: @unchecked Sendable {
   fileprivate var _storage = _StorageClass.defaultInstance
 }
 
-/// Service "savedImages": request and response.
-package nonisolated struct Peerbuild_Peer_V1_SavedImageExchange: Sendable {
-  // SwiftProtobuf.Message conformance is added in an extension below. See the
-  // `Message` and `Message+*Additions` files in the SwiftProtobuf library for
-  // methods supported on all messages.
-
-  /// Of the sender's table. If that of a request differs, the response has the fingerprints of all entries.
-  package var checksum: UInt64 {
-    get {_checksum ?? 0}
-    set {_checksum = newValue}
-  }
-  /// Returns true if `checksum` has been explicitly set.
-  package var hasChecksum: Bool {self._checksum != nil}
-  /// Clears the value of `checksum`. Subsequent reads from it will return its default value.
-  package mutating func clearChecksum() {self._checksum = nil}
-
-  /// In a request: the entries to send back.
-  package var fingerprints: [UInt64] = []
-
-  /// The receiver merges them.
-  package var entries: [Peerbuild_Peer_V1_SavedImage] = []
-
-  package var unknownFields = SwiftProtobuf.UnknownStorage()
-
-  package init() {}
-
-  fileprivate var _checksum: UInt64? = nil
-}
-
 /// A snapshot as layers, lowest first. `absent` marks an output that the op does not have.
 package nonisolated struct Peerbuild_Peer_V1_Chain: Sendable {
   // SwiftProtobuf.Message conformance is added in an extension below. See the
@@ -250,64 +221,6 @@ package nonisolated struct Peerbuild_Peer_V1_Record: Sendable {
 
   /// The cache scope that holds the record; empty for the root.
   package var scope: String = String()
-
-  package var unknownFields = SwiftProtobuf.UnknownStorage()
-
-  package init() {}
-}
-
-/// Service "invalidations": applies invalidations, or compares the two nodes' tables by checksum.
-package nonisolated struct Peerbuild_Peer_V1_InvalidationRequest: Sendable {
-  // SwiftProtobuf.Message conformance is added in an extension below. See the
-  // `Message` and `Message+*Additions` files in the SwiftProtobuf library for
-  // methods supported on all messages.
-
-  package var entries: [Peerbuild_Peer_V1_InvalidationRequest.Entry] = []
-
-  /// One per bucket of the sender's table.
-  package var checksums: [UInt64] = []
-
-  package var unknownFields = SwiftProtobuf.UnknownStorage()
-
-  package nonisolated struct Entry: Sendable {
-    // SwiftProtobuf.Message conformance is added in an extension below. See the
-    // `Message` and `Message+*Additions` files in the SwiftProtobuf library for
-    // methods supported on all messages.
-
-    package var key: Data = Data()
-
-    package var generation: Int64 = 0
-
-    /// Absent for a revocation.
-    package var holder: UInt64 {
-      get {_holder ?? 0}
-      set {_holder = newValue}
-    }
-    /// Returns true if `holder` has been explicitly set.
-    package var hasHolder: Bool {self._holder != nil}
-    /// Clears the value of `holder`. Subsequent reads from it will return its default value.
-    package mutating func clearHolder() {self._holder = nil}
-
-    /// The scope whose share of the table the entry uses.
-    package var scope: String = String()
-
-    package var unknownFields = SwiftProtobuf.UnknownStorage()
-
-    package init() {}
-
-    fileprivate var _holder: UInt64? = nil
-  }
-
-  package init() {}
-}
-
-package nonisolated struct Peerbuild_Peer_V1_InvalidationResponse: Sendable {
-  // SwiftProtobuf.Message conformance is added in an extension below. See the
-  // `Message` and `Message+*Additions` files in the SwiftProtobuf library for
-  // methods supported on all messages.
-
-  /// The buckets whose checksums differ.
-  package var buckets: [UInt32] = []
 
   package var unknownFields = SwiftProtobuf.UnknownStorage()
 
@@ -374,35 +287,6 @@ package nonisolated struct Peerbuild_Peer_V1_LoginResponse: Sendable {
   package var text: String = String()
 
   package var unknownFields = SwiftProtobuf.UnknownStorage()
-
-  package init() {}
-}
-
-/// Service "revocations": request and response are the sender's whole list of revoked identities.
-package nonisolated struct Peerbuild_Peer_V1_Revocations: Sendable {
-  // SwiftProtobuf.Message conformance is added in an extension below. See the
-  // `Message` and `Message+*Additions` files in the SwiftProtobuf library for
-  // methods supported on all messages.
-
-  package var entries: [Peerbuild_Peer_V1_Revocations.Entry] = []
-
-  package var unknownFields = SwiftProtobuf.UnknownStorage()
-
-  package nonisolated struct Entry: Sendable {
-    // SwiftProtobuf.Message conformance is added in an extension below. See the
-    // `Message` and `Message+*Additions` files in the SwiftProtobuf library for
-    // methods supported on all messages.
-
-    package var name: String = String()
-
-    package var generation: UInt32 = 0
-
-    package var isRevoked: Bool = false
-
-    package var unknownFields = SwiftProtobuf.UnknownStorage()
-
-    package init() {}
-  }
 
   package init() {}
 }
@@ -3476,50 +3360,6 @@ nonisolated extension Peerbuild_Peer_V1_SavedImage: SwiftProtobuf.Message, Swift
   }
 }
 
-nonisolated extension Peerbuild_Peer_V1_SavedImageExchange: SwiftProtobuf.Message, SwiftProtobuf._MessageImplementationBase, SwiftProtobuf._ProtoNameProviding {
-  package static let protoMessageName: String = _protobuf_package + ".SavedImageExchange"
-  package static let _protobuf_nameMap = SwiftProtobuf._NameMap(bytecode: "\0\u{1}checksum\0\u{1}fingerprints\0\u{1}entries\0")
-
-  package mutating func decodeMessage<D: SwiftProtobuf.Decoder>(decoder: inout D) throws {
-    while let fieldNumber = try decoder.nextFieldNumber() {
-      // The use of inline closures is to circumvent an issue where the compiler
-      // allocates stack space for every case branch when no optimizations are
-      // enabled. https://github.com/apple/swift-protobuf/issues/1034
-      switch fieldNumber {
-      case 1: try { try decoder.decodeSingularFixed64Field(value: &self._checksum) }()
-      case 2: try { try decoder.decodeRepeatedFixed64Field(value: &self.fingerprints) }()
-      case 3: try { try decoder.decodeRepeatedMessageField(value: &self.entries) }()
-      default: break
-      }
-    }
-  }
-
-  package func traverse<V: SwiftProtobuf.Visitor>(visitor: inout V) throws {
-    // The use of inline closures is to circumvent an issue where the compiler
-    // allocates stack space for every if/case branch local when no optimizations
-    // are enabled. https://github.com/apple/swift-protobuf/issues/1034 and
-    // https://github.com/apple/swift-protobuf/issues/1182
-    try { if let v = self._checksum {
-      try visitor.visitSingularFixed64Field(value: v, fieldNumber: 1)
-    } }()
-    if !self.fingerprints.isEmpty {
-      try visitor.visitPackedFixed64Field(value: self.fingerprints, fieldNumber: 2)
-    }
-    if !self.entries.isEmpty {
-      try visitor.visitRepeatedMessageField(value: self.entries, fieldNumber: 3)
-    }
-    try unknownFields.traverse(visitor: &visitor)
-  }
-
-  package static func ==(lhs: Peerbuild_Peer_V1_SavedImageExchange, rhs: Peerbuild_Peer_V1_SavedImageExchange) -> Bool {
-    if lhs._checksum != rhs._checksum {return false}
-    if lhs.fingerprints != rhs.fingerprints {return false}
-    if lhs.entries != rhs.entries {return false}
-    if lhs.unknownFields != rhs.unknownFields {return false}
-    return true
-  }
-}
-
 nonisolated extension Peerbuild_Peer_V1_Chain: SwiftProtobuf.Message, SwiftProtobuf._MessageImplementationBase, SwiftProtobuf._ProtoNameProviding {
   package static let protoMessageName: String = _protobuf_package + ".Chain"
   package static let _protobuf_nameMap = SwiftProtobuf._NameMap(bytecode: "\0\u{1}layers\0\u{1}absent\0")
@@ -3605,120 +3445,6 @@ nonisolated extension Peerbuild_Peer_V1_Record: SwiftProtobuf.Message, SwiftProt
     if lhs.lineage != rhs.lineage {return false}
     if lhs.reads != rhs.reads {return false}
     if lhs.scope != rhs.scope {return false}
-    if lhs.unknownFields != rhs.unknownFields {return false}
-    return true
-  }
-}
-
-nonisolated extension Peerbuild_Peer_V1_InvalidationRequest: SwiftProtobuf.Message, SwiftProtobuf._MessageImplementationBase, SwiftProtobuf._ProtoNameProviding {
-  package static let protoMessageName: String = _protobuf_package + ".InvalidationRequest"
-  package static let _protobuf_nameMap = SwiftProtobuf._NameMap(bytecode: "\0\u{1}entries\0\u{1}checksums\0")
-
-  package mutating func decodeMessage<D: SwiftProtobuf.Decoder>(decoder: inout D) throws {
-    while let fieldNumber = try decoder.nextFieldNumber() {
-      // The use of inline closures is to circumvent an issue where the compiler
-      // allocates stack space for every case branch when no optimizations are
-      // enabled. https://github.com/apple/swift-protobuf/issues/1034
-      switch fieldNumber {
-      case 1: try { try decoder.decodeRepeatedMessageField(value: &self.entries) }()
-      case 2: try { try decoder.decodeRepeatedFixed64Field(value: &self.checksums) }()
-      default: break
-      }
-    }
-  }
-
-  package func traverse<V: SwiftProtobuf.Visitor>(visitor: inout V) throws {
-    if !self.entries.isEmpty {
-      try visitor.visitRepeatedMessageField(value: self.entries, fieldNumber: 1)
-    }
-    if !self.checksums.isEmpty {
-      try visitor.visitPackedFixed64Field(value: self.checksums, fieldNumber: 2)
-    }
-    try unknownFields.traverse(visitor: &visitor)
-  }
-
-  package static func ==(lhs: Peerbuild_Peer_V1_InvalidationRequest, rhs: Peerbuild_Peer_V1_InvalidationRequest) -> Bool {
-    if lhs.entries != rhs.entries {return false}
-    if lhs.checksums != rhs.checksums {return false}
-    if lhs.unknownFields != rhs.unknownFields {return false}
-    return true
-  }
-}
-
-nonisolated extension Peerbuild_Peer_V1_InvalidationRequest.Entry: SwiftProtobuf.Message, SwiftProtobuf._MessageImplementationBase, SwiftProtobuf._ProtoNameProviding {
-  package static let protoMessageName: String = Peerbuild_Peer_V1_InvalidationRequest.protoMessageName + ".Entry"
-  package static let _protobuf_nameMap = SwiftProtobuf._NameMap(bytecode: "\0\u{1}key\0\u{1}generation\0\u{1}holder\0\u{1}scope\0")
-
-  package mutating func decodeMessage<D: SwiftProtobuf.Decoder>(decoder: inout D) throws {
-    while let fieldNumber = try decoder.nextFieldNumber() {
-      // The use of inline closures is to circumvent an issue where the compiler
-      // allocates stack space for every case branch when no optimizations are
-      // enabled. https://github.com/apple/swift-protobuf/issues/1034
-      switch fieldNumber {
-      case 1: try { try decoder.decodeSingularBytesField(value: &self.key) }()
-      case 2: try { try decoder.decodeSingularInt64Field(value: &self.generation) }()
-      case 3: try { try decoder.decodeSingularFixed64Field(value: &self._holder) }()
-      case 4: try { try decoder.decodeSingularStringField(value: &self.scope) }()
-      default: break
-      }
-    }
-  }
-
-  package func traverse<V: SwiftProtobuf.Visitor>(visitor: inout V) throws {
-    // The use of inline closures is to circumvent an issue where the compiler
-    // allocates stack space for every if/case branch local when no optimizations
-    // are enabled. https://github.com/apple/swift-protobuf/issues/1034 and
-    // https://github.com/apple/swift-protobuf/issues/1182
-    if !self.key.isEmpty {
-      try visitor.visitSingularBytesField(value: self.key, fieldNumber: 1)
-    }
-    if self.generation != 0 {
-      try visitor.visitSingularInt64Field(value: self.generation, fieldNumber: 2)
-    }
-    try { if let v = self._holder {
-      try visitor.visitSingularFixed64Field(value: v, fieldNumber: 3)
-    } }()
-    if !self.scope.isEmpty {
-      try visitor.visitSingularStringField(value: self.scope, fieldNumber: 4)
-    }
-    try unknownFields.traverse(visitor: &visitor)
-  }
-
-  package static func ==(lhs: Peerbuild_Peer_V1_InvalidationRequest.Entry, rhs: Peerbuild_Peer_V1_InvalidationRequest.Entry) -> Bool {
-    if lhs.key != rhs.key {return false}
-    if lhs.generation != rhs.generation {return false}
-    if lhs._holder != rhs._holder {return false}
-    if lhs.scope != rhs.scope {return false}
-    if lhs.unknownFields != rhs.unknownFields {return false}
-    return true
-  }
-}
-
-nonisolated extension Peerbuild_Peer_V1_InvalidationResponse: SwiftProtobuf.Message, SwiftProtobuf._MessageImplementationBase, SwiftProtobuf._ProtoNameProviding {
-  package static let protoMessageName: String = _protobuf_package + ".InvalidationResponse"
-  package static let _protobuf_nameMap = SwiftProtobuf._NameMap(bytecode: "\0\u{1}buckets\0")
-
-  package mutating func decodeMessage<D: SwiftProtobuf.Decoder>(decoder: inout D) throws {
-    while let fieldNumber = try decoder.nextFieldNumber() {
-      // The use of inline closures is to circumvent an issue where the compiler
-      // allocates stack space for every case branch when no optimizations are
-      // enabled. https://github.com/apple/swift-protobuf/issues/1034
-      switch fieldNumber {
-      case 1: try { try decoder.decodeRepeatedUInt32Field(value: &self.buckets) }()
-      default: break
-      }
-    }
-  }
-
-  package func traverse<V: SwiftProtobuf.Visitor>(visitor: inout V) throws {
-    if !self.buckets.isEmpty {
-      try visitor.visitPackedUInt32Field(value: self.buckets, fieldNumber: 1)
-    }
-    try unknownFields.traverse(visitor: &visitor)
-  }
-
-  package static func ==(lhs: Peerbuild_Peer_V1_InvalidationResponse, rhs: Peerbuild_Peer_V1_InvalidationResponse) -> Bool {
-    if lhs.buckets != rhs.buckets {return false}
     if lhs.unknownFields != rhs.unknownFields {return false}
     return true
   }
@@ -3859,76 +3585,6 @@ nonisolated extension Peerbuild_Peer_V1_LoginResponse: SwiftProtobuf.Message, Sw
   package static func ==(lhs: Peerbuild_Peer_V1_LoginResponse, rhs: Peerbuild_Peer_V1_LoginResponse) -> Bool {
     if lhs.status != rhs.status {return false}
     if lhs.text != rhs.text {return false}
-    if lhs.unknownFields != rhs.unknownFields {return false}
-    return true
-  }
-}
-
-nonisolated extension Peerbuild_Peer_V1_Revocations: SwiftProtobuf.Message, SwiftProtobuf._MessageImplementationBase, SwiftProtobuf._ProtoNameProviding {
-  package static let protoMessageName: String = _protobuf_package + ".Revocations"
-  package static let _protobuf_nameMap = SwiftProtobuf._NameMap(bytecode: "\0\u{1}entries\0")
-
-  package mutating func decodeMessage<D: SwiftProtobuf.Decoder>(decoder: inout D) throws {
-    while let fieldNumber = try decoder.nextFieldNumber() {
-      // The use of inline closures is to circumvent an issue where the compiler
-      // allocates stack space for every case branch when no optimizations are
-      // enabled. https://github.com/apple/swift-protobuf/issues/1034
-      switch fieldNumber {
-      case 1: try { try decoder.decodeRepeatedMessageField(value: &self.entries) }()
-      default: break
-      }
-    }
-  }
-
-  package func traverse<V: SwiftProtobuf.Visitor>(visitor: inout V) throws {
-    if !self.entries.isEmpty {
-      try visitor.visitRepeatedMessageField(value: self.entries, fieldNumber: 1)
-    }
-    try unknownFields.traverse(visitor: &visitor)
-  }
-
-  package static func ==(lhs: Peerbuild_Peer_V1_Revocations, rhs: Peerbuild_Peer_V1_Revocations) -> Bool {
-    if lhs.entries != rhs.entries {return false}
-    if lhs.unknownFields != rhs.unknownFields {return false}
-    return true
-  }
-}
-
-nonisolated extension Peerbuild_Peer_V1_Revocations.Entry: SwiftProtobuf.Message, SwiftProtobuf._MessageImplementationBase, SwiftProtobuf._ProtoNameProviding {
-  package static let protoMessageName: String = Peerbuild_Peer_V1_Revocations.protoMessageName + ".Entry"
-  package static let _protobuf_nameMap = SwiftProtobuf._NameMap(bytecode: "\0\u{1}name\0\u{1}generation\0\u{3}is_revoked\0")
-
-  package mutating func decodeMessage<D: SwiftProtobuf.Decoder>(decoder: inout D) throws {
-    while let fieldNumber = try decoder.nextFieldNumber() {
-      // The use of inline closures is to circumvent an issue where the compiler
-      // allocates stack space for every case branch when no optimizations are
-      // enabled. https://github.com/apple/swift-protobuf/issues/1034
-      switch fieldNumber {
-      case 1: try { try decoder.decodeSingularStringField(value: &self.name) }()
-      case 2: try { try decoder.decodeSingularUInt32Field(value: &self.generation) }()
-      case 3: try { try decoder.decodeSingularBoolField(value: &self.isRevoked) }()
-      default: break
-      }
-    }
-  }
-
-  package func traverse<V: SwiftProtobuf.Visitor>(visitor: inout V) throws {
-    if !self.name.isEmpty {
-      try visitor.visitSingularStringField(value: self.name, fieldNumber: 1)
-    }
-    if self.generation != 0 {
-      try visitor.visitSingularUInt32Field(value: self.generation, fieldNumber: 2)
-    }
-    if self.isRevoked != false {
-      try visitor.visitSingularBoolField(value: self.isRevoked, fieldNumber: 3)
-    }
-    try unknownFields.traverse(visitor: &visitor)
-  }
-
-  package static func ==(lhs: Peerbuild_Peer_V1_Revocations.Entry, rhs: Peerbuild_Peer_V1_Revocations.Entry) -> Bool {
-    if lhs.name != rhs.name {return false}
-    if lhs.generation != rhs.generation {return false}
-    if lhs.isRevoked != rhs.isRevoked {return false}
     if lhs.unknownFields != rhs.unknownFields {return false}
     return true
   }

@@ -69,8 +69,6 @@ extension PeerService {
     package static let lease = Self("lease")
     /// Asks a node to reconcile the results that both sides produced during a partition.
     package static let reconcile = Self("reunion")
-    /// Replicates the table of refreshed and revoked cache keys.
-    package static let invalidations = Self("invalidations")
     /// Replicates results.
     package static let copies = Self("copies")
     /// Finds and replicates cache mounts.

@@ -8,9 +8,7 @@ package import Telemetry
 ///
 /// `RecordIndex` documents the members. Keys are scoped keys (`CacheKey.scoped`), except for that of `find`.
 package protocol RecordProvider: Sendable {
-    associatedtype InvalidationSource: InvalidationProvider
-
-    var invalidations: InvalidationSource { get }
+    var invalidations: Invalidations { get }
     var meters: MetricCounters { get }
 
     func local(_ key: CacheKey) -> FoundRecord?
@@ -27,14 +25,4 @@ package protocol RecordProvider: Sendable {
 
     func retain(_ layers: [Digest], for owner: String)
     func lease(layers: [Digest], to owner: String, releasing released: [String]) -> [Digest]
-}
-
-/// A node's replica of the invalidation table: `Invalidations`, which documents the members, or a simulated one.
-package protocol InvalidationProvider: Sendable {
-    var table: InvalidationTable { get }
-
-    func nextGeneration() -> Int64
-    func apply(_ entries: [Invalidation]) async
-    func publish(_ entries: [Invalidation]) async
-    func flush() async
 }

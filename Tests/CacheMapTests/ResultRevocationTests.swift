@@ -3,7 +3,7 @@ import ClusterModel
 import OCI
 import Testing
 
-@Suite struct RevocationTests {
+@Suite struct ResultRevocationTests {
     private static let second: Int64 = 1_000_000_000
     private static let generation = 1_000 * second
 
@@ -25,7 +25,7 @@ import Testing
     private static func table(_ change: (inout ResultSelection) -> Void) -> InvalidationTable {
         var (selection, table) = (ResultSelection(), InvalidationTable())
         change(&selection)
-        _ = table.merge([Revocation(selection, generation: generation).entry])
+        table.revocations.merge([ResultRevocation(selection, generation: generation)])
         return table
     }
 
@@ -92,14 +92,12 @@ import Testing
         #expect(!table.mayBeRevoked(remoteResultFrom: 1, in: .root))
     }
 
-    @Test func `compaction keeps revocations, and they reach a node with a later horizon`() {
-        var table = Self.table { $0.since = 1 }
-        var other = InvalidationTable()
-        _ = table.merge([.horizon(2 * Self.generation, of: .root)])
-        _ = other.merge(table.horizons)
-        table.remove(table.superseded)
-        _ = other.merge(table.entries(in: Set(0..<InvalidationTable.bucketCount)))
-        #expect(other.revocationGeneration == Self.generation)
+    @Test func `a rule survives encoding, and later generations are above its own`() throws {
+        var selection = ResultSelection(producer: .identity("ci"))
+        (selection.scope, selection.since, selection.before) = (try #require(CacheScope("shop")), 1, 2)
+        let rule = ResultRevocation(selection, generation: Self.generation)
+        #expect(try ResultRevocation(decoding: rule.encoded) == rule)
+        #expect(Self.table { $0 = selection }.nextGeneration(now: 5, jitter: 0) == Self.generation + 1)
     }
 
     @Test func `a run expires within the last tenth of the TTL, at a time that differs between runs`() throws {

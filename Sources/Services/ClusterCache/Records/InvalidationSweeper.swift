@@ -1,0 +1,51 @@
+internal import CacheMap
+package import CacheRecords
+package import Cluster
+package import Logging
+internal import Tasks
+
+/// Deletes the records that invalidations have made obsolete, and withdraws their keys from the cache map.
+///
+/// Lookups do not depend on sweeps.
+package struct InvalidationSweeper: Sendable {
+    /// The delay between sweeps, each of which reads all records.
+    private static let sweepDelay = Duration.seconds(5)
+
+    private let invalidations: Invalidations
+    private let store: RecordStore
+    private let digests: CacheMapShell
+    private let logger: Logger
+
+    package init(_ invalidations: Invalidations, store: RecordStore, digests: CacheMapShell, logger: Logger) {
+        (self.invalidations, self.store, self.digests, self.logger) = (invalidations, store, digests, logger)
+    }
+
+    /// Sweeps after each change of the table, until the task is cancelled.
+    package func run() async {
+        // After a failure, the next start imports them again.
+        if (try? await invalidations.persist()) != nil {
+            try? await BlockingThread.runPooled { try store.dropFormerInvalidations() }
+        }
+        for await _ in invalidations.changes {
+            await invalidations.compact()
+            await sweep()
+            try? await Task.sleep(for: Self.sweepDelay)
+        }
+    }
+
+    private func sweep() async {
+        let table = invalidations.table
+        do {
+            let deleted = try await BlockingThread.run { try store.sweep(table) }
+            guard !deleted.isEmpty else { return }
+            await digests.remove(deleted)
+            // The replacement of a deleted record may have been announced just before.
+            let replaced = try deleted.compactMap { key in
+                try store.record(for: key).map { MapEntry(key: key, cost: $0.cost, lastUsed: $0.lastUsed) }
+            }
+            if !replaced.isEmpty { await digests.add(replaced) }
+        } catch {
+            logger.error("cannot delete invalidated cache records", metadata: ["error": "\(error)"])
+        }
+    }
+}

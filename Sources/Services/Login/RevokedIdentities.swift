@@ -1,0 +1,111 @@
+internal import Authorization
+package import Cluster
+internal import ClusterModel
+internal import Foundation
+internal import Interfaces
+package import Logging
+internal import Synchronization
+internal import Tasks
+
+/// The revoked client identities of the cluster.
+///
+/// The clients with certificates of a node that starts wait until it has the list of a peer.
+package final class RevokedIdentities: Sendable {
+    /// The least time that a restarted node waits for one of its former peers.
+    private static let rejoinTimeout = Duration.seconds(5)
+    /// Longer than `rejoinTimeout`, so that only nodes that wait for seeds refuse calls.
+    private static let callTimeout = Duration.seconds(6)
+
+    /// Fulfilled and replaced when the list changes.
+    private final class NextChange: Sendable {
+        let promise = Mutex(Promise<Void>())
+    }
+
+    private let map: ReplicatedMap<RevokedIdentity>
+    private let nextChange = NextChange()
+    private let startupTimeout: Duration
+    /// Fulfilled once the map is current, or `startupTimeout` has passed.
+    private let started = Promise<Void>()
+    /// The file in which a root directory kept the list before it became a replicated map.
+    private let formerPath: String
+    private let logger: Logger
+
+    /// Reads the list.
+    ///
+    /// `seedTimeout` is zero without seeds. A node waits for a peer's list only if it `authenticatesClients`.
+    ///
+    /// - Throws: `DamagedMapError`, because a node without the list would admit revoked identities.
+    package init(
+        maps: ReplicatedMaps, root: String, authenticatesClients: Bool, seedTimeout: Duration, remembersPeers: Bool,
+        logger: Logger
+    ) throws {
+        startupTimeout = authenticatesClients ? max(seedTimeout, remembersPeers ? Self.rejoinTimeout : .zero) : .zero
+        formerPath = root + "/revocations.json"
+        self.logger = logger
+        map = try maps.open(
+            RevokedIdentity.self, named: "revoked-identities", isEssential: true,
+            importing: Self.formerEntries(at: formerPath)
+        ) { [nextChange] _, _ in
+            nextChange.promise.withLock { exchange(&$0, with: Promise()) }.fulfil(())
+        }
+        if startupTimeout == .zero { started.fulfil(()) }
+    }
+
+    private static func formerEntries(at path: String) throws -> [RevokedIdentity] {
+        guard FileManager.default.fileExists(atPath: path) else { return [] }
+        guard let data = FileManager.default.contents(atPath: path),
+            let entries = try? JSONDecoder().decode([String: [RevokedIdentity]].self, from: data)["entries"]
+        else { throw DamagedMapError(path: path) }
+        return entries
+    }
+
+    /// Ends the import of a former list, and the wait for a peer's list.
+    package func run() async {
+        // After a failure, the next start imports it again.
+        if (try? await map.persist()) != nil { try? FileManager.default.removeItem(atPath: formerPath) }
+        let isCurrent = await map.waitUntilCurrent(within: startupTimeout)
+        guard !Task.isCancelled, started.fulfil(()), !isCurrent else { return }
+        logger.warning("no other node was reached; serving clients with this node's list of revoked identities")
+    }
+
+    /// Returns false if the node still waits for a peer's list after `callTimeout`.
+    package func waitUntilCurrent() async -> Bool {
+        if started.outcome == nil { _ = try? await withTimeout(Self.callTimeout) { try await self.started.value } }
+        return started.outcome != nil
+    }
+
+    package var names: [String] { map.table.entries.filter(\.isRevoked).map(\.name).sorted() }
+
+    package func revokes(_ name: String) -> Bool { map.table.revokes(name) }
+
+    /// Returns once the name is revoked; throws `CancellationError`.
+    package func waitUntilRevoked(_ name: String) async throws {
+        while true {
+            let change = nextChange.promise.withLock { $0 }
+            if revokes(name) { return }
+            try await change.value
+        }
+    }
+
+    /// Revokes or restores an identity, and returns the live peers that did not confirm the change.
+    package func set(_ name: String, isRevoked: Bool) async throws -> [String] {
+        guard (1...RevokedIdentity.nameBytesMax).contains(name.utf8.count), !name.dropLast().contains("*") else {
+            throw BuildError("the name must have 1 to \(RevokedIdentity.nameBytesMax) bytes, with * only at its end")
+        }
+        guard isRevoked || names.contains(name) else {
+            throw BuildError("\"\(name)\" is not revoked; `peerbuild cert revoke --list` shows the names that are")
+        }
+        let entries = try await map.update { table in
+            guard let entry = table.entry(for: name, isRevoked: isRevoked, at: UInt32(clamping: UnixTime.seconds))
+            else {
+                throw BuildError(
+                    "the list of revocations is full with \(RevokedIdentity.namesMax) names; replace the CA")
+            }
+            return [entry]
+        }
+        logger.notice(
+            "an identity was \(isRevoked ? "revoked" : "restored")",
+            metadata: ["name": "\(ClientIdentity.escaped(name))"])
+        return try await map.publish(entries)
+    }
+}
