@@ -1,7 +1,9 @@
 internal import ClusterModel
 internal import OCI
 
-/// The file of one replica: a snapshot, followed by the changes since. `docs/dev/formats.md` has the format.
+/// The file of one replica: a snapshot, followed by the changes since.
+///
+/// `docs/dev/formats.md` has the format.
 package enum MapFile {
     /// A change of the file.
     package enum Write: Sendable {

@@ -49,7 +49,9 @@ package enum MapMessage: Hashable, Sendable {
         }
     }
 
-    /// Returns the reply to this request; nil if it is none. Maps that this node does not have are ignored.
+    /// Returns the reply to this request; nil if it is none.
+    ///
+    /// Maps that this node does not have are ignored.
     package func reply(from maps: [String: any ReplicaContents], isCurrent: Bool) -> MapMessage? {
         switch self {
         case .broadcast, .repair: return .stored

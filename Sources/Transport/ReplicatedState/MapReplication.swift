@@ -28,7 +28,9 @@ package struct MapReplication: Sendable {
     package struct View {
         /// The live members with this node, in ascending order.
         let members: [PeerID]
-        /// Whether any map has entries. A node without any leaves it to those that have some to call.
+        /// Whether any map has entries.
+        ///
+        /// A node without any leaves it to those that have some to call.
         let hasEntries: Bool
 
         package init(members: [PeerID], hasEntries: Bool) { (self.members, self.hasEntries) = (members, hasEntries) }
@@ -76,7 +78,9 @@ package struct MapReplication: Sendable {
     package private(set) var isCurrent = false
     private var hasCompared = false
 
-    /// Oldest first. Each member has one call at a time, so a broadcast lasts for two calls at most.
+    /// Oldest first.
+    ///
+    /// Each member has one call at a time, so a broadcast lasts for two calls at most.
     private var broadcasts: [Broadcast] = []
     private var receivers: Set<PeerID> = []
     private var lastBroadcast: MonotonicInstant?
@@ -91,7 +95,9 @@ package struct MapReplication: Sendable {
 
     package init(selfID: PeerID, random: SplitMix64) { (self.selfID, self.random) = (selfID, random) }
 
-    /// Handles an event. `view` is called only when needed, because it takes a time that grows with the cluster.
+    /// Handles an event.
+    ///
+    /// `view` is called only when needed, because it takes a time that grows with the cluster.
     package mutating func handle(_ event: Event, at now: MonotonicInstant, view: () -> View) -> [Effect] {
         switch event {
         case .published(let number, let items):

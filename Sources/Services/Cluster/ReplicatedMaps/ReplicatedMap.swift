@@ -4,7 +4,9 @@ internal import ReplicatedState
 internal import Synchronization
 internal import Tasks
 
-/// A map of which every node has a durable copy, so that reads are local. `ReplicatedMaps.open` returns one.
+/// A map of which every node has a durable copy, so that reads are local.
+///
+/// `ReplicatedMaps.open` returns one.
 ///
 /// Copies converge whatever the order of writes. Expiry and limits are left to the feature that owns the map.
 package struct ReplicatedMap<Entry: ReplicatedEntry>: Sendable {
@@ -51,7 +53,9 @@ package struct ReplicatedMap<Entry: ReplicatedEntry>: Sendable {
     /// Every node must drop them by the same rule, such as expiry, because a peer that has them sends them again.
     package func remove(_ entries: [Entry]) { replica.remove(entries) }
 
-    /// Makes all changes durable. A failure is also logged, and the write is repeated later.
+    /// Makes all changes durable.
+    ///
+    /// A failure is also logged, and the write is repeated later.
     package func persist() async throws { try await replica.persist() }
 
     /// Waits until this node has caught up with a peer since it started; returns false if `limit` passes first.
@@ -114,7 +118,9 @@ final class StoredReplica<Entry: ReplicatedEntry>: AnyStoredReplica {
         return await update { _ in entries }.isNews
     }
 
-    /// Writes happen in order, and each takes all changes so far. Cancelling the caller does not cancel one.
+    /// Writes happen in order, and each takes all changes so far.
+    ///
+    /// Cancelling the caller does not cancel one.
     func persist() async throws {
         let write = lastWrite.withLock { last in
             let write = Task { [previous = last] in

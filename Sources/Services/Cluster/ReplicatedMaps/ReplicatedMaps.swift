@@ -35,7 +35,9 @@ package final class ReplicatedMaps: Sendable {
 
     package var clock: any NodeClock { dialer.clock }
 
-    /// Reads a map from its file. All maps must be opened before the node joins its cluster.
+    /// Reads a map from its file.
+    ///
+    /// All maps must be opened before the node joins its cluster.
     ///
     /// - Parameters:
     ///   - type: the type of the entries.
