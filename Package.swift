@@ -88,6 +88,7 @@ let package = Package(
         library("CMicroHTTPD", "libmicrohttpd", apt: "libmicrohttpd-dev"),
         library("CJose", "jose", apt: "libjose-dev"),
         library("CYAML", "yaml-0.1", apt: "libyaml-dev"),
+        .target(name: "CCommit", path: "Sources/System/CCommit"),
         .target(name: "CLinux", path: "Sources/System/CLinux", linkerSettings: [.linkedLibrary("resolv")]),
         .target(name: "CRE2", path: "Sources/System/CRE2", linkerSettings: [.linkedLibrary("re2")]),
         .target(name: "DashboardAssets", path: "Sources/Services/DashboardAssets", exclude: ["site"]),
@@ -315,7 +316,8 @@ let package = Package(
         .executableTarget(
             name: "PeerBuild",
             dependencies: [
-                "Admission", "Authorization", "Client", "ClusterModel", "ControlAPI", "COpenSSL", "Daemon", "Dashboard",
+                "Admission", "Authorization", "CCommit", "Client", "ClusterModel", "ControlAPI", "COpenSSL", "Daemon",
+                "Dashboard",
                 "DashboardModel", "DockerfileFrontend", "Execution", "Exporters", "Files", "GarbageCollection",
                 "GoFormats", "GRPCTransport", "History", "HTTP", "HTTPServing", "ImageDiff", "Interfaces", "LLB", "OCI",
                 "Processes", "Protos", "Provenance", "Registry", "Rootless", "Sodium", "Telemetry", "TOMLKit",
