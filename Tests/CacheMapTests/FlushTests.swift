@@ -196,6 +196,6 @@ struct FlushTests {
                 selfID: PeerID(rawValue: id), own: try digest(keys: 0..<50), hashKey: try hashKey())
             return exchange.handle(.member(other, isLive: false, bootID: 1, clusterSize: 65), at: start).wakes
         }
-        #expect(Set(waits).count == 8 || Set(waits).count == 7)
+        #expect(Set(waits).count == 8)
     }
 }

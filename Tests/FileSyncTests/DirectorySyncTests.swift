@@ -345,7 +345,11 @@ internal import Testing
         let sender = DirectorySender(root: source.path, followPaths: ["way/alias/file", "up", "missing"])
         let exchange = try await Exchange.run(sender, DirectoryReceiver(root: target.path))
         #expect(exchange.listed == ["real", "real/alias", "real/dir", "real/dir/file", "up", "way"])
-        #expect(target.text("way/alias/file") == nil || target.text("real/dir/file") == "found")
+        #expect(target.text("real/dir/file") == "found")
+        let links = try ["way", "real/alias", "up"].map {
+            try FileManager.default.destinationOfSymbolicLink(atPath: target.path + "/" + $0)
+        }
+        #expect(links == ["real", "/real/dir", "../../../etc/passwd"])
     }
 
     @Test func `followed paths that differ only in Unicode normalization are all sent`() async throws {

@@ -48,9 +48,8 @@ struct TreeDiskUsageTests {
         try Self.withTrees { one, other in
             let bytes = TreeDiskUsage.cachedBytes(one)
             try Data(repeating: 1, count: 1 << 20).write(to: URL(fileURLWithPath: one + "/more"))
-            // A file system without these extended attributes cannot cache the usage.
-            let noted = TreeDiskUsage.cachedBytes(one)
-            #expect(noted == bytes || noted == TreeDiskUsage(of: one).bytes)
+            #expect(TreeDiskUsage(of: one).bytes > bytes)
+            #expect(TreeDiskUsage.cachedBytes(one) == bytes)
             try FileManager.default.linkItem(atPath: one + "/own", toPath: other + "/linked")
             TreeDiskUsage.invalidate(one)
             #expect(TreeDiskUsage.cachedBytes(one) == TreeDiskUsage(of: one).bytes)

@@ -286,7 +286,7 @@ struct SimulationTests {
         cluster.run(for: .seconds(8))
         expectNone(BudgetChecker(bytesPerSecondMax: 10_000).violations(cluster, over: .seconds(8)), seed: 120)
         expectNone(AgreementChecker().violations(cluster), seed: 120)
-        #expect(cluster.deliveries.count == 9 * 5 || cluster.deliveries.count >= 8 * 5)
+        #expect(cluster.deliveries.count >= 8 * 5)
     }
 
     @Test func `the same seed gives the same trace and another seed another`() throws {

@@ -138,7 +138,7 @@ import Testing
         #expect(world.failed.isEmpty)
     }
 
-    @Test func `ignoring the cache reruns the vertex and records its result`() throws {
+    @Test func `ignoring the cache reruns the vertex, as an input and as a target`() throws {
         var world = SolverHarness(seed: 1)
         try world.request("b1", try chain())
         world.settle()
@@ -146,14 +146,15 @@ import Testing
         world.ran = []
         try world.request("b2", try chain(ignoring: true))
         world.settle()
-        #expect(world.ran == ["a"] || world.ran == [])
-        // The target's key does not depend on what produced its inputs, so only a wanted result runs.
+        // The harness invalidates no records, so the steps after "a" are cache hits.
+        #expect(world.ran == ["a"])
         world.send(.released(build: "b2"))
+        world.ran = []
         var builder = GraphBuilder()
         let again = builder.run("a", on: builder.source("docker-image://base@1"), ignoreCache: true)
         try world.request("b3", try builder.graph(for: again))
         world.settle()
-        #expect(world.ran.last == "a")
+        #expect(world.ran == ["a"])
     }
 
     @Test(arguments: UInt64(0)..<16)
