@@ -7,13 +7,11 @@ import SwiftProtobuf
 import Synchronization
 import Testing
 
-/// Runs the unmodified clients against this server.
-///
-/// To enable these tests, set `PEERBUILD_TEST_BUILDCTL` and `PEERBUILD_TEST_BUILDX` to the paths of the programs.
-@Suite(.timeLimit(.minutes(2)), .serialized)
+/// Runs the unmodified buildx against this server.
+@Suite(
+    .enabled(if: buildx != nil, "PEERBUILD_TEST_BUILDX names no docker-buildx"), .timeLimit(.minutes(2)), .serialized)
 struct RealClientTests {
-    private static let buildctl = ProcessInfo.processInfo.environment["PEERBUILD_TEST_BUILDCTL"]
-    private static let buildx = ProcessInfo.processInfo.environment["PEERBUILD_TEST_BUILDX"]
+    private static let build = ["build", "--builder", "peer", "--progress", "plain", "."]
 
     /// A "frontend" that reads the client's Dockerfile, and an exporter that sends back what it finds.
     private static func backend(failing: Bool = false) -> RecordingBackend {
@@ -81,86 +79,40 @@ struct RealClientTests {
                 }))
     }
 
-    @Test(.enabled(if: buildctl != nil, "PEERBUILD_TEST_BUILDCTL names no buildctl"))
-    func `buildctl builds through the gateway and writes a directory`() async throws {
+    @Test func `a build shows its log, reads a secret and writes a directory`() async throws {
         try await Harness.run(Self.backend()) { harness in
-            try Self.writeContext(harness)
-            let (status, output) = try await Self.run(
-                try #require(Self.buildctl),
-                [
-                    "--addr", "unix://" + harness.socket, "build", "--progress", "plain", "--frontend", "dockerfile.v0",
-                    "--local", "context=.", "--local", "dockerfile=.", "--secret", "id=token,src=token", "--output",
-                    "type=local,dest=out",
-                ], in: harness.directory)
-            #expect(status == 0, "\(output)")
-            #expect(output.contains("made it"))
+            try await Self.prepare(harness)
+            let output = try await Self.run(Self.build + ["--secret", "id=token,src=token", "-o", "out"], harness)
+            #expect(output.contains("made it"), "\(output)")
             #expect(FileManager.default.contents(atPath: harness.directory + "/out/secret") == Data("s3cret".utf8))
-            #expect(harness.backend.builds.map(\.calls) == [["frontend dockerfile.v0", "load 1", "finish"]])
         }
     }
 
-    @Test(.enabled(if: buildctl != nil, "PEERBUILD_TEST_BUILDCTL names no buildctl"))
-    func `buildctl receives a tarball, shows a failure with its source, and runs admin commands`() async throws {
+    @Test func `a build writes a tarball`() async throws {
         try await Harness.run(Self.backend()) { harness in
-            try Self.writeContext(harness)
-            let buildctl = try #require(Self.buildctl)
-            let address = ["--addr", "unix://" + harness.socket]
-            let build = [
-                "build", "--progress", "plain", "--frontend", "dockerfile.v0", "--local", "context=.", "--local",
-                "dockerfile=.",
-            ]
-            let (status, output) = try await Self.run(
-                buildctl, address + build + ["--output", "type=tar,dest=out.tar"], in: harness.directory)
-            #expect(status == 0, "\(output)")
+            try await Self.prepare(harness)
+            try await Self.run(Self.build + ["-o", "type=oci,dest=out.tar", "--metadata-file", "meta.json"], harness)
             #expect(FileManager.default.contents(atPath: harness.directory + "/out.tar")?.count == 5_000_000)
-            for command in [["du"], ["prune"], ["debug", "workers"], ["debug", "info"]] {
-                let (status, output) = try await Self.run(buildctl, address + command, in: harness.directory)
-                #expect(status == 0, "\(command): \(output)")
-            }
         }
+    }
+
+    @Test(arguments: [["inspect", "--bootstrap"], ["du"], ["prune", "-f"]])
+    func `an administrative command succeeds`(arguments: [String]) async throws {
+        try await Harness.run(Self.backend()) { harness in
+            try await Self.prepare(harness)
+            try await Self.run(arguments + ["--builder", "peer"], harness)
+        }
+    }
+
+    @Test func `a failure is shown with its source`() async throws {
         try await Harness.run(Self.backend(failing: true)) { harness in
-            try Self.writeContext(harness)
-            let (status, output) = try await Self.run(
-                try #require(Self.buildctl),
-                [
-                    "--addr", "unix://" + harness.socket, "build", "--progress", "plain", "--frontend", "dockerfile.v0",
-                    "--local", "context=.", "--local", "dockerfile=.",
-                ], in: harness.directory)
-            #expect(status == 1)
-            #expect(output.contains("Dockerfile:2"))
-            #expect(output.contains(">>> RUN no"))
-            #expect(output.contains("exit code: 7"))
+            try await Self.prepare(harness)
+            let output = try await Self.run(Self.build, harness, succeeds: false)
+            for text in ["Dockerfile:2", ">>> RUN no", "exit code: 7"] { #expect(output.contains(text), "\(output)") }
         }
     }
 
-    @Test(.enabled(if: buildx != nil, "PEERBUILD_TEST_BUILDX names no docker-buildx"))
-    func `buildx builds with its remote driver`() async throws {
-        try await Harness.run(Self.backend()) { harness in
-            try Self.writeContext(harness)
-            let buildx = try #require(Self.buildx)
-            for arguments in [
-                ["create", "--driver", "remote", "--name", "peer", "unix://" + harness.socket],
-                ["inspect", "--builder", "peer", "--bootstrap"],
-                [
-                    "build", "--builder", "peer", "--progress", "plain", "--secret", "id=token,src=token", "-o", "out",
-                    ".",
-                ],
-                [
-                    "build", "--builder", "peer", "--progress", "plain", "-o", "type=oci,dest=out.tar",
-                    "--metadata-file", "meta.json", ".",
-                ],
-                ["du", "--builder", "peer"], ["prune", "--builder", "peer", "-f"],
-            ] {
-                let (status, output) = try await Self.run(buildx, arguments, in: harness.directory)
-                #expect(status == 0, "\(arguments): \(output)")
-            }
-            #expect(FileManager.default.contents(atPath: harness.directory + "/out/secret") == Data("s3cret".utf8))
-            #expect(FileManager.default.contents(atPath: harness.directory + "/out.tar")?.count == 5_000_000)
-        }
-    }
-
-    @Test(.enabled(if: buildctl != nil, "PEERBUILD_TEST_BUILDCTL names no buildctl"))
-    func `a killed client abandons its build and the server keeps working`() async throws {
+    @Test func `a killed client abandons its build and the server keeps working`() async throws {
         let backend = RecordingBackend(
             .init(
                 frontend: { build, _, _ in
@@ -169,50 +121,54 @@ struct RealClientTests {
                     return BuildResult(references: .none)
                 }))
         try await Harness.run(backend) { harness in
-            try Self.writeContext(harness)
-            let process = Process()
-            process.executableURL = URL(filePath: try #require(Self.buildctl))
-            process.currentDirectoryURL = URL(filePath: harness.directory)
-            process.arguments = [
-                "--addr", "unix://" + harness.socket, "build", "--frontend", "dockerfile.v0", "--local", "context=.",
-                "--local", "dockerfile=.",
-            ]
-            process.standardError = FileHandle.nullDevice
+            try await Self.prepare(harness)
+            let process = try Self.process(Self.build, harness)
             try process.run()
-            #expect(await eventually { backend.builds.first?.calls.contains("waiting") == true })
+            let isWaiting = await eventually { backend.builds.contains { $0.calls.contains("waiting") } }
             kill(process.processIdentifier, SIGKILL)
-            #expect(await eventually { backend.builds.first?.calls.contains("abandon context canceled") == true })
+            try #require(isWaiting)
+            // buildx first probes the builder's capabilities with a build of its own.
+            let build = try #require(backend.builds.first { $0.calls.contains("waiting") })
+            #expect(await eventually { build.calls.contains("abandon context canceled") })
             _ = try await harness.control.listWorkers(.init())
         }
     }
 
-    private static func writeContext(_ harness: Harness) throws {
+    /// Writes a build context, and creates the builder `peer`.
+    private static func prepare(_ harness: Harness) async throws {
         try Data("FROM scratch\nRUN no\n".utf8).write(to: URL(filePath: harness.directory + "/Dockerfile"))
         try Data("s3cret".utf8).write(to: URL(filePath: harness.directory + "/token"))
+        try await run(["create", "--driver", "remote", "--name", "peer", "unix://" + harness.socket], harness)
     }
 
-    /// Runs a program to completion without blocking a thread of the pool.
-    ///
-    /// Its output goes through a file.
-    private static func run(
-        _ program: String, _ arguments: [String], in directory: String
-    ) async throws -> (status: Int32, output: String) {
-        let path = directory + "/output"
-        try Data().write(to: URL(filePath: path))
-        let file = try #require(FileHandle(forWritingAtPath: path))
+    /// Returns a buildx that has not started yet, and that writes to the file `output`.
+    private static func process(_ arguments: [String], _ harness: Harness) throws -> Process {
+        let directory = harness.directory
+        try Data().write(to: URL(filePath: directory + "/output"))
+        let file = try #require(FileHandle(forWritingAtPath: directory + "/output"))
         let process = Process()
-        process.executableURL = URL(filePath: program)
+        process.executableURL = URL(filePath: try #require(buildx))
         process.arguments = arguments
         process.currentDirectoryURL = URL(filePath: directory)
         process.environment = ["HOME": directory, "BUILDX_CONFIG": directory + "/.buildx", "PATH": "/usr/bin:/bin"]
         process.standardOutput = file
         process.standardError = file
         process.standardInput = FileHandle.nullDevice
+        return process
+    }
+
+    /// Runs buildx without blocking a thread of the pool, checks whether it succeeds, and returns its output.
+    @discardableResult
+    private static func run(_ arguments: [String], _ harness: Harness, succeeds: Bool = true) async throws -> String {
+        let process = try process(arguments, harness)
         try await withCheckedThrowingContinuation { (continuation: CheckedContinuation<Void, any Error>) in
             process.terminationHandler = { _ in continuation.resume() }
             do { try process.run() } catch { continuation.resume(throwing: error) }
         }
-        let output = FileManager.default.contents(atPath: path) ?? Data()
-        return (process.terminationStatus, String(decoding: output, as: UTF8.self))
+        let output = try String(contentsOfFile: harness.directory + "/output", encoding: .utf8)
+        try #require((process.terminationStatus == 0) == succeeds, "\(arguments): \(output)")
+        return output
     }
 }
+
+private let buildx = ProcessInfo.processInfo.environment["PEERBUILD_TEST_BUILDX"]
