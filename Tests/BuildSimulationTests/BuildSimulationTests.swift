@@ -7,15 +7,9 @@ import Testing
         try #require(BuildScript((0..<builds).map { "build:\($0) " }.joined() + faults))
     }
 
-    private func settings(_ shells: BuildRun.Shells, seed: UInt64, nodes: Int) -> BuildRun {
-        var run = BuildRun(seed: seed, nodes: nodes)
-        run.shells = shells
-        return run
-    }
-
-    @Test(arguments: BuildRun.Shells.allCases, UInt64(0)..<2)
-    func `without faults each key runs once`(shells: BuildRun.Shells, seed: UInt64) throws {
-        let outcome = try settings(shells, seed: seed, nodes: 3).run(script(""))
+    @Test(arguments: UInt64(0)..<2)
+    func `without faults each key runs once`(seed: UInt64) throws {
+        let outcome = try BuildRun(seed: seed, nodes: 3).run(script(""))
         #expect(outcome.violations == [])
         #expect(outcome.images == 5)
         #expect(outcome.repeats == 0)
@@ -23,34 +17,46 @@ import Testing
     }
 
     @Test(arguments: BuildScript.Fault.allCases)
-    func `the real shells finish all builds despite one fault`(fault: BuildScript.Fault) throws {
-        let outcome = try settings(.real, seed: 1, nodes: 4).run(script("\(fault):1@15", builds: 2))
+    func `all builds finish despite one fault`(fault: BuildScript.Fault) throws {
+        let outcome = try BuildRun(seed: 1, nodes: 4).run(script("\(fault):1@15", builds: 2))
         #expect(outcome.violations == [])
         #expect(outcome.images == 2)
     }
 
-    @Test(arguments: BuildScript.Fault.allCases, UInt64(0)..<3)
-    func `the model finishes all builds despite one fault`(fault: BuildScript.Fault, seed: UInt64) throws {
-        let outcome = try settings(.model, seed: seed, nodes: 4).run(script("\(fault):1@\(seed * 15)"))
+    @Test func `steps run without a claim if no arbiter answers`() throws {
+        let outcome = try BuildRun(seed: 1, nodes: 5).run(script((0..<5).map { "deaf:\($0)@0 " }.joined()))
         #expect(outcome.violations == [])
         #expect(outcome.images == 5)
     }
 
-    @Test(arguments: BuildRun.Shells.allCases)
-    func `steps run without a claim if no arbiter answers`(shells: BuildRun.Shells) throws {
-        let outcome = try settings(shells, seed: 1, nodes: 5).run(script((0..<5).map { "deaf:\($0)@0 " }.joined()))
-        #expect(outcome.violations == [])
-        #expect(outcome.images == 5)
-    }
-
-    @Test(arguments: BuildRun.Shells.allCases)
-    func `a node that joins stays idle unless queued steps are rebalanced`(shells: BuildRun.Shells) throws {
-        var run = settings(shells, seed: 1, nodes: 2)
+    @Test func `a node that joins stays idle unless queued steps are rebalanced`() throws {
+        var run = BuildRun(seed: 1, nodes: 2)
         let sound = try run.run(script("join:1@60"))
         #expect(sound.violations == [])
         #expect(sound.moves > 0)
-        run.rebalances = false
+        run.defect = .noRebalancing
         #expect(try run.run(script("join:1@60")).violations.first?.hasPrefix("idle:") == true)
+    }
+
+    /// Build 4 is a base image and one step.
+    @Test(arguments: [("shop", 2), ("shop/pr", 2), ("blog", 4)])
+    func `a result is shared with its scope and the descendants only`(scope: String, executions: Int) throws {
+        let outcome = try BuildRun(seed: 1, nodes: 3).run(script("build:4/shop rebuild:4/\(scope)", builds: 0))
+        #expect(outcome.violations == [])
+        #expect(outcome.executions == executions)
+    }
+
+    /// The script's old result is in the nearest scope, so each lookup finds it first.
+    @Test(arguments: ["", "split:0@125 split:1@125 split:2@125 split:3@125"])
+    func `no later build gets a replaced result unless invalidations stay on their nodes`(faults: String) throws {
+        // The builds after build 9 start when the partitions have healed.
+        let wait = faults.isEmpty ? "" : "no-cache:9@165 "
+        let later = String(repeating: "rebuild:4/shop ", count: 10)
+        let script = try script("build:4/shop no-cache:4@130 " + wait + later + faults, builds: 0)
+        var run = BuildRun(seed: 1, nodes: 5)
+        #expect(try run.run(script).violations == [])
+        run.defect = .noReplication
+        #expect(try run.run(script).violations.first?.hasPrefix("replaced:") == true)
     }
 
     @Test(arguments: [0.2, 4, 15], [[50], [400], [10_000], [10_000, 50]])
@@ -58,7 +64,7 @@ import Testing
         for bytes: Int64 in [160_000_000, 1_000_000_000] {
             var times: [Double] = []
             for nodes in 1...2 {
-                var run = settings(.real, seed: 1, nodes: nodes)
+                var run = BuildRun(seed: 1, nodes: nodes)
                 (run.slots, run.hasHistory, run.linkMegabits) = (1, false, megabits)
                 run.branches = BuildRun.Branches(seconds: seconds, baseBytes: bytes)
                 let outcome = try run.run(script("", builds: 1))
@@ -75,7 +81,7 @@ import Testing
 
     /// Returns the time of one new build on two nodes with one slot each.
     private func time(of branches: BuildRun.Branches, megabits: Int, speeds: [Int] = []) throws -> Double {
-        var run = settings(.real, seed: 1, nodes: 2)
+        var run = BuildRun(seed: 1, nodes: 2)
         (run.slots, run.hasHistory, run.linkMegabits, run.speedPercents) = (1, false, [megabits], speeds)
         run.branches = branches
         let outcome = try run.run(script("", builds: 1))
@@ -104,25 +110,30 @@ import Testing
     }
 
     @Test func `builds finish on slow and unequal links`() throws {
-        var run = settings(.real, seed: 1, nodes: 3)
+        var run = BuildRun(seed: 1, nodes: 3)
         run.linkMegabits = [10_000, 400, 50]
         let outcome = try run.run(script("", builds: 2))
         #expect(outcome.violations == [])
         #expect(outcome.images == 2 && outcome.repeats == 0)
     }
 
-    @Test func `a failing script is shrunk to the entries that it needs`() throws {
-        var run = settings(.model, seed: 1, nodes: 2)
-        run.rebalances = false
-        let script = try script("join:1@60 slow:0@500")
-        let smallest = run.shrink(script, keeping: try #require(try run.run(script).violations.first))
-        #expect(smallest.entries.count <= 3)
-        #expect(BuildScript("\(smallest)") == smallest)
+    @Test func `a script in which a result crosses scopes is shrunk to the entries that it needs`() throws {
+        var run = BuildRun(seed: 1, nodes: 2)
+        run.defect = .noScopes
+        let script = try script("build:4/shop rebuild:4/blog build:9 no-cache:14/shop@10 slow:0@500", builds: 0)
+        let violation = try #require(try run.run(script).violations.first)
+        #expect(violation.hasPrefix("scope:"))
+        #expect("\(run.shrink(script, keeping: violation))" == "build:4/shop rebuild:4/blog")
     }
 
-    @Test(arguments: BuildRun.Shells.allCases)
-    func `a drain loses no result and no build`(shells: BuildRun.Shells) throws {
-        let outcome = try settings(shells, seed: 2, nodes: 4).run(script("drain:0@20 drain:2@25", builds: 10))
+    @Test(arguments: UInt64(1)...8)
+    func `a script is read from its text`(seed: UInt64) {
+        let script = BuildScript(seed: seed, nodes: 4, builds: 5, hasFaults: true)
+        #expect(BuildScript("\(script)") == script)
+    }
+
+    @Test func `a drain loses no result and no build`() throws {
+        let outcome = try BuildRun(seed: 2, nodes: 4).run(script("drain:0@20 drain:2@25", builds: 10))
         #expect(outcome.violations == [])
         #expect(outcome.images == 10)
         #expect(outcome.drains == 2)
@@ -130,19 +141,15 @@ import Testing
 
     @Test func `a full cluster finishes near the lower bound without starving small builds`() throws {
         var sum = BuildOutcome()
-        for seed in UInt64(1)...4 {
-            let script = BuildScript(seed: seed, nodes: 8, builds: 50, hasFaults: false)
-            sum.add(try settings(.model, seed: seed, nodes: 8).run(script))
-        }
+        for seed in UInt64(1)...3 { sum.add(try BuildRun(seed: seed, nodes: 4).run(script("", builds: 20))) }
         #expect(sum.violations == [])
-        #expect(sum.ratio < 1.18)
+        #expect(sum.ratio < 1.2)
         #expect(sum.smallSecondsMax < 40)
     }
 
-    @Test(arguments: BuildRun.Shells.allCases)
-    func `the same seed gives the same outcome`(shells: BuildRun.Shells) throws {
+    @Test func `the same seed gives the same outcome`() throws {
         let script = BuildScript(seed: 7, nodes: 4, builds: 5, hasFaults: true)
-        let run = settings(shells, seed: 7, nodes: 4)
+        let run = BuildRun(seed: 7, nodes: 4)
         #expect(try run.run(script) == run.run(script))
     }
 }

@@ -9,16 +9,16 @@ internal import Solver
 /// Each violation starts with the name of its invariant:
 ///
 /// - `ends`: every build ends and leaves nothing behind. It succeeds unless several faults coincide.
-/// - `once`: a key runs again only if its run was cancelled, its result was evicted or became unusable, or a fault hit a
-///   node that ran or arbitrated it.
-/// - `mixed`: no image contains, directly or indirectly, two results of the same key.
+/// - `once`: a key runs again in a scope only if its run was cancelled, its result was evicted or became unusable, or a
+///   fault hit a node that ran or arbitrated it.
+/// - `mixed`, `scope` and `replaced`: see `ResultChecker`.
 /// - `drained`: a node whose drain ends before its timeout has no result that no other node has.
 /// - `collected`: GC evicts no layer that a local step reads, a peer pulls, or a local build still needs.
 /// - `idle`: no slot is free for a second while a step has been queued for as long as its inputs would take to reach that
 ///   node. A slot whose step is fetching inputs is not free. In a large cluster all inputs count, even those the node has.
 ///   A step is exempt while a node prefetches its inputs, and so is a node where it would lose time.
-/// - `starved`: while a small build's step is queued on a node, at most one step of another build starts there, plus one
-///   for every `SlotQueue.smallStreakMax` steps of builds estimated to be small.
+/// - `starved`: while a small build's step is queued on a node, at most one step of another build of its team starts
+///   there, plus one for every `SlotQueue.smallStreakMax` steps of builds estimated to be small.
 final class BuildChecker {
     /// The interval of the check for idle slots.
     static let interval = Duration.milliseconds(250)
@@ -27,6 +27,7 @@ final class BuildChecker {
     private static let searchedNodesMax = 10
     private static let violationsMax = 10
 
+    let results: ResultChecker
     private unowned let cluster: BuildCluster
     private var runs: [CacheKey: [SimulatedRun]] = [:]
     private var freeSince: [MonotonicInstant?]
@@ -37,27 +38,34 @@ final class BuildChecker {
 
     init(_ cluster: BuildCluster) {
         self.cluster = cluster
+        results = ResultChecker(cluster)
         freeSince = Array(repeating: nil, count: cluster.settings.nodes)
     }
 
-    private func violate(_ text: @autoclosure () -> String) {
+    func violate(_ text: @autoclosure () -> String) {
         guard cluster.outcome.violations.count < Self.violationsMax else { return }
         cluster.outcome.violations.append("\(text()), after \((cluster.now - .zero).nanoseconds / 1_000_000) ms")
     }
 
     func runStarted(_ run: SimulatedRun) {
         cluster.outcome.executions += 1
-        if runs[run.key] != nil { cluster.outcome.repeats += 1 }
-        for earlier in runs[run.key] ?? [] {
+        results.runStarted(run)
+        let key = run.scopedKey
+        defer { runs[key, default: []].append(run) }
+        guard let earlierRuns = runs[key] else { return }
+        cluster.outcome.repeats += 1
+        guard !results.mayDifferFromEarlierRuns(run) else { return }
+        for earlier in earlierRuns {
             // A result that was built on a lost one is rebuilt although it exists.
             let hasOtherBase = run.inputs.first?.chain.layers.last?.id != earlier.inputs.first?.chain.layers.last?.id
             if run.ignoresCache || hasOtherBase, cluster.hasOtherFaults(than: .slow) { continue }
-            let exists = earlier.phase != .ended || earlier.hasResult && earlier.node.store.record(of: run.key) != nil
+            // On a full disk, the layers of a record may have been missing at the time of the lookup.
+            let isKept = earlier.node.store.capacity == nil && earlier.node.store.record(of: key) != nil
+            let exists = earlier.phase != .ended || earlier.hasResult && isKept
             let involved = [earlier.node, run.node] + (earlier.arbiters + run.arbiters).map { cluster[$0] }
             guard exists, involved.allSatisfy({ $0.disturbedUntil < min(earlier.since, run.since) }) else { continue }
             violate("once: \(run.key) runs on node \(run.node.number) after node \(earlier.node.number)")
         }
-        runs[run.key, default: []].append(run)
     }
 
     /// A drain must lose no result if it did not time out and other nodes were there to replicate to.
@@ -65,21 +73,19 @@ final class BuildChecker {
         cluster.outcome.drains += 1
         let others = cluster.nodes.filter { $0 !== node && $0.isUp }
         guard !timedOut, !others.isEmpty, !cluster.hasOtherFaults(than: .drain) else { return }
-        for key in node.store.results.map(\.canonicalKey)
+        for key in node.store.results.map(\.scopedKey)
         where !others.contains(where: { $0.store.record(of: key) != nil }) {
             violate("drained: node \(node.number) leaves with the only result of \(key)")
         }
     }
 
-    func buildEnded(_ build: BuildID, with result: Result<Assignment.Input, VertexFailure>) {
+    func buildEnded(
+        _ build: BuildID, at coordinator: SimulatedNode, with result: Result<Assignment.Input, VertexFailure>
+    ) {
         switch result {
         case .success(let tree):
             cluster.outcome.images += 1
-            var (seen, rest) = (Set<Int>(), tree.chain.layers.suffix(1).map(\.number))
-            while let next = rest.popLast() { if seen.insert(next).inserted { rest += cluster.layers[next].inputs } }
-            if Set(seen.map { cluster.layers[$0].key }).count < seen.count {
-                violate("mixed: build \(build) contains two results of one key")
-            }
+            results.buildSucceeded(build, at: coordinator, with: tree)
         case .failure(let failure):
             cluster.outcome.failures.append(failure.message)
             if !cluster.excusesFailures { violate("ends: build \(build) failed: \(failure)") }
@@ -102,8 +108,11 @@ final class BuildChecker {
 
     /// Records that a run gets a slot while the `queued` runs keep waiting.
     func slotGranted(to run: SimulatedRun, before queued: [SimulatedRun]) {
-        guard cluster.settings.placement == .scored else { return }
         for small in queued where small.cost.isOfSmallBuild {
+            // Teams take turns, whatever the size of their builds.
+            guard run.estimate?.isSmall == true || run.scope.components.first == small.scope.components.first else {
+                continue
+            }
             if run.estimate?.isSmall == true { small.overtakers.small += 1 } else { small.overtakers.others += 1 }
             guard small.overtakers.others > 1 + small.overtakers.small / SlotQueue.smallStreakMax else { continue }
             violate("starved: large builds keep overtaking build \(small.build) on node \(run.node.number)")
@@ -123,7 +132,6 @@ final class BuildChecker {
     }
 
     func checkIdleSlots() {
-        guard cluster.settings.placement == .scored else { return }
         var idle: [SimulatedNode] = []
         for node in cluster.nodes {
             let isFree = node.isUp && node.drain == nil && node.shells.stepCount < cluster.settings.slots

@@ -2,20 +2,14 @@ internal import Simulation
 
 /// Runs scripts of builds and faults on a simulated cluster; equal settings and scripts give equal outcomes.
 package struct BuildRun: Sendable {
-    /// The way in which coordinators choose nodes.
-    package enum PlacementStrategy: Sendable {
-        /// By score, as real nodes do.
-        case scored
-        /// Each segment goes to a random node and stays there.
-        case random
-    }
-
-    /// The code that coordinates builds and executes steps on each node.
-    package enum Shells: String, Sendable, CaseIterable {
-        /// The product's executor, dispatcher, scheduler and solver shell.
-        case real
-        /// A model of them, which is much faster.
-        case model
+    /// A deliberate defect of all nodes, which shows that an invariant can fail.
+    package enum Defect: Sendable {
+        /// Steps stay in their queues, which violates `idle`.
+        case noRebalancing
+        /// All builds run in the root scope, which violates `scope`.
+        case noScopes
+        /// Invalidations stay on the nodes that made them, which violates `replaced`.
+        case noReplication
     }
 
     /// Two equal branches on a base, and a short step that reads both.
@@ -32,20 +26,13 @@ package struct BuildRun: Sendable {
         }
     }
 
-    /// Larger clusters use the model by default.
-    package static let realShellsNodesMax = 16
-
     /// Determines the builds and all random choices of the run.
     package var seed: UInt64
     /// The number of nodes, including those that join later.
     package var nodes: Int
     /// The number of slots per node.
     package var slots: Int
-    package var placement = PlacementStrategy.scored
-    /// Random placement always uses the model.
-    package var shells: Shells
-    /// If false, steps stay in their queues, which the invariant `idle` must detect.
-    package var rebalances = true
+    package var defect: Defect?
     /// Whether the builds have run before, so that some nodes know the run times of most steps.
     package var hasHistory = true
     /// The rates of the nodes' links in Mbit/s, repeated for further nodes; if empty, all are `BuildWorkload.rate`.
@@ -59,10 +46,7 @@ package struct BuildRun: Sendable {
         self.seed = seed
         self.nodes = nodes
         self.slots = slots
-        shells = nodes <= Self.realShellsNodesMax ? .real : .model
     }
-
-    var usesRealShells: Bool { shells == .real && placement == .scored }
 
     /// Returns the rate of a node's link in bytes per second.
     func linkRate(of node: Int) -> Double {
@@ -80,7 +64,7 @@ package struct BuildRun: Sendable {
     ///
     /// - Throws: an error if the workload generates an invalid graph.
     package func run(_ script: BuildScript) throws -> BuildOutcome {
-        let workload = try BuildWorkload(seed: seed, numbers: script.builds, branches: branches)
+        let workload = try BuildWorkload(seed: seed, requests: script.requests, branches: branches)
         let bound = max(workload.chainSeconds, seconds(for: workload.workSeconds, script))
         let tasks = DeterministicExecutor(seed: seed)
         var outcome = tasks.intercept {

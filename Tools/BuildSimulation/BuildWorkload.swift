@@ -24,13 +24,17 @@ struct BuildWorkload {
     }
 
     struct Build {
-        var number: Int
+        /// Its position in `builds`.
+        var index: Int
+        var scope: CacheScope
+        var ignoresCache = false
         var graph: DefinitionGraph
         var target: Edge
-        var arrivalSeconds: Double
+        /// Nil if it arrives when the previous build has returned.
+        var arrivalSeconds: Double?
         var isSmall: Bool
 
-        var id: BuildID { BuildID("\(number)") }
+        var id: BuildID { BuildID("\(index)") }
     }
 
     /// The percentage of steps whose command no earlier build had.
@@ -56,11 +60,16 @@ struct BuildWorkload {
     private let branches: BuildRun.Branches?
     private var definition = Pb_Definition()
 
-    /// Generates the builds with these numbers; each is independent of which others are included.
-    init(seed: UInt64, numbers: [Int], branches: BuildRun.Branches?) throws {
+    /// Generates the builds of these requests; each graph is independent of which others are included.
+    init(seed: UInt64, requests: [BuildScript.Request], branches: BuildRun.Branches?) throws {
         self.branches = branches
         self.seed = seed
-        for number in numbers { try addBuild(number) }
+        for request in requests { try addBuild(request) }
+    }
+
+    subscript(id: BuildID) -> Build {
+        guard let index = Int(id.rawValue) else { preconditionFailure("build \(id) is not in the workload") }
+        return builds[index]
     }
 
     /// The total time of all steps that take a slot; shared steps count once.
@@ -101,7 +110,8 @@ struct BuildWorkload {
         return Cost(seconds: seconds, bytes: Int64(draw(stepMegabytes, &random)) * 1_000_000)
     }
 
-    private mutating func addBuild(_ number: Int) throws {
+    private mutating func addBuild(_ request: BuildScript.Request) throws {
+        let number = request.number
         definition = Pb_Definition()
         var (ofBase, random) = (source(1, number / 25), source(3, number))
         let bytes = branches?.baseBytes ?? Int64(100 + ofBase.below(301)) * 1_000_000
@@ -114,19 +124,30 @@ struct BuildWorkload {
         let last =
             isSmall ? try run("configure \(number)", on: [base], quick) : try addStages(of: number, on: base, &random)
         definition.def.append(try Pb_Op.with { $0.inputs = [Self.input(last)] }.serializedData())
-        let graph = try DefinitionGraph(definition)
-        var ends: [Digest: Double] = [:]
-        for vertex in graph.vertices {
-            // A step shared with an earlier build may have started before this one arrived.
-            let isOwn = vertex.digest != base && !vertex.name.hasPrefix("install")
-            let ready = vertex.inputs.compactMap { ends[$0.vertex] }.reduce(isOwn ? arrival : 0, max)
-            ends[vertex.digest] = ready + (costs[vertex.digest]?.seconds ?? 0)
+        var build = Build(
+            index: builds.count, scope: request.scope, graph: try DefinitionGraph(definition),
+            target: Edge(vertex: last, output: 0), isSmall: isSmall)
+        switch request.kind {
+        case .build:
+            build.arrivalSeconds = arrival
+            var ends: [Digest: Double] = [:]
+            for vertex in build.graph.vertices {
+                // A step shared with an earlier build may have started before this one arrived.
+                let isOwn = vertex.digest != base && !vertex.name.hasPrefix("install")
+                let ready = vertex.inputs.compactMap { ends[$0.vertex] }.reduce(isOwn ? arrival : 0, max)
+                ends[vertex.digest] = ready + (costs[vertex.digest]?.seconds ?? 0)
+            }
+            chainSeconds = max(chainSeconds, ends[last] ?? 0)
+        case .noCache(let second):
+            // As the Dockerfile frontend does, which takes base images from the cache all the same.
+            for vertex in build.graph.vertices where vertex.digest != base {
+                definition.metadata[vertex.digest.description] = .with { $0.ignoreCache = true }
+            }
+            build.graph = try DefinitionGraph(definition)
+            (build.ignoresCache, build.arrivalSeconds) = (true, Double(second))
+        case .rebuild: build.arrivalSeconds = builds.isEmpty ? 0 : nil
         }
-        chainSeconds = max(chainSeconds, ends[last] ?? 0)
-        builds.append(
-            Build(
-                number: number, graph: graph, target: Edge(vertex: last, output: 0), arrivalSeconds: arrival,
-                isSmall: isSmall))
+        builds.append(build)
     }
 
     private mutating func addStages(of number: Int, on base: Digest, _ random: inout SplitMix64) throws -> Digest {

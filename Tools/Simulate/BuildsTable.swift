@@ -1,21 +1,17 @@
 internal import BuildSimulation
 internal import Foundation
 
-/// The results of simulated builds, with one column per placement strategy and one outcome per seed.
+/// The results of simulated builds, with one outcome per seed.
 struct BuildsTable: CustomStringConvertible {
-    var columns: [(name: String, outcomes: [BuildOutcome])]
+    var outcomes: [BuildOutcome]
 
     var description: String {
-        let cells = columns.map { Self.figures($0.outcomes) }
-        let rows =
-            [[""] + columns.map(\.name)] + cells[0].indices.map { row in [cells[0][row].0] + cells.map { $0[row].1 } }
-        return rows.map { row in
-            row[0].padding(toLength: 40, withPad: " ", startingAt: 0)
-                + row.dropFirst().map { String(repeating: " ", count: max(1, 12 - $0.count)) + $0 }.joined()
+        figures.map { name, value in
+            name + String(repeating: " ", count: max(1, 52 - name.count - value.count)) + value
         }.joined(separator: "\n")
     }
 
-    private static func figures(_ outcomes: [BuildOutcome]) -> [(String, String)] {
+    private var figures: [(String, String)] {
         let sum = outcomes.reduce(into: BuildOutcome()) { $0.add($1) }
         let text = { (value: Double, digits: Int) in String(format: "%.\(digits)f", value) }
         let seeds = Double(outcomes.count)

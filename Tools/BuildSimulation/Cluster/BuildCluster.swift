@@ -7,7 +7,7 @@ internal import Solver
 
 /// A cluster that runs whole builds on a virtual clock and network.
 ///
-/// Each node runs the real shells or their model (`NodeShells`). Membership is not gossiped: a node detects each change
+/// Each node runs the real shells (`NodeShells`). Membership is not gossiped: a node detects each change
 /// after 1 to 3 s.
 final class BuildCluster {
     /// A layer that a run produced, identified by its index in `layers`.
@@ -17,6 +17,10 @@ final class BuildCluster {
         var parent: Int?
         /// The top layers of the run's inputs.
         var inputs: [Int]
+        var scope: CacheScope
+        var madeAt: MonotonicInstant
+        /// If its build ignored the cache: the start of that build.
+        var replacesBefore: MonotonicInstant?
     }
 
     /// A scheduled event.
@@ -46,7 +50,10 @@ final class BuildCluster {
     var announced: [CacheKey: [(node: PeerID, since: MonotonicInstant)]] = [:]
     private(set) var unfinishedBuilds: Int
     private(set) var hasSlowLinks = false
-    let hasFullDisks: Bool
+    /// The last reading of any node's wall clock.
+    var unixNanoseconds: Int64 = 0
+    /// The time at which each unfinished build arrived first.
+    private var arrivals: [BuildID: MonotonicInstant] = [:]
     private var images: [CacheKey: LayerDescriptor] = [:]
     private var heap = EventHeap<Event>()
     private let faults: [(fault: BuildScript.Fault, node: Int, second: Int)]
@@ -58,15 +65,16 @@ final class BuildCluster {
         random = SplitMix64(seed: settings.seed)
         unfinishedBuilds = workload.builds.count
         faults = script.faults(among: settings.nodes)
-        hasFullDisks = faults.contains { $0.fault == .fill }
         nodes = (0..<settings.nodes).map { SimulatedNode(number: $0, in: self) }
         for (fault, node, second) in faults {
             if fault == .join { nodes[node].isUp = false }
             after(.seconds(second)) { self.apply(fault, to: self.nodes[node]) }
         }
         for node in nodes where node.isUp { node.refreshView(of: nodes) }
-        if settings.hasHistory, settings.placement == .scored { recallEarlierBuilds() }
-        for build in workload.builds { after(.seconds(build.arrivalSeconds)) { self.submit(build) } }
+        if settings.hasHistory { recallEarlierBuilds() }
+        for build in workload.builds {
+            if let seconds = build.arrivalSeconds { after(.seconds(seconds)) { self.submit(build) } }
+        }
     }
 
     subscript(peer: PeerID) -> SimulatedNode { nodes[Int(peer.rawValue) - 1] }
@@ -74,9 +82,9 @@ final class BuildCluster {
     /// Whether a build may fail.
     ///
     /// A single fault, or lost nodes alone, never excuse a failure.
-    var excusesFailures: Bool {
-        faults.count { [.split, .reset, .fill, .refuse].contains($0.fault) } > 0 && faults.count > 1
-    }
+    var excusesFailures: Bool { hasFault(of: [.split, .reset, .fill, .refuse]) && faults.count > 1 }
+
+    func hasFault(of kinds: [BuildScript.Fault]) -> Bool { faults.contains { kinds.contains($0.fault) } }
 
     func hasOtherFaults(than kind: BuildScript.Fault) -> Bool { faults.contains { $0.fault != kind } }
 
@@ -93,24 +101,26 @@ final class BuildCluster {
 
     /// Runs until no event is left or the time limit is reached.
     func run(secondsMax: Double) {
-        every(.seconds(1)) { for node in self.nodes where node.isUp { node.gossip() } }
+        every(.seconds(1)) {
+            for node in self.nodes where node.isUp { node.gossip() }
+            // Anti-entropy would never let the events run out.
+            if self.unfinishedBuilds == 0 { for node in self.nodes { node.shells.stopReplication() } }
+        }
         every(BuildChecker.interval) {
             self.checker.checkIdleSlots()
             for node in self.nodes where node.isUp { node.shells.tick() }
         }
         runEvents(until: .zero + .seconds(secondsMax))
         checker.finish()
-        // Let the tasks of the real shells end, so that they are freed.
-        for node in nodes where node.isUp && settings.usesRealShells {
+        // Let the tasks of the shells end, so that they are freed.
+        for node in nodes where node.isUp {
             node.isUp = false
             node.shells.crash()
             node.builds = []
         }
         heap = EventHeap()
-        if settings.usesRealShells {
-            network.breakStreams { _ in true }
-            runEvents(until: now + Self.shutdownTimeout)
-        }
+        network.breakStreams { _ in true }
+        runEvents(until: now + Self.shutdownTimeout)
         network.closeAll()
         heap = EventHeap()
     }
@@ -148,8 +158,7 @@ final class BuildCluster {
     }
 
     /// Records a step's run time at its coordinator and at the owner of its estimate.
-    func recordRunTime(of name: String, seconds: Double, at coordinator: SimulatedNode) {
-        guard settings.placement == .scored else { return }
+    private func recordRunTime(of name: String, seconds: Double, at coordinator: SimulatedNode) {
         coordinator.shells.recordRunTime(of: name, seconds: seconds)
         let owner = EstimateOwners.owner(
             of: RunTimeEstimates.normalize(name), among: coordinator.peers + [coordinator.id])
@@ -160,21 +169,31 @@ final class BuildCluster {
 
     /// Submits a build to a random node in service.
     private func submit(_ build: BuildWorkload.Build) {
+        arrivals[build.id] = arrivals[build.id] ?? now
         let living = nodes.filter { $0.isUp && $0.drain == nil }
         guard !living.isEmpty else { return after(.seconds(1)) { self.submit(build) } }
         let coordinator = living[random.below(living.count)]
         coordinator.builds.append(build)
+        coordinator.buildStarts[build.id] = now
         coordinator.shells.start(build)
     }
 
     func ended(_ build: BuildWorkload.Build) {
         unfinishedBuilds -= 1
         outcome.seconds = (now - .zero).inSeconds
-        outcome.buildSeconds += outcome.seconds - build.arrivalSeconds
+        let seconds = (now - (arrivals.removeValue(forKey: build.id) ?? now)).inSeconds
+        outcome.buildSeconds += seconds
         guard build.isSmall else { return }
         outcome.smallBuilds += 1
-        outcome.smallSeconds += outcome.seconds - build.arrivalSeconds
-        outcome.smallSecondsMax = max(outcome.smallSecondsMax, outcome.seconds - build.arrivalSeconds)
+        outcome.smallSeconds += seconds
+        outcome.smallSecondsMax = max(outcome.smallSecondsMax, seconds)
+    }
+
+    /// Records that the client of a build that has ended is done, and submits the build that waits for that.
+    func returned(_ build: BuildWorkload.Build, from coordinator: SimulatedNode) {
+        checker.results.buildReturned(build.id, from: coordinator)
+        guard let next = workload.builds.dropFirst(build.index + 1).first, next.arrivalSeconds == nil else { return }
+        after(.milliseconds(1)) { self.submit(next) }
     }
 
     // MARK: Faults
@@ -189,11 +208,13 @@ final class BuildCluster {
         case .join:
             node.isUp = true
             node.disturb(for: .zero)
+            checker.results.broadcastsFail(for: .zero)
             node.refreshView(of: nodes)
             changeMembers([node])
         case .split: split(behind: node)
         case .reset:
             node.disturb(for: .zero)
+            checker.results.broadcastsFail(for: .zero)
             network.breakStreams { $0.opener === node || $0.server === node }
         case .fill: node.store.capacity = Self.filledBytes
         case .slow: (node.slowness, hasSlowLinks) = (10, true)
@@ -217,6 +238,7 @@ final class BuildCluster {
     private func split(behind last: SimulatedNode) {
         let side = nodes.filter { $0.id <= last.id }
         for node in nodes { node.disturb(for: Self.partitionDuration) }
+        checker.results.broadcastsFail(for: Self.partitionDuration)
         for node in side { node.partition += 1 }
         changeMembers(nodes)
         after(Self.partitionDuration) {

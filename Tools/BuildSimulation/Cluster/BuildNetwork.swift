@@ -10,8 +10,6 @@ final class BuildNetwork {
         unowned let server: SimulatedNode
         fileprivate let delay: Duration
         fileprivate var isBroken = false
-        /// Whether the stream is the model's `execute` call.
-        var carriesStep = false
         /// Called at each end when it detects that the stream has broken.
         var openerLost: (() -> Void)?
         var serverLost: (() -> Void)?

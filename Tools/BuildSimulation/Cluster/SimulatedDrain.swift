@@ -51,12 +51,12 @@ final class SimulatedDrain {
 
     private func pass() {
         let targets = targets
-        let results = node.store.results.filter { keepers[$0.canonicalKey].map(targets.contains) != true }
+        let results = node.store.results.filter { keepers[$0.scopedKey].map(targets.contains) != true }
         let wanted = results.map { record in
             let layers = record.result.layers
             return ReplicationPlan.Item(
                 anchor: layers[min(1, layers.count - 1)].id,
-                hinted: cluster.announced[record.canonicalKey]?.map(\.node) ?? [])
+                hinted: cluster.announced[record.scopedKey]?.map(\.node) ?? [])
         }
         plan = ReplicationPlan(wanted, copies: 1, placement: ReplicaPlacement(among: targets))
         isReplicating = true
@@ -71,7 +71,7 @@ final class SimulatedDrain {
             offer(results[index], to: target) { [self] isKept in
                 if isKept {
                     plan.markStored(index, by: target.id)
-                    keepers[results[index].canonicalKey] = target.id
+                    keepers[results[index].scopedKey] = target.id
                 }
                 open -= 1
                 if open == 0 { replicateRound(of: results) }

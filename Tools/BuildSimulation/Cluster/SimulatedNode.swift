@@ -2,37 +2,6 @@ internal import ClusterModel
 internal import Scheduler
 internal import Solver
 
-/// The code that coordinates builds and executes steps on a simulated node: `RealShells` or `ModelShells`.
-protocol NodeShells: AnyObject {
-    /// The steps that have a slot, and those that wait for one.
-    var load: (running: Int, queued: Int) { get }
-    /// The number of steps that have a slot, wait for one, or fetch their inputs.
-    var stepCount: Int { get }
-    /// The number of steps that a drain waits for.
-    var drainingStepCount: Int { get }
-    /// The unfinished runs, oldest first.
-    var runs: [SimulatedRun] { get }
-    /// The numbers of the layers on this node that its own builds still need.
-    var neededLayers: Set<Int> { get }
-    /// Whether nothing is left of any build: no vertices, runs or claims.
-    var isEmpty: Bool { get }
-
-    /// Starts a build with this node as its coordinator; it ends with `SimulatedNode.finish`.
-    func start(_ build: BuildWorkload.Build)
-    /// Adds the run time of a step from an earlier build to this node's estimates.
-    func recordRunTime(of name: String, seconds: Double)
-    /// Called every `BuildChecker.interval` while builds are running.
-    func tick()
-    func peerJoined()
-    func peerLost(_ peer: PeerID)
-    /// Called after all the joins and losses of one membership update.
-    func membersChanged()
-    /// Ends the steps of other coordinators, as a drain does near its timeout.
-    func evictSteps()
-    /// Stops all work without notifying any peer.
-    func crash()
-}
-
 /// A node of the build simulation, with its view of the cluster.
 final class SimulatedNode {
     /// The time after a fault by which all nodes have detected it and have claimed their runs at the new arbiters.
@@ -40,13 +9,13 @@ final class SimulatedNode {
 
     unowned let cluster: BuildCluster
     let id: PeerID
-    private(set) lazy var shells: any NodeShells = cluster.settings.usesRealShells ? RealShells(self) : model
-    /// Only used if the node runs the model.
-    private(set) lazy var model = ModelShells(self)
+    private(set) lazy var shells = NodeShells(self)
     private(set) lazy var store = SimulatedStore(self)
     private(set) lazy var cpu = SimulatedCPU(self)
     /// The unfinished builds that this node coordinates.
     var builds: [BuildWorkload.Build] = []
+    /// The time at which each build that it has ever coordinated began here.
+    var buildStarts: [BuildID: MonotonicInstant] = [:]
     /// The last time at which a step arrived or was granted its claim.
     var lastStepAt = MonotonicInstant.zero
 
@@ -100,10 +69,9 @@ final class SimulatedNode {
     }
 
     /// Reports the end of a build; returns false if this node no longer coordinates it.
-    @discardableResult
     func finish(_ id: BuildID, with result: Result<Assignment.Input, VertexFailure>) -> Bool {
         guard let index = builds.firstIndex(where: { $0.id == id }) else { return false }
-        cluster.checker.buildEnded(id, with: result)
+        cluster.checker.buildEnded(id, at: self, with: result)
         cluster.ended(builds.remove(at: index))
         return true
     }
@@ -116,14 +84,13 @@ final class SimulatedNode {
             if reaches(other), !isKnown {
                 peers.insert(other.id, at: index)
                 known.insert(other.info, at: index)
-                shells.peerJoined()
+                shells.peerJoined(known[index])
             } else if !reaches(other), isKnown {
                 peers.remove(at: index)
                 known.remove(at: index)
                 shells.peerLost(other.id)
             }
         }
-        shells.membersChanged()
     }
 
     /// Receives the two loads of one gossip period: one with a probe, one with an ack.

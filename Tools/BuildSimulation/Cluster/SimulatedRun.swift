@@ -3,7 +3,7 @@ internal import ClusterModel
 internal import Solver
 
 /// One execution of a vertex on a node, as `BuildChecker` observes it.
-class SimulatedRun {
+final class SimulatedRun {
     enum Phase: Equatable {
         case fetching
         case queued(since: MonotonicInstant)
@@ -47,6 +47,12 @@ class SimulatedRun {
         self.coordinator = coordinator
         since = node.cluster.now
     }
+
+    /// The scope that the script gave its build, whatever the nodes have made of it.
+    var scope: CacheScope { node.cluster.workload[build].scope }
+    var scopedKey: CacheKey { key.scoped(scope) }
+    /// The time at which its coordinator began the build.
+    var buildStart: MonotonicInstant { node.cluster[coordinator].buildStarts[build] ?? .zero }
 
     var queuedSince: MonotonicInstant? { if case .queued(let since) = phase { since } else { nil } }
 }

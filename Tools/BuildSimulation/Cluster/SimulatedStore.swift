@@ -20,9 +20,8 @@ final class SimulatedStore {
         var leasedUntil = MonotonicInstant.zero
     }
 
-    /// The values of `RecordIndex` and `LeaseRenewal`.
+    /// The value of `RecordIndex`.
     private static let leaseTTL = Duration.seconds(30)
-    static let leaseRenewalInterval = Duration.seconds(8)
     /// The value of `LayerPuller`.
     private static let holdersMax = 4
     /// The value of `LinkRates`.
@@ -63,15 +62,16 @@ final class SimulatedStore {
 
     // MARK: Records
 
-    /// Returns the local record of a key, if all its layers are still here.
+    /// Returns the local record of a scoped key, if all its layers are still here.
     func record(of key: CacheKey) -> FoundRecord? {
         records[key].flatMap { $0.result.layers.allSatisfy(holds) ? $0 : nil }
     }
 
     /// All local records, in the order in which their layers were produced.
     var results: [FoundRecord] {
-        records.filter { $0.key == $0.value.canonicalKey }.keys.compactMap(record)
-            .sorted { $0.result.layers.last?.number ?? 0 < $1.result.layers.last?.number ?? 0 }
+        records.filter { $0.key == $0.value.scopedKey }.keys.compactMap(record).sorted {
+            ($0.result.layers.last?.number ?? 0, $0.scope) < ($1.result.layers.last?.number ?? 0, $1.scope)
+        }
     }
 
     /// Returns the local record for a peer, and leases its layers.
@@ -100,39 +100,29 @@ final class SimulatedStore {
         }
     }
 
-    func find(_ key: CacheKey, then: @escaping (FoundRecord?) -> Void) {
-        if let local = record(of: key) { return then(local) }
+    /// Returns the peers whose digests contain a key; with `queriesAll`, also those whose digests are not that recent.
+    func hints(for key: CacheKey, queriesAll: Bool) -> [PeerID] {
         var hints = (cluster.announced[key] ?? []).filter {
-            cluster.now - $0.since >= Self.cacheMapDelay && node.peers.contains($0.node)
+            (queriesAll || cluster.now - $0.since >= Self.cacheMapDelay) && node.peers.contains($0.node)
                 && cluster[$0.node].store.record(of: key) != nil
         }.map(\.node)
         if !node.peers.isEmpty, cluster.random.below(100) < Self.falseHitPercent {
-            let peer = node.peers[cluster.random.below(node.peers.count)]
+            let peer = cluster.random.element(of: node.peers)
             if !hints.contains(peer) { hints.append(peer) }
         }
-        follow(RecordSearch(), .hinted(hints), for: key, then: then)
+        return hints
     }
 
-    private func follow(
-        _ search: RecordSearch, _ event: RecordSearch.Event, for key: CacheKey, then: @escaping (FoundRecord?) -> Void
-    ) {
-        var search = search
-        switch search.handle(event) {
-        case .ask(let peers):
-            cluster.network.query(peers, from: node, timeout: HaveExchange.responseTimeout) {
-                peer -> (PeerID, RecordSearch.Answer)? in
-                let load = peer.shells.load
-                return (
-                    peer.id, peer.store.leasedRecord(of: key) == nil ? .denied : .held(load: load.running + load.queued)
-                )
-            } then: { came in
-                let answers = Dictionary(came + peers.map { ($0, .timedOut) }) { first, _ in first }
-                self.follow(search, .answered(answers), for: key, then: then)
-            }
-        case .confirm(let peer):
-            confirm(key, at: peer) { self.follow(search, .confirmed($0), for: key, then: then) }
-        case .found(let record): then(record)
-        case .missed: then(nil)
+    /// Asks peers whether they hold a key.
+    func query(_ peers: [PeerID], for key: CacheKey, then: @escaping ([PeerID: RecordSearch.Answer]) -> Void) {
+        cluster.network.query(peers, from: node, timeout: HaveExchange.responseTimeout) {
+            peer -> (PeerID, RecordSearch.Answer)? in
+            let load = peer.shells.load
+            return (
+                peer.id, peer.store.leasedRecord(of: key) == nil ? .denied : .held(load: load.running + load.queued)
+            )
+        } then: { came in
+            then(Dictionary(came + peers.map { ($0, .timedOut) }) { first, _ in first })
         }
     }
 
@@ -148,7 +138,8 @@ final class SimulatedStore {
         let layer = cluster.makeLayer(
             BuildCluster.Layer(
                 key: run.key, bytes: run.cost.bytes, parent: root.layers.last?.number,
-                inputs: run.inputs.compactMap { $0.chain.layers.last?.number }))
+                inputs: run.inputs.compactMap { $0.chain.layers.last?.number }, scope: run.scope, madeAt: cluster.now,
+                replacesBefore: cluster.workload[run.build].ignoresCache ? run.buildStart : nil))
         insert(layer)
         resultCount += 1
         run.hasResult = true
@@ -164,9 +155,9 @@ final class SimulatedStore {
     }
 
     private func insert(_ layer: LayerDescriptor) {
-        if layers.updateValue(Held(id: layer.id, lastUsed: cluster.now), forKey: layer.number) == nil {
-            total += layer.bytes
-        }
+        if !holds(layer) { total += layer.bytes }
+        // Another scope may pull an image again, whose layer keeps its leases.
+        layers[layer.number, default: Held(id: layer.id, lastUsed: cluster.now)].lastUsed = cluster.now
         lastLayerAt = cluster.now
     }
 
@@ -175,12 +166,12 @@ final class SimulatedStore {
     /// Stores a replica of a draining node's result, unless the key is already here; `then` receives whether it is here
     /// now.
     func replicate(_ offered: FoundRecord, then: @escaping (Bool) -> Void) {
-        guard record(of: offered.canonicalKey) == nil else { return then(true) }
+        guard record(of: offered.scopedKey) == nil else { return then(true) }
         let tree = Assignment.Input(chain: LayerChain(offered.result.layers), holders: offered.result.holders)
         fetch([tree], while: { true }) { [self] failure in
             var own = offered
             own.result.holders = [node.id]
-            if failure == nil { add(own, as: [own.canonicalKey]) }
+            if failure == nil { add(own, as: [own.scopedKey]) }
             then(failure == nil)
         }
     }

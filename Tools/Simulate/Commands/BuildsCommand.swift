@@ -8,8 +8,6 @@ extension BuildScript: ExpressibleByArgument {
     package init?(argument: String) { self.init(argument) }
 }
 
-extension BuildRun.Shells: ExpressibleByArgument {}
-
 /// `simulate builds`: runs whole builds on a cluster, checks their invariants and compares their time with the lower
 /// bound.
 struct BuildsCommand: ParsableCommand {
@@ -17,10 +15,10 @@ struct BuildsCommand: ParsableCommand {
         commandName: "builds",
         abstract: "Run whole builds, check their invariants and compare their time with the lower bound")
 
-    /// The total number of builds in the runs that shrink one script: about a minute with the model.
-    private static let shrinkingBuildsMax = 30_000
+    /// The total number of builds in the runs that shrink one script: at most a few minutes in a debug build.
+    private static let shrinkingBuildsMax = 1_000
     /// With fewer runs than this a script stays too long to read; its seed replays it instead.
-    private static let shrinkingRunsMin = 50
+    private static let shrinkingRunsMin = 30
     /// The number of failing seeds whose scripts are shrunk; the others are only listed.
     private static let shrunkMax = 3
 
@@ -28,15 +26,12 @@ struct BuildsCommand: ParsableCommand {
     @Option(help: "Slots per node (1 to 256)") var slots = 2
     @Option(help: "Builds per seed (1 to 65535)") var builds = 50
     @Option(help: "Seeds to run, such as 7 or 1..20") var seeds = SeedRange(1...1)
-    @Flag(help: "Add joins, drains, partitions, broken and slow links, full disks and failing nodes") var faults =
-        false
+    @Flag(
+        help: "Add scopes, --no-cache, joins, drains, partitions, broken and slow links, full disks and failing nodes")
+    var faults = false
     @Option(help: "Replay the builds and faults that a failed run printed") var script: BuildScript?
-    @Flag(inversion: .prefixedNo, help: "Also run each seed with random placement") var random = true
     @Flag(inversion: .prefixedNo, help: "Start with run time estimates from an earlier run of each build")
     var history = true
-    @Option(
-        help: "Run the real shells or their faster model (default: real up to \(BuildRun.realShellsNodesMax) nodes)")
-    var shells: BuildRun.Shells?
     @Option(parsing: .upToNextOption, help: "Rates of the nodes' links in Mbit/s, repeated for further nodes")
     var links: [Int] = []
     @Option(parsing: .upToNextOption, help: "Speeds of the nodes' CPUs in percent, repeated for further nodes")
@@ -58,26 +53,20 @@ struct BuildsCommand: ParsableCommand {
     }
 
     func run() throws {
-        let all = try outcomes(random ? [.scored, .random] : [.scored])
-        let (scored, randomOutcomes) = (Array(all.prefix(seeds.seeds.count)), Array(all.dropFirst(seeds.seeds.count)))
-        print(
-            "\(nodes) nodes with \(slots) slots, \(settings(for: 0).shells) shells, seeds \(seeds.defaultValueDescription)"
-        )
-        print(BuildsTable(columns: [("peerbuild", scored)] + (random ? [("random", randomOutcomes)] : [])))
-        for (seed, outcome) in zip(seeds.seeds, scored) {
+        let outcomes = try outcomes()
+        print("\(nodes) nodes with \(slots) slots, seeds \(seeds.defaultValueDescription)")
+        print(BuildsTable(outcomes: outcomes))
+        for (seed, outcome) in zip(seeds.seeds, outcomes) {
             if let failure = outcome.failures.first { print("seed \(seed): a build failed: \(failure)") }
         }
-        let failed = zip(seeds.seeds, scored).filter { !$0.1.violations.isEmpty }
+        let failed = zip(seeds.seeds, outcomes).filter { !$0.1.violations.isEmpty }
         for (index, (seed, outcome)) in failed.enumerated() { explain(seed, outcome, shrinks: index < Self.shrunkMax) }
-        for (seed, outcome) in zip(seeds.seeds, randomOutcomes) {
-            if let violation = outcome.violations.first { print("error: seed \(seed), placed at random: \(violation)") }
-        }
-        let ratio = scored.reduce(into: BuildOutcome()) { $0.add($1) }.ratio
+        let ratio = outcomes.reduce(into: BuildOutcome()) { $0.add($1) }.ratio
         if let ratioAtMost, ratio > ratioAtMost {
             print("error: the time is \(ratio) times the lower bound; the limit is \(ratioAtMost)")
             throw ExitCode.failure
         }
-        guard all.allSatisfy(\.violations.isEmpty) else { throw ExitCode.failure }
+        guard failed.isEmpty else { throw ExitCode.failure }
     }
 
     private func settings(for seed: UInt64) -> BuildRun {
@@ -85,7 +74,6 @@ struct BuildsCommand: ParsableCommand {
         run.hasHistory = history
         run.linkMegabits = links
         run.speedPercents = speeds
-        run.shells = shells ?? run.shells
         return run
     }
 
@@ -93,15 +81,9 @@ struct BuildsCommand: ParsableCommand {
         script ?? BuildScript(seed: seed, nodes: nodes, builds: builds, hasFaults: faults)
     }
 
-    /// Returns the outcomes of all seeds, grouped by placement.
-    ///
-    /// The runs are parallel, one per thread.
-    private func outcomes(_ placements: [BuildRun.PlacementStrategy]) throws -> [BuildOutcome] {
-        let runs = placements.flatMap { placement in seeds.seeds.map { (placement, $0) } }.map { placement, seed in
-            var run = settings(for: seed)
-            run.placement = placement
-            return (run, script(of: seed))
-        }
+    /// Returns the outcomes of all seeds, which run in parallel, one per thread.
+    private func outcomes() throws -> [BuildOutcome] {
+        let runs = seeds.seeds.map { (settings(for: $0), script(of: $0)) }
         let results = Mutex<[Int: Result<BuildOutcome, any Error>]>([:])
         DispatchQueue.concurrentPerform(iterations: runs.count) { index in
             let result = Result { try runs[index].0.run(runs[index].1) }
@@ -119,7 +101,7 @@ struct BuildsCommand: ParsableCommand {
         let smallest = run.shrink(whole, keeping: outcome.violations[0], runsMax: runs)
         print(
             "  replay: scripts/simulate builds --nodes \(nodes) --slots \(slots) --seeds \(seed) --script '\(smallest)'"
-                + " --shells \(run.shells)" + (history ? "" : " --no-history")
+                + (history ? "" : " --no-history")
         )
     }
 }

@@ -30,22 +30,47 @@ extension SimulatedCache: LayerStore {
 extension SimulatedCache: RecordProvider {
     func local(_ key: CacheKey) -> FoundRecord? { store.record(of: key) }
 
-    /// The workload uses only the root scope.
     func find(
         _ key: CacheKey, in scopes: [CacheScope], queriesAll: Bool, lookahead: PrefetchedRecords.Lookahead?,
         accepts: RecordIndex.Filter?
     ) async -> FoundRecord? {
-        guard let record = try? await callback({ store.find(key, then: $0) }) else { return nil }
-        return await accepts?(record) == false ? nil : record
+        let accepts = accepts ?? { self.isValid($0, in: scopes.first ?? .root) }
+        for scope in scopes {
+            if let record = await find(key.scoped(scope), queriesAll: queriesAll, accepts: accepts) { return record }
+        }
+        return nil
+    }
+
+    /// Holders offer invalid records too, as those do that have missed the invalidation.
+    private func find(_ key: CacheKey, queriesAll: Bool, accepts: RecordIndex.Filter) async -> FoundRecord? {
+        if let record = local(key), await accepts(record) { return record }
+        var search = RecordSearch()
+        var event = RecordSearch.Event.hinted(store.hints(for: key, queriesAll: queriesAll))
+        while true {
+            switch search.handle(event) {
+            case .ask(let peers):
+                guard let answers = try? await callback({ store.query(peers, for: key, then: $0) }) else { return nil }
+                event = .answered(answers)
+            case .confirm(let peer):
+                event = .confirmed(nil)
+                if let record = await confirm(key, at: peer), await accepts(record) { event = .confirmed(record) }
+            case .found(let record): return record
+            case .missed: return nil
+            }
+        }
     }
 
     func confirm(_ key: CacheKey, at peer: PeerID) async -> FoundRecord? {
         try? await callback { store.confirm(key, at: peer, then: $0) }
     }
 
-    func isValid(_ record: FoundRecord, in scope: CacheScope) -> Bool { true }
+    func isValid(_ record: FoundRecord, in scope: CacheScope) -> Bool {
+        let table = invalidations.table
+        return table.isValid(record.result.lineage, in: scope) && table.isValid(record.reads, in: scope)
+    }
 
     func add(_ record: FoundRecord, key: CacheKey, aliases: [CacheKey], cost: Double, name: String) {
+        guard invalidations.table.isValid(record.result.lineage, in: record.scope) else { return }
         store.add(record, as: [key] + aliases)
     }
 

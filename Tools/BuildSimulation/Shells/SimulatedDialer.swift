@@ -37,11 +37,11 @@ final class SimulatedDialer: ClusterMembership, @unchecked Sendable {
         (near.other, far.other) = (far, near)
         stream.openerLost = { near.fail(.linkLost) }
         stream.serverLost = { far.fail(.linkLost) }
-        stream.send(to: server) { [selfID] in (server.shells as? RealShells)?.serve(service, from: selfID, on: far) }
+        stream.send(to: server) { [selfID] in server.shells.serve(service, from: selfID, on: far) }
         return near
     }
 
-    private func member(_ peer: NodeInfo) -> Member {
+    func member(_ peer: NodeInfo) -> Member {
         var load = LoadRecord()
         (load.slots, load.running, load.queued) = (UInt16(peer.slots), UInt16(peer.running), UInt16(peer.queued))
         if peer.condition == .draining { load.flags = .draining }

@@ -98,7 +98,7 @@ final class SimulatedRunner: StepRunner, @unchecked Sendable {
         (run.estimate, run.ignoresCache) = (step.estimate, step.ignoresCache)
         // A step is only pinned to its queue after failures.
         run.excludedNodes = step.excludedNodes ?? (cluster.hasOtherFaults(than: .join) ? nil : [])
-        var search = ClaimSearch(key: step.key, claimant: machine.id)
+        var search = ClaimSearch(key: run.scopedKey, claimant: machine.id)
         if let arbiter = search.nextArbiter(among: machine.peers) { run.arbiters = [arbiter] }
         return run
     }

@@ -3,6 +3,7 @@ internal import ClusterCache
 internal import ClusterModel
 internal import Coordinator
 internal import Execution
+internal import Gossip
 internal import Logging
 internal import OCI
 internal import Scheduler
@@ -10,19 +11,23 @@ internal import Solver
 internal import SwiftProtobuf
 internal import Tasks
 
-/// A node's real `SolverShell`, `Dispatcher`, `SchedulerShell` and `Executor`, on a simulated machine.
+/// A node's real `SolverShell`, `Dispatcher`, `SchedulerShell`, `Executor` and `ReplicatedMaps`, on a simulated machine.
 ///
-/// They exchange their real protobuf messages over `BuildNetwork`.
+/// They exchange their real messages over `BuildNetwork`.
 ///
 /// This type and the adapters beside it are `@unchecked Sendable` because all their tasks run on the simulation's one
 /// thread (`DeterministicExecutor`).
-final class RealShells: NodeShells, @unchecked Sendable {
+final class NodeShells: @unchecked Sendable {
     /// The time for which a client holds a build's result.
     private static let exportDelay = Duration.milliseconds(100)
 
     private unowned let node: SimulatedNode
     private let clock: VirtualClock
     private let jobs = TaskRegistry()
+    /// The jobs of `maps`, which stop earlier.
+    private let mapJobs = TaskRegistry()
+    private let dialer: SimulatedDialer
+    private let maps: ReplicatedMaps
     private let runner: SimulatedRunner
     private let claimServer = ClaimServer()
     private let executor: Executor
@@ -31,7 +36,7 @@ final class RealShells: NodeShells, @unchecked Sendable {
     private var services = PeerServiceRegistry()
     /// The number of calls from peers in progress, and of those that delay a drain.
     private var calls = (all: 0, delayingDrain: 0)
-    /// Refreshed before each GC that a step causes, and periodically.
+    /// The layers on this node that its builds still need; refreshed before each GC that a step causes, and periodically.
     private(set) var neededLayers: Set<Int> = []
 
     init(_ node: SimulatedNode) {
@@ -39,10 +44,11 @@ final class RealShells: NodeShells, @unchecked Sendable {
         let settings = node.cluster.settings
         let logger = Logger(label: "simulation") { _ in SwiftLogNoOpLogHandler() }
         clock = VirtualClock(node.cluster)
-        let dialer = SimulatedDialer(node, clock: clock)
-        let maps = ReplicatedMaps(storage: SimulatedMapStorage(), dialer: dialer, seed: 0, jobs: jobs, logger: logger)
-        guard let invalidations = try? Invalidations(maps: maps, seed: node.id.rawValue) else {
-            preconditionFailure("the maps of node \(node.id) cannot be read from memory")
+        dialer = SimulatedDialer(node, clock: clock)
+        maps = ReplicatedMaps(
+            storage: SimulatedMapStorage(), dialer: dialer, seed: settings.seed, jobs: mapJobs, logger: logger)
+        guard let invalidations = try? Invalidations(maps: maps, seed: settings.seed ^ node.id.rawValue) else {
+            preconditionFailure("cannot open a map that has no file")
         }
         let cache = SimulatedCache(node, invalidations: invalidations)
         runner = SimulatedRunner(node, clock: clock)
@@ -60,7 +66,6 @@ final class RealShells: NodeShells, @unchecked Sendable {
             leases: LeaseRenewal(dialer: dialer, interval: LeaseRenewal.defaultInterval, logger: logger))
 
         let execution = ExecutionService(executor: executor, dialer: dialer) { _ in nil }
-        maps.register(in: &services)
         services.register(.execute) { stream, _ in try await execution.serve(stream) }
         services.register(.inputs) { stream, _ in try await execution.serveInputs(stream) }
         services.register(.claim) { [claimServer] in try await claimServer.serve($0, from: $1) }
@@ -74,21 +79,33 @@ final class RealShells: NodeShells, @unchecked Sendable {
         }
 
         runner.beforeGC = { [unowned self] in await refreshNeededLayers() }
-        if settings.rebalances { jobs.start { [scheduler] in await scheduler.rebalance() } }
+        if settings.defect != .noRebalancing { jobs.start { [scheduler] in await scheduler.rebalance() } }
+
+        maps.register(in: &services)
+        invalidations.observe { [weak solver] in
+            await solver?.invalidated($0)
+        } revoked: {
+        }
+        mapJobs.start { [maps] in await maps.run() }
+        if settings.defect == .noReplication { stopReplication() }
     }
 
+    /// The steps that have a slot, and those that wait for one.
     var load: (running: Int, queued: Int) { executor.slots.current }
 
+    /// The number of steps that have a slot, wait for one, or fetch their inputs.
     var stepCount: Int {
         let load = executor.waiting.load(of: executor.slots)
         return load.running + load.queued
     }
 
+    /// The number of steps that a drain waits for.
     var drainingStepCount: Int { max(calls.delayingDrain, load.running + load.queued) }
 
+    /// The unfinished runs, oldest first.
     var runs: [SimulatedRun] { runner.runs }
 
-    /// An open call would be a leaked claim or step.
+    /// Whether nothing is left of any build; an open call would be a leaked claim or step.
     var isEmpty: Bool {
         let vertices = Promise<Int>()
         jobs.start { [solver] in vertices.fulfil(await solver.held.vertices) }
@@ -96,17 +113,22 @@ final class RealShells: NodeShells, @unchecked Sendable {
         return (try? vertices.outcome?.get()) == 0 && runs.isEmpty && stepCount == 0 && calls.all == 0
     }
 
+    /// Runs a build with this node as its coordinator.
     func start(_ build: BuildWorkload.Build) {
         jobs.start { [self] in
-            await solver.begin(SolverShell.Client(identity: BuildIdentity(id: build.id)))
+            var identity = BuildIdentity(id: build.id)
+            if node.cluster.settings.defect != .noScopes { identity.scope = build.scope }
+            await solver.begin(SolverShell.Client(identity: identity))
+            let result: Result<Assignment.Input, VertexFailure>
             do {
-                let tree = try await solver.result(of: build.target, in: build.graph, for: build.id)
-                node.finish(build.id, with: .success(tree))
+                result = .success(try await solver.result(of: build.target, in: build.graph, for: build.id))
             } catch {
-                node.finish(build.id, with: .failure(VertexFailure("\(error)")))
+                result = .failure(VertexFailure("\(error)"))
             }
+            let hasEnded = node.finish(build.id, with: result)
             try? await clock.sleep(for: Self.exportDelay)
             await solver.end(build.id)
+            if hasEnded { node.cluster.returned(build, from: node) }
         }
     }
 
@@ -123,20 +145,22 @@ final class RealShells: NodeShells, @unchecked Sendable {
         }
     }
 
+    /// Adds the run time of a step from an earlier build to the estimates.
     func recordRunTime(of name: String, seconds: Double) {
         jobs.start { [scheduler] in _ = try? await scheduler.serveTimes(.with { $0.observed = [name: seconds] }) }
     }
 
-    func refreshNeededLayers() async {
+    private func refreshNeededLayers() async {
         guard node.store.capacity != nil else { return }
         neededLayers = Set(await solver.neededLocalLayers.map(\.layerNumber))
     }
 
+    /// Called every `BuildChecker.interval` while builds are running.
     func tick() {
         if node.store.capacity != nil { jobs.start { await self.refreshNeededLayers() } }
     }
 
-    func peerJoined() {}
+    func peerJoined(_ peer: NodeInfo) { maps.memberChanged(MemberChange(kind: .joined, member: dialer.member(peer))) }
 
     func peerLost(_ peer: PeerID) {
         let hasLeft = node.cluster[peer].drain != nil
@@ -146,13 +170,17 @@ final class RealShells: NodeShells, @unchecked Sendable {
         }
     }
 
-    func membersChanged() {}
+    func stopReplication() { Task { [mapJobs] in await mapJobs.stop() } }
 
+    /// Ends the steps of other coordinators, as a drain does near its timeout.
     func evictSteps() { executor.evictions.evict() }
 
+    /// Stops all work without notifying any peer.
+    ///
     /// The node's streams are broken before its cancelled tasks run, so no peer sees them end.
     func crash() {
         let builds = node.builds.map(\.id)
+        stopReplication()
         Task { [jobs] in await jobs.stop() }
         Task { [solver] in for build in builds { await solver.end(build) } }
     }
@@ -169,7 +197,11 @@ final class VirtualClock: NodeClock, @unchecked Sendable {
 
     var elapsed: Duration { cluster.now - .zero }
 
-    var unixNanoseconds: Int64 { Self.epochNanoseconds + cluster.now.nanoseconds }
+    /// No two readings are equal, because the time at which a run ends identifies it.
+    var unixNanoseconds: Int64 {
+        cluster.unixNanoseconds = max(cluster.unixNanoseconds + 1, Self.epochNanoseconds + cluster.now.nanoseconds)
+        return cluster.unixNanoseconds
+    }
 
     func sleep(for duration: Duration) async throws {
         try await callback { done in cluster.after(duration) { done(()) } }
