@@ -40,7 +40,8 @@ struct FormerInvalidationsTests {
         }
         try await TestCluster.with(2, change: former) { cluster in
             let (node, peer) = (cluster.nodes[0], cluster.nodes[1])
-            try await TestCluster.wait("the tables are dropped") { try node.store.formerInvalidations().isEmpty }
+            // Reading fails if the tables are dropped between its queries.
+            try await TestCluster.wait("the tables are dropped") { (try? node.store.formerInvalidations()) == [] }
             try await TestCluster.wait("the peer has both maps") {
                 let table = peer.records.invalidations.table
                 return table.entries.count == 2 && table.revocationGeneration > 0
