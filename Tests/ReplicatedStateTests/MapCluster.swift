@@ -171,7 +171,7 @@ final class MapCluster {
         }
     }
 
-    private func handle(_ event: MapReplication.Event, at node: Node) {
+    func handle(_ event: MapReplication.Event, at node: Node) {
         let effects = node.core.handle(event, at: .zero + Self.tick * ticks) {
             .init(members: node.members, hasEntries: node.replicas.values.contains { $0.count > 0 })
         }

@@ -160,6 +160,19 @@ import Testing
         #expect(cluster.hasConverged)
     }
 
+    @Test func `a member that stalled only for the writer gets the entry when the stall ends`() {
+        let cluster = Self.running(30)
+        let (writer, stalled) = (cluster.nodes[0], cluster.nodes[15])
+        writer.members.removeAll { $0 == stalled.id }
+        let note = cluster.publish(1, at: writer).note
+        cluster.run(for: Self.quiet)
+        #expect(stalled.note(1) == nil)
+        writer.members = stalled.members
+        cluster.handle(.stallEnded(stalled.id), at: writer)
+        cluster.run(for: .seconds(1))
+        #expect(stalled.note(1) == note)
+    }
+
     @Test func `a starting node is current only once it has the entries`() {
         let cluster = Self.running(5)
         let node = cluster.nodes[4]

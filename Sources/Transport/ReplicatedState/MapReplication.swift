@@ -10,6 +10,7 @@ package import ClusterModel
 /// | its start, or a comparison that brought it news | its successor and two random members |
 /// | a member joined or returned | that member, if it is one of four neighbours, or if this node has just written |
 /// | a failed call | that member, while it is live |
+/// | the end of a stall | that member, because no other node may have noticed its absence |
 /// | `antiEntropyInterval` | a random member |
 ///
 /// The successors carry news to every member, and the random members make that take a logarithmic time.
@@ -43,6 +44,8 @@ package struct MapReplication: Sendable {
         case sent(to: PeerID, isConfirmed: Bool)
         /// A member has joined, restarted, returned or refuted a suspicion.
         case memberAppeared(PeerID)
+        /// A member with which this node's transfers stalled is live again.
+        case stallEnded(PeerID)
         /// A comparison, started by either side, has brought this node news.
         case learned
         case compared(with: PeerID, isPeerCurrent: Bool)
@@ -115,6 +118,7 @@ package struct MapReplication: Sendable {
             } else {
                 appeared.insert(peer)
             }
+        case .stallEnded(let peer): due.insert(peer)
         case .learned: spreads = true
         case .compared(let peer, let isPeerCurrent):
             comparing.remove(peer)

@@ -17,6 +17,8 @@ package final class ReplicatedMaps: Sendable {
         var broadcastCount: UInt64 = 0
         /// Each is fulfilled with the peers that did not confirm.
         var broadcasts: [UInt64: Promise<[PeerID]>] = [:]
+        /// The members that were suspected and have neither died nor left since.
+        var suspected: Set<PeerID> = []
     }
 
     private let state: Mutex<State>
@@ -79,9 +81,16 @@ package final class ReplicatedMaps: Sendable {
     }
 
     package func memberChanged(_ change: MemberChange) {
-        guard [.joined, .restarted, .returned, .refuted].contains(change.kind), change.member.id != dialer.selfID
-        else { return }
-        handle(.memberAppeared(change.member.id))
+        let peer = change.member.id
+        guard peer != dialer.selfID else { return }
+        switch change.kind {
+        case .suspected: state.withLock { _ = $0.suspected.insert(peer) }
+        case .died, .left: state.withLock { _ = $0.suspected.remove(peer) }
+        // `ClusterShell` reports a stall as a suspicion, and its end as a return without a death.
+        case .returned where state.withLock({ $0.suspected.remove(peer) != nil }): handle(.stallEnded(peer))
+        case .joined, .restarted, .returned, .refuted: handle(.memberAppeared(peer))
+        case .updated, .load, .cacheSummary, .condition: break
+        }
     }
 
     func broadcast(_ items: [MapItem]) -> MapBroadcast {
