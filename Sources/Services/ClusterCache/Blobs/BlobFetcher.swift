@@ -261,8 +261,10 @@ package struct BlobFetcher: Sendable {
         if try await receive(download, call) { return }
         attempt.peerHasBlob = true
         // Another node may be free, but a short wait is better than a second pull from the registry.
-        let queueTimeout = attempt.retries > 0 ? Self.queueTimeout : registry == nil ? .zero : call.idleTimeout
-        call.queueDeadline = .now + queueTimeout
+        let firstWait = registry == nil ? .zero : call.idleTimeout
+        // The puller of a saved image is told to try again, so that it does not wait for minutes without a response.
+        let laterWait = download.origin.source == .savedImage ? Self.idleTimeout : Self.queueTimeout
+        call.queueDeadline = .now + (attempt.retries > 0 ? laterWait : firstWait)
         guard try await receive(download, call) else { throw ShareError.malformed("an unexpected message") }
     }
 
