@@ -10,7 +10,9 @@ import OCI
 import Registry
 import RegistryFixtures
 import Synchronization
+import Tasks
 import Testing
+import Wire
 
 @testable import Cluster
 @testable import ClusterCache
@@ -138,6 +140,29 @@ struct CorruptBlobTests {
                 Issue.record("it is served")
                 return
             }
+        }
+    }
+
+    @Test func `a holder stops sending a blob to a peer that does not read`() async throws {
+        try await Bench.with { bench in
+            let blob = bench.blob(seed: 6)
+            try blob.store(at: bench.first)
+            // The sparse file is larger than the window of a stream.
+            try #require(truncate(bench.first.parts.blobs.path(of: blob.digest), 1 << 30) == 0)
+            var server = bench.first.executing.blobServer
+            server.idleTimeout = .milliseconds(50)
+            let served = Promise<Void>()
+            await bench.first.peers.links.setHandler { [server] service, _, stream in
+                guard service == PeerService.blob.name else { return stream.reset() }
+                do { served.fulfil(try await server.serveStored(stream)) } catch { served.fail(error) }
+            }
+            let stream = try await bench.dialer.open(.blob, to: bench.first.selfID)
+            defer { stream.reset() }
+            var request = Peerbuild_Peer_V1_ImageMessage.Fetch()
+            request.blob = Peerbuild_Peer_V1_Blob(blob.descriptor)
+            try await stream.send(ShareMessage.fetch(request).proto)
+            let error = await #expect(throws: PeerCallError.self) { try await served.value }
+            #expect(error?.description == PeerCallError.idle(server.idleTimeout).description)
         }
     }
 }

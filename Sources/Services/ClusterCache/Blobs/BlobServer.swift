@@ -33,6 +33,8 @@ package struct BlobServer: Sendable {
     /// The timeout for the request of the `blob` service, which occupies one of the transfer slots meanwhile.
     private static let requestTimeout = Duration.seconds(10)
 
+    /// The time for which a peer may leave a message unread.
+    var idleTimeout = TransferLimits().servingIdleTimeout
     private let fetcher: BlobFetcher
     private let registry: RegistryClient
     private let disk: GarbageCollector
@@ -144,16 +146,19 @@ package struct BlobServer: Sendable {
     private func send(
         from offset: Int64, on stream: any PeerStream, read: (_ offset: Int64, _ count: Int) async throws -> [UInt8]
     ) async throws {
-        let timeout = TransferLimits().servingIdleTimeout
         var position = offset
         while case let bytes = try await read(position, ShareMessage.payloadBytesMax), !bytes.isEmpty {
-            try await withTimeout(timeout, orThrow: PeerCallError.idle(timeout)) {
-                try await stream.send(ShareMessage.data(Data(bytes)).proto)
-            }
+            try await send(.data(Data(bytes)), on: stream)
             fetcher.counters.add(\.layerBytesServed, UInt64(bytes.count))
             position += Int64(bytes.count)
         }
-        try await stream.send(ShareMessage.end(true).proto)
+        try await send(.end(true), on: stream)
+    }
+
+    private func send(_ message: ShareMessage, on stream: any PeerStream) async throws {
+        try await withTimeout(idleTimeout, orThrow: PeerCallError.idle(idleTimeout)) {
+            try await stream.send(message.proto)
+        }
     }
 }
 
