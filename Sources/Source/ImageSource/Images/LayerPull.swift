@@ -105,7 +105,8 @@ final class LayerPull: Sendable {
             // Queued only with its blob, so that later pulls do not wait for this one's source.
             try await download?.value
             lock = unpacks.locks.request(key)
-            _ = try await lock?.wait(timeout: unpacks.timeout)
+            // After a timeout it leaves the queue, so that later pulls continue as soon as the first one ends.
+            if try await lock?.wait(timeout: unpacks.timeout) == false { lock?.release() }
         }
         // Another build may have unpacked it meanwhile.
         if reuse(layer) { return }
