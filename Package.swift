@@ -213,16 +213,15 @@ let package = Package(
             "Cluster", in: "Sources/Services",
             [
                 "CacheMap", "ClusterKeys", "ClusterModel", "Files", "GoFormats", "Gossip", "Interfaces", "OCI",
-                "ReplicatedState", "Scheduler", "Sodium", "Solver", "Tasks", "Telemetry", "Transfer", "Wire", logging,
-                protobuf,
+                "ReplicatedState", "Scheduler", "Sodium", "Solver", "Tasks", "Telemetry", "Wire", logging, protobuf,
             ]),
         target(
             "ClusterCache", in: "Sources/Services",
             [
                 "Admission", "Authorization", "CacheMap", "CacheRecords", "Cluster", "ClusterModel", "ContentStore",
                 "DashboardModel", "Files", "GarbageCollection", "GoFormats", "Gossip", "ImageSource", "Interfaces",
-                "OCI", "PathPatterns", "Registry", "Scheduler", "Snapshots", "Solver", "Tasks", "Telemetry",
-                "Transfer", "Worker", logging, protobuf,
+                "OCI", "PathPatterns", "Processes", "Registry", "Scheduler", "Snapshots", "Solver", "Tasks",
+                "Telemetry", "Transfer", "Worker", logging, protobuf,
             ]),
         target(
             "Contexts", in: "Sources/Services",
@@ -279,10 +278,10 @@ let package = Package(
         target(
             "Execution", in: "Sources/Node",
             [
-                "Admission", "Authorization", "CacheMap", "CacheMounts", "CacheRecords", "Cluster", "ClusterCache",
-                "ClusterModel", "ContentStore", "DashboardModel", "Exporters", "Files", "GarbageCollection",
-                "GitSource", "GoFormats", "Gossip", "ImageSource", "Interfaces", "LLB", "OCI", "Registry",
-                "RemoteCache", "Scheduler", "Snapshots", "Solver", "Tasks", "Telemetry", "Worker", logging, protobuf,
+                "Admission", "Authorization", "CacheMap", "CacheRecords", "Cluster", "ClusterCache", "ClusterModel",
+                "ContentStore", "DashboardModel", "Exporters", "Files", "GitSource", "GoFormats", "Gossip",
+                "ImageSource", "Interfaces", "LLB", "OCI", "Registry", "RemoteCache", "Scheduler", "Snapshots",
+                "Solver", "Tasks", "Telemetry", "Worker", logging, protobuf,
             ]),
 
         // BuildKit's API, and its client.
@@ -463,9 +462,9 @@ let package = Package(
         tests(
             "NodeFixtures",
             [
-                "Authorization", "CacheMap", "CacheRecords", "Cluster", "ClusterCache", "ClusterModel", "Coordinator",
-                "Daemon", "Execution", "HTTP", "Interfaces", "LLB", "OCI", "RegistryFixtures", "Sodium", logging,
-                protobuf,
+                "Authorization", "CacheMap", "CacheMounts", "CacheRecords", "Cluster", "ClusterCache", "ClusterModel",
+                "Contexts", "Coordinator", "Daemon", "Execution", "HTTP", "ImageSource", "Interfaces", "LLB", "OCI",
+                "Registry", "RegistryFixtures", "Sodium", "Worker", logging, protobuf,
             ]),
         tests("OCITests", ["GoFormats", "OCI"]),
         tests("PathPatternsTests", ["PathPatterns"]),

@@ -99,7 +99,7 @@ extension ClusterMountTests {
         try await body()
         // A step that runs again gets a restored directory, without the file.
         try await TestCluster.wait("the step ends") {
-            for mount in cluster.nodes[number].executing.mounts.all
+            for mount in cluster.nodes[number].mounts.all
             where mount.state.steps.contains(where: { !$0.hasEnded && $0.use.sources.command == command(script) }) {
                 close(open("\(mount.directory.path)/\(gate)", O_CREAT | O_RDONLY | O_CLOEXEC, 0o644))
             }
@@ -113,11 +113,11 @@ extension ClusterMountTests {
     }
 
     static func mounts(of node: Node) async throws -> [CacheUsage] {
-        try await node.diskUsage().records.filter { $0.kind == "exec.cachemount" }
+        try await node.cache.diskUsage().records.filter { $0.kind == "exec.cachemount" }
     }
 
     static func version(at node: Node) async throws -> Digest {
-        let mounts = node.executing.mounts
+        let mounts = node.mounts
         for mount in mounts.all { await mounts.save(mount) }
         return try #require(mounts.snapshotLayers.values.first)
     }

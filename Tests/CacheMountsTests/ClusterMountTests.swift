@@ -44,7 +44,7 @@ struct ClusterMountTests {
             let (layer, usage) = (try await Self.version(at: node), try await Self.mounts(of: node))
             let pulled = await node.counters().layerBytesPulled
             #expect(pulled < 300_000 && usage.count == 1 && usage[0].size > 9_000_000)
-            try await node.removeUsage(usage) { _ in }
+            try await node.cache.removeUsage(usage) { _ in }
             try await TestCluster.wait("the versions are gone") { node.stores.snapshots.totals.layers == 1 }
             #expect(!node.stores.snapshots.contains(layer))
         }
@@ -62,7 +62,7 @@ struct ClusterMountTests {
             let container = try await node.steps.openContainer(
                 ContainerRequest(mounts: mounts.map { .init($0, tree: .none) }), trees: [root, nil],
                 context: OperationContext())
-            let path = try #require(node.executing.mounts.all.first).directory.path
+            let path = try #require(node.mounts.all.first).directory.path
             #expect(
                 try FileManager.default.contentsOfDirectory(atPath: path).sorted() == ["cancelled", "failed", "good"])
             try await container.release()
@@ -113,7 +113,7 @@ struct ClusterMountTests {
         try await Self.with(2) { cluster in
             try await Self.run("echo old > f; echo > lock", at: 0, cluster)
             try await Self.run("true", at: 1, cluster)
-            let path = try #require(cluster.nodes[1].executing.mounts.all.first).directory.path
+            let path = try #require(cluster.nodes[1].mounts.all.first).directory.path
             let lock = try FileHandle(forWritingTo: URL(fileURLWithPath: path + "/lock"))
             try await Self.during("true", at: 1, cluster) {
                 // Locked on the step's behalf, because busybox may lack flock.
@@ -145,7 +145,7 @@ struct ClusterMountTests {
             async let late = Self.run(gated, at: 1, cluster, from: "/etc", shown: shown)
             try await TestCluster.wait("it runs") { shown.text.contains("begun") }
             try await Self.run("echo 1 > d/a; busybox rm b", at: 0, cluster, from: "/etc")
-            let directory = try #require(cluster.nodes[1].executing.mounts.all.first).directory
+            let directory = try #require(cluster.nodes[1].mounts.all.first).directory
             try Data("2\n".utf8).write(to: URL(fileURLWithPath: directory.path + "/go"))
             _ = try await late
             #expect(try await Self.run("busybox grep -r . *", at: 1, cluster, from: "/etc") == "d/a:1\ngo:2\n")
@@ -233,7 +233,7 @@ struct ClusterMountTests {
     @Test func `a locked mount stays locked when its arbiter dies`() async throws {
         try await Self.with(3) { cluster in
             try await Self.run("echo > n", at: 0, cluster, sharing: .locked)
-            let name = ClusterMounts.name(of: try #require(cluster.nodes[0].executing.mounts.all.first).directory.key)
+            let name = ClusterMounts.name(of: try #require(cluster.nodes[0].mounts.all.first).directory.key)
             let owner = RendezvousHash.owner(of: name, among: cluster.nodes.map(\.selfID))
             let arbiter = try #require(cluster.nodes.firstIndex { $0.selfID == owner })
             let (holder, waiter, shown) = ((arbiter + 1) % 3, (arbiter + 2) % 3, Output())
@@ -246,7 +246,7 @@ struct ClusterMountTests {
             try await TestCluster.wait("the arbiter counts as dead") {
                 [holder, waiter].allSatisfy { cluster.nodes[$0].cluster.livePeers.count == 1 }
             }
-            let directory = try #require(cluster.nodes[holder].executing.mounts.all.first).directory
+            let directory = try #require(cluster.nodes[holder].mounts.all.first).directory
             try Data().write(to: URL(fileURLWithPath: directory.path + "/go"))
             #expect(try await (held, count).1 == "2\n")
         }
@@ -323,10 +323,10 @@ struct ClusterMountTests {
                 try await Self.run(script, at: 0, cluster)
                 let layer = try await Self.version(at: cluster.nodes[0])
                 try await TestCluster.wait("the spare is there") {
-                    cluster.nodes[1].executing.mounts.snapshotLayers.values.contains(layer)
+                    cluster.nodes[1].mounts.snapshotLayers.values.contains(layer)
                 }
             }
-            try await cluster.nodes[0].removeUsage(Self.mounts(of: cluster.nodes[0])) { _ in }
+            try await cluster.nodes[0].cache.removeUsage(Self.mounts(of: cluster.nodes[0])) { _ in }
             let shown = Output()
             try await Self.run("echo *", at: 1, cluster, shown: shown)
             #expect(shown.text.hasSuffix("a b\n") && !shown.text.contains("merging"))

@@ -141,7 +141,7 @@ struct MountCommitTests {
             async let log = Mounts.run(script, at: 0, cluster, id: data, other: marker, shown: shown)
             try await TestCluster.wait("the step runs") { shown.text.contains("begun") }
             try await Mounts.run("echo 2 >> index", at: 1, cluster, id: data)
-            let mount = try #require(cluster.nodes[0].executing.mounts.all.first { $0.state.id == data })
+            let mount = try #require(cluster.nodes[0].mounts.all.first { $0.state.id == data })
             try Data().write(to: URL(fileURLWithPath: mount.directory.path + "/go"))
             _ = try await log
             #expect(try await Mounts.run("cat index", at: 1, cluster, id: data) == "0\n2\n1\n")
@@ -198,7 +198,7 @@ struct MountCommitTests {
                 let wait = "echo *; while [ -e lock ] || [ -L lock ]; do sleep 0.02; done; cat work"
                 async let seen = Mounts.run(wait, at: 1, cluster, shown: shown)
                 try await TestCluster.wait("the step sees the lock") { shown.text.contains("lock neighbour") }
-                let directory = try #require(cluster.nodes[0].executing.mounts.all.first).directory
+                let directory = try #require(cluster.nodes[0].mounts.all.first).directory
                 try Data().write(to: URL(fileURLWithPath: directory.path + "/release"))
                 let output = try await seen
                 #expect(output == "lock neighbour\ndone\n")
@@ -241,7 +241,7 @@ struct MountCommitTests {
                 let shown = Mounts.Output()
                 async let seen = Mounts.run("flock lock cat f neighbour", at: 1, cluster, shown: shown)
                 try await TestCluster.wait("the step waits") { shown.text.contains("a step on node n0 to release") }
-                let directory = try #require(cluster.nodes[0].executing.mounts.all.first).directory
+                let directory = try #require(cluster.nodes[0].mounts.all.first).directory
                 try Data().write(to: URL(fileURLWithPath: directory.path + "/release"))
                 let output = try await seen
                 #expect(output == "whole\n\n")
@@ -260,7 +260,7 @@ struct MountCommitTests {
                 try await Mounts.run("echo 2 >> log; echo > .go", at: 0, cluster)
                 group.addTask { try await Mounts.run("true", at: 1, cluster, shown: shown) }
                 try await TestCluster.wait("the merge waits") { shown.text.contains("open files") }
-                let directory = try #require(cluster.nodes[1].executing.mounts.all.first).directory
+                let directory = try #require(cluster.nodes[1].mounts.all.first).directory
                 try Data().write(to: URL(fileURLWithPath: directory.path + "/.go"))
                 try await group.waitForAll()
             }
@@ -287,11 +287,11 @@ struct MountCommitTests {
             try await Mounts.run("true", at: 1, cluster)
             // Writes that were committed without a check, as during a partition.
             for (node, name) in [(0, "db-wal"), (1, "db")] {
-                let mount = try #require(cluster.nodes[node].executing.mounts.all.first)
-                await cluster.nodes[node].executing.mounts.save(mount)
+                let mount = try #require(cluster.nodes[node].mounts.all.first)
+                await cluster.nodes[node].mounts.save(mount)
                 try Data("\(node)\n".utf8).write(to: URL(fileURLWithPath: "\(mount.directory.path)/\(name)"))
                 mount.commit([])
-                await cluster.nodes[node].executing.mounts.save(mount)
+                await cluster.nodes[node].mounts.save(mount)
                 try await TestCluster.wait("the clock advances") { UnixTime.milliseconds > mount.state.written + 2 }
             }
             let shown = try await Mounts.run("busybox grep -H . *", at: 0, cluster)
@@ -301,7 +301,7 @@ struct MountCommitTests {
             var writer = Lineage()
             writer.mark(Lineage.marker(ofCacheMount: "/c", in: .root))
             try await TestCluster.wait("all nodes know") {
-                cluster.nodes.allSatisfy { !$0.executing.records.invalidations.table.isValid(writer) }
+                cluster.nodes.allSatisfy { !$0.records.invalidations.table.isValid(writer) }
             }
         }
     }
@@ -311,7 +311,7 @@ struct MountCommitTests {
             try await Mounts.run("echo 0 > f", at: 0, cluster)
             _ = try await Mounts.version(at: cluster.nodes[0])
             try await Mounts.during("echo 1 > f", at: 0, cluster) {
-                let mounts = cluster.nodes[0].executing.mounts
+                let mounts = cluster.nodes[0].mounts
                 let found = TrackedMount(found: try #require(mounts.all.first).directory, layers: mounts.layers).state
                 #expect(found.needsRestore)
                 #expect(!found.hasUnsavedWrites)

@@ -21,7 +21,7 @@ struct MountJournalTests {
     @discardableResult
     private func write(_ script: String, _ cluster: TestCluster) async throws -> TrackedMount {
         try await Mounts.run(script, at: 0, cluster)
-        let mount = try #require(cluster.nodes[0].executing.mounts.all.first)
+        let mount = try #require(cluster.nodes[0].mounts.all.first)
         try await TestCluster.wait("the writes are recorded") {
             let state = mount.state
             return state.journal?.ended == state.ended
@@ -33,7 +33,7 @@ struct MountJournalTests {
         try await Mounts.with(2) { cluster in
             let mount = try await write(
                 "busybox mkdir d; for f in $(busybox seq 200); do echo $f > d/$f; done", cluster)
-            await cluster.nodes[0].executing.mounts.save(mount)
+            await cluster.nodes[0].mounts.save(mount)
             let first = mount.state.snapshot
             for script in ["echo a > a", "echo b >> d/7", "busybox rm d/8"] { try await write(script, cluster) }
             let scanned = mount.state.journal?.entries.map(\.scan.manifest.entries.count)
@@ -73,7 +73,7 @@ struct MountJournalTests {
             let later = Mounts.Output()
             async let second = Mounts.run("echo second > \(late); " + gate, at: 0, cluster, shown: later)
             try await TestCluster.wait("the second step runs") { later.text.contains("begun") }
-            let peer = try #require(cluster.nodes[1].executing.mounts.all.first)
+            let peer = try #require(cluster.nodes[1].mounts.all.first)
             try Data().write(to: URL(fileURLWithPath: peer.directory.path + "/.go"))
             _ = try await other
             try await TestCluster.wait("the clock advances") {
@@ -89,7 +89,7 @@ struct MountJournalTests {
     @Test func `a journal gives the same snapshot as a scan of the whole directory`() async throws {
         try await Mounts.with(2) { cluster in
             let mount = try await write("busybox mkdir -p m/n x; echo 1 > m/n/f; echo 2 > x/g; echo 3 > p", cluster)
-            let mounts = cluster.nodes[0].executing.mounts
+            let mounts = cluster.nodes[0].mounts
             await mounts.save(mount)
             let rounds = [
                 ["busybox ln m/n/f k; busybox ln -s p s; busybox mkfifo q", "echo 4 > p; busybox chmod 700 . x"],
@@ -120,7 +120,7 @@ struct MountJournalTests {
             #expect(!mount.state.hasUnsavedWrites)
             try await write("echo 3 > c", cluster)
             // What a restarted node would find.
-            let mounts = cluster.nodes[0].executing.mounts
+            let mounts = cluster.nodes[0].mounts
             #expect(TrackedMount(found: mount.directory, layers: mounts.layers).state.hasUnsavedWrites)
             mounts.dropJournals()
             #expect(try await Mounts.run("cat a b c", at: 1, cluster) == "1\n2\n3\n")

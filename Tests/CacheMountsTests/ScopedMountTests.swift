@@ -104,7 +104,7 @@ struct ScopedMountTests {
             func isValid(writerOf scope: CacheScope, in reader: CacheScope) -> Bool {
                 var lineage = Lineage()
                 lineage.mark(Lineage.marker(ofCacheMount: "/c", in: scope))
-                return pull.node.executing.records.invalidations.table.isValid(lineage, in: reader)
+                return pull.node.records.invalidations.table.isValid(lineage, in: reader)
             }
             #expect(isValid(writerOf: pull.build.scope, in: pull.build.scope))
             pull.dependencies = [main.build.scope]
@@ -156,7 +156,7 @@ struct ScopedMountTests {
             try await TestCluster.wait("the step runs") { output.text.contains("begun") }
             #expect(output.text == "begun\n")
             #expect(try await main.run("cat m", sharing: .locked) == "main\n")
-            #expect(pull.node.executing.mounts.all.contains { $0.state.writers == 1 })
+            #expect(pull.node.mounts.all.contains { $0.state.writers == 1 })
             holder.cancel()
             _ = await holder.result
             // What main has discarded does not come back from the root.
@@ -180,7 +180,7 @@ struct ScopedMountTests {
         try await Mounts.with(1) { cluster in
             try await Client("a", at: 0, cluster).run("echo a > t")
             let text = "scope a \(Digest.of("/c\0".utf8).hex)"
-            let key = try #require(cluster.nodes[0].executing.mounts.all.first).directory.key
+            let key = try #require(cluster.nodes[0].mounts.all.first).directory.key
             #expect(Digest.of(text.utf8).hex == key)
             for scope in ["", "b"] {
                 for id in [text, key, "a//c", "../a//c"] {
@@ -267,7 +267,7 @@ struct ScopedMountTests {
             for script in ["true", "echo"] {
                 #expect(try await build(script, in: "a/pr") == (isShared ? "TOKEN" : ""))
             }
-            let contexts = await cluster.nodes[0].coordinator.local.usage()
+            let contexts = await cluster.nodes[0].contexts.usage()
             #expect(contexts.map(\.directory.scopePath).sorted() == ["a", "a/pr"])
         }
     }
@@ -280,7 +280,7 @@ struct ScopedMountTests {
                 ContainerRequest(mounts: Mounts.step("").mounts.map { .init($0, tree: .none) }),
                 trees: [try main.root, nil], context: OperationContext(build: main.build))
             try await container.release()
-            #expect(main.node.executing.mounts.all.map(\.state.scope) == [main.build.scope])
+            #expect(main.node.mounts.all.map(\.state.scope) == [main.build.scope])
             #expect(try await Client("a/pr", at: 0, cluster).files().isEmpty)
         }
     }
@@ -290,7 +290,7 @@ struct ScopedMountTests {
         try await Mounts.with(1) { cluster in
             let main = try Client("a", at: 0, cluster)
             try await main.run("echo main > m")
-            let mounts = main.node.executing.mounts
+            let mounts = main.node.mounts
             let directory = try #require(mounts.all.first).directory
             let (note, found) = (directory.note, TrackedMount(found: directory, layers: mounts.layers).state)
             #expect(found.scope == main.build.scope && !found.mark.isSecret)

@@ -37,7 +37,7 @@ struct CorruptBlobTests {
             #expect(bench.fetcher.reputation.distrustedPeers == [bench.first.selfID])
             // The holder received a report and has deleted its replica.
             #expect(!bench.first.parts.blobs.contains(blob.digest))
-            #expect(bench.first.executing.integrity.counts.found == [.blob: 1])
+            #expect(bench.first.integrity.corruption.counts.found == [.blob: 1])
 
             let later = bench.blob(seed: 2)
             for node in [bench.first, bench.second] { try later.store(at: node) }
@@ -134,7 +134,7 @@ struct CorruptBlobTests {
             fetchRequest.blob = Peerbuild_Peer_V1_Blob(blob.descriptor)
             (fetchRequest.offset, fetchRequest.repository) = (offset, bench.source.reference.name)
             try await near.send(ShareMessage.fetch(fetchRequest).proto)
-            try await bench.first.executing.sharing.serve(far, blobs: bench.first.executing.blobServer)
+            try await bench.first.sharing.serve(far, blobs: bench.first.blobServer)
             let answer = try await near.receive()
             guard case .refused = try ShareMessage(decoding: answer) else {
                 Issue.record("it is served")
@@ -149,7 +149,7 @@ struct CorruptBlobTests {
             try blob.store(at: bench.first)
             // The sparse file is larger than the window of a stream.
             try #require(truncate(bench.first.parts.blobs.path(of: blob.digest), 1 << 30) == 0)
-            var server = bench.first.executing.blobServer
+            var server = bench.first.blobServer
             server.idleTimeout = .milliseconds(50)
             let served = Promise<Void>()
             await bench.first.peers.links.setHandler { [server] service, _, stream in
@@ -217,7 +217,7 @@ private struct Bench: Sendable {
         try await TestCluster.with(3) { cluster in
             let dialer = BreakingDialer(cluster.nodes[0].cluster)
             let fetcher = BlobFetcher(
-                content: cluster.nodes[0].parts.blobs, proofs: cluster.nodes[0].executing.loader.index.proofs,
+                content: cluster.nodes[0].parts.blobs, proofs: cluster.nodes[0].loader.index.proofs,
                 dialer: dialer, counters: RuntimeCounters(), hasClusterKey: false, logger: logger)
             try await body(
                 Bench(

@@ -50,7 +50,8 @@ struct FormerInvalidationsTests {
             (selection.since, selection.before) = (5, 9)
             let scope = try #require(CacheScope("shop"))
             let refresh = Invalidation(key: Self.key, generation: 70, holder: PeerID(rawValue: .max), scope: scope)
-            let stored = try Invalidations(maps: node.separateMaps(in: node.settings.root), seed: 0)
+            let stored = try Invalidations(
+                maps: node.separateMaps(in: node.settings.root), users: ResultUsers(), seed: 0)
             for table in [stored.table, peer.records.invalidations.table] {
                 #expect(Set(table.entries.values) == [refresh, .horizon(30, of: .root)])
                 #expect(Array(table.revocations.entries) == [ResultRevocation(selection, generation: 20)])

@@ -14,13 +14,17 @@ import Worker
 
 /// Garbage collection on a disk of 1,000 MB.
 @Suite(.timeLimit(.minutes(1)))
-struct GarbageCollectorTests {
+final class GarbageCollectorTests: Sendable {
     private static let megabyte: Int64 = 1_000_000
 
-    private final class Disk: CollectedStorage {
+    private let jobs = TaskRegistry()
+
+    deinit { Task { [jobs] in await jobs.stop() } }
+
+    private final class Disk: CollectedStorage, LayerSpace {
         let entries: Mutex<[CacheUsage]>
         let reports = Mutex(0)
-        let layerBytes: Int64 = 0
+        let bytes: Int64 = 0
         private let beforeRemoval = Mutex<(@Sendable () async -> Void)?>(nil)
 
         /// Creates entries of 300 MB, the least recently used first.
@@ -39,16 +43,16 @@ struct GarbageCollectorTests {
         var free: Int64 { entries.withLock { 1_000 * GarbageCollectorTests.megabyte - $0.reduce(0) { $0 + $1.size } } }
 
         func collector(
-            appliesPolicies: Bool = false, removing: @escaping @Sendable () async -> Void = {}
-        ) async -> GarbageCollector {
+            in jobs: TaskRegistry, appliesPolicies: Bool = false, removing: @escaping @Sendable () async -> Void = {}
+        ) -> GarbageCollector {
             var limits = DiskLimits()
             limits.collects = appliesPolicies
             let logger = Logger(label: "test") { _ in SwiftLogNoOpLogHandler() }
-            let collector = GarbageCollector(limits, at: "/root", jobs: TaskRegistry(), logger: logger) {
+            let collector = GarbageCollector(limits, at: "/root", logger: logger, layers: self) {
                 (self.free, 1_000 * GarbageCollectorTests.megabyte)
             }
             beforeRemoval.withLock { $0 = removing }
-            await collector.start(self)
+            jobs.start { await collector.performRuns(on: self) }
             return collector
         }
 
@@ -74,7 +78,7 @@ struct GarbageCollectorTests {
 
     @Test func `GC frees at most a step's disk limit for it, and exceeding that limit is not a full disk`() async {
         let disk = Disk(inUse: [false, false, false])
-        let collector = await disk.collector()
+        let collector = disk.collector(in: jobs)
         // The first scan, which evicts the oldest result.
         await collector.reclaimSpace(for: 100 * Self.megabyte)
         #expect(await collector.stepLimit == StepDiskLimit(bytes: 300 * Self.megabyte))
@@ -88,7 +92,7 @@ struct GarbageCollectorTests {
 
     @Test func `space is freed before work starts by evicting only the least recently used entries`() async {
         let disk = Disk(inUse: [false, true, false])
-        let collector = await disk.collector()
+        let collector = disk.collector(in: jobs)
         await collector.reclaimSpace()
         #expect(disk.names == ["0", "1", "2"] && disk.reports.withLock(\.self) == 0)
         await collector.reclaimSpace(for: 200 * Self.megabyte)
@@ -101,7 +105,7 @@ struct GarbageCollectorTests {
         let (gate, opening) = AsyncStream.makeStream(of: Void.self)
         let (started, starting) = AsyncStream.makeStream(of: Void.self)
         let disk = Disk(inUse: [false, true, true])
-        let collector = await disk.collector(appliesPolicies: true) {
+        let collector = disk.collector(in: jobs, appliesPolicies: true) {
             guard disk.names.contains("3") else { return }
             starting.finish()
             for await _ in gate {}
@@ -122,7 +126,7 @@ struct GarbageCollectorTests {
     @Test func `work that is slightly over the hard limit starts while entries are evicted`() async {
         let (gate, opening) = AsyncStream.makeStream(of: Void.self)
         let disk = Disk(inUse: [false, true, true])
-        let collector = await disk.collector { for await _ in gate {} }
+        let collector = disk.collector(in: jobs) { for await _ in gate {} }
         // The free space equals the hard limit of 100 MB.
         await collector.reclaimSpace(for: 30 * Self.megabyte)
         #expect(await !collector.needsSpace(for: 30 * Self.megabyte))
@@ -136,8 +140,8 @@ struct GarbageCollectorTests {
 
     /// Fails the first `failures` attempts with a full disk; returns the number of attempts and whether the last
     /// succeeded.
-    private static func attempts(failures: Int, on disk: Disk) async -> (count: Int, isDone: Bool) {
-        let collector = await disk.collector()
+    private func attempts(failures: Int, on disk: Disk) async -> (count: Int, isDone: Bool) {
+        let collector = disk.collector(in: jobs)
         var count = 0
         let isDone: Void? = try? await collector.retryingOnDiskFull({ _ in }) {
             count += 1
@@ -148,18 +152,18 @@ struct GarbageCollectorTests {
 
     @Test func `work that fills the disk is retried after an eviction, but not if nothing can be evicted`() async {
         let disk = Disk(inUse: [false, true, false])
-        #expect(await Self.attempts(failures: 0, on: disk) == (1, true))
+        #expect(await attempts(failures: 0, on: disk) == (1, true))
         #expect(disk.names == ["0", "1", "2"])
         // 100 MB were free, so the retry requests four times as much.
-        #expect(await Self.attempts(failures: 1, on: disk) == (2, true))
+        #expect(await attempts(failures: 1, on: disk) == (2, true))
         #expect(disk.names == ["1"])
         let used = Disk(inUse: [true, true, true])
-        #expect(await Self.attempts(failures: 3, on: used) == (1, false))
+        #expect(await attempts(failures: 3, on: used) == (1, false))
     }
 
     @Test func `a step that saw a full disk is retried if others have freed the space`() async throws {
         let disk = Disk(inUse: [true])
-        let collector = await disk.collector()
+        let collector = disk.collector(in: jobs)
         var count = 0
         try await collector.retryingOnDiskFull({ _ in }) {
             count += 1
@@ -170,7 +174,7 @@ struct GarbageCollectorTests {
 
     @Test func `an out-of-space error says what uses the disk`() async {
         let disk = Disk(inUse: [true, true])
-        let collector = await disk.collector()
+        let collector = disk.collector(in: jobs)
         await collector.reclaimSpace(for: 900 * Self.megabyte)
         let text = await collector.diskUsageSummary
         for part in ["400 MB of the 1000 MB of the disk of /root are free", "600 MB are the node's cache", "--root"] {
@@ -182,7 +186,7 @@ struct GarbageCollectorTests {
 
     @Test func `entries in use are kept, and the disk is not scanned again immediately`() async {
         let disk = Disk(inUse: [true, true, true])
-        let collector = await disk.collector()
+        let collector = disk.collector(in: jobs)
         for _ in 0..<3 { await collector.reclaimSpace(for: 200 * Self.megabyte) }
         #expect(disk.names.count == 3 && disk.reports.withLock(\.self) == 1)
     }
@@ -191,7 +195,7 @@ struct GarbageCollectorTests {
         let (gate, opening) = AsyncStream.makeStream(of: Void.self)
         let (started, starting) = AsyncStream.makeStream(of: Void.self)
         let disk = Disk(inUse: [false, false, false])
-        let collector = await disk.collector {
+        let collector = disk.collector(in: jobs) {
             starting.finish()
             for await _ in gate {}
         }
@@ -201,5 +205,15 @@ struct GarbageCollectorTests {
         await work.value
         #expect(disk.names.count == 3)
         opening.finish()
+    }
+
+    @Test func `work does not wait for space once the collector has stopped`() async {
+        let disk = Disk(inUse: [false, false, false])
+        let collector = disk.collector(in: jobs)
+        await jobs.stop()
+        let began = ContinuousClock.now
+        await collector.reclaimSpace(for: 200 * Self.megabyte)
+        #expect(began.duration(to: .now) < .seconds(20))
+        #expect(disk.names.count == 3)
     }
 }

@@ -36,14 +36,16 @@ struct LayerFetcherTests {
     private func fetcher(of node: Node, _ dialer: RecordingDialer, period: Duration) -> LayerFetcher {
         let logger = Logger(label: "test") { _ in SwiftLogNoOpLogHandler() }
         return LayerFetcher(
-            snapshots: node.parts.snapshots, blobs: node.executing.fetcher.blobs, dialer: dialer,
+            snapshots: node.parts.snapshots, blobs: node.fetcher.blobs, dialer: dialer,
             counters: RuntimeCounters(),
             leases: LeaseRenewal(dialer: dialer, interval: period, logger: logger),
-            integrity: node.executing.integrity, disk: node.executing.disk, logger: logger)
+            integrity: node.integrity, disk: node.disk, logger: logger)
     }
 
     private func collect(_ layers: [Digest], at node: Node) async throws {
-        try await node.removeUsage(layers.map { CacheUsage(id: $0.hex, kind: "regular", size: 0, created: 0) }) { _ in }
+        try await node.cache.removeUsage(layers.map { CacheUsage(id: $0.hex, kind: "regular", size: 0, created: 0) }) {
+            _ in
+        }
     }
 
     @Test func `leases are renewed early enough to tolerate one lost request`() {
@@ -60,11 +62,11 @@ struct LayerFetcherTests {
             dialer.opens = { service, _ in
                 guard service == .layer else { return }
                 try await TestCluster.wait("leases are renewed") { dialer.count(of: .lease) >= 3 }
-                for layer in chain.layers { #expect(holder.executing.records.isLeased(layer.id)) }
+                for layer in chain.layers { #expect(holder.records.isLeased(layer.id)) }
             }
             let held = LayerPins(puller.parts.snapshots)
             defer { held.release() }
-            for layer in chain.layers { #expect(!holder.executing.records.isLeased(layer.id)) }
+            for layer in chain.layers { #expect(!holder.records.isLeased(layer.id)) }
             let input = Assignment.Input(chain: chain, holders: [holder.selfID])
             let tree = try await fetcher(of: puller, dialer, period: .milliseconds(20))
                 .hold(SnapshotSelection(tree: input, selections: nil), in: held)
@@ -107,11 +109,11 @@ struct LayerFetcherTests {
             let (atBoth, atFar) = (try layer("both", at: near), try layer("far", bytes: 9, at: far))
             let held = [far, puller].map { LayerPins($0.parts.snapshots) }
             defer { for pins in held { pins.release() } }
-            try await far.executing.fetcher.hold(atBoth, from: [near.selfID], in: held[0])
+            try await far.fetcher.hold(atBoth, from: [near.selfID], in: held[0])
             let (holders, pulls) = ([far.selfID, near.selfID], "services.layer.streamsAccepted")
-            try await puller.executing.fetcher.hold(atBoth, from: holders, in: held[1])
+            try await puller.fetcher.hold(atBoth, from: holders, in: held[1])
             #expect(await far.links().counters[pulls] ?? 0 == 0)
-            try await puller.executing.fetcher.hold(atFar, from: holders, in: held[1])
+            try await puller.fetcher.hold(atFar, from: holders, in: held[1])
             #expect(await far.links().counters[pulls] ?? 0 > 0)
         }
     }
@@ -144,7 +146,7 @@ struct LayerFetcherTests {
                     }
                 }
                 try await TestCluster.wait("the quick branch is kept") {
-                    try made().map(executor.executing.records.isLeased) ?? false
+                    try made().map(executor.records.isLeased) ?? false
                 }
                 let key = "services.lease.streamsAccepted"
                 let before = await executor.links().counters[key] ?? 0
@@ -152,10 +154,10 @@ struct LayerFetcherTests {
                     await executor.links().counters[key] ?? 0 >= before + 3
                 }
                 // A prune of all unused entries keeps the leased layer.
-                let all = try await executor.diskUsage().records
+                let all = try await executor.cache.diskUsage().records
                 let quickLayer = try #require(try made())
                 let removed = Mutex<[String]>([])
-                try await executor.removeUsage(all) { usage in removed.withLock { $0.append(usage.id) } }
+                try await executor.cache.removeUsage(all) { usage in removed.withLock { $0.append(usage.id) } }
                 #expect(!removed.withLock { $0.contains(quickLayer.hex) } && store.contains(quickLayer))
                 await handle.abandon(reason: "test")
                 try await group.waitForAll()
@@ -182,12 +184,12 @@ struct LayerFetcherTests {
             prefetcher.add([reading])
             try await TestCluster.wait("it comes early") { dialer.count(of: .layer) == 1 }
 
-            let known = node.executing.executor
-            var runner = node.executing.runner
+            let known = node.executor
+            var runner = node.runner
             (runner.fetcher, runner.prefetcher) = (fetcher, prefetcher)
             let executor = Executor(
                 runner: runner, layers: known.layers, records: known.records, slots: known.slots,
-                claimServer: node.executing.claimServer, dialer: dialer, clock: known.clock, counters: known.counters,
+                claimServer: node.claimServer, dialer: dialer, clock: known.clock, counters: known.counters,
                 jobs: known.jobs, logger: known.logger)
             let outcome = try await withTimeout(TestCluster.timeout, orThrow: PeerCallError.ended) {
                 try await executor.execute(
@@ -234,7 +236,7 @@ struct LayerFetcherTests {
                 try await collect(layers, at: puller)
             }
             let push = ExportRunner(
-                loader: puller.executing.loader, registry: puller.parts.exports.runner.registry,
+                loader: puller.loader, registry: puller.parts.exports.runner.registry,
                 fetcher: fetcher(of: puller, dialer, period: LeaseRenewal.defaultInterval), workDirectory: "/unused")
             let item = ExportInput.Item(id: "host", platform: .host, chain: chain, holders: [holder.selfID])
             let request = ExportRunner.Request(
@@ -257,7 +259,7 @@ struct LayerFetcherTests {
             let (parts, dialer) = (coordinator.parts, RecordingDialer(coordinator.cluster))
             dialer.opens = { service, _ in
                 guard service == .layer else { return }
-                try await coordinator.removeUsage(coordinator.diskUsage().records) { _ in }
+                try await coordinator.cache.removeUsage(coordinator.cache.diskUsage().records) { _ in }
             }
             var watched = parts
             watched.fetcher = fetcher(of: coordinator, dialer, period: LeaseRenewal.defaultInterval)

@@ -241,7 +241,7 @@ import Testing
         }
         try await TestCluster.with(1, change: change) { cluster in
             let node = cluster.nodes[0]
-            let client = node.executing.exports.runner.registry
+            let client = node.parts.exports.runner.registry
             let reference = try Reference(parsing: registry.host + "/app:1")
             let repository = client.repository(of: reference, credentials: AnonymousCredentials())
             let config = Descriptor(mediaType: MediaType.ociConfig, digest: Digest.of("{}".utf8), size: 2)

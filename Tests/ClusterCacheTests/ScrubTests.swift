@@ -73,14 +73,15 @@ struct ScrubTests {
             let (good, bad) = (try blobs.put([1, 2, 3]), try blobs.put([4, 5, 6]))
             try Data([4, 5, 7]).write(to: URL(fileURLWithPath: blobs.path(of: bad)))
             try FileManager.default.removeItem(atPath: snapshots.contentPath(of: layers[0]) + "/file")
-            let integrity = node.executing.integrity
+            let integrity = node.integrity
             try await TestCluster.wait("the scrub has read everything") {
-                integrity.counts.found == [.layer: 1, .blob: 1] && integrity.counts.scrubbedBytes >= 4 * size
+                integrity.corruption.counts.found == [.layer: 1, .blob: 1]
+                    && integrity.corruption.counts.scrubbedBytes >= 4 * size
             }
             #expect(layers.map(snapshots.contains) == [false, true, true])
             #expect([good, bad].map(blobs.contains) == [true, false])
             // It pauses after each batch.
-            let bytes = Double(integrity.counts.scrubbedBytes) - 1.1 * Double(size)
+            let bytes = Double(integrity.corruption.counts.scrubbedBytes) - 1.1 * Double(size)
             #expect(bytes <= Double(rate) * ((ContinuousClock.now - start) / .seconds(1)))
         }
     }

@@ -35,7 +35,7 @@ struct UsageTests {
             try FileManager.default.moveItem(atPath: layers, toPath: layers + "-aside")
             // The node also reports by itself, and an older report may arrive after this one.
             try await TestCluster.wait("the report has the bytes of all layers") {
-                await node.reportLoad()
+                await node.component(LoadReporter.self).report()
                 let bytes = await node.members().first?.cacheBytes ?? 0
                 return bytes == node.parts.snapshots.totals.bytes && bytes > 6
             }
@@ -51,7 +51,7 @@ struct UsageTests {
             let start = UnixTime.now() - 2_000_000_000
             try await build(["echo 1 > /one", "echo 2 > /two"], at: node, "b", cluster)
             try node.parts.blobs.put(Array("a blob".utf8))
-            let records = try await node.diskUsage().records
+            let records = try await node.cache.diskUsage().records
             let steps = records.filter { $0.text.contains("echo") }
             #expect(steps.count == 2 && steps.allSatisfy { $0.kind == "regular" && $0.parents.count == 1 })
             let contexts = records.filter { $0.kind == "source.local" }
@@ -61,9 +61,9 @@ struct UsageTests {
                 #expect(!record.isInUse && record.created >= start && record.lastUsed ?? 0 >= start, "\(record)")
             }
             let removed = Mutex<Set<String>>([])
-            try await node.removeUsage(records) { usage in removed.withLock { _ = $0.insert(usage.id) } }
+            try await node.cache.removeUsage(records) { usage in removed.withLock { _ = $0.insert(usage.id) } }
             #expect(removed.withLock { $0 } == Set(records.map(\.id)))
-            #expect(try await node.diskUsage().records.isEmpty)
+            #expect(try await node.cache.diskUsage().records.isEmpty)
             #expect(try node.store.totals() == .init(records: 0, bytes: 0))
             // The same build now gets no cache hits.
             try await build(["echo 1 > /one", "echo 2 > /two"], at: node, "again", cluster)
@@ -87,10 +87,10 @@ struct UsageTests {
                 }
                 let script = "/bin/busybox dd if=/dev/zero of=/\(number) bs=1M count=4"
                 try await build([script], at: node, "b\(number)", cluster)
-                let bytes = try await node.diskUsage().records.reduce(Int64(0)) { $0 + $1.size }
+                let bytes = try await node.cache.diskUsage().records.reduce(Int64(0)) { $0 + $1.size }
                 #expect(bytes < 32 << 20)
             }
-            let texts = try await node.diskUsage().records.map(\.text)
+            let texts = try await node.cache.diskUsage().records.map(\.text)
             #expect(texts.contains { $0.contains("of=/7") } && !texts.contains { $0.contains("of=/0") })
         }
     }
@@ -99,20 +99,20 @@ struct UsageTests {
         try await TestCluster.with(1, change: { $0.process.evictionDelay = .seconds(2) }) { cluster in
             let node = cluster.nodes[0]
             try await build(["echo 1 > /one"], at: node, "b", cluster)
-            let result = try #require(try await node.diskUsage().records.first { $0.text.contains("echo") })
+            let result = try #require(try await node.cache.diskUsage().records.first { $0.text.contains("echo") })
             let layer = try #require(Digest(hex: result.id))
             let before = try node.store.totals()
             // While a build runs, eviction waits for lookups that may already have found the layers.
             let handle = try await node.builds.beginBuild(BuildRequest(reference: "c", session: cluster.session("s")))
-            async let collection: Void = node.removeUsage([result]) { _ in }
-            try await TestCluster.wait("the layer is condemned") { node.executing.records.isLeasedOrEvicting(layer) }
+            async let collection: Void = node.cache.removeUsage([result]) { _ in }
+            try await TestCluster.wait("the layer is condemned") { node.records.isLeasedOrEvicting(layer) }
             try node.parts.snapshots.pin([layer])
             try await collection
             #expect(node.parts.snapshots.contains(layer))
             #expect(try node.store.totals() == before)
             node.parts.snapshots.unpin([layer])
             await handle.abandon(reason: "test")
-            try await node.removeUsage([result]) { _ in }
+            try await node.cache.removeUsage([result]) { _ in }
             #expect(!node.parts.snapshots.contains(layer))
         }
     }
@@ -123,13 +123,13 @@ struct UsageTests {
             let old = try node.parts.blobs.put(Array("old".utf8))
             let handle = try await node.builds.beginBuild(BuildRequest(reference: "b", session: cluster.session("s")))
             let new = try node.parts.blobs.put(Array("new".utf8))
-            let usage = try await node.diskUsage().records
+            let usage = try await node.cache.diskUsage().records
             // Ignore layers, because the node may be running its first runtime probe.
             #expect(usage.filter { $0.isInUse && $0.id.hasPrefix("sha256:") }.map(\.id) == ["\(new)"])
-            try await node.removeUsage(usage) { _ in }
+            try await node.cache.removeUsage(usage) { _ in }
             #expect(node.parts.blobs.facts(of: old) == nil && node.parts.blobs.facts(of: new) != nil)
             await handle.abandon(reason: "test")
-            try await node.removeUsage(node.diskUsage().records) { _ in }
+            try await node.cache.removeUsage(node.cache.diskUsage().records) { _ in }
             #expect(node.parts.blobs.facts(of: new) == nil)
         }
     }

@@ -143,7 +143,7 @@ struct ClusterStateTests {
             let gone = MemberChange(leaving: try #require(reader.cluster.livePeers.first))
             // Any message from the owner restores its digest.
             try await TestCluster.wait("the reader finds the record without a digest") {
-                await reader.digests.memberChanged(gone, clusterSize: 2)
+                await reader.digests.memberChanged(gone)
                 return await reader.records.find(key)?.result.holders == [owner.selfID]
             }
             #expect(await reader.digests.holders(of: key).isEmpty)

@@ -1,4 +1,6 @@
+import ClusterCache
 import ClusterModel
+import Coordinator
 import Foundation
 import LLB
 import Logging

@@ -50,7 +50,7 @@ struct ClusterHistoryTests {
             #expect(await coordinator.history.entries(of: ["b"]).map(\.isDeleted) == [true])
             for node in cluster.nodes {
                 #expect(try await node.history.size(of: log.digest) == nil)
-                #expect(try await !node.diskUsage().records.contains { $0.id.contains(log.digest.hex) })
+                #expect(try await !node.cache.diskUsage().records.contains { $0.id.contains(log.digest.hex) })
             }
             #expect(try await !coordinator.history.delete("never"))
         }

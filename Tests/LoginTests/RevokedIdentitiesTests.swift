@@ -46,10 +46,10 @@ struct RevokedIdentitiesTests {
     @Test func `a revocation is on the disk of every node when it returns`() async throws {
         try await TestCluster.with(2) { cluster in
             let (near, far) = (cluster.nodes[0], cluster.nodes[1])
-            let unconfirmed = try await near.server.revokedIdentities.set("ci", isRevoked: true)
+            let unconfirmed = try await near.revocations.set("ci", isRevoked: true)
             let stored = try Self.open(far.settings.root, beside: far)
             #expect(unconfirmed.isEmpty)
-            #expect(far.server.revokedIdentities.revokes("ci"))
+            #expect(far.revocations.revokes("ci"))
             #expect(stored.names == ["ci"])
         }
     }

@@ -96,7 +96,7 @@ import Wire
         }
         var limits = HTTPServerLimits()
         (limits.connectionsMax, limits.downloadsMax) = (512, 256)
-        let routes = DistributionRoutes(index: node.savedImages, blobs: node.executing.savedBlobs)
+        let routes = DistributionRoutes(index: node.savedImages, blobs: node.imageBackend.savedBlobs)
         let server = try HTTPServer(
             listening: descriptor, access: .loopback, passwordPaths: DistributionRoutes.paths, limits: limits
         ) { request in

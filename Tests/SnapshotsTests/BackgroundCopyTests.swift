@@ -68,10 +68,12 @@ internal import Transfer
         }
 
         /// Opens the state that a crash would leave now, after `script` has run in the directory of the layers.
-        func crashed(_ script: String = "true") throws -> SnapshotStore {
+        func crashed(
+            _ script: String = "true", onFailedCopy: @escaping @Sendable (Digest, String) -> Void = { _, _ in }
+        ) throws -> SnapshotStore {
             let (from, to) = (store.snapshots.root, store.root + "/crashed")
             shell("mkdir -p \(to); cp -a \(from)/format \(from)/layers \(to); cd \(to)/layers; \(script)")
-            return try SnapshotStore(root: to)
+            return try SnapshotStore(root: to, onFailedCopy: onFailedCopy)
         }
     }
 
@@ -132,10 +134,11 @@ internal import Transfer
         let copy = try Copy()
         copy.pause()
         let layer = try copy.commit().id
-        let store = try copy.crashed("S=\(copy.sourceID.hex); \(damage)")
-        #expect(try !store.contains(layer) && store.partialPulls.list().isEmpty)
         let reported = Mutex<[Digest]>([])
-        store.observeFailedCopies { layer, _ in reported.withLock { $0.append(layer) } }
+        let store = try copy.crashed("S=\(copy.sourceID.hex); \(damage)") { layer, _ in
+            reported.withLock { $0.append(layer) }
+        }
+        #expect(try !store.contains(layer) && store.partialPulls.list().isEmpty)
         #expect(reported.withLock { $0 } == [layer])
     }
 

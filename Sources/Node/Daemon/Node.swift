@@ -1,5 +1,4 @@
 internal import Authorization
-internal import CacheMap
 internal import CacheMounts
 internal import CacheRecords
 internal import Cluster
@@ -7,292 +6,355 @@ internal import ClusterCache
 internal import ClusterKeys
 internal import ClusterModel
 internal import ContentStore
+internal import Contexts
 package import Coordinator
-internal import Dashboard
+package import Dashboard
 internal import Execution
 internal import Files
 internal import GarbageCollection
-internal import Gossip
+internal import GitSource
 internal import HTTP
 package import History
 internal import ImageSource
-internal import Interfaces
+package import Interfaces
 package import Logging
 internal import Login
 internal import OCI
 internal import Processes
 internal import Registry
 package import SavedImages
-internal import Scheduler
 internal import Snapshots
-internal import Solver
-internal import Synchronization
 internal import Tasks
 internal import Wire
 internal import Worker
 
-/// A node, assembled from its components.
+/// A node: a list of components, and the parts of them that its client API and HTTP port use.
 ///
-/// All nodes are equal. Each component depends only on those before it: the root directory, the cluster, execution, the
-/// coordinator of this node's builds, and the server for peers.
+/// All nodes are equal. Each component is complete when it is constructed, and gets only what was constructed before it.
 package final class Node: Sendable {
     let settings: NodeConfiguration
     let logger: Logger
-    let jobs = TaskRegistry()
+    let jobs: TaskRegistry
     let root: NodeRoot
-    let peers: ClusterComponents
-    let registry: RegistryClient
-    let memberPorts = MemberPorts()
-    let steps: ContainerExecutor
-    let executing: ExecutionParts
-    let coordinator: Coordinator
+    let peers: PeerNetwork
+    /// In the order of their start.
+    let components: [any NodeComponent]
+    let server: PeerServer
+    let membership: GossipListener
+    /// Fulfilled when `peerbuild leave` has taken the node out of its cluster.
+    let left = Promise<Void>()
+
     /// The builds of this node's clients.
     package let builds: BuildController
     /// Records of the cluster's builds.
     package let history: ClusterHistory
     /// The cluster's saved images.
     package let savedImages: SavedImageService
-    let server: PeerServer
-
-    let machine: MachineSampler
-    let addressAnnouncer: Mutex<AddressAnnouncer>
-    /// The end of the seed timeout.
-    ///
-    /// Nil once the node has reached another node, or if it has no seeds.
-    let joinDeadline: Mutex<ContinuousClock.Instant?>
-    private let listeners = LatestValue<Void>()
-    private let leaving = Mutex<AsyncStream<Void>.Continuation?>(nil)
+    package let cache: any LocalCache
+    package let dashboard: DashboardService
+    let imageBackend: NodeImages
+    let status: NodeStatus
+    let drains: DrainService
+    let doctor: Doctor
+    let logins: LoginService
+    let revocations: RevokedIdentities
 
     var selfID: PeerID { root.selfID }
+    package var images: any SavedImageBackend { imageBackend }
     /// The advertised address, for messages.
     package var peerAddress: String { "\(peers.address)" }
 
-    /// Opens the root directory, cleans up after a crash, and binds the peer port.
+    /// Opens the root directory, cleans up after a crash, binds the peer port, and starts the components.
     ///
     /// Call `run` to join the cluster.
     package init(_ settings: NodeConfiguration, logger: Logger) async throws {
         var configured = settings
         configured.scopes.untrustedSlots = max(settings.scopes.untrustedSlots, settings.worker.slots)
-        let settings = configured
-        self.settings = settings
-        self.logger = logger
-        root = try NodeRoot(settings, logger)
-        peers = try await ClusterComponents(settings, root: root, jobs: jobs, logger: logger)
+        let (settings, scopes) = (configured, configured.scopes)
+        let (jobs, counters, drain) = (TaskRegistry(), RuntimeCounters(), DrainTracker())
+        let (resultUsers, loadRequests) = (ResultUsers(), LatestValue<Void>())
 
-        let hasClusterKey = root.ring.hasClusterKey
-        // Steps, sources, exporters and remote caches all take their limits from the registry client.
-        var limits = settings.httpLimits
-        limits.egress = EgressPolicy(
-            allowsMetadata: settings.worker.allowsCloudMetadata,
-            ownPorts: Self.ownPorts(settings, boundPort: peers.boundPort))
-        var registries = RegistryConfiguration(hosts: settings.registries, limits: limits)
-        registries.allowsNodeCredentials = { [scopes = settings.scopes] in scopes.allowsNodeCredentials(in: $0) }
-        registries.egressRules = { [scopes = settings.scopes] in scopes.egressRules(of: $0) }
-        registries.memberPorts = memberPorts
-        registry = RegistryClient(configuration: registries, logger: logger)
-        steps = try Self.stepExecutor(settings, root.stores, registry, logger)
-        let shares = NodeShares(
-            policies: settings.scopes, memoryBytes: Int(clamping: steps.machineMemoryBytes ?? 0), cpus: CPULimit.count)
-        var mounts = settings.mounts
-        mounts.scopes = settings.scopes
+        // The root directory and the cluster.
+        let root = try NodeRoot(settings, logger)
+        let (stores, snapshots, hasClusterKey) = (root.stores, root.stores.snapshots, root.ring.hasClusterKey)
+        let peers = try await PeerNetwork(settings, root: root, jobs: jobs, logger: logger) { loadRequests.put(()) }
+        let (cluster, digests, claims) = (peers.cluster, peers.digests, ClaimServer())
+        let seedTimeout = settings.cluster.join.isEmpty ? nil : settings.cluster.seedTimeout
+        let revoked = try RevokedIdentities(
+            maps: peers.maps, root: stores.root, authenticatesClients: settings.api.authenticatesClients,
+            seedTimeout: seedTimeout ?? .zero, remembersPeers: peers.remembersPeers, logger: logger)
+        let logins = LoginService(
+            settings.login, policies: scopes, sign: settings.process.signCertificate,
+            hasClusterKey: settings.process.hasClusterKey, dialer: cluster, isRevoked: { revoked.revokes($0) },
+            jobs: jobs, logger: logger)
+
+        // Records, layers and blobs.
         let invalidations = try Invalidations(
-            maps: peers.maps, former: root.stores.records.formerInvalidations(),
+            maps: peers.maps, former: stores.records.formerInvalidations(), users: resultUsers,
             seed: settings.process.randomSeed)
-        executing = try ExecutionParts(
-            slotCount: settings.worker.slots, spareSlots: settings.worker.spareSlots,
-            leaseRenewalInterval: settings.process.leaseRenewalInterval, hasClusterKey: hasClusterKey,
-            trees: settings.process.treeSender, diskLimits: settings.disk, mountSettings: mounts,
-            stores: root.stores, steps: steps, capabilities: settings.capabilities(of: root.selfID, steps: steps),
-            registry: registry, cluster: peers.cluster, digests: peers.digests, invalidations: invalidations,
-            shares: shares, jobs: jobs, logger: logger)
-        savedImages = try SavedImageService(
-            settings.savedImages, scopes: settings.scopes, stores: root.stores, cluster: peers.cluster,
-            maps: peers.maps, expectsPeers: peers.remembersPeers || !settings.cluster.join.isEmpty,
-            fetcher: executing.fetcher, disk: executing.disk, invalidations: invalidations, jobs: jobs, logger: logger)
+        let records = RecordIndex(
+            store: stores.records, snapshots: snapshots, digests: digests, invalidations: invalidations,
+            dialer: cluster, counters: counters, logger: logger)
+        let disk = GarbageCollector(
+            settings.disk, at: stores.root, logger: logger, meters: counters.meters, scopes: scopes,
+            layers: StoredLayerSpace(stores: stores, records: records, users: resultUsers)
+        ) { FileSystem.space(at: stores.root) }
+        let integrity = try StoreIntegrity(
+            stores: stores, records: records, dialer: cluster, jobs: jobs, logger: logger)
+        let leases = LeaseRenewal(dialer: cluster, interval: settings.process.leaseRenewalInterval, logger: logger)
+        let blobIndex = try LayerBlobIndex(directory: stores.root + "/layer-blobs")
+        let blobFetcher = BlobFetcher(
+            content: stores.blobs, proofs: blobIndex.proofs, dialer: cluster, counters: counters,
+            hasClusterKey: hasClusterKey, logger: logger)
+        let fetcher = LayerFetcher(
+            snapshots: snapshots, blobs: blobFetcher, dialer: cluster, counters: counters, leases: leases,
+            integrity: integrity, disk: disk, logger: logger)
 
-        coordinator = try Coordinator(
-            stores: root.stores, executing: executing, cluster: peers.cluster, jobs: jobs,
-            platforms: settings.worker.platforms, hasClusterKey: hasClusterKey,
-            replicatesContexts: settings.cluster.replicatesContexts,
-            placementTimeout: settings.cluster.placementTimeout,
-            provenanceFields: try ProvenanceFieldFiles.read(settings.provenanceDirectory),
-            frontends: settings.frontends, scopes: settings.scopes,
+        // Images, other sources, and exports.
+        let savedImages = try SavedImageService(
+            settings.savedImages, scopes: scopes, stores: stores, cluster: cluster, maps: peers.maps,
+            expectsPeers: peers.remembersPeers || seedTimeout != nil, fetcher: fetcher, disk: disk,
+            invalidations: invalidations, jobs: jobs, logger: logger)
+        let savedBlobs = SavedBlobs(fetcher: blobFetcher, disk: disk, jobs: jobs)
+        let saved = SavedImageClient(
+            settings.savedImages, pullHost: settings.registryHosts(advertising: peers.address).first,
+            images: savedImages, reader: savedBlobs)
+        let (memberPorts, resolutions) = (MemberPorts(), ResolutionCache())
+        let registry = RegistryClient(
+            configuration: settings.registryConfiguration(boundPort: peers.boundPort, memberPorts: memberPorts),
             logger: logger)
-        builds = BuildController(
-            coordinator: coordinator, name: settings.name, worker: Self.worker(settings, id: root.selfID),
-            cacheTTLs: { scope in [settings.cacheTTL] + settings.scopes.applying(to: scope).map(\.policy.cacheTTL) }
+        let blobServer = BlobServer(fetcher: blobFetcher, registry: registry, disk: disk)
+        let sharing = ImageShare(fetcher: blobFetcher, registry: registry, resolutions: resolutions)
+        let loader = ImageLoader(content: stores.blobs, snapshots: snapshots, index: blobIndex)
+        let imageSource = RegistryImageSource(
+            registry: registry, loader: loader, resolutions: resolutions, sharing: sharing, saved: saved)
+        let repositories = try GitSource(
+            snapshots: snapshots, directory: stores.root + "/git", limits: registry.limits(for:),
+            blobPath: { stores.blobs.path(of: $0) },
+            forwardAgent: { try await ForwardedAgent.withSocket($0, of: $1, $2) })
+        let downloads = try HTTPSource(
+            content: stores.blobs, snapshots: snapshots, cacheDirectory: stores.root + "/downloads",
+            limits: registry.limits(for:))
+        let contextReplicator = ContextReplicator(
+            dialer: cluster, snapshots: snapshots, fetcher: fetcher, jobs: jobs, logger: logger)
+        let contexts = try LocalSources(
+            root: stores.root + "/contexts", snapshots: snapshots,
+            cluster: .init(
+                replicator: contextReplicator, usesReplicas: settings.cluster.replicatesContexts,
+                recycle: { await disk.recycle($0) }),
+            integrity: integrity, scopes: scopes)
+        let exports = PeerExportService(
+            runner: ExportRunner(
+                loader: loader, registry: registry, fetcher: fetcher, workDirectory: stores.root + "/exports",
+                savedImages: saved),
+            dialer: cluster, trees: settings.process.treeSender)
+        let imagePush = SavedImagePush(exports, index: savedImages, blobs: savedBlobs)
+
+        // Steps, for any coordinator.
+        let stepSettings = settings.stepConfiguration(registry: registry, logger: logger)
+        let slots = Slots.ofSteps(
+            count: settings.worker.slots, spare: settings.worker.spareSlots, in: stepSettings, clock: cluster.clock)
+        var mountSettings = settings.mounts
+        mountSettings.scopes = scopes
+        let mountStore = try CacheMountStore(root: stores.root)
+        let mounts = ClusterMounts(
+            mountStore, mountSettings, fetcher: fetcher, disk: disk, isIdle: { slots.current.running == 0 },
+            isDraining: { cluster.isDraining },
+            claims: ClaimClient(claimServer: claims, dialer: cluster, logger: logger),
+            invalidations: invalidations, jobs: jobs, logger: logger)
+        let steps = try ContainerExecutor(
+            configuration: stepSettings, snapshots: snapshots, cacheMounts: (mountStore, mounts))
+        let shares = NodeShares(
+            policies: scopes, memoryBytes: Int(clamping: steps.machineMemoryBytes ?? 0), cpus: CPULimit.count)
+        let capabilities = settings.capabilities(of: root.selfID, steps: steps)
+        let probe = RuntimeProbe(steps: steps, snapshots: snapshots)
+        let health = RuntimeHealth(
+            jobs: jobs, logger: logger, onChange: { loadRequests.put(()) }, probe: { try await probe.run() })
+        let executor = Executor(
+            runner: WorkerStepRunner(
+                steps: steps, images: imageSource, repositories: repositories, records: records, fetcher: fetcher,
+                disk: disk, health: health, capabilities: capabilities, dialer: cluster, usage: counters.scopes,
+                jobs: jobs, logger: logger),
+            layers: snapshots, records: records, slots: slots, claimServer: claims, dialer: cluster,
+            clock: cluster.clock, counters: counters, shares: shares,
+            waitUntilRevoked: { try await revoked.waitUntilRevoked($0) }, jobs: jobs, logger: logger)
+
+        // The builds of this node's clients.
+        let scheduler = SchedulerShell(executor: executor, dialer: cluster, clock: cluster.clock)
+        let dispatcher = Dispatcher(
+            scheduler: scheduler, executor: executor, dialer: cluster, clock: cluster.clock,
+            hasClusterKey: hasClusterKey, placementTimeout: settings.cluster.placementTimeout, jobs: jobs,
+            logger: logger)
+        let contents = ContentDigests(snapshots: snapshots, integrity: integrity, disk: disk, dialer: cluster)
+        let metadata = SourceMetadata(
+            images: imageSource, layouts: OCILayoutSource(loader: loader), downloads: downloads,
+            repositories: repositories)
+        let solver = SolverShell(
+            dispatcher: dispatcher, metadata: metadata, contexts: contexts, contents: contents, records: records,
+            disk: disk, leases: leases, users: resultUsers, policies: scopes)
+        let coordinator = Coordinator(
+            .init(
+                platforms: settings.worker.platforms, hasClusterKey: hasClusterKey,
+                provenanceFields: try ProvenanceFieldFiles.read(settings.provenanceDirectory),
+                frontends: settings.frontends, scopes: scopes),
+            dialer: cluster, solver: solver, fetcher: fetcher, exports: exports, metadata: metadata, savedImages: saved,
+            containers: ContainerHost(steps: steps, capabilities: capabilities, usage: counters.scopes, jobs: jobs),
+            blobs: stores.blobs, disk: disk, shares: shares, logger: logger)
+        let shownBuilds = DashboardBuilds(
+            root: stores.root, url: settings.dashboardLink(advertising: peers.address), records: stores.records,
+            digests: digests, dialer: cluster, jobs: jobs)
+        let builds = BuildController(
+            coordinator: coordinator, scheduler: scheduler, name: settings.name,
+            worker: settings.workerDescription(id: root.selfID),
+            checkpointed: settings.cluster.replicatesContexts ? (stores, mounts) : nil, observer: shownBuilds,
+            usage: counters.scopes, jobs: jobs,
+            cacheTTLs: { scope in [settings.cacheTTL] + scopes.applying(to: scope).map(\.policy.cacheTTL) }
         ) { [listing = CDIDeviceCache(settings.devices)] in
             listing.devices.map {
                 WorkerDescription.Device(name: $0.name, annotations: $0.annotations, isAllowed: $0.isAllowed)
             }
         }
-
-        history = try Self.history(
-            settings, root.stores, executing, hasClusterKey: hasClusterKey, cluster: peers.cluster, jobs: jobs, logger)
-        let drain = NodeDrain(
-            settings, stores: root.stores, peers: peers, executing: executing, builds: builds, images: savedImages)
-        let revoked = try RevokedIdentities(
-            maps: peers.maps, root: root.path, authenticatesClients: settings.api.authenticatesClients,
-            seedTimeout: settings.cluster.join.isEmpty ? .zero : settings.cluster.seedTimeout,
-            remembersPeers: peers.remembersPeers, logger: logger)
-        var server = PeerServer(
-            stores: root.stores, peers: peers, executing: executing, coordinator: coordinator, history: history.server,
-            dashboard: DashboardService(
-                root: root.path, records: root.stores.records, digests: peers.digests, dialer: peers.cluster,
-                shares: shares, jobs: jobs
-            ), drains: DrainService(cluster: peers.cluster, own: drain),
-            doctor: Doctor(settings, peers: peers, executing: executing, steps: steps),
-            revokedIdentities: revoked, savedImages: savedImages,
-            logins: LoginService(
-                settings.login, policies: settings.scopes, sign: settings.process.signCertificate,
-                hasClusterKey: settings.process.hasClusterKey, dialer: peers.cluster,
-                isRevoked: { revoked.revokes($0) }, jobs: jobs, logger: logger),
-            spans: settings.process.spans, logger: logger)
-        server.services = server.registry()
-        self.server = server
-        machine = MachineSampler(root: root.path)
-        joinDeadline = Mutex(settings.cluster.join.isEmpty ? nil : .now + settings.cluster.seedTimeout)
-        addressAnnouncer = Mutex(AddressAnnouncer(peers.announcedAddresses))
-        await connectComponents()
-    }
-
-    private static func stepExecutor(
-        _ settings: NodeConfiguration, _ stores: NodeStores, _ registry: RegistryClient, _ logger: Logger
-    ) throws -> ContainerExecutor {
-        var configuration = ContainerExecutorConfiguration(root: stores.root)
-        configuration.runtimePath = settings.worker.runtimePath
-        configuration.forbidsNewPrivileges = settings.worker.forbidsNewPrivileges
-        configuration.devices = settings.devices
-        configuration.network.mode = settings.worker.networkMode
-        configuration.network.range = settings.worker.networkRange
-        if !settings.worker.allowsCloudMetadata {
-            configuration.network.blockedAddresses = EgressPolicy.metadataAddresses
+        let local = LocalCoordinator(builds: settings.process.runningBuilds, hasClusterKey: hasClusterKey) {
+            executor.orphans.stop(of: $0, within: $1)
         }
-        configuration.network.notice = { logger.warning("\($0)") }
-        configuration.network.dns = settings.dns
-        configuration.network.httpLimits = registry.limits(for:)
-        configuration.network.requiresProxy = settings.worker.requiresProxyNetwork
-        configuration.network.makeProxyAuthority = settings.process.makeProxyAuthority
-        configuration.sharesPIDNamespace = settings.worker.sharesPIDNamespace && ContainerExecutor.isRootless
-        if settings.worker.sharesPIDNamespace, !ContainerExecutor.isRootless {
-            logger.warning("--no-process-sandbox has no effect on a node that runs as root")
-        }
-        configuration.limits = settings.stepLimits
-        configuration.account = { [scopes = settings.scopes] in scopes.account(of: $0) }
-        configuration.warn = { logger.warning("\($0)") }
-        return try ContainerExecutor(configuration: configuration, snapshots: stores.snapshots)
+        let history = try Self.history(
+            settings, stores, local, blobs: blobFetcher, cacheBytes: disk.capacity, dialer: cluster, jobs: jobs, logger)
+
+        let status = NodeStatus(
+            settings: settings, stores: stores, peers: peers, builds: builds, executor: executor, steps: steps,
+            health: health, disk: disk, counters: counters, drain: drain)
+        let dashboard = DashboardService(node: status, builds: shownBuilds, dialer: cluster, shares: shares, jobs: jobs)
+        let doctor = Doctor(settings, peers: peers, health: health, steps: steps)
+        let recordServer = RecordServer(records: records) { slots.current }
+
+        let listed: [any NodeComponent] = [
+            // Resources, which stop when nothing uses them any more.
+            ShutdownAction { downloads.shutdown() },
+            ShutdownAction { registry.shutdown() },
+            BackgroundTask { snapshots.backgroundRemover.begin() },
+            ShutdownAction { snapshots.backgroundRemover.finish() },
+            ShutdownAction { snapshots.waitForBackgroundCopies() },
+            ShutdownAction { steps.shutdown() },
+            ShutdownAction { await peers.links.stop() },
+
+            // Services. They stop after all jobs have ended, while the links are still open.
+            digests,
+            peers.maps,
+            peers.keys,
+            peers.stalls,
+            revoked,
+            logins,
+            // A drain copies these first: unlike results, they are not rebuilt on demand.
+            savedImages,
+            recordServer,
+            RecordReconciliation(
+                store: stores.records, records: records, fetcher: fetcher, dialer: cluster, jobs: jobs, logger: logger),
+            InvalidationSweeper(invalidations, store: stores.records, digests: digests, logger: logger),
+            ResultReplication(
+                settings.disk, stores: stores, records: records, digests: digests, dialer: cluster, counters: counters,
+                logger: logger),
+            ReplicaReceiver(stores: stores, records: records, fetcher: fetcher, cluster: cluster, digests: digests),
+            LayerService(snapshots: snapshots, integrity: integrity, counters: counters),
+            LayerMetadataWriter(stores: stores, logger: logger),
+            blobServer,
+            ImageShareService(sharing, blobs: blobServer),
+            integrity,
+            Scrubber(integrity, bytesPerSecond: settings.scrub.bytesPerSecond, interval: settings.scrub.interval),
+            CachedBlobs(stores.blobs),
+            mounts,
+            contexts,
+            contextReplicator,
+            CachedRepositories(repositories.store, policies: scopes),
+            CachedPulls(snapshots),
+            InternalData(root: stores.root),
+            claims,
+            executor.scopeSlots,
+            health,
+            capabilities,
+            PortBlocker(settings, peers: peers, steps: steps, memberPorts: memberPorts, logger: logger),
+            ExecutionService(executor: executor, dialer: cluster) { await solver.session(of: $0) },
+            ExportServer(exports: exports, cachePush: CachePush(exports), imagePush: imagePush),
+            SessionServer(session: { await solver.session(of: $0) }, hasClusterKey: hasClusterKey),
+            contents,
+            scheduler,
+            BackgroundTask { await scheduler.persistRunTimes(at: stores.root + "/step-times.json", logger: logger) },
+            solver,
+            history,
+            dashboard,
+            doctor,
+            ScopeUsageService(counters: counters.scopes, dialer: cluster),
+            LoadReporter(
+                requests: loadRequests, peers: peers, stores: stores, slots: slots, dispatcher: dispatcher,
+                health: health, capabilities: capabilities, machine: MachineSampler(root: stores.root),
+                platforms: settings.worker.platforms),
+            BackgroundTask { await Heap.trimPeriodically() },
+
+            // This ends every `run`. What follows stops earlier, because it needs jobs to do so.
+            ShutdownAction { await jobs.stop() },
+            ShutdownAction { await peers.discovery?.stop() },
+            cluster,
+            builds,
+            // Before the builds stop, so that their steps on other nodes keep running.
+            executor.remote,
+        ]
+
+        // These work on the listed components, and have nothing to start or stop.
+        let layers = CachedLayers(
+            .init(
+                copiesMin: settings.disk.copiesMin, evictionDelay: settings.process.evictionDelay,
+                gossipPeriod: peers.gossipPeriod),
+            policies: scopes, stores: stores, records: records, users: resultUsers, blobIndex: blobIndex,
+            digests: digests, dialer: cluster, probeLayer: { probe.probeLayer }, hasPeerCalls: { drain.peerCalls > 0 })
+        let cache = NodeCache(layers: layers, owners: listed, disk: disk, scopeUsage: counters.scopes)
+        drains = DrainService(
+            cluster: cluster,
+            own: NodeDrain(
+                settings, components: listed, tracker: drain, cluster: cluster, builds: builds, executor: executor,
+                counters: counters))
+        components = listed + [cache, UsageService(dialer: cluster, disk: disk, cache: cache), drains]
+        server = PeerServer(components, drain: drain, cluster: cluster, spans: settings.process.spans, logger: logger)
+        membership = GossipListener(
+            peers: peers, components: components, records: recordServer, doctor: doctor, seedTimeout: seedTimeout,
+            jobs: jobs)
+        imageBackend = NodeImages(
+            settings: settings, hasClusterKey: hasClusterKey, index: savedImages, savedBlobs: savedBlobs,
+            pusher: imagePush,
+            cluster: cluster)
+        (self.settings, self.logger, self.jobs, self.root, self.peers) = (settings, logger, jobs, root, peers)
+        (self.builds, self.history, self.savedImages, self.dashboard) = (builds, history, savedImages, dashboard)
+        (self.status, self.doctor, self.logins, revocations) = (status, doctor, logins, revoked)
+        self.cache = cache
+        for component in components { await component.start() }
     }
 
     private static func history(
-        _ settings: NodeConfiguration, _ stores: NodeStores, _ executing: ExecutionParts, hasClusterKey: Bool,
-        cluster: ClusterShell, jobs: TaskRegistry, _ logger: Logger
+        _ settings: NodeConfiguration, _ stores: NodeStores, _ own: LocalCoordinator, blobs: BlobFetcher,
+        cacheBytes: Int64, dialer: any PeerDialer, jobs: TaskRegistry, _ logger: Logger
     ) throws -> ClusterHistory {
         var limits = settings.history
         limits.scopes = settings.scopes
-        limits.fit(inCacheOf: executing.disk.capacity)
-        let store = try HistoryStore(root: stores.root + "/history", limits: limits, logger: logger)
-        store.observeDamage { [integrity = executing.integrity] in integrity.recordCorruption(.blob, $0) }
-        let own = LocalCoordinator(hasClusterKey: hasClusterKey) { [orphans = executing.executor.orphans] in
-            orphans.stop(of: $0, within: $1)
+        limits.fit(inCacheOf: cacheBytes)
+        let store = try HistoryStore(root: stores.root + "/history", limits: limits, logger: logger) {
+            stores.corruption.record(.blob, $0)
         }
-        return ClusterHistory(store: store, own: own, dialer: cluster, jobs: jobs, logger: logger) {
-            [blobs = stores.blobs, fetcher = executing.fetcher] document in
-            let use = blobs.lease()
+        return ClusterHistory(store: store, own: own, dialer: dialer, jobs: jobs, logger: logger) { document in
+            let use = stores.blobs.lease()
             defer { use.end() }
             // The image may have been exported on the node that holds its layers.
-            _ = try await fetcher.blobs.fetchFromPeers(document)
-            return try blobs.read(document.digest, maximum: document.size)
+            _ = try await blobs.fetchFromPeers(document)
+            return try stores.blobs.read(document.digest, maximum: document.size)
         }
     }
-
-    /// Describes the node as a BuildKit worker (`buildctl debug workers`).
-    private static func worker(_ settings: NodeConfiguration, id: PeerID) -> WorkerDescription {
-        let prefix = NodeInfo.workerPrefix
-        var worker = WorkerDescription(
-            id: "\(id)",
-            labels: settings.worker.labels.merging(NodeInfo.workerLabels) { $1 }.merging([
-                prefix + "hostname": settings.name,
-                prefix + "network": (settings.worker.networkMode == .automatic ? .bridge : settings.worker.networkMode)
-                    .rawValue,
-            ]) { $1 }, platforms: settings.worker.platforms, version: settings.process.version)
-        if let disk = FileSystem.space(at: settings.root) {
-            worker.gcPolicies = settings.disk.policies(on: disk.total)
-        }
-        return worker
-    }
-
-    /// Connects the components to each other and to the node, which is now fully initialized.
-    private func connectComponents() async {
-        peers.reportLoad.fulfil { [weak self] in await self?.reportLoad() }
-        await peers.digests.start { [server] in server.answer($0) }
-        executing.records.invalidations.observe(
-            invalidated: { [weak solver = coordinator.solver] in await solver?.invalidated($0) },
-            revoked: { [weak solver = coordinator.solver] in await solver?.resultsRevoked() })
-        executing.images.saved.connect(
-            settings.savedImages, pullHost: settings.savedImages.registryNames.first ?? registryHosts.first,
-            images: savedImages, reader: executing.savedBlobs)
-        executing.executor.orphans.revocation.fulfil { [revoked = server.revokedIdentities] in
-            try await revoked.waitUntilRevoked($0)
-        }
-        dashboard.show(self)
-        stores.snapshots.observeFailedCopies { [logger] layer, error in
-            logger.warning(
-                "the files of a COPY could not be written; the step runs again when its result is needed",
-                metadata: ["layer": "\(layer)", "error": "\(error)"])
-        }
-        if let damage = root.recordsDamage { executing.integrity.recordCorruption(.records, damage) }
-        builds.observer.fulfil(dashboard)
-        await executing.disk.start(self)
-        await blockPorts()
-        jobs.start { [weak self, listeners] in await listeners.forEach { [weak self] in await self?.blockPorts() } }
-    }
-
-    // MARK: Lifecycle
 
     /// Joins the cluster and serves peers until the task is cancelled or the node leaves.
+    ///
+    /// The background work of the components continues until `stop`.
     package func run() async throws {
-        await peers.links.setQueuePolicy { [server] in server.services[$0]?.service.queuePolicy ?? .silent }
-        await peers.links.setHandler { [server] service, peer, stream in
-            await server.serve(service, from: peer, stream)
-        }
-        let (left, continuation) = AsyncStream.makeStream(of: Void.self)
-        leaving.withLock { $0 = continuation }
-        // Background jobs: builds do not wait for them, and `stop` cancels them.
-        let report = { @Sendable [weak self] () async -> Void in await self?.reportLoad() }
-        jobs.start { [executing] in await executing.health.watch(report) }
-        if settings.disk.copiesMin > 1 {
-            jobs.start { [replicator = replicator, counters = executing.counters, logger] in
-                await replicator.run(counters: counters, logger: logger)
-            }
-        }
-        jobs.start { [executing] in await executing.runner.capabilities.watchNetwork() }
-        jobs.start { [peers] in await peers.maps.run() }
-        let sweeper = InvalidationSweeper(
-            executing.records.invalidations, store: stores.records, digests: peers.digests, logger: logger)
-        jobs.start { await sweeper.run() }
-        jobs.start { [server] in await server.revokedIdentities.run() }
-        jobs.start { [savedImages] in await savedImages.run() }
-        jobs.start { [dashboard] in await dashboard.run() }
-        jobs.start { [scheduler = coordinator.scheduler, path = stores.root + "/step-times.json", logger] in
-            await scheduler.persistRunTimes(at: path, logger: logger)
-        }
-        let scrubber = Scrubber(
-            executing.integrity, bytesPerSecond: settings.scrub.bytesPerSecond, interval: settings.scrub.interval)
-        jobs.start { await scrubber.run() }
-        jobs.start { await Heap.trimPeriodically() }
-        stores.snapshots.backgroundRemover.begin()
-        await discover()
-        let addresses = await peers.seeds.lookUp()
+        await server.listen(on: peers.links)
+        for component in components { jobs.start { await component.run() } }
         await withTaskGroup(of: Void.self) { group in
-            group.addTask { await self.peers.cluster.run(seeds: addresses) { await self.handle($0) } }
-            group.addTask { await self.watchLoad() }
-            group.addTask { await self.coordinator.scheduler.rebalance() }
-            group.addTask { await self.maintainLayerMetadata() }
-            group.addTask { await self.executing.disk.run() }
-            group.addTask { await self.peers.keys.run() }
-            group.addTask { await self.history.run() }
-            group.addTask { for await _ in left { return } }
-            // A child task ends only when the node leaves, or on cancellation.
+            group.addTask { await self.membership.run() }
+            group.addTask { try? await self.left.value }
             await group.next()
             group.cancelAll()
         }
@@ -303,60 +365,7 @@ package final class Node: Sendable {
     /// Steps that other nodes run for this one continue there for a while.
     ///
     /// With `leaving`, the node first announces that it leaves the cluster.
-    package func stop(leaving isLeaving: Bool) async {
-        let reason = "node \(settings.name) is stopping; submit the build again to another node"
-        executing.executor.remote.beginShutdown()
-        await builds.stop(reason: reason)
-        if isLeaving { await peers.cluster.leave() }
-        await peers.discovery?.stop()
-        await jobs.stop()
-        executing.mounts.dropJournals()
-        flushUsageTimes()
-        await peers.links.stop()
-        steps.shutdown()
-        stores.snapshots.waitForBackgroundCopies()
-        stores.snapshots.backgroundRemover.finish()
-        registry.shutdown()
-        coordinator.downloads.shutdown()
-    }
-
-    /// Adds the nodes that multicast DNS discovers to the configured seeds.
-    private func discover() async {
-        guard let discovery = peers.discovery else { return }
-        await peers.seeds.setDiscovered([])
-        // Anyone on the local network can cause a change, so only one lookup runs at a time.
-        let found = LatestValue<[PeerAddress]>()
-        jobs.start { [seeds = peers.seeds, cluster = peers.cluster] in
-            await found.forEach { addresses in
-                await seeds.setDiscovered(addresses)
-                await cluster.handle(.seedsResolved(seeds.lookUp()))
-            }
-        }
-        await discovery.start { found.put($0) }
-    }
-
-    func finishLeaving() { leaving.withLock(\.self)?.finish() }
-
-    private func handle(_ event: ClusterShell.Event) async {
-        switch event {
-        case .changed(let change): await memberChanged(change)
-        case .delivered(let bytes, let peer): await peers.digests.handle(.delivered(bytes, from: peer))
-        case .deliveredDirect(let bytes, let peer):
-            if !server.doctor.receiveProbe(bytes, from: peer) { await peers.digests.handle(.direct(bytes, from: peer)) }
-        case .mapRootDiffers(let peer): await peers.digests.handle(.rootDiffers(peer))
-        }
-    }
-
-    private func memberChanged(_ change: MemberChange) async {
-        let peer = change.member.id
-        if peer != selfID, change.member.isUp { joinDeadline.withLock { $0 = nil } }
-        if change.kind != .load, change.kind != .cacheSummary { listeners.put(()) }
-        await peers.digests.memberChanged(change, clusterSize: peers.cluster.livePeers.count + 1)
-        peers.maps.memberChanged(change)
-        savedImages.memberChanged(change)
-        await executing.reconciliation.memberChanged(change)
-        guard peer != selfID, change.kind == .died || change.kind == .left || change.kind == .restarted else { return }
-        await executing.claimServer.nodeLost(peer)
-        await coordinator.solver.nodeLost(peer, hasLeft: change.kind == .left)
+    package func stop(leaving: Bool) async {
+        for component in components.reversed() { await component.stop(leaving: leaving) }
     }
 }

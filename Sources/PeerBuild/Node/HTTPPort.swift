@@ -3,7 +3,6 @@ internal import Authorization
 internal import ClusterModel
 internal import ControlAPI
 internal import Daemon
-internal import Dashboard
 internal import Foundation
 internal import GRPCTransport
 internal import HTTPServing
@@ -19,10 +18,8 @@ struct HTTPPort {
     private let access: HTTPServer.Access
     /// The default port, if it was in use and another one was chosen.
     private let takenPort: UInt16?
-    private let sharedURL: String?
-    private let nodeName: String
     /// The DNS names and IP addresses in the node's certificate.
-    private let certifiedHosts: [String]
+    let certifiedHosts: [String]
 
     /// Returns nil for `--http off`.
     init?(_ configuration: NodeConfiguration) throws {
@@ -35,8 +32,6 @@ struct HTTPPort {
         socket = try Self.open(wanted, mayMove: configuration.http.address == .automatic)
         guard case .tcp(let host, let port) = socket.address else { preconditionFailure("\(socket.address) is no TCP") }
         address = PeerAddress(host: host, port: port)
-        sharedURL = configuration.http.dashboardURL
-        nodeName = configuration.name
         certifiedHosts = api.tlsCertificate.map { CertificateAuthority.names(in: $0).hosts } ?? []
         takenPort = wanted.port != 0 && wanted.port != port ? wanted.port : nil
     }
@@ -67,21 +62,9 @@ struct HTTPPort {
 
     var hasTLS: Bool { access.hasTLS }
 
-    /// Returns the node's URL with its DNS name from the certificate, if that lacks its address; nil otherwise.
-    private func certifiedURL(of node: Node) -> String? {
-        guard hasTLS, let host = node.dashboardURL.flatMap({ URL(string: $0)?.host() }), !certifiedHosts.contains(host)
-        else { return nil }
-        let label = String(nodeName.prefix { $0 != "." })
-        return certifiedHosts.map { $0.hasPrefix("*.") ? label + String($0.dropFirst()) : $0 }
-            .first { $0.prefix { $0 != "." } == label }.map { "https://\($0):\(address.port)" }
-    }
-
     /// Starts serving requests.
     func serve(_ running: RunningNode, logger: Logger) throws -> HTTPServer {
         let node = running.node
-        if let url = sharedURL ?? certifiedURL(of: node) ?? node.dashboardURL {
-            node.dashboard.setURL(url, isShared: sharedURL != nil)
-        }
         let routes = Routes(node: node, records: running.server.records) { running.server.certificateExpiry }
         let authorize: HTTPServer.Authorizer = { [hasTLS, api = running.server] request, certificate, client in
             guard let role = AccessRules.role(forPath: request.path) else { return .text("not found", status: 404) }

@@ -30,6 +30,7 @@ extension NodeCommand {
             let port = try HTTPPort(configuration)
             configuration.process.httpAddress = port?.address
             configuration.process.httpHasTLS = port?.hasTLS ?? false
+            configuration.process.certifiedHosts = port?.certifiedHosts ?? []
             let service = try await RunningNode.start(configuration, inherited: inherited, logger: logger)
             setSocketOwners(api, except: inherited.addresses, logger)
             let web: HTTPServer?
@@ -92,12 +93,15 @@ final class RunningNode: Sendable {
         let tracing = Tracing.ofNode(configuration.name, logger: logger)
         configuration.process.spans = tracing?.spans
         configuration.process.makeProxyAuthority = { try ProxyAuthority.generate() }
+        let builds = BuildRegistry()
+        configuration.process.runningBuilds = builds
         let node = try await Node(configuration, logger: logger)
         do {
             let server = try APIServer(
                 addresses: configuration.api.addresses, inherited: inherited, tls: configuration.api.tls,
-                roles: configuration.roles, backend: node.builds, cache: node,
-                history: node.history, cluster: node, running: node.history, live: node.dashboard.cluster,
+                roles: configuration.roles, backend: node.builds, cache: node.cache,
+                history: node.history, cluster: node, builds: builds, running: node.history,
+                live: node.dashboard.cluster,
                 images: node.images, gate: node.admissionGate,
                 telemetry: APITelemetry(node: configuration.name, meters: node.meters, spans: node.spans),
                 isJoining: { node.isJoining }, logger: logger)

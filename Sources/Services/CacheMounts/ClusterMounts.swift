@@ -5,13 +5,18 @@ package import ClusterModel
 internal import Gossip
 package import Interfaces
 package import Logging
-package import OCI
+internal import OCI
 internal import Snapshots
 internal import Solver
 internal import Synchronization
 internal import Tasks
 internal import Transfer
 package import Worker
+
+extension PeerService {
+    /// Finds and replicates cache mounts.
+    package static let mounts = Self("mounts")
+}
 
 /// This node's replicas of the cluster's cache mounts (docs/dev/decisions/002-cache-mounts.md).
 ///
@@ -44,6 +49,7 @@ package final class ClusterMounts: CacheMountSynchronizer {
     let shelf: CacheMountStore
     /// Whether no step runs on this node.
     let isIdle: @Sendable () -> Bool
+    private let isDraining: @Sendable () -> Bool
     let offers = Mutex(OfferQueue())
     let layers: MountSnapshotLayers
     let jobs: TaskRegistry
@@ -54,12 +60,14 @@ package final class ClusterMounts: CacheMountSynchronizer {
 
     package init(
         _ shelf: CacheMountStore, _ settings: MountSettings, fetcher: LayerFetcher, disk: GarbageCollector,
-        isIdle: @escaping @Sendable () -> Bool, claims: ClaimClient, invalidations: Invalidations,
+        isIdle: @escaping @Sendable () -> Bool, isDraining: @escaping @Sendable () -> Bool, claims: ClaimClient,
+        invalidations: Invalidations,
         jobs: TaskRegistry, logger: Logger
     ) {
         self.shelf = shelf
         self.settings = settings
         self.isIdle = isIdle
+        self.isDraining = isDraining
         self.claims = claims
         self.invalidations = invalidations
         self.jobs = jobs
@@ -70,7 +78,7 @@ package final class ClusterMounts: CacheMountSynchronizer {
         self.layers = layers
         snapshotter = MountSnapshotter(fetcher: fetcher, disk: disk, layers: layers, bytesMax: settings.bytesMax)
         var found = Table()
-        for directory in shelf.directories {
+        for (directory, _) in shelf.directories {
             let mount = TrackedMount(found: directory, layers: layers)
             if !settings.isShared(mount.state.id) { mount.change { $0.dropSnapshot() } }
             found.mounts[directory] = mount
@@ -83,7 +91,7 @@ package final class ClusterMounts: CacheMountSynchronizer {
     /// The layer of each directory's snapshot, by directory name.
     ///
     /// It is accounted and evicted with the directory.
-    package var snapshotLayers: [String: Digest] {
+    var snapshotLayers: [String: Digest] {
         all.reduce(into: [:]) { $0[$1.directory.name] = $1.state.snapshot?.layer.id }
     }
 
@@ -306,7 +314,7 @@ package final class ClusterMounts: CacheMountSynchronizer {
     // MARK: Snapshots
 
     /// Removes the files of all journals, when the node stops; the directories keep the writes.
-    package func dropJournals() {
+    func dropJournals() {
         for mount in all where mount.state.journal != nil { mount.change { $0.journal = nil } }
     }
 
@@ -388,8 +396,8 @@ package final class ClusterMounts: CacheMountSynchronizer {
 
     // MARK: Peer requests
 
-    /// Serves one stream of the `mounts` service; `isDraining` returns whether this node is draining.
-    package func serve(_ stream: any PeerStream, from peer: PeerID, isDraining: () -> Bool) async throws {
+    /// Serves one stream of the `mounts` service.
+    func serve(_ stream: any PeerStream, from peer: PeerID) async throws {
         let request = try await withTimeout(MountClient.idleTimeout) { try await MountClient.receive(on: stream) }
         guard let bytes = request ?? nil else { throw PeerCallError.ended }
         let (key, message) = try MountMessage.decode(bytes)

@@ -49,7 +49,7 @@ extension ClusterMounts {
             await save(mount)
             guard !Task.isCancelled, let snapshot = mount.state.snapshot else { return }
             let (own, name) = (dialer.selfID, Self.name(of: key))
-            let placement = dialer.replicaPlacement(among: dialer.peersInService + [own])
+            let placement = dialer.replicaPlacement(among: dialer.peersPreferringService + [own])
             // All writers choose the same nodes. Each adds its first target in another zone.
             let warm = Set(
                 placement.targets(for: name, apartFrom: [], limit: Self.nodesMax)
@@ -123,7 +123,7 @@ extension ClusterMounts {
         guard adopt(status.generation, of: key).id == status.generation.id,
             !self.status(of: key).vector.covers(status.vector)
         else { return }
-        let (directory, release) = try await shelf.lease(key, pendingReset(of: key))
+        let (directory, release) = try await shelf.lease(key, pendingReset(of: key), for: self)
         defer { release() }
         var update = MountSync(mount(of: directory, id: offer.id, in: offer.scope), of: self)
         (update.snapshotter.fetcher, update.waits) = (snapshotter.fetcher.forReplication, isUrgent)

@@ -2,8 +2,14 @@ package import ClusterModel
 package import Gossip
 package import Logging
 internal import Synchronization
+internal import Tasks
 internal import Telemetry
 package import Wire
+
+extension PeerService {
+    /// Exchanges member tables (push/pull).
+    package static let gossip = Self("gossip")
+}
 
 /// Connects the membership protocol to the rest of the node: it forwards events, logs notices and opens streams to
 /// peers.
@@ -38,6 +44,7 @@ package actor ClusterShell: ClusterMembership {
     /// The conditions that `status` shows for as long as they last.
     private var activeWarnings: [Cause: String] = [:]
     private let view = Mutex(KnownMembers())
+    private let started = Promise<Void>()
     private let draining = Mutex(false)
     private let stalled = Mutex(StalledPeers())
     /// The peers to which a stream could not be opened since the last `takeFailedDials`.
@@ -64,6 +71,7 @@ package actor ClusterShell: ClusterMembership {
             logger.error("gossip cannot start", metadata: ["error": "\(error)"])
             return
         }
+        started.fulfil(())
         await withTaskGroup(of: Void.self) { group in
             group.addTask { [events] in
                 // Strictly in order: a reordered death and return would leave a member in the wrong state.
@@ -74,6 +82,9 @@ package actor ClusterShell: ClusterMembership {
             group.cancelAll()
         }
     }
+
+    /// Waits until `run` has started the protocol; throws `CancellationError`.
+    package nonisolated func waitUntilStarted() async throws { try await started.value }
 
     /// Announces that this node leaves and waits until that is broadcast; returns at once if it has already left.
     package func leave() async { await shell.leave() }
@@ -125,9 +136,6 @@ package actor ClusterShell: ClusterMembership {
         let now = shell.assumeIsolated { $0.now }
         return (hasRelinquishedIdentity ? [state.own] : state.members(leftWithin: Self.leftMemberTTL, at: now), now)
     }
-
-    /// Serves a member's push/pull.
-    package func serveExchange(_ stream: any PeerStream) async throws { try await shell.serveExchange(stream) }
 
     private var state: Membership { shell.assumeIsolated { $0.state } }
 
@@ -295,6 +303,14 @@ package actor ClusterShell: ClusterMembership {
     }
 
     package nonisolated func zone(of peer: PeerID) -> String? { view.withLock { $0.members[peer]?.labels["zone"] } }
+}
+
+extension ClusterShell: NodeComponent {
+    package nonisolated func register(in services: inout PeerServiceRegistry) {
+        services.register(.gossip) { stream, _ in try await self.shell.serveExchange(stream) }
+    }
+
+    package func stop(leaving: Bool) async { if leaving { await leave() } }
 }
 
 /// All members that are up, and those that went down most recently.

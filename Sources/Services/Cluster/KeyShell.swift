@@ -1,5 +1,5 @@
 internal import ClusterKeys
-package import ClusterModel
+internal import ClusterModel
 internal import GoFormats
 internal import Gossip
 package import Interfaces
@@ -10,8 +10,13 @@ internal import Synchronization
 internal import Tasks
 package import Wire
 
+extension PeerService {
+    /// Exchanges key rings.
+    package static let keys = Self("keys")
+}
+
 /// The shell of `KeyRotation`: it exchanges rings with peers, persists the ring and applies it to the links.
-package actor KeyShell {
+package actor KeyShell: NodeComponent {
     private typealias Rotation = KeyRotation<ClusterKey>
 
     private struct Exchange: Sendable {
@@ -30,7 +35,7 @@ package actor KeyShell {
     private let cluster: ClusterShell
     private let path: String
     private let logger: Logger
-    private let loadChanged: @Sendable () async -> Void
+    private let loadChanged: @Sendable () -> Void
     private let mapKeyChanged: @Sendable ([UInt8]) async -> Void
     private let origin = ContinuousClock.now
     private var rotation: Rotation
@@ -54,7 +59,7 @@ package actor KeyShell {
     /// `ring` is the ring that the links use now; changes are persisted at `path`.
     package init(
         ring: ClusterKeyRing, links: PeerLinks, cluster: ClusterShell, path: String, graceSeconds: UInt64,
-        logger: Logger, loadChanged: @escaping @Sendable () async -> Void,
+        logger: Logger, loadChanged: @escaping @Sendable () -> Void,
         mapKeyChanged: @escaping @Sendable ([UInt8]) async -> Void
     ) {
         rotation = Rotation(ring: ring, settings: Rotation.Settings(graceSeconds: graceSeconds))
@@ -88,6 +93,10 @@ package actor KeyShell {
     }
 
     // MARK: Lifecycle
+
+    package nonisolated func register(in services: inout PeerServiceRegistry) {
+        services.register(.keys) { stream, _ in try await self.serve(stream) }
+    }
 
     /// Keeps the ring equal to those of the peers until the task is cancelled.
     package func run() async {
@@ -217,7 +226,7 @@ package actor KeyShell {
             }
             appliedFeed.yield()
             if fresh.mapKey != before.mapKey { await mapKeyChanged(fresh.mapKey) }
-            await loadChanged()
+            loadChanged()
         }
         applying = nil
     }
@@ -227,8 +236,9 @@ package actor KeyShell {
         do {
             let timedOut = PeerCallError.timedOut(.keys, exchange.peer)
             let answer = try await withTimeout(Self.exchangeTimeout, orThrow: timedOut) {
-                try await links.open(PeerService.keys.name, to: exchange.address, expecting: exchange.peer)
-                    .exchange(exchange.message)
+                try await openUnlessCancelled {
+                    try await links.open(PeerService.keys.name, to: exchange.address, expecting: exchange.peer)
+                }.exchange(exchange.message)
             }
             handle(.exchangeAnswered(number: exchange.number, try ClusterKeyRing(decoding: answer)))
         } catch {
@@ -239,7 +249,7 @@ package actor KeyShell {
     }
 
     /// Serves a peer's exchange: merges its ring and replies with the result.
-    package func serve(_ stream: any PeerStream) async throws {
+    private func serve(_ stream: any PeerStream) async throws {
         guard let message = try await stream.receive() else { return }
         let theirs = try ClusterKeyRing(decoding: message)
         tokens += 1

@@ -9,11 +9,15 @@ package struct NodeStores: Sendable {
     package let snapshots: SnapshotStore
     package let blobs: ContentStore
     package let records: RecordStore
+    package let corruption: CorruptionLog
 
-    package init(root: String, snapshots: SnapshotStore, blobs: ContentStore, records: RecordStore) {
+    package init(
+        root: String, snapshots: SnapshotStore, blobs: ContentStore, records: RecordStore, corruption: CorruptionLog
+    ) {
         self.root = root
         self.snapshots = snapshots
         self.blobs = blobs
         self.records = records
+        self.corruption = corruption
     }
 }

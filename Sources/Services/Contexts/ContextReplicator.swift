@@ -15,11 +15,16 @@ internal import Tasks
 internal import Telemetry
 internal import Transfer
 
+extension PeerService {
+    /// Finds and replicates build contexts.
+    package static let directories = Self("directories")
+}
+
 /// Replicates build contexts to other nodes, so that after a failover the client sends only what has changed.
 ///
 /// Replicas are an optimisation. Without one, the client sends the whole directory. The node that rendezvous hashing
 /// selects for a source also knows which layer its last sync gave, and at which node.
-package final class ContextReplicator: Sendable {
+package final class ContextReplicator: NodeComponent {
     /// The most replicas that a node tracks; the least recently offered one is dropped first.
     static let entriesMax = 512
     /// The most sources whose last sync a node knows; the oldest is dropped first.
@@ -92,8 +97,8 @@ package final class ContextReplicator: Sendable {
 
     /// Asks another node to pull a replica of a context now.
     func replicate(_ layer: LayerDescriptor, of directory: Digest, in scope: CacheScope = .root) async {
-        guard let replicaNode = dialer.replicaPlacement.targets(for: directory, apartFrom: [dialer.selfID]).first
-        else { return }
+        let placement = dialer.replicaPlacement(among: dialer.peersPreferringService)
+        guard let replicaNode = placement.targets(for: directory, apartFrom: [dialer.selfID]).first else { return }
         do {
             _ = try await call(replicaNode, about: directory, offering: layer, in: scope)
         } catch {
@@ -253,6 +258,10 @@ package final class ContextReplicator: Sendable {
     /// This node's replica of a directory, if it has one.
     func replica(of directory: Digest) -> LayerDescriptor? {
         state.withLock { $0.entries[directory]?.layer }.flatMap { snapshots.contains($0.id) ? $0 : nil }
+    }
+
+    package func register(in services: inout PeerServiceRegistry) {
+        services.register(.directories) { try await self.serve($0, from: $1) }
     }
 
     /// Responds with this node's replica and the last sync, and pulls the replica that the peer offers, if any.

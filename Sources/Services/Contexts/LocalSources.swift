@@ -1,4 +1,5 @@
 package import Authorization
+internal import Cluster
 package import ClusterCache
 package import ClusterModel
 package import Files
@@ -179,7 +180,7 @@ package actor LocalSources {
                 layer = try await sync(checked, into: name, session: session, progress: progress)
                 if layer.id != doubted {
                     let path = context.path + "/" + String(decoding: first, as: UTF8.self)
-                    integrity?.recordCorruption(.context, "\(path) differed from the client's file")
+                    integrity?.corruption.record(.context, "\(path) differed from the client's file")
                 }
             }
         }
@@ -346,4 +347,19 @@ package actor LocalSources {
         directories[name] = nil
         return (try? await BlockingThread.run { FileTree.remove(aside) == nil }) ?? false
     }
+}
+
+extension LocalSources: NodeComponent {
+    package func cacheUsage() async throws -> [CacheUsage] {
+        try await BlockingThread.run { [contexts = usage(), scopes] in
+            contexts.compactMap { name, directory, isInUse, layer in
+                var usage = CacheUsage(directory, id: name, kind: "source.local", isInUse: isInUse, scopes)
+                // The layer shares the directory's files, which stay on the disk until both are removed.
+                usage?.parents = layer.map { [$0.hex] } ?? []
+                return usage
+            }
+        }
+    }
+
+    package func evict(_ entry: CacheUsage) async throws -> Bool { await remove(entry.id) }
 }

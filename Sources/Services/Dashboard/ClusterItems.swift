@@ -112,7 +112,7 @@ final class ClusterItems: DashboardStream {
                 for peer in dialer.livePeers.map(\.id) where followed.withLock({ $0.insert(peer).inserted }) {
                     group.addTask { [self] in await follow(peer) }
                 }
-                show(await own.node?.members() ?? [], after: &shown)
+                show(await own.node.members(), after: &shown)
                 try? await Task.sleep(for: Self.membersInterval)
             }
             group.cancelAll()

@@ -4,7 +4,6 @@ internal import Foundation
 internal import Gossip
 internal import SwiftProtobuf
 internal import Synchronization
-internal import Tasks
 
 /// Chooses the address in a build's dashboard link.
 ///
@@ -25,15 +24,15 @@ final class DashboardLinks: Sendable {
 
     /// This node's dashboard URL, such as `http://127.0.0.1:7980`.
     ///
-    /// It stays pending if the node serves no dashboard.
-    let own = Promise<(address: String, isShared: Bool)>()
+    /// Nil if the node serves no dashboard.
+    let own: (address: String, isShared: Bool)?
     private let dialer: any PeerDialer
     private let neighbour = Mutex<(id: PeerID, address: String?, queriedAt: ContinuousClock.Instant)?>(nil)
 
-    init(dialer: any PeerDialer) { self.dialer = dialer }
+    init(own: (address: String, isShared: Bool)?, dialer: any PeerDialer) { (self.own, self.dialer) = (own, dialer) }
 
     func link(to reference: String) async -> String? {
-        guard let own = try? own.outcome?.get() else { return nil }
+        guard let own else { return nil }
         let address = (own.isShared ? nil : await neighbourAddress()) ?? own.address
         return reference.addingPercentEncoding(withAllowedCharacters: Self.plain).map { "\(address)/#b/\($0)" }
     }

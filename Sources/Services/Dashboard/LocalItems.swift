@@ -16,40 +16,16 @@ final class LocalItems: Sendable {
     private static let samplesPerSnapshot = 4
     /// The maximum number of subscribed nodes.
     private static let subscribersMax = 256
-    /// Finished builds stay visible for ten minutes (in nanoseconds), within the limits of `endedMax`.
-    private static let finishedBuildTTL: Int64 = 600_000_000_000
-    private static let endedMax = (builds: 64, steps: 2_000)
 
-    let source = Promise<@Sendable () -> (any DashboardSource)?>()
-    private let savings: SavingsStore
+    let node: any DashboardSource
+    private let builds: DashboardBuilds
     private let watchers = ResourcePool(of: "nodes that watch it", capacity: LocalItems.subscribersMax)
     private let subscribers: SubscriberCount
-    private let ended = Mutex<[BuildTimeline]>([])
     private let tables = Mutex<(count: UInt64, current: ItemTable?)>((0, nil))
 
-    init(savings: SavingsStore, jobs: TaskRegistry) {
-        self.savings = savings
+    init(node: any DashboardSource, builds: DashboardBuilds, jobs: TaskRegistry) {
+        (self.node, self.builds) = (node, builds)
         subscribers = SubscriberCount(jobs: jobs)
-    }
-
-    /// The node, once it is fully initialized.
-    var node: (any DashboardSource)? { (try? source.outcome?.get())?() }
-
-    /// Keeps the final timeline of a build.
-    func keep(_ timeline: BuildTimeline) {
-        ended.withLock { ended in
-            ended.append(timeline)
-            var steps = ended.reduce(0) { $0 + $1.steps.count }
-            while ended.count > Self.endedMax.builds || (steps > Self.endedMax.steps && ended.count > 1) {
-                steps -= ended.removeFirst().steps.count
-            }
-        }
-    }
-
-    /// Removes finished builds whose TTL has expired.
-    func expire() {
-        let oldest = UnixTime.now() - Self.finishedBuildTTL
-        ended.withLock { $0 = $0.filter { $0.summary.ended ?? 0 >= oldest } }
     }
 
     /// Writes all lines and then their changes as messages of a `watch` stream, until the task is cancelled.
@@ -75,20 +51,18 @@ final class LocalItems: Sendable {
         var (timelines, pulls, samples) = (TimelineTracker(), [RecentPulls.Pull](), 0)
         while subscribers.hasSubscribers {
             defer { samples += 1 }
-            if let node {
-                let lines =
-                    samples.isMultiple(of: Self.samplesPerSnapshot) ? [await node.healthLine(), savings.line] : []
-                // Read the running builds first. A build that ends meanwhile is then in both lists, never in neither.
-                let running = node.timelines
-                let (all, recent) = (running + ended.withLock { $0.reversed() }, node.pulls.pulls)
-                tables.withLock { tables in
-                    tables.count += 1
-                    var table = tables.current.take() ?? ItemTable(number: tables.count)
-                    for line in lines { table.set(line.bytes, for: line.key) }
-                    if recent != pulls { show(recent, after: exchange(&pulls, with: recent), in: &table) }
-                    timelines.show(all, in: &table)
-                    tables.current = table
-                }
+            let lines =
+                samples.isMultiple(of: Self.samplesPerSnapshot) ? [await node.healthLine(), builds.savings.line] : []
+            // Read the running builds first. A build that ends meanwhile is then in both lists, never in neither.
+            let running = node.timelines
+            let (all, recent) = (running + builds.finished, node.pulls.pulls)
+            tables.withLock { tables in
+                tables.count += 1
+                var table = tables.current.take() ?? ItemTable(number: tables.count)
+                for line in lines { table.set(line.bytes, for: line.key) }
+                if recent != pulls { show(recent, after: exchange(&pulls, with: recent), in: &table) }
+                timelines.show(all, in: &table)
+                tables.current = table
             }
             try? await Task.sleep(for: Self.sampleInterval)
         }
@@ -108,7 +82,7 @@ final class LocalItems: Sendable {
 }
 
 /// The state of a node that the dashboard reads.
-package protocol DashboardSource: AnyObject, Sendable {
+package protocol DashboardSource: Sendable {
     /// The running builds that the node coordinates.
     var timelines: [BuildTimeline] { get }
     /// The recent transfers from other nodes.

@@ -14,7 +14,7 @@ internal import Tasks
 /// Each node stores the records of the builds that it coordinated and replicates each to one other node, so one node's
 /// failure loses none. If a node is gone permanently, the holder of the remaining replica replicates it again. Every
 /// node lists the records of all live nodes.
-package final class ClusterHistory: BuildHistory {
+package final class ClusterHistory: BuildHistory, NodeComponent {
     /// Reads a manifest or configuration from any node of the cluster.
     package typealias DocumentReader = @Sendable (Descriptor) async throws -> [UInt8]
 
@@ -53,8 +53,10 @@ package final class ClusterHistory: BuildHistory {
         self.logger = logger
     }
 
-    /// The server side of the `history` service.
-    package var server: HistoryServer { HistoryServer(store: store, own: own) }
+    package func register(in services: inout PeerServiceRegistry) {
+        let server = HistoryServer(store: store, own: own)
+        services.register(.history) { stream, _ in try await server.serve(stream) }
+    }
 
     // MARK: Builds of this node
 
@@ -106,7 +108,8 @@ package final class ClusterHistory: BuildHistory {
         // It may have been deleted or pinned meanwhile.
         guard let entry = store.entry(of: reference), !entry.isDeleted, entry.completed != nil else { return true }
         let (key, dialer) = (Digest.of(reference.utf8), peers.dialer)
-        for peer in dialer.replicaPlacement.targets(for: key, apartFrom: [dialer.selfID], limit: Self.candidatesMax) {
+        let placement = dialer.replicaPlacement(among: dialer.peersPreferringService)
+        for peer in placement.targets(for: key, apartFrom: [dialer.selfID], limit: Self.candidatesMax) {
             do {
                 try await peers.replicate(entry, from: store.blobs, to: peer)
                 return true
@@ -222,10 +225,7 @@ private struct HistoryBlobIngest: HistoryBlobWriter {
 
 /// Locates running builds: only a build's coordinator has its unfinished entry.
 extension ClusterHistory: ClusterBuilds {
-    package func include(_ builds: any RunningBuilds, at addresses: [String]) {
-        own.builds.fulfil(builds)
-        own.addresses.fulfil(addresses)
-    }
+    package func announce(clientAddresses: [String]) { own.addresses.fulfil(clientAddresses) }
 
     package func stopOrphans(of reference: String, in scope: CacheScope) async -> Bool {
         let wereHere = own.stopOrphans(reference, scope)
@@ -237,23 +237,23 @@ extension ClusterHistory: ClusterBuilds {
     }
 
     package func follow(_ reference: String, created: Int64, _ write: @escaping LogWriter) async throws {
-        guard store.entry(of: reference)?.created == created, let builds = try own.builds.outcome?.get() else {
+        guard store.entry(of: reference)?.created == created, let builds = own.builds else {
             return try await peers.follow(reference, created: created, write)
         }
         try await builds.follow(reference, created: created, write)
     }
 
     package func cancel(_ reference: String, in scope: CacheScope) async {
-        try? await own.builds.outcome?.get().cancel(reference, in: scope)
+        await own.builds?.cancel(reference, in: scope)
         _ = await peers.change(.cancel(reference), in: scope)
     }
 }
 
 /// The history's access to the builds that this node coordinates.
 package struct LocalCoordinator: Sendable {
-    /// The running builds; pending until the client API has started.
-    let builds = Promise<any RunningBuilds>()
-    /// The addresses of the client API.
+    /// Nil at a node without a client API.
+    let builds: (any RunningBuilds)?
+    /// The addresses of the client API, which are known once it listens.
     let addresses = Promise<[String]>()
     let hasClusterKey: Bool
     let stopOrphans: @Sendable (_ reference: String, CacheScope) -> Bool
@@ -261,7 +261,11 @@ package struct LocalCoordinator: Sendable {
     /// Only with `hasClusterKey` are clients referred to other members, which would then receive their secrets.
     ///
     /// `stopOrphans` stops the local steps of a build that lost its coordinator, and returns whether there were any.
-    package init(hasClusterKey: Bool, stopOrphans: @escaping @Sendable (_ reference: String, CacheScope) -> Bool) {
+    package init(
+        builds: (any RunningBuilds)?, hasClusterKey: Bool,
+        stopOrphans: @escaping @Sendable (_ reference: String, CacheScope) -> Bool
+    ) {
+        self.builds = builds
         self.hasClusterKey = hasClusterKey
         self.stopOrphans = stopOrphans
     }

@@ -1,5 +1,5 @@
-internal import Cluster
-package import ClusterModel
+package import Cluster
+internal import ClusterModel
 internal import ContentStore
 internal import Foundation
 internal import Interfaces
@@ -7,10 +7,15 @@ internal import OCI
 internal import SwiftProtobuf
 internal import Tasks
 
+extension PeerService {
+    /// Queries and replicates build records.
+    package static let history = Self("history")
+}
+
 /// The server side of the `history` service.
 ///
 /// It answers only from the local store, so requests never loop.
-package struct HistoryServer: Sendable {
+struct HistoryServer: Sendable {
     /// The maximum time between two messages of a call.
     static let idleTimeout = Duration.seconds(30)
 
@@ -18,7 +23,7 @@ package struct HistoryServer: Sendable {
     let own: LocalCoordinator
 
     /// Serves one request; throws if it is invalid or the disk fails.
-    package func serve(_ stream: any PeerStream) async throws {
+    func serve(_ stream: any PeerStream) async throws {
         var response = HistoryResponse()
         let message = try await stream.receive(HistoryRequest.self, timeout: Self.idleTimeout)
         let scope = try PeerMessage.scope(message.scope)
@@ -45,7 +50,7 @@ package struct HistoryServer: Sendable {
             response.found = try store.delete(reference, in: scope, at: max(0, build.time))
         case .pin(let reference): response.found = try store.pin(reference, true)
         case .unpin(let reference): response.found = try store.pin(reference, false)
-        case .cancel(let reference): try await own.builds.outcome?.get().cancel(reference, in: scope)
+        case .cancel(let reference): await own.builds?.cancel(reference, in: scope)
         case .stopOrphans(let reference): response.found = own.stopOrphans(reference, scope)
         case .addresses: response.addresses = try own.addresses.outcome?.get() ?? []
         case .entries, .read, nil: throw PeerCallError.malformed("an invalid history request")
@@ -55,7 +60,7 @@ package struct HistoryServer: Sendable {
     }
 
     private func send(logOf reference: String, created: Int64, on stream: any PeerStream) async throws {
-        guard let builds = try own.builds.outcome?.get() else { throw PeerCallError.ended }
+        guard let builds = own.builds else { throw PeerCallError.ended }
         try await firstToEnd {
             try await builds.follow(reference, created: created) { log in
                 for start in stride(from: 0, to: log.count, by: HistoryClient.chunkBytesMax) {

@@ -34,10 +34,14 @@ package final class HistoryStore: Sendable {
     private let changing = Mutex(())
 
     /// Loads the records below `root`, and drops incomplete ones.
-    package init(root: String, limits: HistoryLimits, logger: Logger) throws {
+    ///
+    /// `onDamage` gets a description of each damaged blob that is deleted.
+    package init(
+        root: String, limits: HistoryLimits, logger: Logger, onDamage: @escaping @Sendable (String) -> Void = { _ in }
+    ) throws {
         var disk = DiskCalls()
         disk.sync = { _ in 0 }
-        blobs = try ContentStore(root: root, disk: disk)
+        blobs = try ContentStore(root: root, disk: disk, onDamage: onDamage)
         directory = root + "/builds"
         self.limits = limits
         self.logger = logger
@@ -248,7 +252,4 @@ package final class HistoryStore: Sendable {
     }
 }
 
-extension HistoryStore {
-    /// Sets the function that is called with a description of each damaged blob that is deleted.
-    package func observeDamage(_ observer: @escaping @Sendable (String) -> Void) { blobs.observeDamage(observer) }
-}
+extension HistoryStore {}

@@ -15,7 +15,7 @@ extension PeerService {
 }
 
 /// Exchanges OIDC tokens for client certificates, or forwards them to a member that has the CA's key.
-package final class LoginService: Sendable {
+package final class LoginService: NodeComponent {
     package typealias Request = Peerbuild_Peer_V1_LoginRequest
     package typealias Response = Peerbuild_Peer_V1_LoginResponse
 
@@ -57,6 +57,10 @@ package final class LoginService: Sendable {
         var auditLog = logger
         auditLog.logLevel = .notice
         self.auditLog = auditLog
+    }
+
+    package func register(in services: inout PeerServiceRegistry) {
+        services.register(unary: .login) { request, _ in await self.serve(request) }
     }
 
     /// Responds to a client with a certificate in PEM form, or with the reason for a refusal.

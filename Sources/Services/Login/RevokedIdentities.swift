@@ -10,7 +10,7 @@ internal import Tasks
 /// The revoked client identities of the cluster.
 ///
 /// The clients with certificates of a node that starts wait until it has the list of a peer.
-package final class RevokedIdentities: Sendable {
+package final class RevokedIdentities: NodeComponent {
     /// The least time that a restarted node waits for one of its former peers.
     private static let rejoinTimeout = Duration.seconds(5)
     /// Longer than `rejoinTimeout`, so that only nodes that wait for seeds refuse calls.

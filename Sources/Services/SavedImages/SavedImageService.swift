@@ -16,7 +16,7 @@ internal import Tasks
 /// A node's access to the saved images of its cluster.
 ///
 /// Every node has the whole index, so reads are local. `SavedImageTable` makes the decisions.
-package final class SavedImageService: Sendable {
+package final class SavedImageService: NodeComponent {
     /// The saved images of the whole cluster, in numbers.
     package struct Usage: Sendable {
         package let images: Int
@@ -128,7 +128,7 @@ package final class SavedImageService: Sendable {
     }
 
     /// Makes reads wait for the index of peers when the node gets its first one.
-    package func memberChanged(_ change: MemberChange) {
+    package func memberChanged(_ change: MemberChange) async {
         guard change.member.id != selfID, change.member.isUp else { return }
         let done = Promise<Void>()
         let isFirst = joined.withLock { joined in
@@ -143,6 +143,13 @@ package final class SavedImageService: Sendable {
             started.fulfil(())
         }
     }
+
+    /// Replaces the entries of the blobs that this node holds for images.
+    package func folding(_ entries: [CacheUsage]) async -> [CacheUsage] {
+        entries.foldingBlobs(of: await images(below: .root).filter { $0.holders.contains(selfID) }, scopes)
+    }
+
+    package func drainReplicator() -> (any DrainReplicator)? { ImageHandover(self) }
 
     /// Copies the images that no other node in service holds, for a drain; returns the last failure.
     package func handOver() async -> String? { await holders.handOver() }
@@ -169,6 +176,17 @@ package final class SavedImageService: Sendable {
         if current.outcome == nil { _ = try? await withTimeout(Self.startupTimeout) { try await current.value } }
         return store.table
     }
+}
+
+private actor ImageHandover: DrainReplicator {
+    private let images: SavedImageService
+    private var lastError: String?
+
+    init(_ images: SavedImageService) { self.images = images }
+
+    func replicateForDrain() async { lastError = await images.handOver() }
+
+    var remainder: DrainRemainder { DrainRemainder(images.imagesToHandOver, "saved image", lastError: lastError) }
 }
 
 extension SavedImageService: SavedImageIndex {

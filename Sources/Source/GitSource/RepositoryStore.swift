@@ -9,8 +9,8 @@ internal import Tasks
 ///
 /// One build at a time fetches into a repository, while any number may read it. Losing a repository costs only a fetch.
 package actor RepositoryStore {
-    /// The prefix of repository names, by which `prune` recognises them.
-    package static let namePrefix = "git-"
+    /// The prefix of repository names, which keeps their ids in `du` apart from others.
+    static let namePrefix = "git-"
     /// The timeout for waiting on another build's fetch of the same remote; it equals git's idle timeout.
     ///
     /// After the timeout, the build fetches into a temporary repository.

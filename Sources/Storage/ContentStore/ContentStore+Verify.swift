@@ -1,7 +1,6 @@
 internal import Files
 internal import Glibc
 package import OCI
-internal import Synchronization
 internal import Tasks
 
 /// A stored blob whose content does not match its digest.
@@ -49,11 +48,6 @@ extension BlobReader {
 }
 
 extension ContentStore {
-    /// Sets the function that is called with a description of each damaged blob that the store deletes.
-    package func observeDamage(_ observer: @escaping @Sendable (String) -> Void) {
-        damageObserver.withLock { $0 = observer }
-    }
-
     /// Like `verify`, but without blocking the caller's thread.
     package func hasIntact(_ digest: Digest) async throws -> Bool {
         guard contains(digest) else { return false }
@@ -99,7 +93,7 @@ extension ContentStore {
     }
 
     func discard(_ reader: BlobReader, _ damage: some CustomStringConvertible) throws(ContentStoreError) {
-        if try delete(reader) { damageObserver.withLock { $0 }?(damage.description) }
+        if try delete(reader) { onDamage(damage.description) }
     }
 
     /// Deletes the file that `reader` has open, unless it has been replaced or removed; returns whether it was deleted.

@@ -12,13 +12,18 @@ package final class ContentStore: Sendable {
     package let root: String
     let disk: DiskCalls
     let checksums = ChecksumCache()
-    let damageObserver = Mutex<(@Sendable (String) -> Void)?>(nil)
+    let onDamage: @Sendable (String) -> Void
     private let ingests = Atomic<UInt64>(0)
     let leases = Mutex(BlobLeases())
     let streams = Mutex<[GrowingBlob.Stream]>([])
 
     /// Opens the store at `root`, creates its directories, and removes unfinished writes.
-    package init(root: String, disk: DiskCalls = .system) throws(ContentStoreError) {
+    ///
+    /// `onDamage` gets a description of each damaged blob that the store deletes.
+    package init(
+        root: String, disk: DiskCalls = .system, onDamage: @escaping @Sendable (String) -> Void = { _ in }
+    ) throws(ContentStoreError) {
+        self.onDamage = onDamage
         self.root = root
         self.disk = disk
         for path in [root, root + "/blobs", root + "/blobs/sha256", root + "/ingest"] {
@@ -31,6 +36,7 @@ package final class ContentStore: Sendable {
     package init(reading root: String) {
         self.root = root
         disk = .system
+        onDamage = { _ in }
     }
 
     package func path(of digest: Digest) -> String { root + "/blobs/sha256/" + digest.hex }

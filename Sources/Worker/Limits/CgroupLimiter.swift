@@ -11,6 +11,8 @@ final class CgroupLimiter: Sendable {
     private static let defaultCPUShares: UInt64 = 1_024
 
     let limits: CgroupLimits
+    /// The cgroup of all untrusted steps.
+    let untrusted: Cgroup
     private let parent: Cgroup
     private let warn: @Sendable (String) -> Void
     private let isParentLimited = Mutex(false)
@@ -20,13 +22,11 @@ final class CgroupLimiter: Sendable {
 
     init(_ configuration: ContainerExecutorConfiguration) {
         parent = Cgroup(path: configuration.cgroupParent)
+        untrusted = Cgroup(path: configuration.cgroup.untrusted)
         warn = configuration.warn
         limits = CgroupLimits(
             configuration.limits, parent: parent, isUnified: Cgroup.isUnified, content: FileDescriptor.text(at:))
     }
-
-    /// The cgroup of all untrusted steps.
-    var untrusted: Cgroup { Cgroup(path: parent.path + "/untrusted") }
 
     /// Returns the parent of an account's steps, so that the kernel divides the CPUs by team and not by step.
     func parent(of account: Account) -> Cgroup {

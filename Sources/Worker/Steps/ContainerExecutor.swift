@@ -16,22 +16,30 @@ package final class ContainerExecutor: Sendable {
     /// The maximum size of a secret, as in BuildKit.
     static let secretBytesMax = 500 << 10
 
-    let configuration: ContainerExecutorConfiguration
+    package let configuration: ContainerExecutorConfiguration
     let snapshots: SnapshotStore
     let runDirectory: RunDirectory
     let caches: CacheMounts
+    /// Nil if cache mounts are not synchronized with other nodes.
+    let synchronizer: (any CacheMountSynchronizer)?
     let networks: NetworkPool
     let limiter: CgroupLimiter
     let sealed = SealedRuntime()
     private let steps = Atomic(0)
 
     /// Creates the executor and cleans up steps that a crash left behind.
-    package init(configuration: ContainerExecutorConfiguration, snapshots: SnapshotStore) throws {
+    ///
+    /// Without `cacheMounts`, it opens their directories itself, and no other node sees them.
+    package init(
+        configuration: ContainerExecutorConfiguration, snapshots: SnapshotStore,
+        cacheMounts: (store: CacheMountStore, synchronizer: any CacheMountSynchronizer)? = nil
+    ) throws {
         self.configuration = configuration
         self.snapshots = snapshots
         HiddenMounts.coverIfRootless()
         limiter = CgroupLimiter(configuration)
-        caches = try CacheMounts(root: "\(configuration.root)/cache-mounts")
+        caches = try (cacheMounts?.store ?? CacheMountStore(root: configuration.root)).caches
+        synchronizer = cacheMounts?.synchronizer
         runDirectory = try RunDirectory(path: "\(configuration.root)/run")
         networks = try NetworkPool(
             configuration.network, root: configuration.root, directory: runDirectory.runtimeState)
@@ -73,11 +81,6 @@ package final class ContainerExecutor: Sendable {
         networks.shutdown()
         runDirectory.close()
         Cgroup(path: configuration.cgroupParent).remove()
-    }
-
-    /// The parent cgroup of this node's steps, its child for the untrusted ones, and whether the host uses cgroup v2.
-    package var cgroup: (path: String, untrusted: String, isUnified: Bool) {
-        (configuration.cgroupParent, limiter.untrusted.path, Cgroup.isUnified)
     }
 
     /// The memory of the machine, or of the node's cgroup; nil if it is unknown.

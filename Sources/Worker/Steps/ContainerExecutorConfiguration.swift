@@ -30,4 +30,9 @@ package struct ContainerExecutorConfiguration: Sendable {
         self.root = root
         cgroupParent = DelegatedCgroup.steps ?? "/peerbuild-\(Digest.of(Array(root.utf8)).hex.prefix(12))"
     }
+
+    /// The parent cgroup of all steps, its child for the untrusted ones, and whether the host uses cgroup v2.
+    package var cgroup: (path: String, untrusted: String, isUnified: Bool) {
+        (cgroupParent, cgroupParent + "/untrusted", Cgroup.isUnified)
+    }
 }

@@ -48,13 +48,13 @@ struct BuildVisibilityTests {
             }
             let files = try await probes[0].load(try TestGraph.chain([]))
             try await probes[0].evaluate(files)
-            #expect(await node.builds().isEmpty && node.timelines.isEmpty)
+            #expect(await node.builds().isEmpty && node.builds.timelines.isEmpty)
 
             let container = try await probes[0].newContainer(
                 ContainerRequest(mounts: [.init(.with { $0.dest = "/" }, tree: .reference(files))]))
             #expect(await node.builds().map(\.ref) == ["container"])
             _ = try await probes[1].load(try Self.step("true"))
-            #expect(await node.builds().count == 2 && node.timelines.count == 2)
+            #expect(await node.builds().count == 2 && node.builds.timelines.count == 2)
 
             let process = try await container.start(
                 ProcessRequest(meta: .with { ($0.args, $0.env) = (["/bin/sh", "-c", "sleep 30"], ["PATH=/bin"]) }))

@@ -113,19 +113,19 @@ struct CoordinatorFailoverTests {
             let coordinator = cluster.nodes[0]
             let directory = Digest.of([1])
             let layer = try coordinator.root.stores.snapshots.importDirectory(cluster.context).layer
-            await coordinator.parts.contextReplicator.replicate(layer, of: directory)
+            await coordinator.contextReplicator.replicate(layer, of: directory)
             try await TestCluster.wait("another node has a copy") {
-                cluster.nodes[1...].contains { $0.parts.contextReplicator.replica(of: directory) != nil }
+                cluster.nodes[1...].contains { $0.contextReplicator.replica(of: directory) != nil }
             }
             await coordinator.peers.links.stop()
             for (number, node) in cluster.nodes[1...].enumerated() {
                 let path = "\(cluster.root)/brought\(number)"
                 try FileManager.default.createDirectory(atPath: path, withIntermediateDirectories: true)
-                await node.parts.contextReplicator.restore(directory, into: path) { _ in }
+                await node.contextReplicator.restore(directory, into: path) { _ in }
                 #expect(FileManager.default.contentsEqual(atPath: path, andPath: cluster.context))
                 // No node has a replica of another directory.
                 try FileManager.default.createDirectory(atPath: path + "-other", withIntermediateDirectories: true)
-                await node.parts.contextReplicator.restore(Digest.of([2]), into: path + "-other") { _ in }
+                await node.contextReplicator.restore(Digest.of([2]), into: path + "-other") { _ in }
                 #expect(try FileManager.default.contentsOfDirectory(atPath: path + "-other").isEmpty)
             }
         }

@@ -145,14 +145,14 @@ import Testing
             let blob = try #require(
                 (0...UInt8.max).lazy.map { Descriptor(mediaType: "application/x", digest: Digest.of([$0]), size: 1) }
                     .first {
-                        node.executing.fetcher.blobs.plan(for: $0.digest, skipsOwners: false).steps.first
+                        node.fetcher.blobs.plan(for: $0.digest, skipsOwners: false).steps.first
                             == .owner(cluster.nodes[1].selfID)
                     })
             for rules in [EgressRules(allow: []), EgressRules(allowsLoopback: false), EgressRules()] {
                 let credentials = SessionCredentials(nil, scope: try #require(CacheScope("shop")), egress: [rules])
-                let source = node.executing.images.access(reference, credentials) { _ in }.source
+                let source = node.parts.metadata.images.access(reference, credentials) { _ in }.source
                 await #expect(throws: (any Error).self) {
-                    try await node.executing.sharing.fetchBlob(blob, from: source)
+                    try await node.sharing.fetchBlob(blob, from: source)
                 }
                 #expect(server.requests.isEmpty == (rules != EgressRules()))
             }

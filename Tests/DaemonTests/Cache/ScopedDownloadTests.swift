@@ -54,8 +54,8 @@ import Testing
         let source = SharedSource(
             reference: try Reference(parsing: repository), provider: provider,
             credentials: SessionCredentials(nil, scope: scope))
-        try await node.executing.fetcher.charging(scope) {
-            try await node.executing.sharing.fetchBlob(blob, from: source)
+        try await node.fetcher.charging(scope) {
+            try await node.sharing.fetchBlob(blob, from: source)
         }
     }
 
@@ -95,7 +95,7 @@ import Testing
                 _ = try await cluster.nodes.concurrentMap { node in
                     let credentials = SessionCredentials(nil, scope: scope)
                     let blobs = RegistryBlobs(node.registry.repository(of: reference, credentials: credentials))
-                    try await node.executing.sharing.fetchBlob(
+                    try await node.sharing.fetchBlob(
                         Self.layer, from: SharedSource(reference: reference, provider: blobs, credentials: credentials))
                 }
             }
@@ -115,8 +115,8 @@ import Testing
         try await TestCluster.with(1) { cluster in
             let (node, started) = (cluster.nodes[0], Promise<Void>())
             let unpack = { @Sendable (provider: Blobs, scope: CacheScope) async throws in
-                _ = try await node.executing.fetcher.charging(scope) {
-                    try await node.executing.loader.layers([(Self.layer, Self.layer.digest)], from: provider) { _ in }
+                _ = try await node.fetcher.charging(scope) {
+                    try await node.loader.layers([(Self.layer, Self.layer.digest)], from: provider) { _ in }
                 }
             }
             try await Self.during {
@@ -132,7 +132,7 @@ import Testing
     @Test func `a team does not wait for a guest that is reading the same submodules`() async throws {
         let place = CommitLocation(remote: try GitRemote("https://public.test/r.git"), object: "1")
         try await TestCluster.with(1) { cluster in
-            let (fetcher, cache, started) = (cluster.nodes[0].executing.fetcher, SubmoduleCache(), Promise<Void>())
+            let (fetcher, cache, started) = (cluster.nodes[0].fetcher, SubmoduleCache(), Promise<Void>())
             try await Self.during {
                 _ = try await fetcher.charging(Self.guest) {
                     try await cache.load(place) {
@@ -175,7 +175,8 @@ import Testing
         var owners: [String] = []
         for path in paths {
             try await fetch(of: "public.test/base", from: fast, in: try #require(CacheScope(path)), at: node)
-            owners += try await node.diskUsage().records.filter { $0.id == "\(layer.digest)" }.map(\.owner.description)
+            owners += try await node.cache.diskUsage().records.filter { $0.id == "\(layer.digest)" }.map(
+                \.owner.description)
         }
         return owners
     }
@@ -183,7 +184,7 @@ import Testing
     @Test func `blobs belong to the scopes that need them, and only their builds pin them`() async throws {
         try await TestCluster.with(1) { cluster in
             let (node, blobs) = (cluster.nodes[0], cluster.nodes[0].parts.blobs)
-            let sleeping = blobs.lease(for: node.executing.disk.account(of: Self.guest))
+            let sleeping = blobs.lease(for: node.disk.account(of: Self.guest))
             var owners = try await Self.owners(after: "shop/main/pr-2", "shop/main/pr-3", "bank", at: node)
             #expect(!blobs.isInUse(Self.layer.digest))
             owners += try await Self.owners(after: Self.guest.path, "", at: node)

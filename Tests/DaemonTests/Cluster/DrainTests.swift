@@ -113,7 +113,7 @@ struct DrainTests {
             var costly = records[1]
             costly.cost = 3_600
             try coordinator.store.store(costly)
-            let source = coordinator.replicator
+            let source = coordinator.component(ResultReplication.self).minCopiesReplicator()
             var others = Array(cluster.nodes[1...])
             for _ in 0...1 {
                 await source.runPass()
@@ -139,7 +139,7 @@ struct DrainTests {
             try await TestCluster.wait("a copy is known") {
                 spare = []
                 for node in cluster.nodes {
-                    spare += try await node.diskUsage().records.filter { $0.id == layer }.map(\.isElsewhere)
+                    spare += try await node.cache.diskUsage().records.filter { $0.id == layer }.map(\.isElsewhere)
                 }
                 return spare.contains(true)
             }
@@ -151,7 +151,7 @@ struct DrainTests {
         try await TestCluster.with(2, change: { $0.disk.maximum = .bytes(1_000) }) { cluster in
             #expect(try await Self.build(["echo 1 > /1", "cat /1 > /o"], at: cluster.nodes[0], cluster) == "1\n")
             try await TestCluster.wait("the warning") { !cluster.logs[0].lines(with: "--cache-max is 1 kB").isEmpty }
-            #expect(await !cluster.nodes[1].executing.disk.reclaimSpace(forReplicaOf: 2_000))
+            #expect(await !cluster.nodes[1].disk.reclaimSpace(forReplicaOf: 2_000))
         }
     }
 

@@ -27,11 +27,27 @@ internal import Testing
                 var entry = HistoryEntry(reference: reference, created: UnixTime.now())
                 entry.completed = entry.created
                 try await coordinator.history.finishReplicated(entry)
-                await coordinator.parts.contextReplicator.replicate(layer, of: directory)
+                await coordinator.contextReplicator.replicate(layer, of: directory)
                 try await TestCluster.wait("the other zone has both replicas") {
-                    far.parts.contextReplicator.replica(of: directory) != nil
+                    far.contextReplicator.replica(of: directory) != nil
                         && far.history.store.entry(of: reference) != nil
                 }
+            }
+        }
+    }
+
+    @Test func `contexts and build records are replicated to a cordoned node if there is no other`() async throws {
+        try await TestCluster.with(2) { cluster in
+            let (coordinator, cordoned, directory) = (cluster.nodes[0], cluster.nodes[1], Digest.of([1]))
+            try await cordoned.setDraining(node: "n1", true)
+            try await TestCluster.wait("the cordon is known") { coordinator.cluster.peersInService.isEmpty }
+            let layer = try coordinator.root.stores.snapshots.importDirectory(cluster.context).layer
+            var entry = HistoryEntry(reference: "b", created: UnixTime.now())
+            entry.completed = entry.created
+            try await coordinator.history.finishReplicated(entry)
+            await coordinator.contextReplicator.replicate(layer, of: directory)
+            try await TestCluster.wait("it has both replicas") {
+                cordoned.contextReplicator.replica(of: directory) != nil && cordoned.history.store.entry(of: "b") != nil
             }
         }
     }

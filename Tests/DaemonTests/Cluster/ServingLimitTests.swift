@@ -56,7 +56,7 @@ struct ServingLimitTests {
     @Test func `a large stored blob waits for its turn, but requests for blobs are answered at once`() async throws {
         try await TestCluster.with(2, change: { $0.cluster.servedTransfersMax = 1 }) { cluster in
             let (puller, holder) = (cluster.nodes[0], cluster.nodes[1])
-            let fetcher = puller.executing.fetcher.blobs
+            let fetcher = puller.fetcher.blobs
             func put(_ count: Int) throws -> Descriptor {
                 let digest = try holder.parts.blobs.put([UInt8](repeating: 7, count: count))
                 return Descriptor(mediaType: "application/x", digest: digest, size: Int64(count))

@@ -65,7 +65,7 @@ struct ConcurrentBuildTests {
 
     /// Limits the memory of the node's steps only.
     private func confine(_ node: Node, mebibytes: Int) throws {
-        let (path, _, isUnified) = node.steps.cgroup
+        let (path, _, isUnified) = node.steps.configuration.cgroup
         let directory = Cgroup.root + (isUnified ? "" : "/memory") + path
         _ = StepCgroup.write(["0"], to: directory + (isUnified ? "/memory.swap.max" : "/memory.swappiness"))
         let file = directory + (isUnified ? "/memory.max" : "/memory.limit_in_bytes")

@@ -75,7 +75,7 @@ struct ConstraintTests {
                 name: "step",
                 key: CacheKey(Digest.of([1])), aliases: [], inputs: [],
                 session: nil, ignoresCache: false)
-            let outcome = try await cluster.nodes[0].executing.executor.remote.execute(
+            let outcome = try await cluster.nodes[0].executor.remote.execute(
                 execution, on: cluster.nodes[1].selfID,
                 StepRequest.Observer(started: {}, log: { _, _ in }, progress: { _ in }))
             let capabilities: NodeCapabilities? = if case .rejected(let sent) = outcome { sent } else { nil }
@@ -142,7 +142,7 @@ struct ConstraintTests {
     @Test func `a queued step skips a free node that does not satisfy its constraints`() async throws {
         try await TestCluster.with(3, slots: 1, change: Self.addLabels) { cluster in
             let (freed, never) = (Promise<Void>(), Promise<Void>())
-            let (queued, later) = (cluster.nodes[1].executing.slots, cluster.nodes[2].executing.slots)
+            let (queued, later) = (cluster.nodes[1].slots, cluster.nodes[2].slots)
             let urgent = SlotRequest(build: "other", priority: .high)
             try await withThrowingTaskGroup(of: Void.self) { group in
                 defer { group.cancelAll() }
@@ -153,7 +153,7 @@ struct ConstraintTests {
                     queued.current.running > 0 && later.current.queued > 3
                 }
                 async let node = executor("a", cluster) { $0.constraints.filter = ["labels.disk"] }
-                let waiting = cluster.nodes[1].executing.executor.waiting
+                let waiting = cluster.nodes[1].executor.waiting
                 try await TestCluster.wait("the step waits") { waiting.hasMovable }
                 #expect(waiting.movable.first?.constraints.labels.map(\.description) == ["label disk"])
                 freed.fulfil(())
@@ -188,7 +188,7 @@ struct ConstraintTests {
                 defer { group.cancelAll() }
                 // n0 has two slots, and would run both steps if it were native to both.
                 try await TestCluster.wait("each node runs a step") {
-                    cluster.nodes.map(\.executing.slots.current.running) == [1, 1]
+                    cluster.nodes.map(\.slots.current.running) == [1, 1]
                 }
                 await handle.abandon(reason: "the test is over")
             }

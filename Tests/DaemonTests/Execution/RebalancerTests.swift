@@ -19,7 +19,7 @@ import Testing
 struct RebalancerTests {
     /// Occupies a node's only slot until the promise is fulfilled, at a priority that prevents spare slots.
     private func occupy(_ node: Node, until freed: Promise<Void>) async throws {
-        try await node.executing.slots.withSlot(SlotRequest(build: "other", priority: .high)) { _ in
+        try await node.slots.withSlot(SlotRequest(build: "other", priority: .high)) { _ in
             try await freed.value
         }
     }
@@ -60,15 +60,15 @@ struct RebalancerTests {
                 // The longer queue sends the step to the other node.
                 for _ in 0..<4 { group.addTask { try await occupy(free, until: freed) } }
                 try await TestCluster.wait("all slots are taken") {
-                    busy.executing.slots.current.running == 1 && free.executing.slots.current.queued == 3
+                    busy.slots.current.running == 1 && free.slots.current.queued == 3
                 }
                 async let made = handle.readFile(result, path: "/p", range: nil)
-                try await TestCluster.wait("the step waits") { busy.executing.slots.current.queued == 1 }
+                try await TestCluster.wait("the step waits") { busy.slots.current.queued == 1 }
                 freed.fulfil(())
                 #expect(try await made == Array("made\nmade\n".utf8))
             }
             let counts = await [busy.counters().verticesExecuted, free.counters().verticesExecuted]
-            #expect(counts == [0, 2] && busy.executing.slots.current.queued == 0)
+            #expect(counts == [0, 2] && busy.slots.current.queued == 0)
             await handle.abandon(reason: "the test is over")
         }
     }
@@ -83,7 +83,7 @@ struct RebalancerTests {
             try await withThrowingTaskGroup(of: Void.self) { group in
                 defer { group.cancelAll() }
                 group.addTask { try await occupy(busy, until: never) }
-                try await TestCluster.wait("the slot is taken") { busy.executing.slots.current.running == 1 }
+                try await TestCluster.wait("the slot is taken") { busy.slots.current.running == 1 }
                 let result = try await handle.load(TestGraph.chain([large, "busybox wc -c < /large > /p"]))
                 #expect(try await handle.readFile(result, path: "/p", range: nil) == Array("8000000\n".utf8))
             }
@@ -96,7 +96,7 @@ struct RebalancerTests {
 
     @Test func `the durations of steps are saved at shutdown and loaded by the next scheduler`() async throws {
         try await TestCluster.with(2, slots: 1) { cluster in
-            let (before, after) = (cluster.nodes[0].coordinator.scheduler, cluster.nodes[1].coordinator.scheduler)
+            let (before, after) = (cluster.nodes[0].scheduler, cluster.nodes[1].scheduler)
             let (path, logger) = (cluster.nodes[0].stores.root + "/times.json", cluster.nodes[0].logger)
             _ = try await before.serveTimes(.with { $0.observed = ["RUN make": 7] })
             for scheduler in [before, after] {

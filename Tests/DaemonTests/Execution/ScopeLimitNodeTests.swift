@@ -248,8 +248,8 @@ struct ScopeLimitNodeTests {
     func `coordinators share the slots of a scope, and a waiting step says so`(first: Int) async throws {
         try await TestCluster.with(2) { cluster in
             let limits = [try #require(CacheScope("shop")): 1]
-            let held = try await cluster.nodes[first].executing.executor.scopeSlots.acquire(limits, priority: .normal)
-            let other = cluster.nodes[1 - first].executing.executor.scopeSlots
+            let held = try await cluster.nodes[first].executor.scopeSlots.acquire(limits, priority: .normal)
+            let other = cluster.nodes[1 - first].executor.scopeSlots
             let lines = Mutex<[String]>([])
             async let next = other.acquire(limits, priority: .normal) { status in
                 lines.withLock { $0.append("\(status)") }
@@ -264,7 +264,7 @@ struct ScopeLimitNodeTests {
 
     @Test func `untrusted steps wait for their part of a team's slots, while the team gets the rest`() async throws {
         try await TestCluster.with(2) { cluster in
-            let (shop, slots) = (try #require(CacheScope("shop")), cluster.nodes.map(\.executing.executor.scopeSlots))
+            let (shop, slots) = (try #require(CacheScope("shop")), cluster.nodes.map(\.executor.scopeSlots))
             let held = try await slots[0].acquire([shop: 2], untrusted: [shop: 1], priority: .normal)
             let isWaiting = Mutex(false)
             async let next = slots[1].acquire([shop: 2], untrusted: [shop: 1], priority: .normal) { _ in
@@ -279,7 +279,7 @@ struct ScopeLimitNodeTests {
 
     @Test func `a team cannot hold more streams by making more scopes`() async throws {
         try await TestCluster.with(1) { cluster in
-            let slots = cluster.nodes[0].executing.executor.scopeSlots
+            let slots = cluster.nodes[0].executor.scopeSlots
             var held: [ScopeSlots.Held] = []
             for path in (0..<ScopeSlots.teamStreamsMax).map({ "shop/pr-\($0)" }) + ["other/pr"] {
                 held.append(try await slots.acquire([try #require(CacheScope(path)): 1], priority: .normal))
@@ -297,7 +297,7 @@ struct ScopeLimitNodeTests {
         try await TestCluster.with(2) { cluster in
             for (node, path) in [(0, "shop"), (1, "shop/main"), (1, "other")] {
                 let scope = try #require(CacheScope(path))
-                cluster.nodes[node].executing.counters.scopes.add(ScopeUsage(cacheHits: 1), to: scope)
+                cluster.nodes[node].status.counters.scopes.add(ScopeUsage(cacheHits: 1), to: scope)
             }
             let shop = try #require(CacheScope("shop"))
             try await TestCluster.wait("both nodes are counted") {

@@ -35,7 +35,7 @@ struct ShareNodeTests {
 
     /// Returns a number from a file of the cgroup of untrusted steps, given its names in cgroup v1 and v2.
     private static func untrusted(_ controller: String, _ v1: String, _ v2: String, _ cluster: TestCluster) -> Int? {
-        let group = cluster.nodes[0].steps.cgroup
+        let group = cluster.nodes[0].steps.configuration.cgroup
         let path =
             group.isUnified
             ? "\(group.untrusted)/\(controller).\(v2)" : "/\(controller)\(group.untrusted)/\(controller).\(v1)"

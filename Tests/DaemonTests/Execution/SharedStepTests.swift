@@ -80,7 +80,7 @@ struct SharedStepTests {
                     group.addTask { _ = try await handle.run(exporting: BuildResult(references: .single(reference))) }
                     try await TestCluster.wait("the build sees the step") { screen.log.hasPrefix("begun\n") }
                     // Like an arbiter that has just replaced another one.
-                    for claim in UInt64(1)...8 { await node.executing.claimServer.release(ClaimID(number: claim)) }
+                    for claim in UInt64(1)...8 { await node.claimServer.release(ClaimID(number: claim)) }
                 }
                 try await group.waitForAll()
             }

@@ -47,7 +47,9 @@ final class NodeShells: @unchecked Sendable {
         dialer = SimulatedDialer(node, clock: clock)
         maps = ReplicatedMaps(
             storage: SimulatedMapStorage(), dialer: dialer, seed: settings.seed, jobs: mapJobs, logger: logger)
-        guard let invalidations = try? Invalidations(maps: maps, seed: settings.seed ^ node.id.rawValue) else {
+        let users = ResultUsers()
+        guard let invalidations = try? Invalidations(maps: maps, users: users, seed: settings.seed ^ node.id.rawValue)
+        else {
             preconditionFailure("cannot open a map that has no file")
         }
         let cache = SimulatedCache(node, invalidations: invalidations)
@@ -63,12 +65,10 @@ final class NodeShells: @unchecked Sendable {
             placementTimeout: .zero, jobs: jobs, logger: logger)
         solver = SolverShell(
             dispatcher: dispatcher, sources: cache,
-            leases: LeaseRenewal(dialer: dialer, interval: LeaseRenewal.defaultInterval, logger: logger))
+            leases: LeaseRenewal(dialer: dialer, interval: LeaseRenewal.defaultInterval, logger: logger), users: users)
 
-        let execution = ExecutionService(executor: executor, dialer: dialer) { _ in nil }
-        services.register(.execute) { stream, _ in try await execution.serve(stream) }
-        services.register(.inputs) { stream, _ in try await execution.serveInputs(stream) }
-        services.register(.claim) { [claimServer] in try await claimServer.serve($0, from: $1) }
+        ExecutionService(executor: executor, dialer: dialer) { _ in nil }.register(in: &services)
+        claimServer.register(in: &services)
         services.register(unary: .offer) { [scheduler] request, peer in
             try await scheduler.serve(request, from: peer)
         }
@@ -79,13 +79,9 @@ final class NodeShells: @unchecked Sendable {
         }
 
         runner.beforeGC = { [unowned self] in await refreshNeededLayers() }
-        if settings.defect != .noRebalancing { jobs.start { [scheduler] in await scheduler.rebalance() } }
+        if settings.defect != .noRebalancing { jobs.start { [scheduler] in await scheduler.run() } }
 
         maps.register(in: &services)
-        invalidations.observe { [weak solver] in
-            await solver?.invalidated($0)
-        } revoked: {
-        }
         mapJobs.start { [maps] in await maps.run() }
         if settings.defect == .noReplication { stopReplication() }
     }
@@ -160,12 +156,15 @@ final class NodeShells: @unchecked Sendable {
         if node.store.capacity != nil { jobs.start { await self.refreshNeededLayers() } }
     }
 
-    func peerJoined(_ peer: NodeInfo) { maps.memberChanged(MemberChange(kind: .joined, member: dialer.member(peer))) }
+    func peerJoined(_ peer: NodeInfo) {
+        let change = MemberChange(kind: .joined, member: dialer.member(peer))
+        mapJobs.start { [maps] in await maps.memberChanged(change) }
+    }
 
     func peerLost(_ peer: PeerID) {
         let hasLeft = node.cluster[peer].drain != nil
         jobs.start { [claimServer, solver] in
-            await claimServer.nodeLost(peer)
+            await claimServer.nodeLost(peer, hasLeft: hasLeft)
             await solver.nodeLost(peer, hasLeft: hasLeft)
         }
     }

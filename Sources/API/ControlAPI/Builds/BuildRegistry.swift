@@ -1,7 +1,7 @@
 internal import Authorization
-internal import ClusterModel
+package import ClusterModel
 internal import GRPCCore
-internal import Interfaces
+package import Interfaces
 internal import Protos
 internal import Synchronization
 
@@ -9,7 +9,7 @@ internal import Synchronization
 ///
 /// A client opens `Solve`, `Status`, `Session` and gateway calls concurrently, and they arrive in any order. A call
 /// that arrives before `Solve` waits for it here.
-final class BuildRegistry: Sendable {
+package final class BuildRegistry: Sendable {
     /// The time that a gateway call waits for its build.
     static let gatewayTimeout = Duration.seconds(3)
     /// The time that `Status` waits for its build.
@@ -29,7 +29,7 @@ final class BuildRegistry: Sendable {
     private let retirements: AsyncStream<(ActiveBuild, ContinuousClock.Instant)>
     private let retired: AsyncStream<(ActiveBuild, ContinuousClock.Instant)>.Continuation
 
-    init() { (retirements, retired) = AsyncStream.makeStream() }
+    package init() { (retirements, retired) = AsyncStream.makeStream() }
 
     /// Registers a build before it starts.
     ///
@@ -109,7 +109,7 @@ final class BuildRegistry: Sendable {
 
 /// Serves this node's builds to `attach` and `cancel` on any node.
 extension BuildRegistry: RunningBuilds {
-    func follow(_ reference: String, created: Int64, _ write: @escaping LogWriter) async throws {
+    package func follow(_ reference: String, created: Int64, _ write: @escaping LogWriter) async throws {
         // The caller has checked the history entry, which `created` ties to the build.
         let build = try await build(reference, within: .zero) { _ in true }
         guard build.recording?.created == created else { throw BuildError("build \(reference) has been restarted") }
@@ -117,7 +117,7 @@ extension BuildRegistry: RunningBuilds {
         try await build.waitUntilEnded()
     }
 
-    func cancel(_ reference: String, in scope: CacheScope) async {
+    package func cancel(_ reference: String, in scope: CacheScope) async {
         recordCancelled(reference, in: scope)
         try? await build(reference, within: .zero) { scope.contains($0.cacheScope) }.cancel()
     }

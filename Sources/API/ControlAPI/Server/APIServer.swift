@@ -56,7 +56,8 @@ package final class APIServer: Sendable {
     package init(
         addresses: [APIAddress], inherited: InheritedSockets = InheritedSockets(),
         tls: APITLS?, roles: RoleMapping = RoleMapping(), backend: any BuildBackend, cache: any LocalCache,
-        history: any BuildHistory, cluster: any ClusterView, running: (any ClusterBuilds)? = nil,
+        history: any BuildHistory, cluster: any ClusterView, builds: BuildRegistry = BuildRegistry(),
+        running: (any ClusterBuilds)? = nil,
         live: (any DashboardStream)? = nil, images: (any SavedImageBackend)? = nil,
         gate: AdmissionGate = AdmissionGate(),
         telemetry: APITelemetry = APITelemetry(),
@@ -85,7 +86,6 @@ package final class APIServer: Sendable {
             for socket in sockets { socket.removeName() }
             throw error
         }
-        let builds = BuildRegistry()
         let pushes = RunningPushes()
         let sessions = SessionRegistry()
         let shutdown = ServerShutdown()
@@ -109,7 +109,7 @@ package final class APIServer: Sendable {
         ]
         if let spans = telemetry.spans { services.append(TraceService(spans: spans)) }
         records = { DashboardHistory(history: VisibleHistory(history, to: $0), running: running ?? builds) }
-        running?.include(builds, at: sockets.map(\.address.description))
+        running?.announce(clientAddresses: sockets.map(\.address.description))
         self.builds = builds
         self.tls = secured
         requiresCertificates = tls?.authority != nil

@@ -36,6 +36,10 @@ package struct CacheUsage: Sendable, Hashable {
     package var created: Int64
     package var lastUsed: Int64?
     package var useCount: Int64 = 0
+    /// The position of the component that has reported it, which also removes it; nil for layers and records.
+    ///
+    /// It has a meaning only in the process that made the report.
+    package var component: Int?
 
     package init(id: String, kind: String, size: Int64, created: Int64) {
         self.id = id
@@ -80,7 +84,7 @@ package struct DiskUsageReport: Sendable {
 
 /// A node's cache, for `du` and `prune`.
 ///
-/// ControlAPI calls it; `Node` implements it.
+/// ControlAPI calls it; `NodeCache` implements it.
 package protocol LocalCache: Sendable {
     /// Returns all cache entries and the free disk space.
     func diskUsage() async throws -> DiskUsageReport

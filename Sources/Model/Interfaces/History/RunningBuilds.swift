@@ -21,10 +21,10 @@ package protocol RunningBuilds: Sendable {
 
 /// The running builds of all nodes.
 package protocol ClusterBuilds: RunningBuilds {
-    /// Registers this node's builds and client addresses.
+    /// Makes the addresses of this node's client API known to peers.
     ///
     /// Call it once, before serving clients.
-    func include(_ own: any RunningBuilds, at addresses: [String])
+    func announce(clientAddresses: [String])
 
     /// Stops, on all nodes, the steps of a build that has lost its coordinator; false if there are none.
     ///

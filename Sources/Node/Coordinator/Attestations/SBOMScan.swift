@@ -14,7 +14,7 @@ internal import Telemetry
 struct SBOMScan: Sendable {
     let build: Build
     /// The platform that the scanner runs on.
-    private var platform: Platform { build.node.platforms.first ?? .host }
+    private var platform: Platform { build.node.settings.platforms.first ?? .host }
 
     /// Returns the result with an SBOM for each non-empty snapshot, unless it already has an SBOM.
     ///

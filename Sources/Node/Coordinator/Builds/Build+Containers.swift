@@ -1,15 +1,29 @@
 internal import Admission
 internal import Authorization
-internal import Cluster
-internal import ClusterCache
+package import Cluster
+package import ClusterCache
 internal import ClusterModel
 internal import DockerfileFrontend
-internal import Execution
+package import Execution
 internal import Interfaces
 internal import LLB
 internal import OCI
 internal import Synchronization
-internal import Worker
+package import Worker
+
+/// What gateway containers need to run next to a node's steps.
+package struct ContainerHost: Sendable {
+    let steps: ContainerExecutor
+    let capabilities: LocalCapabilities
+    let usage: ScopeUsageCounters
+    let jobs: TaskRegistry
+
+    package init(
+        steps: ContainerExecutor, capabilities: LocalCapabilities, usage: ScopeUsageCounters, jobs: TaskRegistry
+    ) {
+        (self.steps, self.capabilities, self.usage, self.jobs) = (steps, capabilities, usage, jobs)
+    }
+}
 
 /// Gateway containers.
 ///
@@ -18,7 +32,9 @@ extension Build {
     func newContainer(_ wanted: ContainerRequest) async throws -> any BuildContainer {
         if request.isDryRun, !wanted.isFrontend { throw await node.solver.refusal() }
         // The API has checked the options.
-        if let denial = node.capabilities.denial(ofProgramIn: request.identity.scope), !isDockerfileFrontend(wanted) {
+        if let denial = node.containers.capabilities.denial(ofProgramIn: request.identity.scope),
+            !isDockerfileFrontend(wanted)
+        {
             throw BuildError(
                 "frontend images and gateway containers run on the build's coordinator, but \(denial); "
                     + "connect to such a node")
@@ -64,17 +80,18 @@ extension Build {
         // The build may have entitlements that only other nodes allow.
         var identity = request.identity
         identity.entitlements = identity.entitlements.filter {
-            !NodeCapabilities.restrictedEntitlements.contains($0) || node.capabilities.entitlements.contains($0)
+            !NodeCapabilities.restrictedEntitlements.contains($0)
+                || node.containers.capabilities.entitlements.contains($0)
         }
         var context = OperationContext(session: request.session, build: identity)
         context.diskLimit = await node.disk.stepLimit
-        context.reportCPUTime = node.usage.cpuCounter(of: identity.scope)
+        context.reportCPUTime = node.containers.usage.cpuCounter(of: identity.scope)
         if request.usesProxyNetwork {
             let own: [any StepSession] = [ProxySession(vertex: nil) { [proxy] in [proxy] }]
             let sessions = (context.session.map { [$0] } ?? []) + own
             context.session = SharedSession { sessions }
         }
-        let container = try await node.steps.openContainer(
+        let container = try await node.containers.steps.openContainer(
             wanted, trees: trees, context: context, proxy: proxyNetwork(), charge: charge
         ) {
             [containers] container in
@@ -86,7 +103,7 @@ extension Build {
             throw BuildError(
                 "the build has ended, or has \(OpenContainers.containersMax) containers already; release unused ones")
         }
-        node.jobs.start { await container.serveAgents() }
+        node.containers.jobs.start { await container.serveAgents() }
         return container
     }
 }

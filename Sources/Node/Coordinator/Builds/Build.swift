@@ -84,7 +84,7 @@ final class Build: BuildHandle {
     }
 
     var id: BuildID { request.identity.id }
-    var scopeLimits: ScopeLimits { ScopeLimits(of: request.identity.scope, in: node.capabilities.scopes) }
+    var scopeLimits: ScopeLimits { ScopeLimits(of: request.identity.scope, in: node.settings.scopes) }
 
     func admit(_ options: OptionCheck) throws(BuildError) {
         if let denial = options.denial(in: request.identity.scope, scopeLimits) {
@@ -103,7 +103,7 @@ final class Build: BuildHandle {
     var cacheBackends: CacheBackends {
         CacheBackends(
             registry: node.exports.runner.registry, session: request.session, scope: request.identity.scope,
-            egress: request.identity.egress, savedImages: node.metadata.images.saved)
+            egress: request.identity.egress, savedImages: node.savedImages)
     }
 
     /// Starts importing the caches that are new to the build; nil if there are none.

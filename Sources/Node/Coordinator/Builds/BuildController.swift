@@ -1,8 +1,9 @@
 internal import Admission
 internal import Authorization
 internal import CacheMap
-internal import Cluster
-internal import ClusterCache
+package import CacheMounts
+package import Cluster
+package import ClusterCache
 package import ClusterModel
 package import DashboardModel
 internal import DockerfileFrontend
@@ -15,12 +16,12 @@ internal import Provenance
 internal import Scheduler
 internal import Solver
 internal import Synchronization
-package import Tasks
+internal import Tasks
 internal import Telemetry
 internal import Worker
 
 /// Tracks the builds that this node coordinates: the running ones, and reports of the last finished ones.
-package final class BuildController: BuildBackend {
+package final class BuildController: BuildBackend, NodeComponent {
     /// The number of reports of finished builds that are kept for `explain`.
     private static let reportsMax = 100
 
@@ -35,7 +36,7 @@ package final class BuildController: BuildBackend {
     package var worker: WorkerDescription {
         var worker = description
         worker.devices = devices()
-        worker.platforms += coordinator.scheduler.platforms.filter { !description.platforms.contains($0) }
+        worker.platforms += scheduler.platforms.filter { !description.platforms.contains($0) }
         return worker
     }
 
@@ -44,28 +45,32 @@ package final class BuildController: BuildBackend {
     private let description: WorkerDescription
     private let devices: @Sendable () -> [WorkerDescription.Device]
     private let cacheTTLs: @Sendable (CacheScope) -> [Duration]
-    private let coordinator: Coordinator
+    let coordinator: Coordinator
     /// The node's name in reports.
     private let name: String
     private let state = Mutex(State())
-    /// The dashboard; stays pending on a node without one.
-    package let observer = Promise<any BuildObserver>()
+    private let scheduler: SchedulerShell
+    private let checkpointed: (stores: NodeStores, mounts: ClusterMounts)?
+    private let observer: any BuildObserver
+    private let usage: ScopeUsageCounters
+    private let jobs: TaskRegistry
 
     /// `worker` describes the node to clients, and `devices` returns the devices that are currently available.
     ///
-    /// `cacheTTLs` returns the TTLs that the configuration sets for a scope.
+    /// `cacheTTLs` returns the TTLs that the configuration sets for a scope. `checkpointed` has what is replicated for
+    /// the failover of running builds; it is nil if that is disabled.
     package init(
-        coordinator: Coordinator, name: String, worker: WorkerDescription,
-        cacheTTLs: @escaping @Sendable (CacheScope) -> [Duration],
+        coordinator: Coordinator, scheduler: SchedulerShell, name: String, worker: WorkerDescription,
+        checkpointed: (stores: NodeStores, mounts: ClusterMounts)?, observer: any BuildObserver,
+        usage: ScopeUsageCounters, jobs: TaskRegistry, cacheTTLs: @escaping @Sendable (CacheScope) -> [Duration],
         devices: @escaping @Sendable () -> [WorkerDescription.Device]
     ) {
         var described = worker
         described.dockerfileVersion = DockerfileBuild.version
         description = described
-        self.devices = devices
-        self.cacheTTLs = cacheTTLs
-        self.coordinator = coordinator
-        self.name = name
+        (self.coordinator, self.scheduler, self.name) = (coordinator, scheduler, name)
+        (self.checkpointed, self.observer, self.usage, self.jobs) = (checkpointed, observer, usage, jobs)
+        (self.devices, self.cacheTTLs) = (devices, cacheTTLs)
     }
 
     /// Registers a build without running anything.
@@ -76,17 +81,17 @@ package final class BuildController: BuildBackend {
         var request = request
         let scopeLimits = try admit(&request.identity)
         request.identity.secretSharingScopes = Set(
-            request.identity.scope.readable.dropFirst().filter(coordinator.capabilities.scopes.sharesSecretResults))
+            request.identity.scope.readable.dropFirst().filter(coordinator.settings.scopes.sharesSecretResults))
         // Devices need only the client's consent.
         for name in request.identity.entitlements.sorted()
-        where !name.isDevice && !coordinator.scheduler.isAllowed(name) {
+        where !name.isDevice && !scheduler.isAllowed(name) {
             var constraints = PlacementConstraints()
             constraints.entitlements = NodeCapabilities.restrictedEntitlements.filter { $0 == name }
-            let reason = await coordinator.scheduler.explain(constraints, reported: [:]).map { ": " + $0 } ?? ""
+            let reason = await scheduler.explain(constraints, reported: [:]).map { ": " + $0 } ?? ""
             throw BuildError("granting entitlement \(name) is not allowed by build daemon configuration" + reason)
         }
-        request.identity.egress = coordinator.capabilities.scopes.egressRules(of: request.identity.scope)
-        request.usesProxyNetwork = request.usesProxyNetwork || coordinator.steps.requiresProxy
+        request.identity.egress = coordinator.settings.scopes.egressRules(of: request.identity.scope)
+        request.usesProxyNetwork = request.usesProxyNetwork || coordinator.containers.steps.requiresProxy
         _ = try ProvenanceWriter.options(of: request)
         _ = try SBOMScan.request(request.attributes)
         var limits = try BuildLimits(options: request.attributes)
@@ -103,7 +108,7 @@ package final class BuildController: BuildBackend {
         }
         try build.admit(request.options)
         try build.admit(request.cacheImports)
-        if build.isShown, let link = try? await observer.outcome?.get().link(to: request.reference) {
+        if build.isShown, let link = await observer.link(to: request.reference) {
             build.progress.keep(link: link)
         }
         let isNew = try state.withLock { state in
@@ -127,8 +132,7 @@ package final class BuildController: BuildBackend {
                 ignoresCache: request.attributes["no-cache"] == "", limits: limits, diskAccount: build.diskAccount,
                 traits: request.client,
                 link: build.link,
-                checkpoints: request.client.hasOtherNodes
-                    ? coordinator.makeCheckpointReplicator(request.reference) : nil,
+                checkpoints: checkpoints(of: request),
                 crashes: crashes(of: build)))
         stopAtTimeout(build, limits)
         return build
@@ -137,13 +141,14 @@ package final class BuildController: BuildBackend {
     /// Checks a build against its cache scope, and applies and returns the scope's limits.
     private func admit(_ identity: inout BuildIdentity) throws(BuildError) -> ScopeLimits {
         // The coordinator has the build's session, and with it all secrets.
-        if coordinator.capabilities.isReservedForUntrusted, !coordinator.capabilities.scopes.isUntrusted(identity.scope)
+        if coordinator.containers.capabilities.isReservedForUntrusted,
+            !coordinator.settings.scopes.isUntrusted(identity.scope)
         {
             throw BuildError(
                 denial: "permission denied: node \(name) is reserved for untrusted builds by --untrusted-nodes, and "
                     + "scope \(identity.scope) is trusted; connect to another node")
         }
-        let limits = ScopeLimits(of: identity.scope, in: coordinator.capabilities.scopes)
+        let limits = ScopeLimits(of: identity.scope, in: coordinator.settings.scopes)
         if let denial = limits.denial(of: identity) { throw BuildError(denial: denial) }
         limits.restrict(&identity)
         return limits
@@ -151,6 +156,12 @@ package final class BuildController: BuildBackend {
 
     package func revoke(_ selection: ResultSelection) async -> Int64 {
         await coordinator.solver.records.invalidations.revoke(selection)
+    }
+
+    private func checkpoints(of request: BuildRequest) -> CheckpointReplicator? {
+        guard request.client.hasOtherNodes, let (stores, mounts) = checkpointed else { return nil }
+        return CheckpointReplicator(
+            build: request.reference, stores: stores, mounts: mounts, dialer: coordinator.dialer, jobs: jobs)
     }
 
     private func crashes(of build: Build) -> StepCrashes {
@@ -172,7 +183,7 @@ package final class BuildController: BuildBackend {
             timeout == limits.scope.buildTimeout
             ? "have an administrator raise build-timeout of scope \(build.request.identity.scope)"
             : "raise --timeout (build argument PEERBUILD_TIMEOUT)"
-        coordinator.jobs.start(Self.timeoutJob(of: build), for: .current) {
+        jobs.start(Self.timeoutJob(of: build), for: .current) {
             // The client reports the earlier time, and must not gain any by it.
             guard (try? await Task.sleep(for: timeout - max(.zero, build.request.client.elapsed))) != nil else {
                 return
@@ -189,17 +200,17 @@ package final class BuildController: BuildBackend {
     package var timelines: [BuildTimeline] { state.withLock { Array($0.running.values) }.compactMap(\.timeline) }
 
     private func ended(_ build: Build) {
-        coordinator.jobs.cancel(Self.timeoutJob(of: build))
+        jobs.cancel(Self.timeoutJob(of: build))
         if let timeline = build.timeline {
             let saved = build.progress.updateTimeline { $0.imageBytes } &- timeline.registryBytes
-            try? observer.outcome?.get().ended(timeline, registryBytesSaved: max(0, saved))
+            observer.ended(timeline, registryBytesSaved: max(0, saved))
         }
         state.withLock { $0.running[build.request.reference] = nil }
         guard build.request.listing.isListed, !build.request.isDryRun else { return }
-        coordinator.jobs.start { Heap.trimIfBusy() }
+        jobs.start { Heap.trimIfBusy() }
         let report = report(of: build)
         let cached = build.progress.view(reference: report.reference, coordinator: name).cached
-        coordinator.usage.add(ScopeUsage(cacheHits: UInt64(cached)), to: build.request.identity.scope)
+        usage.add(ScopeUsage(cacheHits: UInt64(cached)), to: build.request.identity.scope)
         coordinator.solver.records.meters.update { meters in
             meters.stepsSavedByCache += UInt64(cached)
             meters.stepsSavedByDeduplication += UInt64(report.vertices.count { $0.outcome == .merged })
@@ -214,8 +225,9 @@ package final class BuildController: BuildBackend {
         build.progress.report(reference: build.request.reference, coordinator: name, name: coordinator.dialer.name(of:))
     }
 
-    /// Stops all builds, with `reason` as their error, and rejects new ones.
-    package func stop(reason: String) async {
+    /// Fails all builds, and rejects new ones.
+    package func stop(leaving: Bool) async {
+        let reason = "node \(name) is stopping; submit the build again to another node"
         let running = state.withLock { state in
             state.stopReason = reason
             return Array(state.running.values)

@@ -24,8 +24,8 @@ struct FrontendRun: Sendable {
         guard name == Self.builtIn || image != nil else {
             throw BuildError("frontend \"\(name)\" is not supported; use \(Self.builtIn), or gateway.v0 with a source")
         }
-        if let refusal = image.flatMap(build.node.frontends.refusal) { throw BuildError(refusal) }
-        guard name != Self.builtIn || build.node.frontends.allowsDockerfile else {
+        if let refusal = image.flatMap(build.node.settings.frontends.refusal) { throw BuildError(refusal) }
+        guard name != Self.builtIn || build.node.settings.frontends.allowsDockerfile else {
             throw BuildError("the frontend \(name) is disabled on this node; see frontend.\"\(name)\" in its settings")
         }
         let output: FrontendOutput
@@ -40,7 +40,7 @@ struct FrontendRun: Sendable {
             for warning in error.warnings { await build.warn(Self.warning(warning)) }
             var failure = Self.buildError(error)
             if case .frontendImage(let needed, _) = error.code {
-                if let refusal = build.node.frontends.refusal(ofImage: needed) {
+                if let refusal = build.node.settings.frontends.refusal(ofImage: needed) {
                     throw BuildError("\(error.message): \(refusal)", sources: failure.sources)
                 }
                 await environment.showFrontend(error.message)
@@ -115,7 +115,7 @@ private final class Environment: FrontendEnvironment {
 
     init(build: Build) { self.build = build }
 
-    var buildPlatforms: [Platform] { build.node.platforms.isEmpty ? [.host] : build.node.platforms }
+    var buildPlatforms: [Platform] { build.node.settings.platforms.isEmpty ? [.host] : build.node.settings.platforms }
     var denyMessages: [String] { denials.withLock { $0 } }
     var sessionID: String { build.request.session?.id ?? "" }
 

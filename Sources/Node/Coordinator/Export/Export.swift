@@ -69,7 +69,7 @@ struct Export: Sendable {
         let output = compatible(exporters[0], for: result)
         pushed.metadata = exporter.metadata(result.metadata, overriddenBy: output.attributes)
         let input = ExportInput(items: [], metadata: pushed.metadata, attributes: output.attributes)
-        guard let host = try? input.hostOfUnchangedPush(), !node.metadata.images.saved.isOwn(host: host) else {
+        guard let host = try? input.hostOfUnchangedPush(), !node.savedImages.isOwn(host: host) else {
             return try await build.trees(of: result)
         }
         return try await LazyPush(build: build, host: host, held: held).trees(of: result) { trees in
@@ -113,7 +113,7 @@ struct Export: Sendable {
                     items: try Self.items(trees, result), metadata: result.metadata, attributes: attributes,
                     isMultiPlatform: result.isMultiPlatform)
                 if exporter.type == .image {
-                    try ImageDestinations.prepare(&input, isOwn: node.metadata.images.saved.isOwn(host:))
+                    try ImageDestinations.prepare(&input, isOwn: node.savedImages.isOwn(host:))
                     if try ImageDestinations(input).saves {
                         let (isSecret, images) = await node.solver.savedImageMark(of: build.id)
                         ImageDestinations.mark(&input, isSecret: isSecret, privateImages: images)
@@ -142,7 +142,7 @@ struct Export: Sendable {
         to response: [String: String], _ progress: OperationContext.Progress
     ) -> [String: String] {
         guard let names = response[ImageDestinations.responseKey] else { return response }
-        let references = names.split(separator: ",").map { "\(node.metadata.images.saved.pullHost)/\($0)" }
+        let references = names.split(separator: ",").map { "\(node.savedImages.pullHost)/\($0)" }
         for reference in references { progress(.done("saved as " + reference)) }
         return response.merging([ImageDestinations.responseKey: references.joined(separator: ",")]) { $1 }
     }
@@ -158,7 +158,8 @@ struct Export: Sendable {
         let isPush = request.exporter.destination(request.input.attributes) == .registry
         // Without a cluster key, other nodes may neither use the client's credentials nor reach its session.
         let canDelegate =
-            try node.hasClusterKey && (isPush || request.session != nil) && trees.allSatisfy(\.unpulled.isEmpty)
+            try node.settings.hasClusterKey && (isPush || request.session != nil)
+            && trees.allSatisfy(\.unpulled.isEmpty)
             && request.exporter.canRunAtHolder(request.input, sharesLoopback: node.dialer.sharesLoopback)
         let selfID = node.dialer.selfID
         let holders: [PeerID] =
@@ -261,7 +262,7 @@ struct Export: Sendable {
         let platforms = try ResultPlatforms(result.metadata)
         // The result of a subrequest, such as an outline, has no platform.
         guard build.request.attributes["requestid"] == nil else { return }
-        let standard = node.platforms.first?.description
+        let standard = node.settings.platforms.first?.description
         let mismatch = platforms.mismatch(
             requested: build.request.attributes["platform"] ?? standard, isMultiPlatform: result.isMultiPlatform)
         if let mismatch { build.progress.warn("verifying the result's platforms", mismatch) }

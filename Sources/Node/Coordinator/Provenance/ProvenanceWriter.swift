@@ -165,9 +165,9 @@ struct ProvenanceWriter: Sendable {
     private func capture(isModeMax: Bool) async -> BuildCapture {
         var run = BuildInvocation(
             id: build.request.reference, started: build.progress.started, finished: UnixTime.now(),
-            platform: node.platforms.first ?? .host, dockerfileVersion: DockerfileBuild.version)
+            platform: node.settings.platforms.first ?? .host, dockerfileVersion: DockerfileBuild.version)
         (run.client, run.scope) = (build.request.identity.client, build.request.identity.scope)
-        run.customFields = node.provenanceFields
+        run.customFields = node.settings.provenanceFields
         run.compatibilityVersion = build.request.compatibility.rawValue
         let report = build.progress.report(reference: build.request.reference, coordinator: "", name: { _ in "" })
         for vertex in report.vertices {

@@ -387,7 +387,7 @@ extension RemoteCacheExports {
         let coordinator = node.dialer.selfID
         let backend = destination.target.backend
         let isCoordinatorOnly = backend.isClientDirectory || backend.isOnLoopback && !node.dialer.sharesLoopback
-        let isShared = node.hasClusterKey && !isCoordinatorOnly
+        let isShared = node.settings.hasClusterKey && !isCoordinatorOnly
         let known = Dictionary(layers.map { ($0.layer.id, $0) }) { first, _ in first }
         let shares = UploadAssignment.assign(
             of: layers.map { layer, holders in

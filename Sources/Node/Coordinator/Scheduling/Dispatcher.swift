@@ -82,6 +82,7 @@ package final class Dispatcher: Sendable {
     let admission: Slots
     /// The steps that wait for a node, by the architecture that they need, for autoscalers.
     let unplacedSteps = Mutex<[String: Int]>([:])
+    package var unplacedStepCounts: [String: Int] { unplacedSteps.withLock { $0 } }
 
     /// A step waits up to `placementTimeout` for a node that can run it.
     package init(

@@ -11,8 +11,15 @@ internal import Solver
 internal import SwiftProtobuf
 package import Tasks
 
+extension PeerService {
+    /// Reports a node's load and the bytes that it would have to fetch for a step.
+    package static let offer = Self("offer")
+    /// Stores and returns the run times of steps.
+    package static let times = Self("times")
+}
+
 /// Chooses nodes for segments; the shell of `PlacementQueue` and `EstimateOwners`.
-package actor SchedulerShell {
+package actor SchedulerShell: NodeComponent {
     private let dialer: any ClusterMembership
     private let clock: any NodeClock
     private let runner: any StepRunner
@@ -221,6 +228,11 @@ package actor SchedulerShell {
         return offer
     }
 
+    package nonisolated func register(in services: inout PeerServiceRegistry) {
+        services.register(.offer) { try await self.serveOffer($0, from: $1) }
+        services.register(unary: .times) { request, _ in try await self.serveTimes(request) }
+    }
+
     /// Serves the peer service `offer`.
     package nonisolated func serveOffer(_ stream: any PeerStream, from peer: PeerID) async throws {
         let request = try await stream.receive(Peerbuild_Peer_V1_OfferRequest.self)
@@ -295,7 +307,7 @@ extension SchedulerShell {
     /// Runs until the task is cancelled.
     ///
     /// It sends no queries while the queue is empty.
-    package nonisolated func rebalance() async {
+    package nonisolated func run() async {
         var policy = RebalancePolicy(node: dialer.selfID)
         for await _ in steps.arrivals {
             for round in 0... {
@@ -332,5 +344,33 @@ extension SchedulerShell {
             peer: dialer.selfID, slots: slots.count, running: load.running, queued: load.queued, bytesToPull: 0)
         offer.waitSeconds = await steps.expectedWait(of: step, for: slots, isWaiting: true)
         return [offer]
+    }
+}
+
+extension PeerClient {
+    /// Requests the peer's offer: its load, and the bytes that it would have to pull.
+    func offer(
+        _ query: OfferQuery, at peer: PeerID, within limit: Duration = Self.offerTimeout
+    ) async throws -> Peerbuild_Peer_V1_OfferResponse {
+        let request = Peerbuild_Peer_V1_OfferRequest.with {
+            $0.layers = query.layers.map(PeerMessage.layer)
+            $0.primary = UInt32(query.primary)
+            if let step = query.step, let build = step.group.build {
+                ($0.build, $0.priority) = (build.rawValue, Int32(step.priority.rawValue))
+            }
+            $0.scope = query.step?.scope.path ?? ""
+            if let estimate = query.estimate { $0.estimate = PeerMessage.estimate(estimate) }
+        }
+        return try await dialer.call(.offer, at: peer, request, timeout: limit)
+    }
+
+    /// Reports run times in seconds to the node that stores them, and returns its times for `wanted`; all by coarse
+    /// name.
+    func times(observed: [String: Double], wanted: [String], at peer: PeerID) async throws -> [String: Double] {
+        var request = Peerbuild_Peer_V1_TimesRequest()
+        (request.observed, request.wanted) = (observed, wanted)
+        return try await dialer.call(
+            .times, at: peer, request, timeout: Self.offerTimeout, returning: Peerbuild_Peer_V1_TimesResponse.self
+        ).known
     }
 }

@@ -1,20 +1,55 @@
-internal import Cluster
-internal import ClusterCache
-package import ClusterModel
+package import Cluster
+package import ClusterCache
+internal import ClusterModel
+internal import Foundation
 internal import Interfaces
-package import OCI
-internal import Snapshots
-package import Solver
+internal import OCI
+package import Snapshots
+internal import Solver
+internal import SwiftProtobuf
 internal import Tasks
 internal import Transfer
+
+extension PeerService {
+    /// Computes the content digest of a part of a snapshot.
+    package static let content = Self("content")
+}
 
 /// Computes the content digest of the files that an operation reads.
 ///
 /// This happens on a node that holds the layers, so no layer is transferred.
-package struct ContentDigests: Sendable {
+package struct ContentDigests: NodeComponent {
     let snapshots: SnapshotStore
     let integrity: StoreIntegrity
+    let disk: GarbageCollector
     let dialer: any PeerDialer
+
+    package init(snapshots: SnapshotStore, integrity: StoreIntegrity, disk: GarbageCollector, dialer: any PeerDialer) {
+        (self.snapshots, self.integrity, self.disk, self.dialer) = (snapshots, integrity, disk, dialer)
+    }
+
+    package func register(in services: inout PeerServiceRegistry) {
+        services.register(unary: .content) { request, _ in try await serve(request) }
+    }
+
+    private func serve(_ request: Peerbuild_Peer_V1_ContentRequest) async throws -> Peerbuild_Peer_V1_ContentResponse {
+        let selections = request.selections.map(PeerMessage.selection)
+        var response = Peerbuild_Peer_V1_ContentResponse()
+        let chain = try PeerMessage.chain(request.chain) ?? .scratch
+        let account = disk.account(of: try PeerMessage.scope(request.scope), isLimited: false)
+        do {
+            let digest = try await DiskWrite.charging(account) {
+                try await self.digest(ofLocal: chain, selections)
+            }
+            response.digest = Data(digest.bytes)
+        } catch let error where error is SnapshotError || error is CorruptDataError || error is CancellationError {
+            // This node lacks the snapshot, so the requester tries another holder.
+            throw error
+        } catch {
+            response.error = "\(error)"
+        }
+        return response
+    }
 
     func digest(_ tree: Assignment.Input, _ selections: [ContentSelection]) async throws -> Digest {
         if tree.chain.layers.allSatisfy({ snapshots.contains($0.id) }) {
@@ -38,7 +73,7 @@ package struct ContentDigests: Sendable {
     }
 
     /// Computes the digest for a snapshot whose layers are on this node, at the cost of the current account.
-    package func digest(ofLocal chain: LayerChain, _ selections: [ContentSelection]) async throws -> Digest {
+    func digest(ofLocal chain: LayerChain, _ selections: [ContentSelection]) async throws -> Digest {
         try await integrity.checking { try await Computation.run { try digest(chain, selections) } }
     }
 
@@ -49,5 +84,22 @@ package struct ContentDigests: Sendable {
             // Clients expect a different message for an image without layers than for a missing path.
             throw VertexFailure("\(path): no such file or directory")
         }
+    }
+}
+
+extension PeerClient {
+    /// Returns the content digest of `selections` in a snapshot that the peer holds.
+    func content(
+        _ chain: LayerChain, _ selections: [ContentSelection], scopePath: String, at peer: PeerID
+    ) async throws -> Digest {
+        let request = Peerbuild_Peer_V1_ContentRequest.with {
+            $0.chain = PeerMessage.chain(chain)
+            $0.selections = selections.map(PeerMessage.selection)
+            $0.scope = scopePath
+        }
+        let answer: Peerbuild_Peer_V1_ContentResponse = try await dialer.call(
+            .content, at: peer, request, timeout: Self.contentTimeout)
+        guard answer.error.isEmpty else { throw VertexFailure(answer.error) }
+        return try PeerMessage.digest(answer.digest)
     }
 }

@@ -36,7 +36,8 @@ extension SolverShell {
 
     /// Returns a new shell for one dry run.
     nonisolated func forDryRun(of build: BuildID) -> SolverShell {
-        SolverShell(dispatcher: dispatcher, sources: sources, leases: leases, policies: policies, dryRunOf: build)
+        SolverShell(
+            dispatcher: dispatcher, sources: sources, leases: leases, users: nil, policies: policies, dryRunOf: build)
     }
 
     /// Returns whether an effect must not be carried out, because this is a dry run.

@@ -15,7 +15,7 @@ internal import Tasks
 internal import Telemetry
 
 /// Drives a coordinator's solver: performs its effects and feeds their results back as events.
-package actor SolverShell {
+package actor SolverShell: NodeComponent, ResultUser {
     private(set) var solver = Solver()
     private(set) var clients: [BuildID: Client] = [:]
     /// The progress broadcasters of live vertices, created on first use.
@@ -44,6 +44,8 @@ package actor SolverShell {
     let dispatcher: Dispatcher
     let leases: LeaseRenewal
     let policies: ScopePolicies
+    /// Lists this shell while it has builds; nil for a dry run, which keeps no results.
+    private let users: ResultUsers?
     var isRenewingLeases = false
 
     var clock: any NodeClock { dispatcher.clock }
@@ -52,7 +54,7 @@ package actor SolverShell {
     var logger: Logger { dispatcher.logger }
 
     package init(
-        dispatcher: Dispatcher, sources: any SourceResolver, leases: LeaseRenewal,
+        dispatcher: Dispatcher, sources: any SourceResolver, leases: LeaseRenewal, users: ResultUsers?,
         policies: ScopePolicies = ScopePolicies(), dryRunOf build: BuildID? = nil
     ) {
         dryRun = build.map { DryRun(build: $0) }
@@ -60,6 +62,7 @@ package actor SolverShell {
         self.sources = sources
         self.dispatcher = dispatcher
         self.leases = leases
+        self.users = users
         self.policies = policies
     }
 
@@ -68,6 +71,7 @@ package actor SolverShell {
 
     package func begin(_ client: Client) {
         let build = client.identity.id
+        users?.insert(self)
         clients[build] = client
         clients[build]?.generation = records.invalidations.nextGeneration()
         if let expiry = client.identity.expiry { handle(.expires(build: build, expiry)) }
@@ -95,6 +99,7 @@ package actor SolverShell {
             for broadcaster in broadcasters.values { broadcaster.leave(client.progress) }
             for imports in client.imports { imports.close() }
         }
+        if clients.isEmpty { users?.remove(self) }
         broadcasters = broadcasters.filter { solver.vertex($0.key) != nil }
         imageOrigins = imageOrigins.filter { solver.vertex($0.key) != nil }
         offers = offers.filter { solver.vertex($0.key) != nil }
@@ -167,7 +172,7 @@ package actor SolverShell {
     func sessions(of id: VertexID) -> [any ClientSession] { owners(of: id).compactMap(\.1.session) }
 
     /// Looks up or rebuilds what builds still need from a peer that has crashed or, with `hasLeft`, was stopped.
-    package func nodeLost(_ peer: PeerID, hasLeft: Bool) {
+    package func nodeLost(_ peer: PeerID, hasLeft: Bool) async {
         for client in clients.values { client.crashes.nodeLost(peer, hasLeft: hasLeft) }
         handle(.nodeLost(peer))
     }

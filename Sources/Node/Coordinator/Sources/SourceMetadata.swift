@@ -1,6 +1,6 @@
 internal import ClusterModel
-internal import GitSource
-internal import ImageSource
+package import GitSource
+package import ImageSource
 internal import Interfaces
 internal import LLB
 internal import OCI
@@ -8,13 +8,18 @@ internal import Solver
 
 /// Resolves source metadata for frontends and clients without building: an image's digest and config, or a ref's
 /// commit.
-struct SourceMetadata: Sendable {
+package struct SourceMetadata: Sendable {
     let images: RegistryImageSource
     let layouts: OCILayoutSource
     let downloads: HTTPSource
     let repositories: GitSource
     /// The build for which sources are read; set by `serving`.
     var build: BuildIdentity?
+
+    package init(images: RegistryImageSource, layouts: OCILayoutSource, downloads: HTTPSource, repositories: GitSource)
+    {
+        (self.images, self.layouts, self.downloads, self.repositories) = (images, layouts, downloads, repositories)
+    }
 
     /// Returns a copy that reads sources in a build's cache scope.
     func serving(_ build: BuildIdentity) -> SourceMetadata {

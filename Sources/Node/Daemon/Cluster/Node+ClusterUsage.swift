@@ -1,6 +1,5 @@
 internal import Cluster
 internal import ClusterCache
-internal import Execution
 internal import Gossip
 package import Interfaces
 
@@ -13,7 +12,7 @@ extension Node {
         onEvent: @escaping @Sendable (_ node: String, UsageEvent) async throws -> Void
     ) async throws {
         let members = try Self.selectedMembers(nodes, of: await peers.cluster.allMembers)
-        let service = UsageService(dialer: peers.cluster, disk: executing.disk)
+        let service = UsageService(dialer: peers.cluster, disk: status.disk, cache: cache)
         try await withThrowingTaskGroup(of: Void.self) { group in
             for (index, (name, member)) in members.enumerated() {
                 if index >= Self.concurrentQueriesMax { try await group.next() }

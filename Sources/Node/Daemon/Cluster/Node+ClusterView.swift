@@ -1,168 +1,29 @@
-internal import Admission
 package import Authorization
 internal import Cluster
 internal import ClusterCache
 package import ClusterModel
 internal import Coordinator
-internal import Execution
-internal import Foundation
-internal import GoFormats
-internal import Gossip
 package import Interfaces
 internal import Login
-internal import OCI
-internal import SwiftProtobuf
+internal import Tasks
 internal import Wire
-internal import Worker
 
 /// This node's view of the cluster, for the client API.
 extension Node: ClusterView {
-    package func members() async -> [MemberView] {
-        let current = executing.slots.current
-        let keys = await peers.digests.keyCount
-        let keySet = await peers.keys.keySet
-        let (all, now) = await peers.cluster.membersNow
-        let stalls = peers.cluster.stalls
-        return all.map { member in
-            var view = MemberView()
-            view.name = member.name
-            view.id = "\(member.id)"
-            view.address = "\(member.address)"
-            view.state = Self.name(of: member.state)
-            view.incarnation = UInt64(member.incarnation)
-            view.slots = UInt32(clamping: member.slots)
-            view.running = UInt32(clamping: member.load.running)
-            view.queued = UInt32(clamping: member.load.queued)
-            view.labels = member.labels
-            view.labels[ListenerLabel.key] = nil
-            view.platforms = SchedulerShell.platforms(of: member)
-            view.cacheKeys = UInt64(clamping: member.cacheSummary.cacheKeys)
-            view.cacheBytes = UInt64(clamping: member.cacheSummary.cacheBytes)
-            view.version = member.version
-            view.self_p = member.id == selfID
-            view.loadAgeSeconds = view.isSelf ? 0 : member.loadAge(at: now)?.inSeconds ?? -1
-            view.alternatives = member.metadata.alternatives.map(\.description)
-            view.cpuBusy = Double(member.load.cpuBusy) / Self.cpuBusyMax
-            view.memoryFree = member.load.memoryFree
-            view.diskFree = member.load.diskFree
-            view.conditions = Self.conditions(of: member, keySet: view.isSelf ? member.load.keySet : keySet)
-            if member.isUp, stalls.blames(member) { view.conditions.append("transfers-stall") }
-            if view.isSelf {
-                view.running = UInt32(clamping: current.running)
-                view.queued = UInt32(clamping: current.queued)
-                view.cacheKeys = UInt64(clamping: keys)
-            }
-            return view
-        }.sorted { ($0.name, $0.id) < ($1.name, $1.id) }
-    }
+    package func members() async -> [MemberView] { await status.members() }
 
-    /// The value of `cpuBusy` in a load record that means 100%.
-    private static let cpuBusyMax = 255.0
+    package func builds(for viewer: BuildViewer = .unrestricted) async -> [BuildView] { status.builds(for: viewer) }
 
-    private static func conditions(of member: Member, keySet: UInt16) -> [String] {
-        guard member.isUp else { return [] }
-        var conditions: [String] = []
-        switch member.condition {
-        case .well: break
-        case .stalled: conditions.append("stalled")
-        case .udpBlocked: conditions.append("udp-blocked")
-        }
-        let flags = member.load.flags
-        if flags.contains(.stalled), member.condition != .stalled { conditions.append("stalled") }
-        if flags.contains(.udpBlocked), member.condition != .udpBlocked { conditions.append("udp-blocked") }
-        if flags.contains(.addressMismatch) { conditions.append("address-doubtful") }
-        if flags.contains(.draining) { conditions.append("draining") }
-        if member.load.hasFoundCorruption { conditions.append("corruption-found") }
-        if member.load.isDiskLow { conditions.append("disk-low") }
-        if member.metadata.capabilities.contains(.noStepNetwork) { conditions.append("no-step-network") }
-        if let fault = member.load.fault { conditions += ["unable", fault.condition] }
-        if member.load.keySet != keySet, member.loadAt != nil { conditions.append("key-set-differs") }
-        return conditions
-    }
+    package func counters() async -> NodeCounters { status.counters.current }
 
-    private static func name(of state: Member.State) -> String {
-        switch state {
-        case .alive: "alive"
-        case .suspect: "suspect"
-        case .dead: "dead"
-        case .left: "left"
-        }
-    }
-
-    package func builds(for viewer: BuildViewer = .unrestricted) async -> [BuildView] {
-        let orphaned = executing.executor.orphans.builds(for: viewer).sorted { $0.key < $1.key }.map { build, steps in
-            BuildView.with { ($0.ref, $0.running) = (build.rawValue, UInt32(clamping: steps)) }
-        }
-        return builds.views(for: viewer) + orphaned
-    }
-
-    package func counters() async -> NodeCounters { executing.counters.current }
-
-    package func scopes(within scope: CacheScope) async -> [ScopeView] {
-        let usage = executing.counters.scopes
-        // In a cluster without scopes, the status must not wait for peers.
-        guard !scope.isRoot || !settings.scopes.tables.isEmpty || !usage.teams.isEmpty else { return [] }
-        return await ScopeUsageService(counters: usage, dialer: peers.cluster).total(within: scope)
-    }
+    package func scopes(within scope: CacheScope) async -> [ScopeView] { await status.scopes(within: scope) }
 
     package func policy(of identity: ClientIdentity) -> (isUntrusted: Bool, limits: [LimitView]) {
-        let (scope, client) = (identity.scope, identity.verifiedName)
-        let (shares, isUntrusted) = (executing.executor.shares, settings.scopes.isUntrusted(scope))
-        // These follow the machine, and no table of a scope sets them.
-        let sizes: [(key: String, scope: CacheScope, value: String?)] = [
-            ("step-memory", .root, steps.memoryBytes(of: shares.account(of: scope)).map(ByteSize.formatExact)),
-            ("builds", scope, shares.share(of: .builds, for: scope, client: client).most.map(String.init)),
-            ("containers", scope, shares.share(of: .containers, for: scope, client: client).most.map(String.init)),
-        ]
-        let limits = sizes.compactMap { key, scope, value in
-            value.map { value in LimitView.with { ($0.key, $0.values, $0.scope) = (key, [value], scope.description) } }
-        }
-        let disk = executing.disk.byteLimits(of: scope)
-        return (isUntrusted, settings.limits(of: scope, disk: disk, cacheBytes: executing.disk.capacity) + limits)
+        status.policy(of: identity)
     }
 
     package func gossip(for viewer: BuildViewer = .unrestricted) async -> GossipView {
-        let (cluster, digests, keys) = (peers.cluster, peers.digests, peers.keys)
-        var view = GossipView()
-        view.seeds = await peers.seeds.views
-        view.keys = await keys.view
-        view.counters =
-            await GossipDiagnostics(gossip: cluster.counters, links: peers.links.counters(), map: digests.counters)
-            .counters
-        view.counters["localHealth"] = UInt64(max(0, await cluster.localHealth))
-        view.counters["keys.ringsExchanged"] = await keys.exchanges
-        view.counters["keys.ringsFailed"] = await keys.exchangesFailed
-        view.counters["clockJumps"] = await cluster.clockJumps
-        view.counters["newsDropped"] = await cluster.eventsDropped
-        view.counters["seedsUnresolved"] = await peers.seeds.failures
-        view.counters["cacheMap.digestsBehind"] = UInt64(await digests.digestsBehind(cluster.membersNow.0))
-        view.counters["mdns.malformed"] = await peers.discovery?.malformed ?? 0
-        view.warnings = await cluster.warnings
-        for member in await cluster.allMembers where member.isUp {
-            if cluster.stalls.blames(member) {
-                view.warnings.append(
-                    "node \(member.name) is avoided because its transfers stall; \(StallMonitor.remedy)")
-            }
-            if member.id == selfID, settings.worker.networkMode != .none, let problem = steps.networkProblem {
-                view.warnings.append("steps on node \(member.name) have no network: \(problem)")
-            }
-            guard let fault = member.load.fault else { continue }
-            let reason = member.id == selfID ? executing.health.missing?.description : nil
-            view.warnings.append("node \(member.name) gets no steps: \(reason ?? fault.description)")
-        }
-        if let damage = executing.integrity.recentDamage {
-            let count = executing.integrity.counts.found.values.reduce(0, +)
-            view.warnings.append(
-                "node \(settings.name) has quarantined corrupt data (\(count) in total); check its disk and memory."
-                    // The description may name a file of any scope.
-                    + (viewer.seesAll ? " Most recent: \(damage)" : ""))
-        }
-        for seed in view.seeds where !seed.error.isEmpty { view.warnings.append("seed \(seed.name): \(seed.error)") }
-        let joined = Set(cluster.livePeers.map(\.address))
-        for address in await peers.seeds.addresses where !joined.contains(address) {
-            if let refusal = await cluster.refusal(by: address) { view.warnings.append(refusal) }
-        }
-        return view
+        await status.gossip(for: viewer)
     }
 
     package func links() async -> LinksView {
@@ -171,22 +32,22 @@ extension Node: ClusterView {
         return LinksView(counters, reports, name: peers.cluster.name(of:))
     }
 
-    package var revokedIdentities: [String] { server.revokedIdentities.names }
+    package var revokedIdentities: [String] { revocations.names }
 
-    package func isRevoked(_ identity: String) -> Bool { server.revokedIdentities.revokes(identity) }
+    package func isRevoked(_ identity: String) -> Bool { revocations.revokes(identity) }
 
     package func waitUntilRevoked(_ identity: String) async throws {
-        try await server.revokedIdentities.waitUntilRevoked(identity)
+        try await revocations.waitUntilRevoked(identity)
     }
 
     package func waitForRevocations() async -> String? {
-        if await server.revokedIdentities.waitUntilCurrent() { return nil }
+        if await revocations.waitUntilCurrent() { return nil }
         return "node \(settings.name) has not reached its cluster yet, so it does not know which clients are revoked; "
             + "try again, or use another node"
     }
 
     package func setRevoked(_ identity: String, _ isRevoked: Bool) async throws -> [String] {
-        try await server.revokedIdentities.set(identity, isRevoked: isRevoked)
+        try await revocations.set(identity, isRevoked: isRevoked)
     }
 
     package func signPullToken(_ token: PullToken) throws -> String { try peers.pullTokens.sign(token) }
@@ -195,10 +56,7 @@ extension Node: ClusterView {
         peers.pullTokens.verify(text, at: PeerLinks.unixSeconds)
     }
 
-    package var registryHosts: [String] {
-        guard settings.savedImages.registryNames.isEmpty else { return settings.savedImages.registryNames }
-        return dashboardURL.map { [String($0.drop { $0 != "/" }.dropFirst(2))] } ?? []
-    }
+    package var registryHosts: [String] { settings.registryHosts(advertising: peers.address) }
 
     package func changeKeys(_ change: KeyChange) async throws -> [KeyView] {
         try await peers.keys.change(change)
@@ -209,10 +67,10 @@ extension Node: ClusterView {
         builds.report(of: reference, for: viewer)
     }
 
-    package func diagnose() async -> [Finding] { await server.doctor.diagnoseCluster() }
+    package func diagnose() async -> [Finding] { await doctor.diagnoseCluster() }
 
     package func leave() async {
         await peers.cluster.leave()
-        finishLeaving()
+        left.fulfil(())
     }
 }

@@ -11,12 +11,16 @@ extension PeerService {
 }
 
 /// Sums the usage of cache scopes over the cluster.
-struct ScopeUsageService: Sendable {
+struct ScopeUsageService: NodeComponent {
     /// Short, because `peerbuild status` is needed most while a peer hangs.
     private static let timeout = Duration.seconds(1)
 
     let counters: ScopeUsageCounters
     let dialer: any PeerDialer
+
+    func register(in services: inout PeerServiceRegistry) {
+        services.register(unary: .scopeUsage) { request, _ in try serve(request) }
+    }
 
     func serve(_ path: Google_Protobuf_StringValue) throws -> Peerbuild_V1_ScopeStatusList {
         let scope = try PeerMessage.scope(path.value)

@@ -416,6 +416,10 @@ package struct NodeConfiguration: Sendable {
         /// The address that the HTTP server is bound to, or nil if it is off.
         package var httpAddress: PeerAddress?
         package var httpHasTLS = false
+        /// The DNS names and IP addresses in the node's certificate.
+        package var certifiedHosts: [String] = []
+        /// The builds of the client API, which peers may follow and cancel; nil without one.
+        package var runningBuilds: (any RunningBuilds)?
         /// Nil without `login.authorityKey`.
         package var signCertificate: CertificateSigner?
         /// Whether `api.tlsCA` has a CA that `peerbuild cert init` did not make.

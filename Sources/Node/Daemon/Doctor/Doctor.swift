@@ -11,10 +11,15 @@ internal import Tasks
 internal import Wire
 internal import Worker
 
+extension PeerService {
+    /// Runs the checks of `peerbuild doctor`.
+    static let doctor = Self("doctor")
+}
+
 /// Runs the checks of `peerbuild doctor` on one node, for its own clients and for peers.
 ///
 /// Peers exchange JSON on the `doctor` service. The checks of connections are in `Doctor+Connections.swift`.
-final class Doctor: Sendable {
+final class Doctor: NodeComponent {
     /// A peer's request.
     struct Request: Codable {
         /// Whether to run all checks of the node.
@@ -41,15 +46,15 @@ final class Doctor: Sendable {
     private static let concurrentChecksMax = 64
 
     let settings: NodeConfiguration
-    let peers: ClusterComponents
-    private let executing: ExecutionParts
+    let peers: PeerNetwork
+    private let health: RuntimeHealth
     private let steps: ContainerExecutor
     /// The latest UDP probes of each member.
     let probes = Mutex<[PeerID: (id: UInt8, bytes: Int)]>([:])
     let nextProbe = Atomic<UInt8>(0)
 
-    init(_ settings: NodeConfiguration, peers: ClusterComponents, executing: ExecutionParts, steps: ContainerExecutor) {
-        (self.settings, self.peers, self.executing, self.steps) = (settings, peers, executing, steps)
+    init(_ settings: NodeConfiguration, peers: PeerNetwork, health: RuntimeHealth, steps: ContainerExecutor) {
+        (self.settings, self.peers, self.health, self.steps) = (settings, peers, health, steps)
     }
 
     /// Runs the checks on all members, then compares their clocks and sends them full-size packets.
@@ -84,7 +89,7 @@ final class Doctor: Sendable {
     /// Starts an empty container, which needs the disk, overlayfs, cgroups and the runtime.
     private func diagnoseContainers() async -> [Finding] {
         var findings = [diagnoseDisk()].compactMap(\.self)
-        guard let lack = await executing.health.check() else {
+        guard let lack = await health.check() else {
             return findings + [
                 Finding(.ok, .overlayfs, "layers can be mounted"), Finding(.ok, .runtime, "a container starts"),
             ]
@@ -130,6 +135,10 @@ final class Doctor: Sendable {
             try await stream.send(Array(try JSONEncoder().encode(request)))
             return try JSONDecoder().decode(Response.self, from: Data(try await stream.receive() ?? []))
         }
+    }
+
+    func register(in services: inout PeerServiceRegistry) {
+        services.register(.doctor) { try await self.serve($0, from: $1) }
     }
 
     func serve(_ stream: any PeerStream, from peer: PeerID) async throws {

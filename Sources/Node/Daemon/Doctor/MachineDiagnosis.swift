@@ -25,7 +25,7 @@ package enum MachineDiagnosis {
     private static func run(_ probe: NodeConfiguration, root: String, _ logger: Logger) async -> [Finding] {
         do {
             let node = try await Node(probe, logger: logger)
-            let findings = await node.server.doctor.diagnoseNode()
+            let findings = await node.doctor.diagnoseNode()
             await node.stop(leaving: false)
             return findings
                 + (probe.cluster.bind.port == 0 ? [] : [Finding(.ok, .ports, "\(probe.cluster.bind) is free")])

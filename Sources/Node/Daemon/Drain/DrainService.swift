@@ -5,8 +5,13 @@ internal import Interfaces
 internal import SwiftProtobuf
 internal import Tasks
 
+extension PeerService {
+    /// Drains, cordons or uncordons a node.
+    static let drain = Self("drain")
+}
+
 /// The client and server sides of the drain service, which lets a client of one node cordon or drain any member.
-struct DrainService: Sendable {
+struct DrainService: NodeComponent {
     /// Cordons or uncordons a member if `cordon` is set, and otherwise drains it.
     typealias Request = Peerbuild_Peer_V1_DrainRequest
 
@@ -65,6 +70,10 @@ struct DrainService: Sendable {
         guard !request.hasCordon else { return try await own.setCordoned(request.cordon) }
         let timeout = request.hasTimeoutMilliseconds ? Duration.milliseconds(request.timeoutMilliseconds) : nil
         try await own.run(within: timeout, onProgress: onProgress)
+    }
+
+    func register(in services: inout PeerServiceRegistry) {
+        services.register(.drain) { stream, _ in try await serve(stream) }
     }
 
     /// Serves a peer's request.

@@ -17,7 +17,7 @@ struct NodeMetrics: Sendable {
     init(_ node: Node, certificateExpiry: @escaping @Sendable () -> Int?) {
         self.node = node
         self.certificateExpiry = certificateExpiry
-        store = StoreSizes(node, jobs: node.jobs)
+        store = StoreSizes(node.cache, jobs: node.jobs)
     }
 
     func response(for viewer: BuildViewer) async -> HTTPServerResponse {
@@ -35,7 +35,7 @@ struct NodeMetrics: Sendable {
         Self.addSavings(meters, counters, to: &text)
         addDisk(sizes, meters, to: &text)
         Self.addSavedImages(node.savedImages.usage, to: &text)
-        let teams = node.executing.counters.scopes.teams
+        let teams = node.status.counters.scopes.teams
         Self.addScopes(teams.filter { CacheScope($0.key).map(viewer.sees) ?? viewer.seesAll }, to: &text)
         text.add(
             "peerbuild_trace_dropped_bytes_total",
@@ -153,8 +153,8 @@ struct NodeMetrics: Sendable {
         }
         text.add("peerbuild_collection_seconds", "Duration of garbage collections.", [([:], meters.gcDurations)])
         text.add("peerbuild_collection_freed_bytes_total", "Bytes that garbage collection freed.", meters.gcFreedBytes)
-        let integrity = node.executing.integrity.counts
-        let found = StoreIntegrity.Kind.allCases.map { ($0.rawValue, integrity.found[$0, default: 0]) }
+        let integrity = node.root.stores.corruption.counts
+        let found = CorruptionLog.Kind.allCases.map { ($0.rawValue, integrity.found[$0, default: 0]) }
         text.add(
             "peerbuild_corruptions_total", "Corrupt items that this node quarantined.", by: "kind",
             Dictionary(uniqueKeysWithValues: found))

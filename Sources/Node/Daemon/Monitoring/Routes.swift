@@ -37,7 +37,7 @@ package struct Routes: Sendable {
         if hasCredentials, let refusal = await node.waitForRevocations() {
             return Self.registryPaths.failure(refusal, 503)
         }
-        return await DistributionRoutes(index: node.savedImages, blobs: node.executing.savedBlobs)
+        return await DistributionRoutes(index: node.savedImages, blobs: node.imageBackend.savedBlobs)
             .respond(request, authorize: authorize)
     }
 
@@ -51,7 +51,7 @@ package struct Routes: Sendable {
         case "/readyz": return node.isJoining ? .text("joining", status: 503) : .text("ok")
         case "/api/v1/load": return await node.clusterLoad().response(platform: request.query["platform"])
         case AccessRules.loginPath where node.settings.process.httpHasTLS:
-            return await node.server.logins.respond(request)
+            return await node.logins.respond(request)
         case AccessRules.loginPath:
             return .text("a login needs TLS; start the node with --http HOST:PORT and the --tls flags", status: 403)
         case "/metrics": return await metrics.response(for: viewer)

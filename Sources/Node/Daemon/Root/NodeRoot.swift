@@ -21,8 +21,6 @@ struct NodeRoot: Sendable {
     let bootID: UInt64
     let stores: NodeStores
     let ring: ClusterKeyRing
-    /// The corruption of the record store, if it had to be replaced.
-    let recordsDamage: String?
 
     var path: String { stores.root }
 
@@ -36,15 +34,23 @@ struct NodeRoot: Sendable {
         identity = try NodeIdentity.loadOrCreate(file: root + "/identity")
         selfID = PeerID(rawValue: identity.id)
         bootID = try BootID.next(file: root + "/boot", unixSeconds: settings.process.startSeconds)
-        let snapshots = try SnapshotStore(root: root + "/snapshots")
+        let snapshots = try SnapshotStore(
+            root: root + "/snapshots",
+            onFailedCopy: { layer, error in
+                logger.warning(
+                    "the files of a COPY could not be written; the step runs again when its result is needed",
+                    metadata: ["layer": "\(layer)", "error": "\(error)"])
+            })
         try FileSystemCheck(root: root, snapshots: snapshots, logger: logger).run()
         if snapshots.droppedLayers > 0 {
             logger.notice("layers of another format were dropped", metadata: ["count": "\(snapshots.droppedLayers)"])
         }
-        let records: RecordStore
-        (records, recordsDamage) = try Self.openRecords(at: root + "/records.sqlite")
+        let corruption = CorruptionLog(logger: logger)
+        let (records, damage) = try Self.openRecords(at: root + "/records.sqlite")
+        if let damage { corruption.record(.records, damage) }
+        let blobs = try ContentStore(root: root + "/content", onDamage: { corruption.record(.blob, $0) })
         stores = NodeStores(
-            root: root, snapshots: snapshots, blobs: try ContentStore(root: root + "/content"), records: records)
+            root: root, snapshots: snapshots, blobs: blobs, records: records, corruption: corruption)
         snapshots.setSizes(try stores.records.layerSizes())
         guard settings.process.hasClusterKey || settings.cluster.bind.isLoopback else {
             throw NodeError.publicBind(settings.cluster.bind)

@@ -5,7 +5,7 @@ internal import Interfaces
 internal import Logging
 internal import Scheduler
 internal import Synchronization
-package import Tasks
+internal import Tasks
 internal import Telemetry
 
 /// A step that runs on this node for all requesters that wait for it, local or remote.
@@ -182,9 +182,11 @@ package final class OrphanedRuns: Sendable {
     /// The time for which an orphaned step keeps running.
     static let orphanTimeout = Duration.seconds(120)
 
-    /// Waits until a client's identity is revoked; stays pending on a node that knows no identities.
-    package let revocation = Promise<@Sendable (_ identity: String) async throws -> Void>()
+    /// Returns once a client's identity is revoked; throws `CancellationError`.
+    package typealias RevocationWait = @Sendable (_ identity: String) async throws -> Void
 
+    /// Nil where no identity can be revoked.
+    private let waitUntilRevoked: RevocationWait?
     private let jobs: TaskRegistry
     private let logger: Logger
     private let clock: any NodeClock
@@ -192,7 +194,11 @@ package final class OrphanedRuns: Sendable {
     /// The steps that are kept, with the build that started each.
     private let runs = Mutex<[(build: BuildIdentity?, run: SharedRun, gracePeriod: Int)]>([])
 
-    init(jobs: TaskRegistry, logger: Logger, clock: any NodeClock, orphanTimeout: Duration = orphanTimeout) {
+    init(
+        jobs: TaskRegistry, logger: Logger, clock: any NodeClock, orphanTimeout: Duration = orphanTimeout,
+        waitUntilRevoked: RevocationWait? = nil
+    ) {
+        self.waitUntilRevoked = waitUntilRevoked
         (self.jobs, self.logger, self.clock, self.orphanTimeout) = (jobs, logger, clock, orphanTimeout)
     }
 
@@ -207,8 +213,10 @@ package final class OrphanedRuns: Sendable {
         jobs.start(for: .current) { [self] in
             defer { runs.withLock { $0.removeAll { $0.run === run && $0.gracePeriod == gracePeriod } } }
             _ = try? await withTimeout(orphanTimeout, clock: clock) { [self] in
-                guard let client = build?.client, !client.isEmpty else { return await run.waitUntilEnded() }
-                try await firstToEnd(run.waitUntilEnded) { try await self.revocation.value(client) }
+                guard let client = build?.client, !client.isEmpty, let waitUntilRevoked else {
+                    return await run.waitUntilEnded()
+                }
+                try await firstToEnd(run.waitUntilEnded) { try await waitUntilRevoked(client) }
             }
             guard run.gracePeriodExpired(gracePeriod), !Task.isCancelled else { return }
             logger.warning(

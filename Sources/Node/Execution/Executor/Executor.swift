@@ -53,7 +53,8 @@ package struct Executor: Sendable {
     package init(
         runner: any StepRunner, layers: any LayerStore, records: any RecordProvider, slots: Slots,
         claimServer: ClaimServer, dialer: any PeerDialer, clock: any NodeClock, counters: RuntimeCounters,
-        shares: NodeShares = NodeShares(), jobs: TaskRegistry, logger: Logger
+        shares: NodeShares = NodeShares(), waitUntilRevoked: OrphanedRuns.RevocationWait? = nil, jobs: TaskRegistry,
+        logger: Logger
     ) {
         self.shares = shares
         self.runner = runner
@@ -70,7 +71,7 @@ package struct Executor: Sendable {
             count: Self.fileOperationsMax, spare: SlotQueue.spareSlots(beside: Self.fileOperationsMax), clock: clock)
         scopeSlots = ScopeSlots(dialer: dialer, clock: clock)
         waiting = WaitingSteps(clock: clock)
-        orphans = OrphanedRuns(jobs: jobs, logger: logger, clock: clock)
+        orphans = OrphanedRuns(jobs: jobs, logger: logger, clock: clock, waitUntilRevoked: waitUntilRevoked)
         remote = RemoteExecution(dialer: dialer, jobs: jobs)
     }
 

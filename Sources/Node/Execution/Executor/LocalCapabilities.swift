@@ -1,4 +1,5 @@
 package import Authorization
+internal import Cluster
 package import ClusterModel
 package import Interfaces
 internal import LLB
@@ -9,7 +10,7 @@ internal import Synchronization
 package import Worker
 
 /// This node's current capabilities, and the executor's check of a step against them.
-package final class LocalCapabilities: Sendable {
+package final class LocalCapabilities: NodeComponent {
     /// The time for which detected emulators and devices are cached.
     private static let detectionInterval = Duration.seconds(3)
     private static let networkRetryInterval = Duration.seconds(10)
@@ -65,7 +66,7 @@ package final class LocalCapabilities: Sendable {
     }
 
     /// Probes a broken step network until it works again; ends when the task is cancelled.
-    package func watchNetwork() async {
+    package func run() async {
         while (try? await Task.sleep(for: Self.networkRetryInterval)) != nil {
             if steps.networkProblem != nil { await steps.probeNetwork(maxAge: Self.networkRetryInterval / 2) }
         }

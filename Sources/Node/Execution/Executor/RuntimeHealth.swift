@@ -1,5 +1,5 @@
-internal import Cluster
-internal import Logging
+package import Cluster
+package import Logging
 internal import Synchronization
 internal import Tasks
 package import Worker
@@ -8,17 +8,23 @@ package import Worker
 ///
 /// The probe runs when the node starts, periodically while it fails, and after each failure that the node may have
 /// caused.
-package final class RuntimeHealth: Sendable {
+package final class RuntimeHealth: NodeComponent {
     /// The time between probes while the node cannot run steps.
     static let retryInterval = Duration.seconds(10)
 
     /// Runs an empty container and returns the missing capability; throws if it was cancelled.
     private let probe: @Sendable () async throws -> MissingCapability?
+    private let onChange: @Sendable () -> Void
     private let logger: Logger
     private let known = Mutex<MissingCapability?>(nil)
     private let probes: SingleFlight<NoKey, Void>
 
-    init(jobs: TaskRegistry, logger: Logger, probe: @escaping @Sendable () async throws -> MissingCapability?) {
+    /// `onChange` is called when `missing` has changed.
+    package init(
+        jobs: TaskRegistry, logger: Logger, onChange: @escaping @Sendable () -> Void = {},
+        probe: @escaping @Sendable () async throws -> MissingCapability?
+    ) {
+        self.onChange = onChange
         self.logger = logger
         self.probe = probe
         probes = SingleFlight(jobs: jobs)
@@ -37,6 +43,7 @@ package final class RuntimeHealth: Sendable {
     private func record(_ found: MissingCapability?) {
         let before = known.withLock { exchange(&$0, with: found) }
         guard before?.fault != found?.fault else { return }
+        onChange()
         if let found {
             logger.error("this node cannot run steps, so they are scheduled on other nodes: \(found)")
         } else {
@@ -45,15 +52,10 @@ package final class RuntimeHealth: Sendable {
     }
 
     /// Probes now, and repeatedly while steps cannot run, until the task is cancelled.
-    ///
-    /// Calls `onProbe` after each probe.
-    package func watch(_ onProbe: @Sendable () async -> Void) async {
+    package func run() async {
         _ = await check()
-        await onProbe()
         while (try? await Task.sleep(for: Self.retryInterval)) != nil {
-            guard missing != nil else { continue }
-            _ = await check()
-            await onProbe()
+            if missing != nil { _ = await check() }
         }
     }
 }

@@ -1,15 +1,15 @@
 internal import Authorization
 internal import CacheMap
 internal import CacheRecords
-internal import Cluster
+package import Cluster
 package import ClusterCache
 package import ClusterModel
 internal import Files
-internal import GitSource
-internal import ImageSource
+package import GitSource
+package import ImageSource
 package import Interfaces
 internal import LLB
-internal import Logging
+package import Logging
 package import OCI
 package import Scheduler
 internal import Snapshots
@@ -34,6 +34,18 @@ package struct WorkerStepRunner: StepRunner {
     let logger: Logger
     let usage: ScopeUsageCounters
     package let cpuSpeed = CPUSpeed.measure()
+
+    package init(
+        steps: ContainerExecutor, images: RegistryImageSource, repositories: GitSource, records: RecordIndex,
+        fetcher: LayerFetcher, disk: GarbageCollector, health: RuntimeHealth, capabilities: LocalCapabilities,
+        dialer: any PeerDialer, usage: ScopeUsageCounters, jobs: TaskRegistry, logger: Logger
+    ) {
+        (self.steps, self.images, self.repositories, self.records) = (steps, images, repositories, records)
+        (self.fetcher, self.disk, self.health, self.capabilities) = (fetcher, disk, health, capabilities)
+        (self.dialer, self.usage, self.logger) = (dialer, usage, logger)
+        files = FileOperations(snapshots: fetcher.snapshots)
+        prefetcher = Prefetcher(fetcher, jobs: jobs)
+    }
 
     package var node: NodeInfo { capabilities.node }
 

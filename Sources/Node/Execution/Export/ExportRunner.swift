@@ -33,7 +33,15 @@ package struct ExportRunner: ExportHost {
     package let fetcher: LayerFetcher
     /// The directory for temporary mount points and attestation files.
     let workDirectory: String
-    package var savedImages = SavedImageClient()
+    package let savedImages: SavedImageClient
+
+    package init(
+        loader: ImageLoader, registry: RegistryClient, fetcher: LayerFetcher, workDirectory: String,
+        savedImages: SavedImageClient = SavedImageClient()
+    ) {
+        (self.loader, self.registry, self.fetcher) = (loader, registry, fetcher)
+        (self.workDirectory, self.savedImages) = (workDirectory, savedImages)
+    }
 
     /// Fetches the layers that are missing here, runs the exporter, and returns its response.
     package func run(

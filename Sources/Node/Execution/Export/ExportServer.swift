@@ -14,7 +14,7 @@ extension PeerService {
 typealias ExportResult = Peerbuild_Peer_V1_ExportEvent.OneOf_Event
 
 /// The server of the `export` service, whose calls stream progress and end with a result or a failure.
-package struct ExportServer: Sendable {
+package struct ExportServer: NodeComponent {
     private let exports: PeerExportService
     private let cachePush: CachePush
     private let imagePush: SavedImagePush
@@ -23,6 +23,10 @@ package struct ExportServer: Sendable {
         self.exports = exports
         self.cachePush = cachePush
         self.imagePush = imagePush
+    }
+
+    package func register(in services: inout PeerServiceRegistry) {
+        services.register(.export) { stream, _ in try await serve(stream) }
     }
 
     /// Serves one call, and stops if the caller ends the stream.

@@ -1,4 +1,4 @@
-internal import Cluster
+package import Cluster
 internal import ClusterCache
 package import ClusterModel
 internal import Exporters
@@ -15,6 +15,11 @@ package struct PeerExportService: Sendable {
     package let runner: ExportRunner
     let dialer: any PeerDialer
     let trees: (any TreeSender)?
+
+    /// `trees` sends directories to the clients of other coordinators; it is nil if the node has no client API.
+    package init(runner: ExportRunner, dialer: any PeerDialer, trees: (any TreeSender)?) {
+        (self.runner, self.dialer, self.trees) = (runner, dialer, trees)
+    }
 
     func serve(_ message: Peerbuild_Peer_V1_ExportRequest, on stream: any PeerStream) async throws {
         let request = try request(message)

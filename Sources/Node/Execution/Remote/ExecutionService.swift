@@ -10,8 +10,13 @@ internal import Synchronization
 internal import Tasks
 internal import Telemetry
 
+extension PeerService {
+    /// Runs a step.
+    package static let execute = Self("execute", delaysDrain: true)
+}
+
 /// Runs vertices for other nodes: the server of the `execute` service.
-package struct ExecutionService: Sendable {
+package struct ExecutionService: NodeComponent {
     static let inputsMax = 4_096
     /// More than a coordinator needs to list; it rejects any further node itself.
     private static let excludedNodesMax = 256
@@ -30,6 +35,11 @@ package struct ExecutionService: Sendable {
         self.executor = executor
         self.dialer = dialer
         self.clients = clients
+    }
+
+    package func register(in services: inout PeerServiceRegistry) {
+        services.register(.execute) { stream, _ in try await serve(stream) }
+        services.register(.inputs) { stream, _ in try await serveInputs(stream) }
     }
 
     /// Runs the vertex that a peer sends, or lets the peer join the local run of its key, until the stream ends.

@@ -1,10 +1,15 @@
-internal import Cluster
+package import Cluster
 package import ClusterModel
 internal import Interfaces
 internal import LLB
 package import Solver
 internal import SwiftProtobuf
 internal import Tasks
+
+extension PeerService {
+    /// Fetches the inputs of a step that may run on the node.
+    package static let inputs = Self("inputs")
+}
 
 /// The client of the `inputs` service.
 extension Executor {

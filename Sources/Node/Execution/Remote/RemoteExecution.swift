@@ -8,7 +8,7 @@ internal import Synchronization
 internal import Tasks
 
 /// Runs a vertex on a peer: the client of the `execute` service.
-package final class RemoteExecution: Sendable {
+package final class RemoteExecution: NodeComponent {
     /// The time that a peer has to read the failover message; afterwards the step ends with its stream.
     private static let detachTimeout = Duration.seconds(5)
 
@@ -26,7 +26,7 @@ package final class RemoteExecution: Sendable {
     ///
     /// They break with their links instead. The steps then keep running for a while, as when a coordinator dies, so
     /// that their builds can fail over.
-    package func beginShutdown() { kept.withLock { $0 = $0 ?? [] } }
+    package func stop(leaving: Bool) async { kept.withLock { $0 = $0 ?? [] } }
 
     /// Runs the vertex on `peer`.
     ///

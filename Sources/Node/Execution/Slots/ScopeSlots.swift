@@ -1,4 +1,4 @@
-internal import Cluster
+package import Cluster
 package import ClusterModel
 internal import Gossip
 package import Interfaces
@@ -7,12 +7,17 @@ internal import Scheduler
 internal import SwiftProtobuf
 internal import Tasks
 
+extension PeerService {
+    /// Grants the slots of a cache scope.
+    package static let scopeSlots = Self("scopeSlots")
+}
+
 /// Limits how many steps of a cache scope and its descendants run at once in the whole cluster.
 ///
 /// A step first takes one of the scope's slots at its coordinator, and then one at the scope's arbiter, which
 /// rendezvous hashing chooses. A new arbiter does not know the steps that already run, and without a reachable one each
 /// coordinator enforces the limit alone.
-package struct ScopeSlots: Sendable {
+package struct ScopeSlots: NodeComponent {
     /// Slots that a step has taken.
     package struct Held: Sendable {
         fileprivate let queue: Slots
@@ -116,6 +121,10 @@ package struct ScopeSlots: Sendable {
 
     private static func arbiterRequest(_ message: Peerbuild_Peer_V1_ScopeSlotRequest) throws -> SlotRequest {
         request(message, in: .scopeAtArbiter(try PeerMessage.scope(message.scope), isUntrusted: message.isUntrusted))
+    }
+
+    package func register(in services: inout PeerServiceRegistry) {
+        services.register(.scopeSlots) { stream, _ in try await serve(stream) }
     }
 
     /// Serves the peer service `scopeSlots`.

@@ -7,11 +7,16 @@ package import Solver
 internal import Tasks
 internal import Wire
 
+extension PeerService {
+    /// Returns pages of cache-map digests.
+    package static let digests = Self("digests")
+}
+
 /// The shell of the cache map: it feeds gossip records, datagrams, streams and a timer to `MapExchange` and performs
 /// the effects.
-package actor CacheMapShell {
+package actor CacheMapShell: NodeComponent {
     /// Answers a peer's query for exact keys.
-    package typealias QueryHandler = @Sendable (HaveQuery) async -> HaveResponse
+    package typealias QueryHandler = @Sendable (HaveQuery) -> HaveResponse
 
     /// Creates this node's `MapExchange` from the map key, the epoch, the cluster size and the last run's position.
     package typealias ExchangeMaker = @Sendable ([UInt8], UInt32, Int, SavedPosition?) throws -> MapExchange
@@ -32,8 +37,7 @@ package actor CacheMapShell {
     private let savePath: String
     private let logger: Logger
     private let origin: ContinuousClock.Instant
-    private let loadChanged: @Sendable () async -> Void
-    private var queryHandler: QueryHandler?
+    private let loadChanged: @Sendable () -> Void
     private var warnings = RateLimitedLog<String>()
     /// The events for the membership protocol, which are delivered in the order of the effects.
     private let (outgoing, outgoingFeed) = AsyncStream.makeStream(
@@ -42,7 +46,7 @@ package actor CacheMapShell {
     package init(
         exchange: MapExchange, makeExchange: @escaping ExchangeMaker, queries: KeyQueryBatcher, cluster: ClusterShell,
         jobs: TaskRegistry, savePath: String,
-        origin: ContinuousClock.Instant, logger: Logger, loadChanged: @escaping @Sendable () async -> Void
+        origin: ContinuousClock.Instant, logger: Logger, loadChanged: @escaping @Sendable () -> Void
     ) {
         self.exchange = exchange
         self.makeExchange = makeExchange
@@ -57,11 +61,12 @@ package actor CacheMapShell {
 
     private var now: MonotonicInstant { MonotonicInstant(nanoseconds: (ContinuousClock.now - origin).nanoseconds) }
 
-    /// Starts the background task, which runs until the jobs are stopped.
-    ///
-    /// `queryHandler` answers peers' queries.
-    package func start(_ queryHandler: @escaping QueryHandler) {
-        self.queryHandler = queryHandler
+    package nonisolated func register(in services: inout PeerServiceRegistry) {
+        services.register(.digests) { stream, _ in try await self.serve(stream) }
+    }
+
+    /// Starts to pass events to the membership protocol, until the jobs are stopped.
+    package func start() async {
         outgoingFeed.yield(.mapRootChanged(exchange.mapRoot))
         jobs.start { [outgoing, cluster] in for await event in outgoing { await cluster.handle(event) } }
     }
@@ -107,7 +112,7 @@ package actor CacheMapShell {
     /// Announces keys whose records are durable.
     package func add(_ entries: [MapEntry]) async {
         handle(.added(entries))
-        await loadChanged()
+        loadChanged()
     }
 
     /// Records that these local results were just used, without waiting.
@@ -120,17 +125,15 @@ package actor CacheMapShell {
     /// Call it at least one protocol period before their records are deleted.
     package func remove(_ keys: [CacheKey]) async {
         handle(.removed(keys))
-        await loadChanged()
+        loadChanged()
     }
 
     // MARK: Cluster
 
     /// Updates the live members, and drops the digest of one that is down.
-    ///
-    /// `clusterSize` includes this node.
-    package func memberChanged(_ change: MemberChange, clusterSize: Int) {
+    package func memberChanged(_ change: MemberChange) async {
         guard change.member.id != cluster.selfID else { return }
-        self.clusterSize = clusterSize
+        clusterSize = cluster.livePeers.count + 1
         live[change.member.id] = change.member.isUp ? change.member.bootID : nil
         handle(
             .member(
@@ -157,11 +160,11 @@ package actor CacheMapShell {
             handle(.member(peer, isLive: true, bootID: boot, clusterSize: clusterSize))
         }
         logger.notice("rebuilt the cache map with the cluster's map key")
-        await loadChanged()
+        loadChanged()
     }
 
     /// Serves a peer that lacks parts of the digests.
-    package nonisolated func serve(_ stream: any PeerStream) async throws {
+    private nonisolated func serve(_ stream: any PeerStream) async throws {
         guard let message = try await stream.receive() else { return }
         guard let parts = await answer(message) else {
             throw PeerCallError.malformed("a digest message of the wrong kind")
@@ -220,16 +223,22 @@ package actor CacheMapShell {
 
     private func expireQueries() { perform(queries.exchange.expire(at: now)) }
 
-    private func answer(_ request: HaveQuery, to peer: PeerID) {
-        guard let queryHandler else { return }
-        jobs.start { [outgoingFeed] in
-            outgoingFeed.yield(.sendDirect(DigestMessage.haveResponse(await queryHandler(request)).encoded(), to: peer))
+    /// Handles a peer's datagram; `answer` responds if it is a query.
+    package func receive(_ datagram: [UInt8], from peer: PeerID, answer: @escaping QueryHandler) {
+        for effect in exchange.handle(.direct(datagram, from: peer), at: now) {
+            guard case .asked(let request, _) = effect else {
+                perform(effect)
+                continue
+            }
+            jobs.start { [outgoingFeed] in
+                outgoingFeed.yield(.sendDirect(DigestMessage.haveResponse(answer(request)).encoded(), to: peer))
+            }
         }
     }
 
     // MARK: Effects
 
-    /// Passes an event to the protocol, such as a record that arrived by gossip or by datagram.
+    /// Passes an event to the protocol, such as a record that arrived by gossip.
     package func handle(_ event: MapExchange.Event) {
         for effect in exchange.handle(event, at: now) { perform(effect) }
     }
@@ -242,10 +251,9 @@ package actor CacheMapShell {
         case .fetch(let id, let peer, let message):
             jobs.start(Self.name(id)) { await self.fetch(id, from: peer, message) }
         case .abandon(let id): jobs.cancel(Self.name(id))
-        case .answer: break
+        case .answer, .asked: break
         case .save(let position): save(position)
         case .wake(let instant): wake(at: instant)
-        case .asked(let request, let peer): answer(request, to: peer)
         case .answered(let answer, let peer): perform(queries.exchange.answered(answer, by: peer))
         case .notice(let notice): log(notice)
         }

@@ -4,8 +4,13 @@ internal import Foundation
 internal import Scheduler
 internal import SwiftProtobuf
 
+extension PeerService {
+    /// Grants the right to execute a cache key.
+    package static let claim = Self("claim")
+}
+
 /// Serves the claims that this node arbitrates, both local and from peers: the shell of `ClaimArbiter`.
-package actor ClaimServer {
+package actor ClaimServer: NodeComponent {
     enum Reply: Sendable {
         case granted
         /// That node currently holds the claim.
@@ -45,7 +50,7 @@ package actor ClaimServer {
     }
 
     /// Forgets outcomes whose only holder was this peer.
-    package func nodeLost(_ peer: PeerID) { arbiter.nodeLost(peer) }
+    package func nodeLost(_ peer: PeerID, hasLeft: Bool) async { arbiter.nodeLost(peer) }
 
     private func apply(_ effects: [ClaimArbiter.Effect]) {
         for effect in effects {
@@ -58,6 +63,10 @@ package actor ClaimServer {
             case .refuse(let id): waiting.removeValue(forKey: id)?.finish()
             }
         }
+    }
+
+    package nonisolated func register(in services: inout PeerServiceRegistry) {
+        services.register(.claim) { try await self.serve($0, from: $1) }
     }
 
     /// Serves a peer's claim for as long as its stream is open.

@@ -4,12 +4,18 @@ package import Logging
 internal import Tasks
 package import Wire
 
+extension PeerService {
+    /// Exchanges full-size packets to test whether transfers work.
+    package static let echo = Self("echo")
+}
+
 /// Detects peers with which transfers stall although gossip works, and detects their recovery.
 ///
 /// The usual cause is a path that drops large packets (an MTU black hole) or all of TCP. Detection is passive: it reads the
 /// kernel's retransmission counters, so a healthy cluster sends nothing for it. The kernel of a stopped or overloaded peer
 /// still acknowledges data, so such a peer is not reported.
-package actor StallMonitor {
+package actor StallMonitor: NodeComponent {
+    private static let checkInterval = Duration.seconds(1)
     /// Consecutive retransmissions that start a diagnosis: 1.4 s at Linux's minimum retransmission timeout.
     private static let retransmissionsMin = 3
     /// The time for which a peer may accept no connection while gossip finds it alive; the failure detector is faster than this.
@@ -45,10 +51,16 @@ package actor StallMonitor {
         self.logger = logger
     }
 
+    package nonisolated func register(in services: inout PeerServiceRegistry) {
+        services.register(.echo) { await self.serve($0, from: $1) }
+    }
+
+    package func run() async {
+        while (try? await Task.sleep(for: Self.checkInterval)) != nil { await poll() }
+    }
+
     /// Starts the diagnoses and rechecks that are due, without waiting for them.
-    ///
-    /// Call it about once a second.
-    package func poll() async {
+    private func poll() async {
         let stuck = await links.retransmissions().filter { $0.value >= Self.retransmissionsMin }.keys
         for peer in cluster.takeFailedDials().union(stuck)
         where diagnosed.count < Self.diagnosesMax && diagnosed.insert(peer).inserted {
@@ -164,7 +176,7 @@ package actor StallMonitor {
     /// Answers a peer's echo.
     ///
     /// Peers send echoes only after a stall, so a failed one may be this node's fault.
-    package func serve(_ stream: any PeerStream, from peer: PeerID) async {
+    private func serve(_ stream: any PeerStream, from peer: PeerID) async {
         let passed = try? await withTimeout(Self.echoTimeout) { try await Self.exchange(on: stream, messages: 1) }
         guard passed != true else { return await stream.finish() }
         stream.reset()

@@ -11,7 +11,7 @@ extension PeerService {
 }
 
 /// A node's replicated maps: the shell of `MapReplication` and `MapComparison`, and their peer service.
-package final class ReplicatedMaps: Sendable {
+package final class ReplicatedMaps: NodeComponent {
     private struct State {
         var core: MapReplication
         var broadcastCount: UInt64 = 0
@@ -80,7 +80,7 @@ package final class ReplicatedMaps: Sendable {
         }
     }
 
-    package func memberChanged(_ change: MemberChange) {
+    package func memberChanged(_ change: MemberChange) async {
         let peer = change.member.id
         guard peer != dialer.selfID else { return }
         switch change.kind {

@@ -53,6 +53,12 @@ extension PeerDialer {
     /// The live peers that are not draining, and so may store replicas.
     package var peersInService: [PeerID] { livePeers.filter { !$0.load.isDraining }.map(\.id) }
 
+    /// The peers in service or, if all are cordoned, the live peers: for replicas that are better there than nowhere.
+    package var peersPreferringService: [PeerID] {
+        let inService = peersInService
+        return inService.isEmpty ? livePeers.map(\.id) : inService
+    }
+
     /// Returns the placement of replicas among some members, with their current zones.
     package func replicaPlacement(among nodes: [PeerID]) -> ReplicaPlacement {
         var zones: [PeerID: String] = [:]

@@ -1,6 +1,5 @@
 package import ClusterModel
 package import SwiftProtobuf
-internal import Transfer
 
 /// Describes a service that nodes call on each other.
 ///
@@ -28,74 +27,6 @@ package struct PeerService: Hashable, Sendable {
         self.delaysDrain = delaysDrain
         self.queuePolicy = queuePolicy
     }
-}
-
-extension PeerService {
-    // MARK: Membership
-
-    /// Exchanges member tables (push/pull).
-    package static let gossip = Self("gossip")
-    /// Exchanges key rings.
-    package static let keys = Self("keys")
-    /// Exchanges full-size packets to test whether transfers work.
-    package static let echo = Self("echo")
-
-    // MARK: Scheduling and execution
-
-    /// Reports a node's load and the bytes that it would have to fetch for a step.
-    package static let offer = Self("offer")
-    /// Fetches the inputs of a step that may run on the node.
-    package static let inputs = Self("inputs")
-    /// Stores and returns the run times of steps.
-    package static let times = Self("times")
-    /// Grants the right to execute a cache key.
-    package static let claim = Self("claim")
-    /// Grants the slots of a cache scope.
-    package static let scopeSlots = Self("scopeSlots")
-    /// Runs a step.
-    package static let execute = Self("execute", delaysDrain: true)
-    /// Forwards a step's requests to the client's session at the coordinator.
-    package static let session = Self("session")
-
-    // MARK: Cache
-
-    /// Returns pages of cache-map digests.
-    package static let digests = Self("digests")
-    /// Returns the cache records of keys.
-    package static let have = Self("have")
-    /// Computes the content digest of a part of a snapshot.
-    package static let content = Self("content")
-    /// Protects layers from GC until the caller has fetched them.
-    package static let lease = Self("lease")
-    /// Asks a node to reconcile the results that both sides produced during a partition.
-    package static let reconcile = Self("reunion")
-    /// Replicates results.
-    package static let copies = Self("copies")
-    /// Finds and replicates cache mounts.
-    package static let mounts = Self("mounts")
-    /// Finds and replicates build contexts.
-    package static let directories = Self("directories")
-
-    // MARK: Transfers
-
-    /// Sends a layer.
-    package static let layer = Self(
-        "layer", priority: .pull, queuePolicy: .keepalive(TransferMessage.waiting.encoded()))
-    /// Reports that a holder sent wrong bytes; it replies after it has verified its copy.
-    package static let corruption = Self("corruption")
-
-    // MARK: Administration
-
-    /// Drains, cordons or uncordons a node.
-    package static let drain = Self("drain")
-    /// Lists or prunes a node's cache.
-    package static let usage = Self("usage")
-    /// Queries and replicates build records.
-    package static let history = Self("history")
-    /// Streams a node's activity to another node's dashboard.
-    package static let live = Self("live")
-    /// Runs the checks of `peerbuild doctor`.
-    package static let doctor = Self("doctor")
 }
 
 /// The services of a node with their handlers, by name.

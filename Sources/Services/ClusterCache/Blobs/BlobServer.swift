@@ -12,11 +12,6 @@ internal import Tasks
 internal import Transfer
 
 extension PeerService {
-    /// Answers requests for blobs, tags and proofs, and sends the blobs that are small or still arriving.
-    ///
-    /// It is never queued: two nodes whose slots are taken by pulls for each other would wait forever, and a slow
-    /// registry would take the slots of other scopes.
-    package static let image = Self("image", priority: .pull, queuePolicy: .exempt)
     /// Sends a stored blob.
     package static let blob = Self(
         "blob", priority: .pull,
@@ -24,7 +19,7 @@ extension PeerService {
 }
 
 /// Sends blobs to the `BlobFetcher` of peers, and pulls those that this node owns from the registry.
-package struct BlobServer: Sendable {
+package struct BlobServer: NodeComponent {
     private static let keepaliveInterval = Duration.seconds(3)
     /// The maximum time that a peer waits for a node which is itself waiting for the blob's owner.
     ///
@@ -43,6 +38,10 @@ package struct BlobServer: Sendable {
         self.fetcher = fetcher
         self.registry = registry
         self.disk = disk
+    }
+
+    package func register(in services: inout PeerServiceRegistry) {
+        services.register(.blob) { stream, _ in try await serveStored(stream) }
     }
 
     /// Serves the `blob` service, which waits for nothing but its caller.

@@ -1,6 +1,6 @@
 internal import Admission
 package import Authorization
-package import Cluster
+internal import Cluster
 package import ClusterModel
 internal import ContentStore
 internal import Files
@@ -14,28 +14,6 @@ internal import Synchronization
 package import Tasks
 package import Telemetry
 internal import Worker
-
-/// The storage that a `GarbageCollector` scans and evicts from.
-///
-/// No method may block, because every request for space waits for the collector.
-package protocol CollectedStorage: AnyObject, Sendable {
-    /// The size of the node's layers, without reading the disk.
-    var layerBytes: Int64 { get }
-
-    func diskUsage() async throws -> DiskUsageReport
-    /// Requests leases from other nodes, and returns the ids of the entries that they keep for `RecordIndex.leaseTTL`.
-    func leaseAtHolders(_ entries: [CacheUsage]) async -> Set<String>
-    /// Evicts entries and reports each evicted one.
-    ///
-    /// It skips entries that came into use since the report, and those whose leases at other nodes have expired.
-    /// `leasedUntil` is the expiry of those leases; nil if no eviction relies on another node's replica.
-    func removeUsage(
-        _ records: [CacheUsage], leasedUntil: ContinuousClock.Instant?,
-        removed: @escaping @Sendable (CacheUsage) async throws -> Void
-    ) async throws
-    /// Evicts a layer that no cache record, build or peer needs, and returns its files; nil if it must stay.
-    func recycle(_ layer: Digest) async -> RecycledLayer?
-}
 
 /// Keeps a node's disk usage within its limits: before work needs space, while it runs, afterwards, and as entries
 /// expire.
@@ -76,11 +54,14 @@ package actor GarbageCollector {
     private let meters: MetricCounters
     /// Returns the free and total size of the file system; nil if they are unavailable.
     let disk: @Sendable () -> (free: Int64, total: Int64)?
-    private weak var backend: (any CollectedStorage)?
+    private let layers: any LayerSpace
     private var tracker = DiskUsageTracker()
     private let scopes: ScopePolicies
     nonisolated let ledger = Mutex(DiskLedger())
-    private let runs: SingleFlight<NoKey, Void>
+    private let (requests, requestFeed) = AsyncStream.makeStream(of: Void.self, bufferingPolicy: .bufferingNewest(1))
+    /// Fulfilled when the run that is requested or in progress ends; nil afterwards.
+    private var currentRun: Promise<Void>?
+    private var isStopped = false
     /// Fulfilled when the current run starts to evict, or ends without evicting; nil afterwards.
     private var currentPlan: Promise<Void>?
     /// The largest request for the current run, which reads it once, at its start.
@@ -89,39 +70,37 @@ package actor GarbageCollector {
     /// The size of each cache mount when it was last idle.
     private var idleMountBytes: [String: Int64] = [:]
 
-    /// Creates a collector that does nothing before `start`.
+    /// Creates a collector whose runs wait for `run(on:)`, because the owners of the data need the collector.
     ///
     /// Messages use `path` to name the disk that `disk` measures.
     package init(
-        _ limits: DiskLimits, at path: String, jobs: TaskRegistry, logger: Logger,
-        meters: MetricCounters = MetricCounters(), scopes: ScopePolicies = ScopePolicies(),
+        _ limits: DiskLimits, at path: String, logger: Logger, meters: MetricCounters = MetricCounters(),
+        scopes: ScopePolicies = ScopePolicies(), layers: any LayerSpace,
         disk: @escaping @Sendable () -> (free: Int64, total: Int64)?
     ) {
         self.limits = limits
         self.path = path
-        runs = SingleFlight(jobs: jobs)
         self.logger = logger
         self.meters = meters
         self.scopes = scopes
+        self.layers = layers
         self.disk = disk
     }
 
-    /// Enables eviction.
-    package func start(_ backend: any CollectedStorage) { self.backend = backend }
-
     /// Evicts an unused layer of a build context ahead of time, and returns its files; nil if it must stay.
-    package func recycle(_ layer: Digest) async -> RecycledLayer? { await backend?.recycle(layer) }
+    package nonisolated func recycle(_ layer: Digest) async -> RecycledLayer? { await layers.recycle(layer) }
 
     /// Shortens the time until the next periodic run.
     package func recordActivity() { tracker.recordActivity() }
 
     /// Applies the policies periodically, and frees space while work writes, until the task is cancelled.
-    package func run() async {
-        while !Task.isCancelled {
+    func run(on storage: any CollectedStorage) async {
+        async let runs: Void = performRuns(on: storage)
+        repeat {
             let isScopeAtLimit = ledger.withLock(\.needsScan) && tracker.delayOfScopeRun(at: Self.now) == 0
             if tracker.isDue(at: Self.now) || isScopeAtLimit || needsEarlyRun || needsSpace(for: 0) { begin() }
-            do { try await Task.sleep(for: Self.pollInterval) } catch { return }
-        }
+        } while (try? await Task.sleep(for: Self.pollInterval)) != nil
+        await runs
     }
 
     /// Whether work is approaching the hard limit, where it would have to wait for a run.
@@ -181,7 +160,7 @@ package actor GarbageCollector {
     private var nodeStepLimit: StepDiskLimit? {
         guard let (free, total) = disk() else { return limits.stepLimit(on: 0, share: 0) }
         // The first scan of a large store takes a while.
-        let cache = tracker.total(whenFree: free) ?? backend?.layerBytes ?? 0
+        let cache = tracker.total(whenFree: free) ?? layers.bytes
         return limits.stepLimit(on: total, share: min(total, cache + free))
     }
 
@@ -218,7 +197,7 @@ package actor GarbageCollector {
     /// Returns false if hardly any space was gained. The work's partial output must already be deleted. A step never
     /// gets more than its disk limit.
     package func reclaimAfterDiskFull(isLast: Bool, isForStep: Bool) async -> Bool {
-        guard backend != nil, let before = disk() else { return false }
+        guard let before = disk() else { return false }
         // Work that has written more than the size of the whole cache would fill that space too, at the cost of other
         // builds.
         guard before.free < tracker.total(whenFree: before.free) ?? .max else { return false }
@@ -234,8 +213,8 @@ package actor GarbageCollector {
 
     /// Whether something must be evicted before `bytes` can be written.
     package func needsSpace(for bytes: Int64) -> Bool {
-        guard let backend, let (free, total) = disk(), (0...total).contains(bytes) else { return false }
-        tracker.record(layerBytes: backend.layerBytes)
+        guard let (free, total) = disk(), (0...total).contains(bytes) else { return false }
+        tracker.record(layerBytes: layers.bytes)
         let hardLimit = limits.hardLimit(on: total, share: tracker.total(whenFree: free).map { $0 + free } ?? total)
         return tracker.needsGC(for: bytes, free: free, below: hardLimit, now: Self.now)
     }
@@ -248,18 +227,29 @@ package actor GarbageCollector {
         if request.isUrgent || needsSpace(for: request.bytes) { _ = try? await run?.value }
     }
 
-    private func waitForCurrentRun() async { _ = try? await runs.current()?.value }
+    private func waitForCurrentRun() async { _ = try? await currentRun?.value }
 
     // MARK: Runs
 
-    /// Starts a run unless one is in progress, and returns its end.
+    /// Requests a run unless one is in progress, and returns its end; nil once the node stops.
     @discardableResult
     private func begin() -> Promise<Void>? {
-        if let running = runs.current() { return running }
-        guard let backend else { return nil }
+        guard currentRun == nil, !isStopped else { return currentRun }
         // Callers that requested space during the last run check again whether it is available.
-        (pending, currentPlan) = (SpaceRequest(), Promise())
-        return runs.start { await self.collect(backend) }
+        (pending, currentPlan, currentRun) = (SpaceRequest(), Promise(), Promise())
+        requestFeed.yield()
+        return currentRun
+    }
+
+    /// Performs the requested runs, one at a time, until the task is cancelled.
+    func performRuns(on storage: any CollectedStorage) async {
+        for await _ in requests where !Task.isCancelled {
+            await collect(storage)
+            currentRun.take()?.fulfil(())
+        }
+        isStopped = true
+        currentPlan.take()?.fulfil(())
+        currentRun.take()?.fulfil(())
     }
 
     private func collect(_ backend: any CollectedStorage) async {
@@ -278,20 +268,20 @@ package actor GarbageCollector {
     private func reclaimSpace(_ request: SpaceRequest, _ backend: any CollectedStorage) async throws -> Bool {
         var (entries, freed, hasSpace) = (0, Int64(0), true)
         for round in 0..<Self.roundsMax {
-            tracker.record(layerBytes: backend.layerBytes)
+            tracker.record(layerBytes: layers.bytes)
             tracker.beginScan()
             var report = try await scan(backend)
             if round == 0, try await enforceScopeLimits(report, backend) { report = try await scan(backend) }
             // Computed before the first lease request, so every lease lasts longer than this.
             let leasedUntil = ContinuousClock.now + Self.peerLeaseTTL
             let (plan, canReclaim) = try await Self.plan(limits, report, request, backend)
-            tracker.record(layerBytes: backend.layerBytes)
+            tracker.record(layerBytes: layers.bytes)
             if !plan.removals.isEmpty {
                 tracker.beginEviction(of: plan.free - report.freeBytes)
                 currentPlan.take()?.fulfil(())
                 try await backend.removeUsage(plan.removals, leasedUntil: leasedUntil) { _ in }
             }
-            tracker.record(layerBytes: backend.layerBytes)
+            tracker.record(layerBytes: layers.bytes)
             let free = disk()?.free ?? plan.free
             let total = plan.total(whenFree: free)
             tracker.record(total: total, free: free)
@@ -458,23 +448,22 @@ package actor GarbageCollector {
     ///
     /// - Throws: `FilterError` before anything is evicted; the errors of `onRecord`, which stop the prune.
     package nonisolated func handle(
-        _ request: UsageRequest, onRecord: @escaping @Sendable (CacheUsage) async throws -> Void
+        _ request: UsageRequest, in cache: any LocalCache,
+        onRecord: @escaping @Sendable (CacheUsage) async throws -> Void
     ) async throws -> DiskBytes {
-        // The node has not started yet.
-        guard let backend = await backend else { throw CancellationError() }
         switch request {
         case .list(let filters, let scope):
             let filter = try UsageFilter(filters)
-            let records = try await backend.diskUsage().records
+            let records = try await cache.diskUsage().records
             for record in records where scope.contains(record.scope) && filter.matches(record) {
                 try await onRecord(record)
             }
         case .prune(let policy):
             _ = try UsageFilter(policy.filters)
-            var plan = GCPlan(try await backend.diskUsage(), now: UnixTime.now())
+            var plan = GCPlan(try await cache.diskUsage(), now: UnixTime.now())
             try plan.apply(policy)
             if !plan.removals.isEmpty {
-                try await backend.removeUsage(plan.removals, leasedUntil: nil, removed: onRecord)
+                try await cache.removeUsage(plan.removals, removed: onRecord)
             }
         }
         let disk = disk()

@@ -5,8 +5,13 @@ package import Interfaces
 internal import Solver
 internal import SwiftProtobuf
 
+extension PeerService {
+    /// Lists or prunes a node's cache.
+    package static let usage = Self("usage")
+}
+
 /// The client and server of the `usage` service, which lists and prunes the caches of other nodes.
-package struct UsageService: Sendable {
+package struct UsageService: NodeComponent {
     /// The timeout for the request and for the first response, both of which are sent at once.
     static let firstMessageTimeout = Duration.seconds(10)
     /// The maximum time between later messages.
@@ -18,13 +23,19 @@ package struct UsageService: Sendable {
 
     let dialer: any PeerDialer
     let disk: GarbageCollector
+    let cache: any LocalCache
 
-    package init(dialer: any PeerDialer, disk: GarbageCollector) {
+    package init(dialer: any PeerDialer, disk: GarbageCollector, cache: any LocalCache) {
         self.dialer = dialer
         self.disk = disk
+        self.cache = cache
     }
 
     // MARK: Server
+
+    package func register(in services: inout PeerServiceRegistry) {
+        services.register(.usage) { stream, _ in try await serve(stream) }
+    }
 
     /// Serves a peer's request.
     ///
@@ -55,7 +66,7 @@ package struct UsageService: Sendable {
     /// Sends the records, and returns the final event.
     private func respond(_ request: UsageRequest, on stream: any PeerStream) async -> Peerbuild_Peer_V1_UsageEvent {
         do {
-            let bytes = try await disk.handle(request) { usage in
+            let bytes = try await disk.handle(request, in: cache) { usage in
                 try await stream.send(Peerbuild_Peer_V1_UsageEvent.with { $0.record = PeerMessage.record(usage) })
             }
             return .with {
@@ -80,7 +91,7 @@ package struct UsageService: Sendable {
         let event: UsageEvent
         do {
             if member.id == dialer.selfID {
-                event = .done(try await disk.handle(request) { try await onEvent(.record($0)) })
+                event = .done(try await disk.handle(request, in: cache) { try await onEvent(.record($0)) })
             } else {
                 event = .done(try await call(member, request) { try await onEvent(.record($0)) })
             }

@@ -1,5 +1,5 @@
-internal import Cluster
-package import ClusterModel
+package import Cluster
+internal import ClusterModel
 package import ContentStore
 internal import Foundation
 internal import Gossip
@@ -9,6 +9,14 @@ package import OCI
 package import Registry
 internal import SwiftProtobuf
 internal import Tasks
+
+extension PeerService {
+    /// Answers requests for blobs, tags and proofs, and sends the blobs that are small or still arriving.
+    ///
+    /// It is never queued: two nodes whose slots are taken by pulls for each other would wait forever, and a slow
+    /// registry would take the slots of other scopes.
+    package static let image = Self("image", priority: .pull, queuePolicy: .exempt)
+}
 
 /// Shares base images within the cluster: their blobs, the recent resolutions of tags, and the proofs of access.
 package final class ImageShare: ImageSharing {
@@ -78,7 +86,7 @@ package final class ImageShare: ImageSharing {
     // MARK: Serving peers
 
     /// Serves one request for a blob, for a recent resolution of a reference, or for proofs.
-    package func serve(_ stream: any PeerStream, blobs: BlobServer) async throws {
+    func serve(_ stream: any PeerStream, blobs: BlobServer) async throws {
         guard let first = try await stream.receive() else { return }
         switch try ShareMessage(decoding: first) {
         case .fetch(let fetch): try await blobs.serve(fetch, stream)
@@ -104,5 +112,17 @@ package final class ImageShare: ImageSharing {
         reply.resolution.blob = Peerbuild_Peer_V1_Blob(recent.descriptor)
         reply.resolution.ageSeconds = UInt32(clamping: recent.age.components.seconds)
         try await stream.send(reply)
+    }
+}
+
+/// The server of the `image` service.
+package struct ImageShareService: NodeComponent {
+    let share: ImageShare
+    private let blobs: BlobServer
+
+    package init(_ share: ImageShare, blobs: BlobServer) { (self.share, self.blobs) = (share, blobs) }
+
+    package func register(in services: inout PeerServiceRegistry) {
+        services.register(.image) { stream, _ in try await share.serve(stream, blobs: blobs) }
     }
 }

@@ -1,4 +1,5 @@
 internal import CacheRecords
+internal import Cluster
 internal import ContentStore
 internal import Dispatch
 internal import Logging
@@ -8,7 +9,7 @@ internal import Synchronization
 internal import Tasks
 
 /// Verifies all layers and blobs of a node in the background, on one thread and at a limited rate.
-package struct Scrubber: Sendable {
+package struct Scrubber: NodeComponent {
     /// The minimum number of bytes that a blob counts toward the rate limit, for the cost of opening it.
     private static let blobBytesMin: Int64 = 16 << 10
 
@@ -77,7 +78,7 @@ package struct Scrubber: Sendable {
     private func verify(_ item: ScrubSchedule.Item) async throws {
         let cancelled = DispatchSemaphore(value: 0)
         let pause: @Sendable (Int64) throws -> Void = { bytes in
-            integrity.state.withLock { $0.scrubbedBytes += UInt64(bytes) }
+            integrity.corruption.state.withLock { $0.scrubbedBytes += UInt64(bytes) }
             guard cancelled.wait(timeout: .now() + Double(bytes) / Double(bytesPerSecond)) == .timedOut else {
                 throw CancellationError()
             }

@@ -3,39 +3,25 @@ internal import CacheRecords
 package import Cluster
 package import ClusterModel
 internal import ContentStore
+internal import Foundation
 internal import Interfaces
 package import Logging
 package import OCI
 internal import Snapshots
+internal import SwiftProtobuf
 internal import Synchronization
 internal import Tasks
+
+extension PeerService {
+    /// Reports that a holder sent wrong bytes; it replies after it has verified its copy.
+    package static let corruption = Self("corruption")
+}
 
 /// Verifies a node's layers and blobs, quarantines corrupt ones, and revokes the results that were built on them.
 ///
 /// It does not replace the data: a quarantined layer is missing like an evicted one, so whatever needs it next fetches
 /// a replica or runs its step again. See docs/dev/decisions/004-integrity.md.
-package final class StoreIntegrity: Sendable {
-    /// The kind of corrupt data; the raw value is the label of the metric.
-    package enum Kind: String, Sendable, CaseIterable {
-        case layer, blob, context, records
-    }
-
-    /// Counts since the node started.
-    package struct Counts: Sendable {
-        /// The number of corrupt items found.
-        package var found: [Kind: UInt64] = [:]
-        /// Cache keys that were revoked because their steps had read a corrupt layer.
-        package var revoked: UInt64 = 0
-        /// Bytes that the scrub has verified.
-        package var scrubbedBytes: UInt64 = 0
-        /// The most recent corruption.
-        var last: (time: ContinuousClock.Instant, description: String)?
-        /// Corruption reports that were sent to peers.
-        var reports = 0
-    }
-
-    /// The time for which `status` shows that a node has found corruption.
-    private static let conditionTTL = Duration.seconds(24 * 3_600)
+package final class StoreIntegrity: NodeComponent {
     /// The maximum number of attempts of work whose blobs turn out to be corrupt; each one packs them again.
     private static let blobAttemptsMax = 4
 
@@ -43,7 +29,7 @@ package final class StoreIntegrity: Sendable {
     let blobs: ContentStore
     let log: VerificationLog
     let logger: Logger
-    let state = Mutex(Counts())
+    package let corruption: CorruptionLog
     /// The build for which each build context was last verified.
     let verifiedContexts = Mutex<[Digest: BuildID]>([:])
     private let records: RecordIndex
@@ -55,39 +41,20 @@ package final class StoreIntegrity: Sendable {
     package init(
         stores: NodeStores, records: RecordIndex, dialer: any PeerDialer, jobs: TaskRegistry, logger: Logger
     ) throws {
-        (snapshots, blobs) = (stores.snapshots, stores.blobs)
+        (snapshots, blobs, corruption) = (stores.snapshots, stores.blobs, stores.corruption)
         log = try VerificationLog(in: stores.records)
         self.records = records
         self.dialer = dialer
         self.jobs = jobs
         self.logger = logger
-        blobs.observeDamage { [weak self] in self?.recordCorruption(.blob, $0) }
     }
 
     // MARK: Reporting
 
-    /// The current counts.
-    package var counts: Counts { state.withLock { $0 } }
-
-    /// A description of the most recent corruption; nil if none was found in the last 24 hours.
-    package var recentDamage: String? {
-        counts.last.flatMap { ContinuousClock.now - $0.time < Self.conditionTTL ? $0.description : nil }
-    }
-
     /// A number that changes whenever this node quarantines a layer or reports corrupt data to a peer.
     ///
     /// Results that were looked up before it changed may have been revoked.
-    package var incidents: Int { snapshots.quarantineCount + counts.reports }
-
-    /// Logs and counts corrupt data that has been taken out of use.
-    package func recordCorruption(_ kind: Kind, _ description: String) {
-        state.withLock { counts in
-            counts.found[kind, default: 0] += 1
-            counts.last = (.now, description)
-        }
-        logger.error(
-            "corrupt data was quarantined", metadata: ["kind": "\(kind.rawValue)", "damage": "\(description)"])
-    }
+    package var incidents: Int { snapshots.quarantineCount + corruption.counts.reports }
 
     // MARK: Verifying
 
@@ -130,13 +97,13 @@ package final class StoreIntegrity: Sendable {
     package func checking<Value>(_ work: () async throws -> Value) async throws -> Value {
         var attempts = 0
         while true {
-            let (layers, blobs) = (snapshots.quarantineCount, counts.found[.blob])
+            let (layers, blobs) = (snapshots.quarantineCount, corruption.counts.found[.blob])
             do { return try await work() } catch {
                 try Task.checkCancellation()
                 if case SnapshotError.corruptLayer(let layer, _) = error { try await verify([layer]) }
                 guard snapshots.quarantineCount == layers else { throw CorruptDataError() }
                 attempts += 1
-                guard counts.found[.blob] != blobs, attempts < Self.blobAttemptsMax else { throw error }
+                guard corruption.counts.found[.blob] != blobs, attempts < Self.blobAttemptsMax else { throw error }
             }
         }
     }
@@ -203,7 +170,7 @@ package final class StoreIntegrity: Sendable {
                 try await LayerInspector(of: snapshots).quarantine(layer)
                 // Include steps that finished in the meantime.
                 readers.formUnion(scheduleRevocations(for: layer))
-                recordCorruption(.layer, damage.description)
+                corruption.record(.layer, damage.description)
             } catch {
                 logger.error("cannot quarantine a layer", metadata: ["layer": "\(layer)", "error": "\(error)"])
             }
@@ -230,16 +197,23 @@ package final class StoreIntegrity: Sendable {
         await records.revoke(all.sorted())
         // A node that is stopping repeats the revocation at its next start, as does one that cannot write.
         if !Task.isCancelled { try? log.finishRevocations(of: all) }
-        state.withLock { $0.revoked += UInt64(all.count) }
+        corruption.state.withLock { $0.revoked += UInt64(all.count) }
         logger.warning("results that were built on corrupt data were revoked", metadata: ["keys": "\(all.count)"])
     }
 
     // MARK: Peers
 
+    package func register(in services: inout PeerServiceRegistry) {
+        services.register(unary: .corruption) { (request: Peerbuild_Peer_V1_PullRequest, peer) in
+            try await self.verifyReported(try PeerMessage.digest(request.digest), by: peer)
+            return Google_Protobuf_Empty()
+        }
+    }
+
     /// Reports to holders that they sent corrupt data, and waits until they have verified their replicas or timed out.
     func report(_ digest: Digest, to holders: Set<PeerID>) async {
         for holder in holders {
-            state.withLock { $0.reports += 1 }
+            corruption.state.withLock { $0.reports += 1 }
             await PeerClient(dialer: dialer).reportCorruption(of: digest, to: holder, logger: logger)
         }
     }
@@ -333,5 +307,22 @@ package struct CorruptDataError: Error, CustomStringConvertible {
             do { return try await work(attempt > 0) } catch is CorruptDataError { try Task.checkCancellation() }
         }
         return try await work(true)
+    }
+}
+
+extension PeerClient {
+    /// Reports to a holder that it sent wrong bytes for a layer or blob, and waits until it has verified its copy.
+    ///
+    /// A failure is only logged, because the holder's scrub finds the corruption too.
+    func reportCorruption(of digest: Digest, to peer: PeerID, logger: Logger) async {
+        let request = Peerbuild_Peer_V1_PullRequest.with { $0.digest = Data(digest.bytes) }
+        do {
+            let _: Google_Protobuf_Empty = try await dialer.call(
+                .corruption, at: peer, request, timeout: Self.contentTimeout)
+        } catch {
+            logger.info(
+                "cannot report corrupt data to its holder",
+                metadata: ["digest": "\(digest)", "node": "\(dialer.name(of: peer))", "error": "\(error)"])
+        }
     }
 }

@@ -7,7 +7,7 @@ internal import Tasks
 /// Deletes the records that invalidations have made obsolete, and withdraws their keys from the cache map.
 ///
 /// Lookups do not depend on sweeps.
-package struct InvalidationSweeper: Sendable {
+package struct InvalidationSweeper: NodeComponent {
     /// The delay between sweeps, each of which reads all records.
     private static let sweepDelay = Duration.seconds(5)
 

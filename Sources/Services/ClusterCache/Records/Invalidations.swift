@@ -6,36 +6,32 @@ internal import Tasks
 
 /// A node's view of the cluster's invalidations and revoked results, which are two replicated maps.
 package final class Invalidations: Sendable {
-    private typealias Listener = (
-        invalidated: @Sendable ([Invalidation]) async -> Void, revoked: @Sendable () async -> Void
-    )
-
     private let steps: ReplicatedMap<Invalidation>
     private let rules: ReplicatedMap<ResultRevocation>
     private let clock: any NodeClock
     private let random: Mutex<SplitMix64>
     private let lastBroadcast = Mutex<MapBroadcast?>(nil)
-    private let listener: Promise<Listener>
     /// Has an element when the table has changed since the last one was taken; for the `InvalidationSweeper`.
     let changes: AsyncStream<Void>
 
     /// Opens the maps, and adds the `former` entries of `RecordStore.formerInvalidations`.
-    package init(maps: ReplicatedMaps, former: [Invalidation] = [], seed: UInt64) throws {
-        let listener = Promise<Listener>()
+    ///
+    /// A writer waits at every node until the `users` have applied its entries.
+    package init(maps: ReplicatedMaps, former: [Invalidation] = [], users: ResultUsers, seed: UInt64) throws {
         let (changes, changed) = AsyncStream.makeStream(of: Void.self, bufferingPolicy: .bufferingNewest(1))
-        (self.listener, self.changes, clock) = (listener, changes, maps.clock)
+        (self.changes, clock) = (changes, maps.clock)
         random = Mutex(SplitMix64(seed: seed))
         steps = try maps.open(
             Invalidation.self, named: "invalidations", importing: former.filter { ResultRevocation(former: $0) == nil }
         ) { added, _ in
-            await (try? listener.outcome?.get())?.invalidated(added)
+            for user in users.all { await user.invalidated(added) }
             changed.yield()
         }
         rules = try maps.open(
             ResultRevocation.self, named: "result-revocations",
             importing: former.compactMap(ResultRevocation.init(former:))
         ) { _, _ in
-            await (try? listener.outcome?.get())?.revoked()
+            for user in users.all { await user.resultsRevoked() }
             changed.yield()
         }
         if !table.isEmpty { changed.yield() }
@@ -55,13 +51,6 @@ package final class Invalidations: Sendable {
     package func nextGeneration() -> Int64 {
         let jitter = random.withLock { UInt16(truncatingIfNeeded: $0.next()) }
         return table.nextGeneration(now: clock.unixNanoseconds, jitter: jitter)
-    }
-
-    /// Sets what running builds do about new entries; a writer waits for it at every node.
-    package func observe(
-        invalidated: @escaping @Sendable ([Invalidation]) async -> Void, revoked: @escaping @Sendable () async -> Void
-    ) {
-        listener.fulfil((invalidated, revoked))
     }
 
     /// Applies invalidations to this node only.

@@ -1,17 +1,22 @@
 internal import CacheMap
 package import CacheRecords
 package import Cluster
-package import ClusterModel
+internal import ClusterModel
 package import Gossip
 package import Logging
 internal import Solver
 internal import SwiftProtobuf
 internal import Tasks
 
+extension PeerService {
+    /// Asks a node to reconcile the results that both sides produced during a partition.
+    package static let reconcile = Self("reunion")
+}
+
 /// Converges on one result when nodes have produced different results for a key during a network partition.
 ///
 /// The layers of a replaced record are left to garbage collection, because builds and other records may still use them.
-package actor RecordReconciliation {
+package actor RecordReconciliation: NodeComponent {
     /// The maximum number of keys per request; the response contains their complete records.
     private static let keysPerRequestMax = 64
     /// The maximum number of records compared with one peer, newest first.
@@ -41,8 +46,12 @@ package actor RecordReconciliation {
         self.logger = logger
     }
 
+    package nonisolated func register(in services: inout PeerServiceRegistry) {
+        services.register(.reconcile) { try await self.serve($0, from: $1) }
+    }
+
     /// Compares results with a member that returns after being unreachable.
-    package func memberChanged(_ change: MemberChange) {
+    package func memberChanged(_ change: MemberChange) async {
         let peer = change.member.id
         guard peer != dialer.selfID else { return }
         switch change.kind {
@@ -73,7 +82,7 @@ package actor RecordReconciliation {
 
     /// Handles a request to compare the last given number of seconds, from a peer whose results rank before this
     /// node's.
-    package func serve(_ stream: any PeerStream, from peer: PeerID) async throws {
+    private func serve(_ stream: any PeerStream, from peer: PeerID) async throws {
         let seconds = try await stream.receive(Peerbuild_Peer_V1_ReconcileRequest.self).ageSeconds
         try await stream.send(Google_Protobuf_Empty())
         await stream.finish()

@@ -8,8 +8,13 @@ internal import Solver
 internal import SwiftProtobuf
 internal import Tasks
 
+extension PeerService {
+    /// Replicates results.
+    package static let copies = Self("copies")
+}
+
 /// Stores replicas of other nodes' results: the server of the `copies` service.
-package struct ReplicaReceiver: Sendable {
+package struct ReplicaReceiver: NodeComponent {
     /// The maximum number of aliases in one offer.
     static let aliasesMax = 1_024
     /// The timeout for the next offer, which the source sends at once.
@@ -29,6 +34,10 @@ package struct ReplicaReceiver: Sendable {
         (self.records, self.fetcher, disk) = (records, fetcher.forReplication, fetcher.disk)
         self.cluster = cluster
         self.digests = digests
+    }
+
+    package func register(in services: inout PeerServiceRegistry) {
+        services.register(.copies) { try await serve($0, from: $1) }
     }
 
     /// Responds to each offer once the result is durable here or refused, until the peer ends the stream.

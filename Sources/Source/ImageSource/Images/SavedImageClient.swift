@@ -6,40 +6,33 @@ internal import Synchronization
 
 /// Gives a node's image source and image exporter access to the cluster's saved images.
 package final class SavedImageClient: Sendable {
-    private struct Services {
-        var settings: SavedImageSettings
-        var pullHost: String
-        var images: any SavedImageIndex & SavedImageWriter
-        var reader: any SavedBlobReader
-    }
+    private typealias Services = (
+        settings: SavedImageSettings, images: any SavedImageIndex & SavedImageWriter, reader: any SavedBlobReader
+    )
 
-    private let services = Mutex<Services?>(nil)
+    /// The host of the references that builds print.
+    package let pullHost: String
+    private let services: Services?
     private let resolutions = Mutex(SessionCache<Reference, Digest>())
 
-    package init() {}
+    /// Creates a client without saved images, for use outside a node.
+    package init() { (pullHost, services) = (SavedImageSettings.builtInName, nil) }
 
-    /// Supplies the services, which are created after the sources and exporters.
-    ///
     /// `pullHost` is nil if the node has neither a registry name nor an HTTP server.
-    package func connect(
+    package init(
         _ settings: SavedImageSettings, pullHost: String?, images: any SavedImageIndex & SavedImageWriter,
         reader: any SavedBlobReader
     ) {
-        let host = pullHost ?? SavedImageSettings.builtInName
-        services.withLock { $0 = Services(settings: settings, pullHost: host, images: images, reader: reader) }
+        self.pullHost = pullHost ?? SavedImageSettings.builtInName
+        services = (settings, images, reader)
     }
-
-    /// The host of the references that builds print.
-    package var pullHost: String { services.withLock { $0?.pullHost } ?? SavedImageSettings.builtInName }
 
     /// Whether a registry host stands for the cluster itself.
-    package func isOwn(host: String) -> Bool {
-        host == pullHost || services.withLock { $0?.settings.isOwn(host: host) } == true
-    }
+    package func isOwn(host: String) -> Bool { host == pullHost || services?.settings.isOwn(host: host) == true }
 
     /// Saves images whose blobs are all on this node, and returns warnings.
     package func save(_ images: [SavedImage]) async throws -> [String] {
-        try await connected().images.save(images)
+        try await available().images.save(images)
     }
 
     /// Resolves a reference in the scope of `credentials`; nil if it names a registry.
@@ -50,7 +43,7 @@ package final class SavedImageClient: Sendable {
         _ reference: Reference, _ credentials: any CredentialSource, mayPull: @Sendable (Reference) async -> Bool
     ) async throws -> SavedImageBlobs? {
         guard isOwn(host: reference.host) else { return nil }
-        let services = try connected()
+        let services = try available()
         let (repository, scope, session) = (reference.repository, credentials.scope, credentials.session)
         let readable = await services.images.images(in: repository, for: scope)
         let restricted = scope.isRoot ? [] : await services.images.restrictedImages(in: repository, for: scope)
@@ -81,8 +74,8 @@ package final class SavedImageClient: Sendable {
         return SavedImageBlobs(name: reference.description, root: root, image: image, reader: services.reader)
     }
 
-    private func connected() throws(BuildError) -> Services {
-        guard let services = services.withLock({ $0 }) else { throw BuildError("this node keeps no saved images") }
+    private func available() throws(BuildError) -> Services {
+        guard let services else { throw BuildError("this node keeps no saved images") }
         return services
     }
 }

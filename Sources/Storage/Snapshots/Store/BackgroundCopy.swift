@@ -22,12 +22,6 @@ final class BackgroundCopy: Sendable {
     /// Both would take CPU time and disk bandwidth from the build's next step or its export.
     private static let delay = DispatchTimeInterval.seconds(3)
 
-    /// The recipient of failures, and those that happened before there was one.
-    struct Failures {
-        var observer: (@Sendable (Digest, String) -> Void)?
-        var unreported: [(Digest, String)] = []
-    }
-
     let plan: DirectoryCopyPlan
     let sources: [Digest]
     private let outcome = Mutex<Result<Void, SnapshotError>?>(nil)
@@ -119,7 +113,7 @@ extension SnapshotStore {
                 let trash = root + "/trash/\(nextNumber())"
                 try? moveOut(layer, to: trash, evenIfInUse: true)
                 job.finishWriting(.failure(error))
-                reportFailedCopy(into: layer, error)
+                onFailedCopy(layer, "\(error)")
                 FileTree.remove(trash)
                 return
             }
@@ -164,23 +158,6 @@ extension SnapshotStore {
     /// Whether the node may still be copying files into the layer; other processes can ask this too.
     package func isIncomplete(_ layer: Digest) -> Bool { directory(of: layer).markedSources != nil }
 
-    /// Sets the function that is called for each layer that is dropped because its copy failed, also at startup.
-    package func observeFailedCopies(_ observer: @escaping @Sendable (Digest, String) -> Void) {
-        let earlier = failedCopies.withLock { state in
-            state.observer = observer
-            return exchange(&state.unreported, with: [])
-        }
-        for (layer, reason) in earlier { observer(layer, reason) }
-    }
-
-    private func reportFailedCopy(into layer: Digest, _ error: any Error) {
-        let observer = failedCopies.withLock { state in
-            if state.observer == nil { state.unreported.append((layer, "\(error)")) }
-            return state.observer
-        }
-        observer?(layer, "\(error)")
-    }
-
     /// Completes the background copy of an earlier process from `sources`, or removes its layer; returns which.
     func recoverCopy(into layer: Digest, from sources: [Digest]) throws -> Bool {
         do {
@@ -195,7 +172,7 @@ extension SnapshotStore {
         } catch {
             // The files must not be kept for a pull, because the node may need their space to start.
             try remove(layer)
-            reportFailedCopy(into: layer, error)
+            onFailedCopy(layer, "\(error)")
             return false
         }
     }

@@ -45,14 +45,20 @@ package final class SnapshotStore: Sendable {
     let disk: DiskCalls
     let writeBack: WriteBack
     let checksums = ChecksumCache()
-    let failedCopies = Mutex(BackgroundCopy.Failures())
+    let onFailedCopy: @Sendable (Digest, String) -> Void
     private let state = Mutex(State())
     private let numbers = Atomic<UInt64>(0)
 
     /// Opens the store at `root`, and removes the mounts, work directories and unfinished layers of an earlier process.
     ///
+    /// `onFailedCopy` gets each layer that is dropped because its background copy has failed, now or later.
+    ///
     /// - Throws: `SnapshotError` if the directories cannot be created or cleaned.
-    package init(root: String, disk: DiskCalls = .system) throws {
+    package init(
+        root: String, disk: DiskCalls = .system,
+        onFailedCopy: @escaping @Sendable (Digest, String) -> Void = { _, _ in }
+    ) throws {
+        self.onFailedCopy = onFailedCopy
         guard let resolved = realpath(root, nil) ?? { mkdir(root, 0o700) == 0 ? realpath(root, nil) : nil }() else {
             throw SnapshotError.last("realpath", root)
         }
@@ -75,6 +81,7 @@ package final class SnapshotStore: Sendable {
         defer { free(resolved) }
         self.root = String(cString: resolved)
         disk = .system
+        onFailedCopy = { _, _ in }
         partialPulls = PartialPulls(root: self.root)
         writeBack = WriteBack(root: self.root, disk: disk)
         droppedLayers = 0

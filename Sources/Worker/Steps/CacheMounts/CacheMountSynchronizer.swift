@@ -1,5 +1,6 @@
 package import ClusterModel
 package import Interfaces
+internal import LLB
 package import OCI
 package import Transfer
 
@@ -98,12 +99,27 @@ package struct CacheMountStore: Sendable {
     /// A leased directory, which need not exist, and the function that releases it.
     package typealias Lease = (directory: CacheMountDirectory, release: @Sendable () -> Void)
 
-    /// The directories that existed when the node started.
-    package let directories: [CacheMountDirectory]
+    let caches: CacheMounts
+
+    /// Opens the directories below a node's root directory, and removes the unfinished ones.
+    package init(root: String) throws { caches = try CacheMounts(root: root + "/cache-mounts") }
+
+    /// The existing directories, and whether each is in use.
+    package var directories: [(directory: CacheMountDirectory, isInUse: Bool)] { caches.existingDirectories() }
+
     /// Leases the directory that a `shared` step with a key would get; `reset` is as in `CacheMountPlan`.
-    package let lease: @Sendable (_ key: String, _ reset: String?) async throws -> Lease
+    package func lease(_ key: String, _ reset: String?, for user: any CacheMountSynchronizer) async throws -> Lease {
+        let lease = try await caches.acquire(key, .shared, resetFor: reset, synchronizer: user)
+        return (caches.directory(at: lease.path), { caches.release(lease) })
+    }
+
     /// Gives no further leases of a directory until the current ones have ended.
-    package let close: @Sendable (CacheMountDirectory) -> Void
+    package func close(_ directory: CacheMountDirectory) { caches.close(directory) }
+
+    /// Removes a directory unless it is in use; returns whether it is gone, and blocks its thread.
+    package func remove(_ name: String, for user: any CacheMountSynchronizer) -> Bool {
+        caches.remove(name, synchronizer: user)
+    }
 }
 
 /// Synchronizes the directories of cache mounts with other nodes.

@@ -15,6 +15,7 @@ final class CacheMounts: Sendable {
         let path: String
         fileprivate let key: String
         fileprivate let index: Int
+        fileprivate var synchronizer: (any CacheMountSynchronizer)?
     }
 
     private enum Use {
@@ -51,13 +52,6 @@ final class CacheMounts: Sendable {
 
     private let root: String
     private let state: Mutex<State>
-    private let storedSynchronizer = Mutex<(any CacheMountSynchronizer)?>(nil)
-
-    /// Notified of all uses and removals; nil if mounts are not synchronized with other nodes.
-    var synchronizer: (any CacheMountSynchronizer)? {
-        get { storedSynchronizer.withLock { $0 } }
-        set { storedSynchronizer.withLock { $0 = newValue } }
-    }
 
     /// The prefix of temporary directories, which are removed at the next start.
     static let unfinishedPrefix = "new-"
@@ -104,12 +98,19 @@ final class CacheMounts: Sendable {
     /// Leases a directory, waiting while a `locked` one is in use.
     ///
     /// `build` identifies a `--no-cache` build. Its first request gets a new directory, which later builds keep using.
-    func acquire(_ key: String, _ sharing: Pb_CacheSharingOpt, resetFor build: String?) async throws -> Lease {
+    /// `synchronizer` is told of the directories that the reset or the release discards.
+    func acquire(
+        _ key: String, _ sharing: Pb_CacheSharingOpt, resetFor build: String?,
+        synchronizer: (any CacheMountSynchronizer)?
+    ) async throws -> Lease {
         while true {
             try Task.checkCancellation()
-            if let build { reset(key, for: build) }
+            if let build { reset(key, for: build, synchronizer) }
             let released = Promise<Void>()
-            if let lease = take(key, sharing, orNotify: released) { return lease }
+            if var lease = take(key, sharing, orNotify: released) {
+                lease.synchronizer = synchronizer
+                return lease
+            }
             try await released.value
         }
     }
@@ -129,7 +130,7 @@ final class CacheMounts: Sendable {
             return (exchange(&state.volumes[lease.key, default: Volume()].waiters, with: []), false)
         }
         for waiter in waiters { waiter.fulfil(()) }
-        if isOver { discard(lease.path) }
+        if isOver { discard(lease.path, lease.synchronizer) }
     }
 
     /// Sends further `shared` users to another directory, until the current users of this one have released it.
@@ -167,7 +168,7 @@ final class CacheMounts: Sendable {
 
     // MARK: Resets
 
-    private func reset(_ key: String, for build: String) {
+    private func reset(_ key: String, for build: String, _ synchronizer: (any CacheMountSynchronizer)?) {
         let (free, waiters) = state.withLock { state -> ([String], [Promise<Void>]) in
             var volume = state.volumes[key] ?? Volume()
             guard !volume.resets.contains(build) else { return ([], []) }
@@ -188,7 +189,7 @@ final class CacheMounts: Sendable {
             state.volumes[key] = volume
             return (free, waiters)
         }
-        for path in free { discard(path) }
+        for path in free { discard(path, synchronizer) }
         for waiter in waiters { waiter.fulfil(()) }
     }
 
@@ -197,7 +198,7 @@ final class CacheMounts: Sendable {
 
     private func marker(of path: String) -> String { "\(root)/\(Self.retiredPrefix)\(path.dropFirst(root.count + 1))" }
 
-    private func discard(_ path: String) {
+    private func discard(_ path: String, _ synchronizer: (any CacheMountSynchronizer)?) {
         synchronizer?.forget(directory(at: path))
         // Remove it atomically: a crash must not leave a partial directory under its name.
         if (try? directory(at: path).remove()) == nil { FileTree.remove(path) }
@@ -247,14 +248,14 @@ extension CacheMounts {
     }
 
     /// Removes a directory unless it is in use; returns whether it is gone.
-    func remove(_ name: String) -> Bool {
+    func remove(_ name: String, synchronizer: any CacheMountSynchronizer) -> Bool {
         let aside = "\(root)/\(Self.unfinishedPrefix)removed-\(name)"
         let directory = CacheMountDirectory(root: root, name: name)
         let isFree = state.withLock { state in
             // Rename under the lock, so that no step can lease the directory meanwhile.
             guard !pathsInUse(state).contains(directory.path), rename(directory.path, aside) == 0 || errno == ENOENT
             else { return false }
-            synchronizer?.forget(directory)
+            synchronizer.forget(directory)
             // Scopes come and go, and each has its own keys.
             if let volume = state.volumes[directory.key], volume.first == 0, volume.last == 0, volume.uses.isEmpty {
                 state.volumes[directory.key] = nil
@@ -263,7 +264,7 @@ extension CacheMounts {
         }
         guard isFree else { return false }
         FileTree.remove(aside)
-        synchronizer?.removeOrphanedSnapshots()
+        synchronizer.removeOrphanedSnapshots()
         return true
     }
 

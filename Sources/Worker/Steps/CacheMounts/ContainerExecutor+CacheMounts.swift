@@ -1,5 +1,5 @@
 internal import ClusterModel
-package import Files
+internal import Files
 internal import Glibc
 internal import Interfaces
 internal import LLB
@@ -8,15 +8,8 @@ internal import Snapshots
 internal import Tasks
 internal import Transfer
 
-/// Cache mounts (`RUN --mount=type=cache`) for steps, `du` and `prune`.
+/// Cache mounts (`RUN --mount=type=cache`) for steps.
 extension ContainerExecutor {
-    /// One directory of a cache mount, for `du` and `prune`.
-    package struct CacheMount: Sendable {
-        package let name: String
-        package let directory: PersistentDirectory
-        package let isInUse: Bool
-    }
-
     /// A cache mount that a step holds.
     struct HeldCache: Sendable {
         let lease: CacheMounts.Lease
@@ -37,31 +30,6 @@ extension ContainerExecutor {
     static let cacheAttemptsMax = 5
     /// The time for which a failed step, and a cancelled one, waits for the commit of its writes, which then continues.
     private static let commitTimeouts = (failed: Duration.seconds(30), cancelled: Duration.seconds(5))
-
-    package func cacheMounts() -> [CacheMount] {
-        caches.existingDirectories().map {
-            CacheMount(name: $0.name, directory: PersistentDirectory(path: $0.path), isInUse: $1)
-        }
-    }
-
-    /// Removes a directory unless it is in use; returns whether it is gone.
-    package func removeCacheMount(_ name: String) -> Bool { caches.remove(name) }
-
-    /// Installs a synchronizer that sees every use of a cache mount; must be called before the first step.
-    package func synchronizeCacheMounts<Synchronizer: CacheMountSynchronizer>(
-        by make: (CacheMountStore) -> Synchronizer
-    ) -> Synchronizer {
-        let store = CacheMountStore(
-            directories: caches.existingDirectories().map(\.directory),
-            lease: { [weak caches] key, reset in
-                guard let caches else { throw CancellationError() }
-                let lease = try await caches.acquire(key, .shared, resetFor: reset)
-                return (caches.directory(at: lease.path), { caches.release(lease) })
-            }, close: { [weak caches] in caches?.close($0) })
-        let synchronizer = make(store)
-        caches.synchronizer = synchronizer
-        return synchronizer
-    }
 
     /// Acquires and updates a step's cache mounts; `conflicts` is as in `CacheMountUse`.
     func acquireCaches(_ request: inout Request, conflicts: Int) async throws {
@@ -87,7 +55,7 @@ extension ContainerExecutor {
         let (context, sources) = (request.context, sources(of: request))
         var revocations: [CacheScope: Int64] = [:]
         for scope in context.scope.readable {
-            revocations[scope] = caches.synchronizer?.revocationGeneration(in: scope)
+            revocations[scope] = synchronizer?.revocationGeneration(in: scope)
         }
         do {
             for (key, positions) in wanted.sorted(by: { $0.key.hex < $1.key.hex }) {
@@ -147,7 +115,6 @@ extension ContainerExecutor {
     private func acquire(
         _ use: CacheMountUse, _ sharing: Pb_CacheSharingOpt, at position: Int, _ context: OperationContext
     ) async throws -> HeldCache {
-        let synchronizer = caches.synchronizer
         let notice = "waiting for the cache mount \(use.id), which another step has locked"
         let unlock = try await WaitNotice.during(notice, context.progress) { _ in
             sharing == .locked ? try await synchronizer?.lock(use) : nil
@@ -156,7 +123,8 @@ extension ContainerExecutor {
             // Prepare after locking, when the previous holder has finished writing.
             let plan = try await synchronizer?.prepare(use, context)
             let lease = try await WaitNotice.during(notice, context.progress) { _ in
-                try await caches.acquire(use.key, sharing, resetFor: plan == nil ? use.resetBy : plan?.reset)
+                try await caches.acquire(
+                    use.key, sharing, resetFor: plan == nil ? use.resetBy : plan?.reset, synchronizer: synchronizer)
             }
             return HeldCache(lease: lease, use: use, unlocks: unlock.map { [$0] } ?? [], position: position, plan: plan)
         } catch {
@@ -247,7 +215,7 @@ extension ContainerExecutor {
 
     /// Returns the outcome of each commit, after which its directory and its locks are free.
     private func release(_ mounts: [HeldCache]) -> [Promise<Void>] {
-        let (commits, synchronizer) = (mounts.map { _ in Promise<Void>() }, caches.synchronizer)
+        let commits = mounts.map { _ in Promise<Void>() }
         var exits: [CacheMountExit] = []
         for (held, commit) in zip(mounts, commits) {
             let exit = CacheMountExit(directory: caches.directory(at: held.lease.path), use: held.use) {

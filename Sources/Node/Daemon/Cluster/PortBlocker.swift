@@ -10,7 +10,42 @@ internal import Worker
 /// Blocks the ports of all nodes for steps, and for the requests of scoped builds.
 ///
 /// Members announce their listeners to each other.
-extension Node {
+final class PortBlocker: NodeComponent {
+    private static let refreshInterval = Duration.seconds(1)
+
+    private let settings: NodeConfiguration
+    private let peers: PeerNetwork
+    private let steps: ContainerExecutor
+    private let memberPorts: MemberPorts
+    private let logger: Logger
+    private let addressAnnouncer: Mutex<AddressAnnouncer>
+    private let memberChanges = LatestValue<Void>()
+
+    init(
+        _ settings: NodeConfiguration, peers: PeerNetwork, steps: ContainerExecutor, memberPorts: MemberPorts,
+        logger: Logger
+    ) {
+        (self.settings, self.peers, self.steps, self.memberPorts) = (settings, peers, steps, memberPorts)
+        self.logger = logger
+        addressAnnouncer = Mutex(AddressAnnouncer(peers.announcedAddresses))
+    }
+
+    func start() async { await blockPorts() }
+
+    func run() async {
+        async let changes: Void = memberChanges.forEach { await self.blockPorts() }
+        try? await peers.cluster.waitUntilStarted()
+        while !Task.isCancelled {
+            await refreshBlockedPorts()
+            try? await Task.sleep(for: Self.refreshInterval)
+        }
+        await changes
+    }
+
+    func memberChanged(_ change: MemberChange) async {
+        if change.kind != .load, change.kind != .cacheSummary { memberChanges.put(()) }
+    }
+
     /// Returns the label that this node announces, given its machine's current addresses.
     static func listenerLabel(
         _ settings: NodeConfiguration, boundPort: UInt16, advertised: [PeerAddress], addresses: [String]
@@ -32,7 +67,7 @@ extension Node {
     }
 
     /// Passes the current listeners of all nodes to the executor.
-    func blockPorts() async {
+    private func blockPorts() async {
         var listeners = Set(
             peers.cluster.knownMembers.map { ListenerLabel.listener(of: $0.metadata, mark: HostNetwork.mark) })
         memberPorts.replace(with: listeners.map { ($0.hosts.union($0.elsewhere), $0.ports) })
@@ -45,7 +80,7 @@ extension Node {
     /// Reacts to changed interfaces.
     ///
     /// Each new one is another route to this machine's nodes, for local and remote steps.
-    func refreshBlockedPorts() async {
+    private func refreshBlockedPorts() async {
         do { try await steps.refreshBlockedPorts() } catch { logOpenPorts(error) }
         let addresses = HostNetwork.routableAddresses()
         guard addressAnnouncer.withLock({ $0.isDue(addresses, at: .now) }) else { return }

@@ -11,45 +11,50 @@ internal import Solver
 internal import Worker
 
 /// Publishes the node's load and cache summary.
-extension Node {
-    private static let loadReportInterval = Duration.seconds(1)
+struct LoadReporter: NodeComponent {
+    private static let interval = Duration.seconds(1)
 
-    /// Reports the load periodically until the task is cancelled.
-    func watchLoad() async {
-        while !Task.isCancelled {
-            await reportLoad()
-            await refreshBlockedPorts()
-            await peers.stalls.poll()
-            try? await Task.sleep(for: Self.loadReportInterval)
-        }
+    /// Asks for a report before the next periodic one.
+    let requests: LatestValue<Void>
+    let peers: PeerNetwork
+    let stores: NodeStores
+    let slots: Slots
+    let dispatcher: Dispatcher
+    let health: RuntimeHealth
+    let capabilities: LocalCapabilities
+    let machine: MachineSampler
+    let platforms: [Platform]
+
+    func run() async {
+        guard (try? await peers.cluster.waitUntilStarted()) != nil else { return }
+        async let reports: Void = requests.forEach { await report() }
+        repeat { requests.put(()) } while (try? await Task.sleep(for: Self.interval)) != nil
+        await reports
     }
 
-    /// Returns the load of the cluster as this node sees it.
-    package func clusterLoad() async -> ClusterLoad { ClusterLoad(members: await peers.cluster.allMembers) }
-
-    func reportLoad() async {
-        let capabilities = executing.runner.capabilities.node.capabilities
-        await peers.cluster.announce { $0.capabilities = capabilities }
+    func report() async {
+        let current = capabilities.node.capabilities
+        await peers.cluster.announce { $0.capabilities = current }
         let sample = await machine.sample()
-        let load = executing.slots.current
+        let load = slots.current
         let position = await peers.digests.position
         var record = LoadRecord()
-        record.slots = UInt16(clamping: executing.slots.count)
+        record.slots = UInt16(clamping: slots.count)
         record.running = UInt16(clamping: load.running)
         record.queued = UInt16(clamping: load.queued)
-        record.unplaced = UnplacedSteps(coordinator.unplacedSteps)
+        record.unplaced = UnplacedSteps(dispatcher.unplacedStepCounts)
         record.cpuBusy = sample.cpuBusy
         record.memoryFree = sample.memoryFree
         record.diskFree = sample.diskFree
-        record.platform = UInt8(clamping: settings.worker.platforms.firstIndex(of: .host) ?? 0)
+        record.platform = UInt8(clamping: platforms.firstIndex(of: .host) ?? 0)
         record.keySet = await peers.keys.keySet
-        record.fault = executing.health.missing?.fault
+        record.fault = health.missing?.fault
         if peers.cluster.stalls.isLocal { record.flags.insert(.transfersStall) }
-        record.hasFoundCorruption = executing.integrity.recentDamage != nil
+        record.hasFoundCorruption = stores.corruption.recentDamage != nil
         await peers.cluster.handle(.loadChanged(record))
         var cacheSummary = CacheSummary()
         cacheSummary.cacheKeys = UInt32(clamping: position.count)
-        cacheSummary.cacheBytes = UInt64(clamping: root.stores.snapshots.totals.bytes)
+        cacheSummary.cacheBytes = UInt64(clamping: stores.snapshots.totals.bytes)
         cacheSummary.mapEpoch = position.epoch
         cacheSummary.mapSequence = position.sequence
         await peers.cluster.handle(.cacheSummaryChanged(cacheSummary))

@@ -1,17 +1,29 @@
-internal import Cluster
+package import Cluster
 package import ClusterModel
-internal import Execution
 internal import Foundation
-internal import Interfaces
+package import Interfaces
 internal import Solver
 internal import SwiftProtobuf
 
+extension PeerService {
+    /// Forwards a step's requests to the client's session at the coordinator.
+    package static let session = Self("session")
+}
+
 /// Serves the sessions of this node's clients to steps on other nodes.
-package struct SessionServer: Sendable {
+package struct SessionServer: NodeComponent {
     /// Returns the sessions of a requester; nil if its clients have disconnected.
     let session: @Sendable (Requester) async -> (any StepSession)?
     /// Secrets, credentials and SSH agents are served only in a cluster with a key.
     let hasClusterKey: Bool
+
+    package init(session: @escaping @Sendable (Requester) async -> (any StepSession)?, hasClusterKey: Bool) {
+        (self.session, self.hasClusterKey) = (session, hasClusterKey)
+    }
+
+    package func register(in services: inout PeerServiceRegistry) {
+        services.register(.session) { stream, _ in try await serve(stream) }
+    }
 
     /// Serves one request.
     ///

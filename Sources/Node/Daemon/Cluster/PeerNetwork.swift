@@ -10,12 +10,11 @@ internal import Logging
 internal import Login
 internal import OCI
 internal import Sodium
-internal import Tasks
 internal import Wire
 internal import Worker
 
 /// The components of a node that deal with other nodes: links, membership, keys, the cache map and replicated maps.
-struct ClusterComponents: Sendable {
+struct PeerNetwork: Sendable {
     let links: PeerLinks
     let cluster: ClusterShell
     let digests: CacheMapShell
@@ -37,15 +36,16 @@ struct ClusterComponents: Sendable {
     ///
     /// An eviction is announced this long in advance.
     let gossipPeriod: Duration
-    /// Updates the load record, once the node is fully initialized.
-    let reportLoad = Promise<@Sendable () async -> Void>()
 
     /// Binds the peer port.
     ///
-    /// Nothing is sent to the cluster before `ClusterShell.run`.
+    /// Nothing is sent to the cluster before `ClusterShell.run`. `loadChanged` asks for a new load record.
     ///
     /// - Throws: `NodeError.nothingToAdvertise` if peers could not reach the bound address.
-    init(_ settings: NodeConfiguration, root: NodeRoot, jobs: TaskRegistry, logger: Logger) async throws {
+    init(
+        _ settings: NodeConfiguration, root: NodeRoot, jobs: TaskRegistry, logger: Logger,
+        loadChanged: @escaping @Sendable () -> Void
+    ) async throws {
         links = try PeerLinks(configuration: Self.linkConfiguration(settings, root), logger: logger)
         let bound = try await links.start()
         let advertised = Self.advertised(settings, bound)
@@ -63,8 +63,8 @@ struct ClusterComponents: Sendable {
         if !settings.cluster.join.isEmpty { gossip.seedTimeout = settings.cluster.seedTimeout }
         gossipPeriod = gossip.period
         var metadata = Self.metadata(settings, advertised)
-        Node.warn(
-            omittedAddresses: Node.listenerLabel(
+        PortBlocker.warn(
+            omittedAddresses: PortBlocker.listenerLabel(
                 settings, boundPort: boundPort, advertised: advertised, addresses: announcedAddresses
             ).write(to: &metadata), logger)
         let remembered = snapshotFile.load()
@@ -84,7 +84,6 @@ struct ClusterComponents: Sendable {
             storage: MapDirectory(root: root.path), dialer: cluster, seed: settings.process.randomSeed, jobs: jobs,
             logger: logger)
 
-        let loadChanged = { @Sendable [reportLoad] () async -> Void in await (try? reportLoad.outcome?.get())?() }
         let makeExchange = Self.exchangeMaker(settings, root, membership, period: gossip.period)
         let savedMap = root.path + "/cache-map"
         digests = CacheMapShell(

@@ -1,0 +1,102 @@
+internal import Authorization
+internal import Cluster
+internal import ClusterModel
+internal import Files
+internal import GarbageCollection
+internal import HTTP
+internal import Interfaces
+internal import Logging
+internal import OCI
+internal import Registry
+internal import Scheduler
+internal import Worker
+
+/// The settings of a node's components, as far as they are derived from several of its own.
+extension NodeConfiguration {
+    /// Steps, sources, exporters and remote caches all take their limits from the registry client.
+    func registryConfiguration(boundPort: UInt16, memberPorts: MemberPorts) -> RegistryConfiguration {
+        var limits = httpLimits
+        limits.egress = EgressPolicy(
+            allowsMetadata: worker.allowsCloudMetadata, ownPorts: PortBlocker.ownPorts(self, boundPort: boundPort))
+        var configuration = RegistryConfiguration(hosts: registries, limits: limits)
+        configuration.allowsNodeCredentials = { [scopes] in scopes.allowsNodeCredentials(in: $0) }
+        configuration.egressRules = { [scopes] in scopes.egressRules(of: $0) }
+        configuration.memberPorts = memberPorts
+        return configuration
+    }
+
+    func stepConfiguration(registry: RegistryClient, logger: Logger) -> ContainerExecutorConfiguration {
+        var configuration = ContainerExecutorConfiguration(root: root)
+        configuration.runtimePath = worker.runtimePath
+        configuration.forbidsNewPrivileges = worker.forbidsNewPrivileges
+        configuration.devices = devices
+        configuration.network.mode = worker.networkMode
+        configuration.network.range = worker.networkRange
+        if !worker.allowsCloudMetadata {
+            configuration.network.blockedAddresses = EgressPolicy.metadataAddresses
+        }
+        configuration.network.notice = { logger.warning("\($0)") }
+        configuration.network.dns = dns
+        configuration.network.httpLimits = registry.limits(for:)
+        configuration.network.requiresProxy = worker.requiresProxyNetwork
+        configuration.network.makeProxyAuthority = process.makeProxyAuthority
+        configuration.sharesPIDNamespace = worker.sharesPIDNamespace && ContainerExecutor.isRootless
+        if worker.sharesPIDNamespace, !ContainerExecutor.isRootless {
+            logger.warning("--no-process-sandbox has no effect on a node that runs as root")
+        }
+        configuration.limits = stepLimits
+        configuration.account = { [scopes] in scopes.account(of: $0) }
+        configuration.warn = { logger.warning("\($0)") }
+        return configuration
+    }
+
+    /// Describes the node as a BuildKit worker (`buildctl debug workers`).
+    func workerDescription(id: PeerID) -> WorkerDescription {
+        let prefix = NodeInfo.workerPrefix
+        var description = WorkerDescription(
+            id: "\(id)",
+            labels: worker.labels.merging(NodeInfo.workerLabels) { $1 }.merging([
+                prefix + "hostname": name,
+                prefix + "network": (worker.networkMode == .automatic ? .bridge : worker.networkMode)
+                    .rawValue,
+            ]) { $1 }, platforms: worker.platforms, version: process.version)
+        if let space = FileSystem.space(at: root) {
+            description.gcPolicies = disk.policies(on: space.total)
+        }
+        return description
+    }
+
+    /// Returns the URL of the HTTP port, such as `http://127.0.0.1:7980`, or nil if it is off.
+    ///
+    /// For a wildcard address, the URL has the host that peers use.
+    func httpURL(advertising peerAddress: PeerAddress) -> String? {
+        httpAddress(advertising: peerAddress).map { "\(process.httpHasTLS ? "https" : "http")://\($0)" }
+    }
+
+    private func httpAddress(advertising peerAddress: PeerAddress) -> PeerAddress? {
+        guard var address = process.httpAddress else { return nil }
+        if address.host == "0.0.0.0" || address.host == "::" { address.host = peerAddress.host }
+        return address
+    }
+
+    /// Returns the `HOST[:PORT]` names from which clients pull saved images.
+    func registryHosts(advertising peerAddress: PeerAddress) -> [String] {
+        guard savedImages.registryNames.isEmpty else { return savedImages.registryNames }
+        return httpAddress(advertising: peerAddress).map { ["\($0)"] } ?? []
+    }
+
+    /// Returns the URL in the dashboard links of builds, and whether it leads to other nodes too.
+    ///
+    /// It has the node's DNS name from the certificate if that lacks its address.
+    func dashboardLink(advertising peerAddress: PeerAddress) -> (address: String, isShared: Bool)? {
+        guard let address = httpAddress(advertising: peerAddress) else { return nil }
+        if let shared = http.dashboardURL { return (shared, true) }
+        let label = String(name.prefix { $0 != "." })
+        let certified = process.certifiedHosts.map { $0.hasPrefix("*.") ? label + String($0.dropFirst()) : $0 }
+            .first { $0.prefix { $0 != "." } == label }
+        if process.httpHasTLS, !process.certifiedHosts.contains(address.host), let certified {
+            return ("https://\(certified):\(address.port)", false)
+        }
+        return httpURL(advertising: peerAddress).map { ($0, false) }
+    }
+}

@@ -1,0 +1,26 @@
+package import Authorization
+internal import Cluster
+internal import ClusterCache
+internal import Files
+package import GitSource
+package import Interfaces
+internal import Tasks
+
+/// The disk usage of the Git repositories that steps fetch into.
+package struct CachedRepositories: NodeComponent {
+    private let store: RepositoryStore
+    private let policies: ScopePolicies
+
+    package init(_ store: RepositoryStore, policies: ScopePolicies) { (self.store, self.policies) = (store, policies) }
+
+    package func cacheUsage() async throws -> [CacheUsage] {
+        let repositories = await store.usage()
+        return try await BlockingThread.run {
+            repositories.compactMap {
+                CacheUsage($0.directory, id: $0.name, kind: "regular", isInUse: $0.isInUse, policies)
+            }
+        }
+    }
+
+    package func evict(_ entry: CacheUsage) async throws -> Bool { await store.remove(entry.id) }
+}

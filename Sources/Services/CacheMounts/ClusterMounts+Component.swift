@@ -1,0 +1,50 @@
+package import Cluster
+internal import ClusterCache
+internal import Files
+package import Interfaces
+internal import OCI
+internal import Tasks
+internal import Worker
+
+extension ClusterMounts: NodeComponent {
+    package func register(in services: inout PeerServiceRegistry) {
+        services.register(.mounts) { try await self.serve($0, from: $1) }
+    }
+
+    package func drainReplicator() -> (any DrainReplicator)? { MountReplicator(self) }
+
+    package func stop(leaving: Bool) async { dropJournals() }
+
+    package func cacheUsage() async throws -> [CacheUsage] {
+        try await BlockingThread.run { [shelf, settings] in
+            shelf.directories.compactMap { directory, isInUse in
+                CacheUsage(
+                    PersistentDirectory(path: directory.path), id: directory.name, kind: "exec.cachemount",
+                    isInUse: isInUse, settings.scopes)
+            }
+        }
+    }
+
+    /// Counts the snapshot layer of a cache mount as part of its directory, because they are evicted together.
+    package func folding(_ records: [CacheUsage]) async -> [CacheUsage] {
+        let versions = snapshotLayers
+        guard !versions.isEmpty else { return records }
+        let layers = Set(versions.values.map(\.hex))
+        var sizes = Dictionary(records.filter { layers.contains($0.id) }.map { ($0.id, $0.size) }) { size, _ in size }
+        return records.filter { !layers.contains($0.id) }.map { record in
+            var record = record
+            if let layer = versions[record.id] { record.size += sizes.removeValue(forKey: layer.hex) ?? 0 }
+            return record
+        }
+    }
+
+    package func evict(_ entry: CacheUsage) async throws -> Bool {
+        try await BlockingThread.run { self.shelf.remove(entry.id, for: self) }
+    }
+}
+
+extension MountReplicator: DrainReplicator {
+    package func replicateForDrain() async { await runPass() }
+
+    package var remainder: DrainRemainder { DrainRemainder(remaining, "cache mount", lastError: lastError) }
+}

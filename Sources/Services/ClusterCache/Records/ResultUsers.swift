@@ -1,0 +1,38 @@
+package import CacheMap
+package import OCI
+internal import Synchronization
+
+/// Holds the results of running builds: the solver of a coordinator.
+package protocol ResultUser: AnyObject, Sendable {
+    /// The local layers that its builds still need.
+    var neededLocalLayers: Set<Digest> { get async }
+    /// Whether the layer is part of any of its results, even one that no step awaits.
+    func hasResult(with layer: Digest) async -> Bool
+    /// Applies new invalidations; their writer waits for it at every node.
+    func invalidated(_ invalidations: [Invalidation]) async
+    /// Keeps later builds from sharing its results, which `cache revoke` may have selected.
+    func resultsRevoked() async
+}
+
+/// The users of a node's results, which garbage collection and invalidations must take into account.
+///
+/// A user adds itself before its first build looks anything up, and removes itself when its last one has ended.
+package final class ResultUsers: Sendable {
+    private let users = Mutex<[any ResultUser]>([])
+
+    package init() {}
+
+    package func insert(_ user: any ResultUser) {
+        users.withLock { users in if !users.contains(where: { $0 === user }) { users.append(user) } }
+    }
+
+    package func remove(_ user: any ResultUser) { users.withLock { $0.removeAll { $0 === user } } }
+
+    var all: [any ResultUser] { users.withLock { $0 } }
+
+    func neededLayers() async -> Set<Digest> {
+        var layers: Set<Digest> = []
+        for user in all { layers.formUnion(await user.neededLocalLayers) }
+        return layers
+    }
+}
