@@ -18,7 +18,7 @@ struct InternalData: NodeComponent {
     private func internalUsage() -> [CacheUsage] {
         let names = [
             "records.sqlite", "records.sqlite-wal", "records.sqlite.corrupt", "layer-blobs", "downloads", "history",
-            "saved-images",
+            "maps",
         ]
         let bytes = names.reduce(0) { $0 + TreeDiskUsage(of: "\(root)/\($1)").bytes }
         guard bytes >= Self.internalBytesMin else { return [] }
