@@ -251,5 +251,3 @@ package final class HistoryStore: Sendable {
         }
     }
 }
-
-extension HistoryStore {}
