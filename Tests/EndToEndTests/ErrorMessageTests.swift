@@ -27,7 +27,7 @@ extension EndToEnd {
             ("$P build --priority soon .", 64, "--priority soon", "low, normal or high"),
             ("$P build --push=maybe .", 64, "'--push' does not take any value", "--help"),
             ("$P $NODE --slots many", 64, "--slots: \"many\"", "must be a number"),
-            ("$P status -H localhost", 64, "address \"localhost\"", "tcp://HOST:PORT"),
+            ("$P status -H localhost", 64, "address 'localhost'", "tcp://HOST:PORT"),
             ("$P build nowhere", 1, "context nowhere does not exist", "specify a directory"),
             ("$P build empty", 1, "no Dockerfile in empty", "with -f"),
             ("$P build podman", 1, "no Dockerfile in podman", "`-f podman/Containerfile`?"),
