@@ -131,7 +131,7 @@ package final class Node: Sendable {
         let repositories = try GitSource(
             snapshots: snapshots, directory: stores.root + "/git", limits: registry.limits(for:),
             blobPath: { stores.blobs.path(of: $0) },
-            forwardAgent: { try await ForwardedAgent.withSocket($0, of: $1, $2) })
+            forwardAgent: { try await ForwardedSSHAgent.withSocket($0, of: $1, $2) })
         let downloads = try HTTPSource(
             content: stores.blobs, snapshots: snapshots, cacheDirectory: stores.root + "/downloads",
             limits: registry.limits(for:))

@@ -36,7 +36,7 @@ struct ClientSessionTunnel: Sendable {
         sharedKey = request.sharedKey
         services = [
             SessionHealthService(), CredentialService(config: request.credentials),
-            SecretService(secrets: request.secrets), AgentService(agents: request.sshAgents),
+            SecretService(secrets: request.secrets), SSHAgentService(agents: request.sshAgents),
         ]
         if !request.directories.isEmpty {
             add(

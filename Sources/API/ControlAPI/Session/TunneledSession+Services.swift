@@ -84,7 +84,7 @@ extension TunneledSession {
     }
 
     func connectSSHAgent(_ id: String) async throws -> any ByteDuplex {
-        let connection = AgentConnection()
+        let connection = SSHAgentConnection()
         runInBackground { [self] in await connection.run(agent: id, on: self) }
         return connection
     }

@@ -5,7 +5,7 @@ internal import Protos
 internal import SwiftProtobuf
 
 /// Forwards connections to the user's SSH agents (`SSH.ForwardAgent`).
-struct AgentService: Moby_Sshforward_V1_SSH.ServiceProtocol {
+struct SSHAgentService: Moby_Sshforward_V1_SSH.ServiceProtocol {
     /// Sockets by ID.
     ///
     /// A step that specifies no ID gets `default`.

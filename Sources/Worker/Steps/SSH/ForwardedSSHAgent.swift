@@ -6,7 +6,7 @@ internal import Processes
 internal import Tasks
 
 /// Forwards a client's SSH agent to a program that the node runs, such as git.
-package enum ForwardedAgent {
+package enum ForwardedSSHAgent {
     /// Runs `body` with the path of a socket for the agent `id`, which only the node's user can open.
     package static func withSocket(
         _ id: String, of session: any StepSession, _ body: @escaping @Sendable (_ socket: String) async throws -> Void

@@ -6,7 +6,7 @@ import Testing
 @testable import Worker
 
 /// Forwarding of a client's SSH agent to programs that the node runs.
-@Suite(.timeLimit(.minutes(1))) struct ForwardedAgentTests {
+@Suite(.timeLimit(.minutes(1))) struct ForwardedSSHAgentTests {
     /// An agent that rejects and records every request.
     private final class Agent: StepSession, ByteDuplex {
         let requested = Mutex<[UInt8]>([])
@@ -33,7 +33,7 @@ import Testing
     @Test func `a program reaches the client's agent through a temporary socket`() async throws {
         let agent = Agent()
         let path = Mutex("")
-        try await ForwardedAgent.withSocket("default", of: agent) { socket in
+        try await ForwardedSSHAgent.withSocket("default", of: agent) { socket in
             path.withLock { $0 = socket }
             let program = Process()
             program.executableURL = URL(fileURLWithPath: "/usr/bin/ssh-add")

@@ -7,7 +7,7 @@ internal import SwiftProtobuf
 internal import Tasks
 
 /// One connection to a client's SSH agent, as a byte stream over a call in the session.
-final class AgentConnection: ByteDuplex {
+final class SSHAgentConnection: ByteDuplex {
     /// The number of chunks buffered in each direction.
     private static let piecesMax = 8
     /// The largest chunk, as in BuildKit's forwarder.
