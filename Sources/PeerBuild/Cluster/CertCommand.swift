@@ -107,7 +107,7 @@ struct CertCommand: ParsableCommand {
         static let configuration = CommandConfiguration(
             commandName: "revoke", abstract: "Revoke a client identity on all nodes",
             discussion: """
-                All certificates and logins with the name are refused, also future ones. Running builds finish. Prints \
+                All certificates and logins with the name are refused, also future ones. Running builds stop. Prints \
                 the revoked names.
                 """)
 
