@@ -282,7 +282,7 @@ internal import Worker
                 ],
                 [accounts, input])
         }
-        #expect(error?.description == "/etc/passwd is not a regular file")
+        #expect(error?.description == "open /etc/passwd: permission denied")
     }
 
     @Test func `chained actions produce a single layer`() async throws {
