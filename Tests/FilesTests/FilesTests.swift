@@ -52,6 +52,15 @@ private final class Directory {
         withExtendedLifetime(directory) {}
     }
 
+    @Test func `a path that is not UTF-8 is not reported as another one`() throws {
+        let directory = Directory()
+        let name: [CChar] = [-1, 0]
+        let file = try FileDescriptor.open(directory.path, O_RDONLY)
+            .open(entry: name, O_WRONLY | O_CREAT, mode: 0o600, shown: "file")
+        #expect(throws: SystemError.self) { try file.currentPath() }
+        withExtendedLifetime(directory) {}
+    }
+
     @Test func `a copy of a sparse file has the same bytes, and a short source is an error`() throws {
         let directory = Directory()
         func create(_ name: String) throws -> FileDescriptor {

@@ -26,6 +26,19 @@ internal import Worker
         }
     }
 
+    @Test(.timeLimit(.minutes(1))) func `a step creates nothing in the layer of a read-only mount`() async throws {
+        try await StepFixture.with { fixture in
+            let image = try fixture.files(["file": "x"])
+            var mount = StepFixture.mount("/m", .bind, input: 1)
+            mount.readonly = true
+            _ = try? await fixture.run("true", inputs: [image]) {
+                $0.mounts.append(mount)
+                $0.meta.cwd = "/m/marker"
+            }
+            #expect(try await fixture.run("ls /m", inputs: [image]) { $0.mounts.append(mount) }.output == "file\n")
+        }
+    }
+
     @Test(.timeLimit(.minutes(1))) func `a root file system whose dev is not a directory is refused`() async throws {
         try await StepFixture.with { fixture in
             let image = try fixture.files(["dev": "marker"])

@@ -105,7 +105,11 @@ package final class FileDescriptor: Sendable {
 
     /// Returns the current absolute path of the open file.
     package func currentPath() throws(SystemError) -> String {
-        String(decoding: try readLink(procPath, shown: procPath), as: UTF8.self)
+        let bytes = try readLink(procPath, shown: procPath)
+        let path = String(decoding: bytes, as: UTF8.self)
+        // A repaired text would name another file.
+        guard path.utf8.elementsEqual(bytes) else { throw SystemError("open", path, code: EILSEQ) }
+        return path
     }
 
     /// Returns the current absolute path of an entry of this directory as a C string, which need not be UTF-8.

@@ -2,8 +2,8 @@ internal import Files
 
 /// Selects the extended attributes that are copied with a file.
 enum CopiedAttributes {
-    /// Attributes that overlayfs and security modules manage themselves.
-    private static let skipped = ["trusted.overlay.", "security.selinux", "user.overlay."]
+    /// Attributes that overlayfs, security modules and the node manage themselves.
+    private static let skipped = ["trusted.overlay.", "security.selinux", "user.overlay.", "trusted.peerbuild."]
 
     /// Returns whether an attribute belongs to the file rather than to its file system.
     static func isCopied(_ name: String) -> Bool { !skipped.contains(where: name.hasPrefix) }

@@ -80,14 +80,12 @@ extension SnapshotStore {
             let isPlain =
                 stack.count == 1 && !needsRoot
                 && top.map { $0.deletions.isEmpty && !Self.hasEscapedAttributes($0) } == true
+            // A step always gets a read-only mount, because the runtime creates mount points in what it is given.
             if isPlain, mounted == nil {
                 return ViewSnapshot(path: contentPath(of: stack[0]), chain: chain) { [self] in unpin(pinned) }
             }
             try makeDirectory(directory)
             var layers = try directories(of: stack, mounted: mounted, in: relative)
-            if isPlain {
-                return ViewSnapshot(path: root + "/" + layers[0], chain: chain) { [self] in release(directory, pinned) }
-            }
             for name in ["empty", "merged"] { try makeDirectory(directory + "/" + name) }
             try LayerMaterializer.setMetadata(ofRoot: directory + "/empty", to: rootEntry)
             if !layers.isEmpty {

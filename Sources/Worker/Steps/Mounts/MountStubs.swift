@@ -38,7 +38,7 @@ struct MountStubs {
             try SystemError.check(mkdirat(directory.number, text, 0o755), "mkdir", location.text)
             // The node's umask must not affect the result; an inherited setgid bit is kept.
             if let status = directory.status(of: text), status.st_mode & 0o755 != 0o755 {
-                fchmodat(directory.number, text, status.st_mode & 0o7777 | 0o755, 0)
+                fchmodat(directory.number, text, status.st_mode & 0o7777 | 0o755, AT_SYMLINK_NOFOLLOW)
             }
         } else {
             _ = try directory.open(entry: text, O_WRONLY | O_CREAT | O_EXCL, mode: 0o644, shown: location.text)
