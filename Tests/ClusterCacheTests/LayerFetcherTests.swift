@@ -264,9 +264,10 @@ struct LayerFetcherTests {
             var watched = parts
             watched.fetcher = fetcher(of: coordinator, dialer, period: LeaseRenewal.defaultInterval)
             let session = cluster.session("s")
-            let build = Build(BuildRequest(reference: "b", session: session), node: watched) { _ in }
+            let build = Build(BuildRequest(reference: "b", session: session), id: "b", node: watched) { _ in }
             await parts.solver.begin(
-                SolverShell.Client(identity: BuildIdentity(id: "b"), session: session, progress: build.progress))
+                SolverShell.Client(
+                    id: "b", identity: BuildIdentity(id: "b"), session: session, progress: build.progress))
             let reference = try await build.load(try TestGraph.chain(["echo 1 > /1", "echo 2 > /2"]))
             let text = try await build.readFile(reference, path: "/1", range: nil)
             #expect(String(decoding: text, as: UTF8.self) == "1\n")

@@ -37,6 +37,19 @@ struct BuildVisibilityTests {
         if let pattern = ScopePattern(text) { change(&node.scopes.tables[pattern, default: ScopePolicy()]) }
     }
 
+    @Test func `the calls of an ended build do not reach a later build with its reference`() async throws {
+        try await TestCluster.with(1) { cluster in
+            let ended = try await Self.begin("same", in: "guests/guest-1", cluster)
+            let loaded = try await ended.load(try Self.step("echo marker > /marker"))
+            await ended.abandon(reason: "ended by its client")
+            let later = try await Self.begin("same", cluster)
+            await #expect(throws: CancellationError.self) {
+                _ = try await ended.readFile(loaded, path: "/marker", range: nil)
+            }
+            await later.abandon(reason: "the test is over")
+        }
+    }
+
     @Test func `a probe is listed once it has a step or a container, which cannot sleep past the timeout`() async throws
     {
         try await TestCluster.with(1, change: { Self.set("shop", in: &$0) { $0.stepTimeout = .seconds(1) } }) {

@@ -25,6 +25,8 @@ internal import Tasks
 /// A build on its coordinator, from its registration to its exporter response.
 final class Build: BuildHandle {
     let request: BuildRequest
+    /// Its name in the solver; see `SolverShell.Client.id`.
+    let id: BuildID
     let progress: BuildProgress
     /// Marked as lost when the build migrates to another coordinator.
     let link = RequesterConnection()
@@ -66,8 +68,9 @@ final class Build: BuildHandle {
     /// The reason why this node stopped the build; it fails if the build ends in another way.
     private let stopReason = Promise<String>()
 
-    init(_ request: BuildRequest, node: Coordinator, onEnd: @escaping @Sendable (Build) async -> Void) {
+    init(_ request: BuildRequest, id: BuildID, node: Coordinator, onEnd: @escaping @Sendable (Build) async -> Void) {
         self.request = request
+        self.id = id
         self.node = node
         self.onEnd = onEnd
         progress = BuildProgress(logShare: node.shares.share(of: .logBytes, for: request.identity))
@@ -83,7 +86,6 @@ final class Build: BuildHandle {
                 inputs: node.inputProvenance.requests(for: request.inputs, in: request.identity.scope)))
     }
 
-    var id: BuildID { request.identity.id }
     var scopeLimits: ScopeLimits { ScopeLimits(of: request.identity.scope, in: node.settings.scopes) }
 
     func admit(_ options: OptionCheck) throws(BuildError) {

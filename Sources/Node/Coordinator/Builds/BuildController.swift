@@ -49,6 +49,7 @@ package final class BuildController: BuildBackend, NodeComponent {
     /// The node's name in reports.
     private let name: String
     private let state = Mutex(State())
+    private let attempts = Atomic(0)
     private let scheduler: SchedulerShell
     private let checkpointed: (stores: NodeStores, mounts: ClusterMounts)?
     private let observer: any BuildObserver
@@ -97,12 +98,13 @@ package final class BuildController: BuildBackend, NodeComponent {
         var limits = try BuildLimits(options: request.attributes)
         limits.scope = scopeLimits
         var node = coordinator
-        if request.isDryRun { node.solver = node.solver.forDryRun(of: request.identity.id) }
+        let id = BuildID("\(attempts.add(1, ordering: .relaxed).newValue) \(request.reference)")
+        if request.isDryRun { node.solver = node.solver.forDryRun(of: id) }
         let charge: Charge
         do throws(ShareExceeded) { charge = try shares.share(of: .builds, for: request.identity).take() } catch {
             throw BuildError("\(name) cannot start the build: \(error)")
         }
-        let build = Build(request, node: node) { [weak self] build in
+        let build = Build(request, id: id, node: node) { [weak self] build in
             charge.end()
             self?.ended(build)
         }
@@ -125,7 +127,7 @@ package final class BuildController: BuildBackend, NodeComponent {
             shortestOf: cacheTTLs(identity.scope) + [limits.cacheTTL], started: UnixTime.now())
         await node.solver.begin(
             SolverShell.Client(
-                identity: identity, session: request.session, progress: build.progress,
+                id: id, identity: identity, session: request.session, progress: build.progress,
                 findSession: request.findSession, imports: imports.map { [$0] } ?? [],
                 debugSnapshots: build.debugSnapshots, proxy: build.proxy,
                 antiAffinity: StepAntiAffinity(options: request.attributes),

@@ -9,6 +9,11 @@ internal import Telemetry
 extension SolverShell {
     /// The solver shell's state for one build.
     package struct Client: Sendable {
+        /// The build's name in the solver, which no other build on this node ever has.
+        ///
+        /// Another client can reuse a reference while calls of the ended build still arrive or run. Under the same name,
+        /// those would get its scope, session and remote caches.
+        var id: BuildID
         var identity: BuildIdentity
         var session: (any ClientSession)?
         var progress: BuildProgress
@@ -50,5 +55,7 @@ extension SolverShell {
 
 extension SolverShell.Client {
     /// A build without a client session, remote caches or limits.
-    package init(identity: BuildIdentity) { self.init(identity: identity, session: nil, progress: BuildProgress()) }
+    package init(identity: BuildIdentity) {
+        self.init(id: identity.id, identity: identity, session: nil, progress: BuildProgress())
+    }
 }

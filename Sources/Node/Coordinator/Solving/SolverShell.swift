@@ -70,7 +70,7 @@ package actor SolverShell: NodeComponent, ResultUser {
     package var held: (vertices: Int, builds: Int) { (solver.vertexCount, clients.count) }
 
     package func begin(_ client: Client) {
-        let build = client.identity.id
+        let build = client.id
         users?.insert(self)
         clients[build] = client
         clients[build]?.generation = records.invalidations.nextGeneration()
@@ -92,7 +92,7 @@ package actor SolverShell: NodeComponent, ResultUser {
     package func end(_ build: BuildID) async {
         let hasExpired = expiredKeys.removeValue(forKey: build) != nil
         let hasRefreshed = hasExpired || clients[build]?.refreshes == true
-        let holders = leaseHolders(of: build)
+        let (holders, reference) = (leaseHolders(of: build), clients[build]?.identity.id)
         clients[build]?.crashes.close()
         handle(.released(build: build))
         if let client = clients.removeValue(forKey: build) {
@@ -107,7 +107,7 @@ package actor SolverShell: NodeComponent, ResultUser {
         (lazyRequests[build], unpulledResults[build]) = (nil, nil)
         failRequests(of: build, with: CancellationError())
         if hasRefreshed { await records.invalidations.flush() }
-        if let holders { await releaseLeases(of: build, at: holders) }
+        if let holders, let reference { await releaseLeases(of: reference, at: holders) }
     }
 
     /// Solves an edge and returns its snapshot, whose layers may be on any node.
@@ -149,7 +149,7 @@ package actor SolverShell: NodeComponent, ResultUser {
     /// The sessions that a step or export on another node may use; nil if none is left.
     package func session(of requester: Requester) -> (any StepSession)? {
         switch requester {
-        case .build(let id): clients[id]?.session
+        case .build(let reference): clients.values.first { $0.identity.id == reference }?.session
         case .vertex(let id): session(of: id)
         }
     }
