@@ -227,6 +227,10 @@ struct ClientScopeTests {
                 let refusal = await Self.failure { try await solve(reference) { $0.definition = .init() } }
                 #expect(refusal?.code == .invalidArgument)
             }
+            let long = await Self.failure {
+                try await solve("long") { $0.session = String(repeating: "a", count: 300) }
+            }
+            #expect(long?.code == .invalidArgument)
 
             let name = String(repeating: "a", count: HistoryEntry.documentBytesMax)
             async let large = Self.failure {

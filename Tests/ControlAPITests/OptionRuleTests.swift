@@ -146,9 +146,17 @@ import Testing
 
     @Test func `a scope cannot send lists of any length`() throws {
         for count in [OptionRules.entriesMax, OptionRules.entriesMax + 1] {
-            let check = OptionCheck(Pb_ExecOp.with { $0.mounts = Array(repeating: .init(), count: count) })
-            #expect(try (Self.denial(of: check) != nil) == (count > OptionRules.entriesMax))
-            #expect(try Self.denial(of: check, in: "") == nil)
+            let operations: [Pb_Op] = [
+                .with { $0.exec.mounts = Array(repeating: .init(), count: count) },
+                .with { $0.inputs = Array(repeating: .init(), count: count) },
+                .with { $0.merge.inputs = Array(repeating: .init(), count: count) },
+                .with { $0.passthrough.outputs = Array(repeating: 0, count: count) },
+            ]
+            for operation in operations {
+                let check = OptionCheck(operation)
+                #expect(try (Self.denial(of: check) != nil) == (count > OptionRules.entriesMax))
+                #expect(try Self.denial(of: check, in: "") == nil)
+            }
         }
     }
 }

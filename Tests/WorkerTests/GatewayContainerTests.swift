@@ -133,9 +133,12 @@ internal import Worker
             await #expect(throws: BuildError.self) { _ = try await container.stat("/", ofMount: 1) }
             await #expect(throws: BuildError.self) { _ = try await container.stat("/", ofMount: 2) }
             let process = try await Self.start(
-                "ln -s /etc/hosts /link 2>/dev/null || /bin/busybox ln -s /proc/1/root /link", in: container)
+                "/bin/busybox touch -d @10000000000 /late; "
+                    + "ln -s /etc/hosts /link 2>/dev/null || /bin/busybox ln -s /proc/1/root /link", in: container)
             _ = await process.end()
             #expect(try await container.stat("/link", ofMount: 0).path == "link")
+            // Nanoseconds since 1970 fill 64 bits in 2262; some file systems end in 2038.
+            #expect(try await container.stat("/late", ofMount: 0).modified >= Int64(Int32.max) * 1_000_000_000)
         }
     }
 }

@@ -2,6 +2,11 @@
 ///
 /// `*` and `?` never match `/`. `[a-z]` and `[^a-z]` are classes, and `\` escapes the next character.
 package struct GoPattern: Sendable, Hashable {
+    /// The most memory for the paths that a pattern matches; links to a parent multiply them with each component.
+    package static let matchBytesMax = 256 << 20
+    /// The error text for more matches than that.
+    package static let tooManyMatches = "a wildcard matches millions of paths; use a narrower one, or name a directory"
+
     private enum Token: Hashable, Sendable {
         case literal(UInt8)
         case anyByte

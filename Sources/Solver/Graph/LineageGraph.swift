@@ -83,7 +83,7 @@ extension LiveVertex {
             guard action.output == (number == file.actions.count - 1 ? 0 : -1) else { return false }
             return number == 0
                 || action.input == before && action.secondaryInput < inputs.count
-                    && !(inputs.count...before).contains { InputDependency.readsAccounts(action, ofInput: $0) }
+                    && InputDependency.accountInputs(of: action).allSatisfy { $0 < inputs.count }
         }
     }
 

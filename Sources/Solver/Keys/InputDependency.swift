@@ -86,35 +86,40 @@ extension InputDependency {
     }
 
     private static func dependencies(of file: Pb_FileOp, count: Int) -> [InputDependency] {
-        (0..<count).map { index in
-            var selections: [ContentSelection] = []
-            for action in file.actions {
-                if action.input == Int64(index) || readsAccounts(action, ofInput: index) { return .definition }
-                guard action.secondaryInput == Int64(index) else { continue }
-                guard case .copy(let copy) = action.action else { return .definition }
-                selections.append(
-                    ContentSelection(
-                        path: copy.src, allowsWildcards: copy.allowWildcard, followsSymlinks: copy.followSymlink,
-                        includePatterns: copy.includePatterns, excludePatterns: copy.excludePatterns,
-                        requiredPaths: copy.requiredPaths))
+        // One pass, because a client chooses the number of actions and the solver serves all builds of a node.
+        var byDefinition: Set<Int64> = []
+        var selections: [Int64: [ContentSelection]] = [:]
+        for action in file.actions {
+            byDefinition.formUnion(accountInputs(of: action) + [action.input])
+            guard case .copy(let copy) = action.action else {
+                byDefinition.insert(action.secondaryInput)
+                continue
             }
-            return selections.isEmpty ? .definition : .content(selections)
+            selections[action.secondaryInput, default: []].append(
+                ContentSelection(
+                    path: copy.src, allowsWildcards: copy.allowWildcard, followsSymlinks: copy.followSymlink,
+                    includePatterns: copy.includePatterns, excludePatterns: copy.excludePatterns,
+                    requiredPaths: copy.requiredPaths))
+        }
+        return (0..<Int64(count)).map { index in
+            guard !byDefinition.contains(index), let read = selections[index] else { return .definition }
+            return .content(read)
         }
     }
 
-    /// Whether the action looks up user or group names in the input's `/etc/passwd` and `/etc/group`.
-    static func readsAccounts(_ action: Pb_FileAction, ofInput index: Int) -> Bool {
+    /// The inputs in whose `/etc/passwd` and `/etc/group` the action looks up user or group names.
+    static func accountInputs(of action: Pb_FileAction) -> [Int64] {
         let owner: Pb_ChownOpt
         switch action.action {
         case .copy(let copy): owner = copy.owner
         case .mkfile(let file): owner = file.owner
         case .mkdir(let directory): owner = directory.owner
         case .symlink(let link): owner = link.owner
-        default: return false
+        default: return []
         }
-        return [owner.user, owner.group].contains { option in
-            if case .byName(let name) = option.user { return name.input == Int64(index) }
-            return false
+        return [owner.user, owner.group].compactMap { option in
+            guard case .byName(let name) = option.user else { return nil }
+            return name.input
         }
     }
 }

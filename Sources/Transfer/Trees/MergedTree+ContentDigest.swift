@@ -49,6 +49,9 @@ extension MergedTree {
                 throw .malformedPattern("\(error)")
             }
             for path in found {
+                // An array has a header of four words, and one word for each component.
+                let words = (4 + path.count) * next.count + 5 * (visited?.count ?? 0)
+                guard 8 * words <= GoPattern.matchBytesMax else { throw .malformedPattern(GoPattern.tooManyMatches) }
                 guard let matcher else {
                     let longer = path + [Array(text.utf8)]
                     if (try? resolve(Self.joined(longer), followsLast: false, visited: &visited)) != nil {

@@ -7,17 +7,22 @@ extension RootedTree {
     func expand(_ pattern: String) throws -> [String] {
         var found = [""]
         for component in pattern.split(separator: "/").map(String.init) where component != "." {
-            guard GoPattern.hasWildcards(component) else {
-                found = found.map { "\($0)/\(component)" }
-                continue
+            let matcher = GoPattern.hasWildcards(component) ? try GoPattern(component) : nil
+            var (next, bytes) = ([String](), 0)
+            func add(_ path: String) throws {
+                bytes += 48 + path.utf8.count
+                guard bytes <= GoPattern.matchBytesMax else { throw OperationError.invalid(GoPattern.tooManyMatches) }
+                next.append(path)
             }
-            let matcher = try GoPattern(component)
-            var next: [String] = []
             for parent in found {
+                guard let matcher else {
+                    try add("\(parent)/\(component)")
+                    continue
+                }
                 guard let directory = try? open(parent.isEmpty ? "/" : parent, O_RDONLY | O_DIRECTORY) else { continue }
                 let names = try DirectoryListing.names(in: directory, shown: parent)
-                next += names.map { String(decoding: $0, as: UTF8.self) }.filter(matcher.matches).map {
-                    "\(parent)/\($0)"
+                for name in names.map({ String(decoding: $0, as: UTF8.self) }) where matcher.matches(name) {
+                    try add("\(parent)/\(name)")
                 }
             }
             found = next

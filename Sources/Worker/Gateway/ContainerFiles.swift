@@ -78,7 +78,8 @@ struct ContainerFiles {
         var result = FileStat(path: name, mode: status.st_mode, size: Int64(status.st_size))
         result.uid = status.st_uid
         result.gid = status.st_gid
-        result.modified = Int64(status.st_mtim.tv_sec) * 1_000_000_000 + Int64(status.st_mtim.tv_nsec)
+        result.modified = Int64(
+            clamping: Int128(status.st_mtim.tv_sec) * 1_000_000_000 + Int128(status.st_mtim.tv_nsec))
         if status.fileType == S_IFLNK {
             let target = try? tree.directory.readLink(location.relative, shown: name)
             result.linkName = String(decoding: target ?? [], as: UTF8.self)

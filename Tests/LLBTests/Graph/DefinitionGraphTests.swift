@@ -24,6 +24,29 @@ import Testing
         #expect(try DefinitionGraph(Pb_Definition()).target == nil)
     }
 
+    @Test func `the bound of ancestors grows with depth, and a vertex has few locations`() throws {
+        var operations = [marshal(source)]
+        for last in 0..<4 {
+            let before = input(operations[last])
+            operations.append(marshal(.with { ($0.inputs, $0.merge.inputs) = ([before, before], [.init()]) }))
+        }
+        var chain = definition(operations, target: operations[4])
+        let digest = Digest.of(operations[0])
+        chain.source.infos = [.init()]
+        chain.source.locations[digest.description] = .with {
+            $0.locations = Array(repeating: .with { $0.ranges = [.init()] }, count: 100)
+        }
+        let graph = try DefinitionGraph(chain)
+        #expect(graph.ancestorCountBound == 10)
+        #expect(graph.locations(of: digest).count == 16)
+    }
+
+    @Test func `an output index that no op can have is refused`() {
+        let bytes = marshal(source)
+        let terminal = marshal(.with { $0.inputs = [input(bytes, index: 1_024)] })
+        #expect(throws: DefinitionError.self) { try DefinitionGraph(.with { $0.def = [bytes, terminal] }) }
+    }
+
     @Test func `digests are computed from the received bytes`() throws {
         // The image source from the wire test vectors. The client orders fields differently from swift-protobuf.
         let hex =

@@ -22,6 +22,12 @@ extension ControlService {
                 code: .invalidArgument,
                 message: "Solve needs a Ref of 1 to \(HistoryEntry.referenceBytesMax) printable characters")
         }
+        // The solver repeats it in the name of each vertex.
+        guard request.message.session.utf8.count <= HistoryEntry.referenceBytesMax else {
+            throw RPCError(
+                code: .invalidArgument,
+                message: "Solve needs a Session of at most \(HistoryEntry.referenceBytesMax) bytes")
+        }
         let client = ClientTraits(headerValues: Array(request.metadata[stringValues: ClientTraits.header]))
         let isDryRun = request.metadata[stringValues: DryRunReport.header].contains { _ in true }
         let listing = BuildListing(isListed: !isDryRun && !Self.mayBeProbe(request.message))

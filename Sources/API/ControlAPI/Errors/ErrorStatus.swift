@@ -217,7 +217,10 @@ enum SourceExcerpt {
         guard data.count > wholeBytesMax else { return data }
         var excerpt = Data()
         var number = 0
-        for line in data.split(separator: UInt8(ascii: "\n"), omittingEmptySubsequences: false) {
+        var start = data.startIndex
+        while start <= data.endIndex {
+            let line = data[start...].prefix { $0 != UInt8(ascii: "\n") }
+            start += line.count + 1
             number += 1
             if number > last + context { break }
             if number > 1 { excerpt.append(UInt8(ascii: "\n")) }

@@ -165,7 +165,8 @@ struct SessionHealth: Sendable {
         guard let text = metadata[stringValues: Self.header].first(where: { _ in true }),
             let milliseconds = Int64(text), milliseconds > 0
         else { return }
-        timeout = max(.milliseconds(milliseconds), Self.timeoutMin)
+        // Timers count nanoseconds in 64 bits.
+        timeout = max(.milliseconds(Int32(clamping: milliseconds)), Self.timeoutMin)
         interval = timeout
         failuresMax = 1
     }

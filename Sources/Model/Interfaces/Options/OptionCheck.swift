@@ -110,6 +110,8 @@ private struct FieldVisitor: Visitor {
         check.add(value)
     }
 
+    mutating func visitRepeatedInt64Field(value: [Int64], fieldNumber: Int) { visit(fieldNumber, count: value.count) }
+
     mutating func visitRepeatedMessageField<Value: Message>(value: [Value], fieldNumber: Int) {
         visit(fieldNumber, count: value.count)
         for entry in value { check.add(entry) }

@@ -40,7 +40,8 @@ package enum OptionRules {
 
     private static let llb: [Row] = [
         ("pb.Definition", .harmless, "def=1 metadata=2 Source=3"),
-        ("pb.Op", .harmless, "inputs=1 source=3 file=4 build=5 merge=6 diff=7 passthrough=8"),
+        ("pb.Op", .list, "inputs=1"),
+        ("pb.Op", .harmless, "source=3 file=4 build=5 merge=6 diff=7 passthrough=8"),
         ("pb.Op", .bounded(.scheduling), "exec=2 platform=10 constraints=11"),
         ("pb.Input", .harmless, "digest=1 index=2"),
         ("pb.Platform", .harmless, "Architecture=1 OS=2 Variant=3 OSVersion=4 OSFeatures=5"),
@@ -87,12 +88,13 @@ package enum OptionRules {
         // `OperationValidator` refuses nested builds.
         ("pb.BuildOp", .harmless, "builder=1 inputs=2 def=3 attrs=4"),
         ("pb.BuildInput", .harmless, "input=1"),
-        ("pb.MergeOp", .bounded(.disk), "inputs=1"),
+        ("pb.MergeOp", .list, "inputs=1"),
         ("pb.MergeInput", .harmless, "input=1"),
         ("pb.DiffOp", .bounded(.disk), "lower=1 upper=2"),
         ("pb.LowerDiffInput", .harmless, "input=1"),
         ("pb.UpperDiffInput", .harmless, "input=1"),
-        ("pb.PassthroughOp", .harmless, "id=1 outputs=2"),
+        ("pb.PassthroughOp", .harmless, "id=1"),
+        ("pb.PassthroughOp", .list, "outputs=2"),
 
         ("pb.FileOp", .bounded(.disk), "actions=2"),
         ("pb.FileAction", .harmless, "input=1 secondaryInput=2 output=3 mkdir=6 rm=7 symlink=8"),

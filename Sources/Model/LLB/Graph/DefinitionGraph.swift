@@ -13,6 +13,11 @@ package struct DefinitionGraph: Sendable {
     /// The source file locations of the vertices.
     package let source: Pb_Source
 
+    /// The most outputs of an op; a result is an array that reaches to the highest output in use.
+    private static let outputsMax = 1_024
+    /// The most locations per vertex; an error repeats the source file for each.
+    private static let locationsMax = 16
+
     private var positions: [Digest: Int] = [:]
 
     /// Returns the vertex with this digest, or nil if it is not in the graph.
@@ -65,7 +70,7 @@ package struct DefinitionGraph: Sendable {
                 throw DefinitionError(
                     "invalid LLB: op \(digest) has the input \"\(input.digest)\", which is not a sha256 digest")
             }
-            guard input.index >= 0, let index = Int(exactly: input.index) else {
+            guard let index = Int(exactly: input.index), (0..<outputsMax).contains(index) else {
                 throw DefinitionError("invalid LLB: op \(digest) takes output \(input.index) of \(from)")
             }
             inputs.append(Edge(vertex: from, output: index))
@@ -75,10 +80,20 @@ package struct DefinitionGraph: Sendable {
             metadata: metadata[digest.description] ?? Pb_OpMetadata())
     }
 
-    /// Returns the source file locations of `vertex`.
+    /// An upper bound of the number of ancestors of each vertex, summed over all vertices.
+    package var ancestorCountBound: Int {
+        var bounds: [Int] = []
+        for vertex in vertices {
+            let inputs = Set(vertex.inputs.compactMap { positions[$0.vertex] })
+            bounds.append(min(bounds.count, inputs.reduce(0) { $0 + 1 + bounds[$1] }))
+        }
+        return bounds.reduce(0, +)
+    }
+
+    /// Returns the first source file locations of `vertex`.
     package func locations(of vertex: Digest) -> [(info: Pb_SourceInfo, ranges: [Pb_Range])] {
         guard let found = source.locations[vertex.description] else { return [] }
-        return found.locations.compactMap { location in
+        return found.locations.prefix(Self.locationsMax).compactMap { location in
             let index = Int(location.sourceIndex)
             guard source.infos.indices.contains(index), !location.ranges.isEmpty else { return nil }
             return (source.infos[index], location.ranges)

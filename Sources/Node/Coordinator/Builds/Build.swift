@@ -157,7 +157,11 @@ final class Build: BuildHandle {
         // A probe only reads sources, and a dry run runs no step.
         if !request.isDryRun, graph.vertices.contains(where: { $0.source == nil }) { request.listing.list() }
         // The definition is kept in several forms, and each vertex has a state in the solver and in the progress.
-        let bytes = 4 * (try definition.serializedData().count) + 1_024 * graph.vertices.count
+        var bytes = 4 * (try definition.serializedData().count) + 1_024 * graph.vertices.count
+        // Each result names the runs of its ancestors. The bound can be too high, so it is not held against teams.
+        if node.settings.scopes.isUntrusted(request.identity.scope) {
+            bytes += MemoryLayout<Lineage.Run>.stride * graph.ancestorCountBound
+        }
         do throws(ShareExceeded) { try memory.add(bytes) } catch { throw BuildError("failed to load LLB: \(error)") }
         progress.announce(graph)
         let number = count.add(1, ordering: .relaxed).newValue
