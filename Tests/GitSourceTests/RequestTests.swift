@@ -21,7 +21,7 @@ import Testing
     @Test(arguments: [
         "file:///etc", "ext::sh -c x", "https://", "https://-oProxyCommand=x/a", "ssh://-oProxyCommand=x/a",
         "-x@h:a", "git@-oProxyCommand=x:a", "git@h:-a", "https://h/a\nb", "https://h/a b", "ftp://h/a",
-        "ssh://a%2fb@h/a",
+        "ssh://a%2fb@h/a", "a:b@h:c", "ssh://-\u{301}/a",
     ])
     func `invalid URLs and URLs that could be options are rejected`(text: String) {
         #expect(throws: GitError.self) { try GitRemote(text) }
@@ -31,6 +31,12 @@ import Testing
         let text = "https://h/\u{301}@a"
         #expect(try GitRemote(text).host == "h")
         #expect(try GitRemote(text).shownURL == text)
+    }
+
+    @Test func `delimiters are found beside combining marks, and git sees only the last @`() throws {
+        #expect(try GitRemote("http://\u{301}@h/a").shownURL == "http://h/a")
+        #expect(try GitRemote("https://a@b:c@h/a").url == "https://a%40b:c@h/a")
+        #expect(GitRequest.cleaned("../\u{301}a").unicodeScalars.elementsEqual("\u{301}a".unicodeScalars))
     }
 
     @Test(arguments: ["ssh://git:secret@h/a", "git://user@h/a"])
@@ -72,7 +78,7 @@ import Testing
         #expect(try GitRequest(identifier: identifier, attributes: attributes).identifier == name)
     }
 
-    @Test(arguments: ["--upload-pack=x", "a..b", "a*", "a b", "@{1}", "a~1"])
+    @Test(arguments: ["--upload-pack=x", "a..b", "a*", "a b", "@{1}", "a~1", "-\u{301}"])
     func `a ref with a pattern, range or option is rejected`(ref: String) {
         #expect(throws: GitError.self) { try GitRequest(identifier: "git://h/a#" + ref, attributes: [:]) }
     }

@@ -228,6 +228,38 @@ import Testing
         }
     }
 
+    @Test func `nested submodules are checked out, and each level is checked first`() async throws {
+        try await Self.with { node, repository in
+            try FileManager.default.createDirectory(
+                atPath: repository.directory + "/s", withIntermediateDirectories: false)
+            let list = "[submodule \"s\"]\n\tpath = s\n\turl = \(repository.url)\n"
+            func nest(_ commit: String, _ text: String) throws -> String {
+                try repository.git("update-index", "--add", "--cacheinfo", "160000,\(commit),s")
+                return try repository.commit([".gitmodules": text])
+            }
+            let first = try repository.commit(["note": "marker"])
+            _ = try nest(nest(first, list), list)
+            #expect(try await node.files(repository)["s/s/note"] == "marker")
+            #expect(try await node.files(repository, "", ["git.keepgitdir": "true"])["s/s/note"] == "marker")
+            _ = try nest(nest(first, list + "[submodule \"unused\"]\n\tpath = a\\tb\n"), list)
+            let error = await #expect(throws: GitError.self) { try await node.files(repository) }
+            #expect(error?.description.contains("control characters") == true)
+        }
+    }
+
+    @Test func `a server that lists no refs proves no access to a commit`() async throws {
+        try await Self.with { node, repository in
+            try repository.publish()
+            let request = try GitRequest(
+                identifier: repository.identifier + "#" + RequestTests.commit,
+                attributes: ["git.fullurl": repository.url])
+            let error = await #expect(throws: GitError.self) {
+                try await node.source.resolve(request, context: OperationContext(session: Session()))
+            }
+            #expect(error?.description.contains("does not contain ref") == true)
+        }
+    }
+
     @Test func `a blob that is not a bundle is not passed to git`() async throws {
         try await Self.with { node, repository in
             let digest = String(repeating: "b", count: 64)

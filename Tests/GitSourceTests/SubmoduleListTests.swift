@@ -19,6 +19,14 @@ import Testing
         }
     }
 
+    @Test func `control characters are refused in a submodule's name, path and URL`() {
+        let paths = { (text: String) in SubmoduleList.checkedPaths(config: Array(text.utf8)) }
+        #expect(paths("submodule.a.path\nlib/ä b\0submodule.a.url\n../a\0submodule.a.note\nx\ty\0") == ["lib/ä b"])
+        for entry in ["submodule.a\tb.path\na", "submodule.a.path\na\tb", "submodule.a.url\na\tb"] {
+            #expect(paths(entry + "\0") == nil)
+        }
+    }
+
     @Test func `a .gitmodules file that attributes could alter is not trusted`() {
         #expect(SubmoduleList.isPlain("[submodule \"a\"]\n\tpath = a\n\turl = git@h:u/a-b_c.git\n"))
         for url in ["../ä", "../a$Id$", "../a&b", "../a\\b", "../~a", "../a#b", "../a+b", "../a%20b"] {

@@ -193,6 +193,8 @@ struct GitCLI: Sendable {
             "PATH=/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin", "LC_ALL=C", "HOME=/nonexistent",
             "GIT_CONFIG_NOSYSTEM=1", "GIT_CONFIG_GLOBAL=/dev/null", "GIT_ATTR_NOSYSTEM=1", "GIT_TERMINAL_PROMPT=0",
             "GIT_ASKPASS=/bin/false", "GIT_NO_REPLACE_OBJECTS=1", "GIT_ALLOW_PROTOCOL=" + protocols,
+            // Git answers a server's `Negotiate` challenge with the Kerberos ticket of its user.
+            "KRB5CCNAME=FILE:/dev/null", "KRB5_CLIENT_KTNAME=FILE:/dev/null",
         ]
         var network = Self.networkVariables(for: remote, in: ProcessInfo.processInfo.environment)
         let direct = network["no_proxy"] ?? network["NO_PROXY"]

@@ -96,16 +96,54 @@ struct GitCheckout: Sendable {
     private func writeSubmodules(_ place: [String], in tree: String) async throws -> Bool {
         // Submodule URLs may be relative to this URL.
         try await git(place + ["config", "remote.origin.url", request.remote.shownURL], in: tree)
-        var status = stat()
-        guard !request.skipsSubmodules, lstat(tree + "/.gitmodules", &status) == 0 else { return false }
-        let arguments = place + ["submodule", "update", "--init", "--recursive", "--progress"]
+        guard !request.skipsSubmodules, Self.isRegularFile(tree + "/.gitmodules") else { return false }
+        // Not `--recursive`, with which git would act on nested `.gitmodules` files that were not checked.
+        var pending = [(tree, place)]
+        var seen: Set<[UInt8]> = []
+        while let (tree, place) = pending.popLast() {
+            for path in try await updateSubmodules(place, in: tree) {
+                guard let nested = Self.workTree(path, below: tree), seen.insert(Array(nested.utf8)).inserted,
+                    Self.isRegularFile(nested + "/.gitmodules")
+                else { continue }
+                pending.append((nested, ["--git-dir=" + nested + "/.git", "--work-tree=" + nested]))
+            }
+        }
+        return true
+    }
+
+    /// Checks out the direct submodules of a work tree, and returns the paths that its `.gitmodules` lists.
+    private func updateSubmodules(_ place: [String], in tree: String) async throws -> [String] {
         let work = GitCLI.Work.transfer("update submodules for", request.remote)
+        let config = try await program.run(
+            place + ["config", "--file", ".gitmodules", "--no-includes", "-z", "--list"], in: tree, work)
+        guard let paths = SubmoduleList.checkedPaths(config: config) else {
+            throw work.stopped("a submodule's name, path or URL has control characters or is not UTF-8; rename it")
+        }
+        let arguments = place + ["submodule", "update", "--init", "--progress"]
         do {
             try await program.run(arguments + ["--depth=1"], in: tree, work)
         } catch GitError.failed(_, _, let stderr) where stderr.contains("shallow") {
             try await program.run(arguments, in: tree, work)
         }
-        return true
+        return paths
+    }
+
+    /// Returns the directory of a submodule that git has checked out; nil if the path has `..` or a symbolic link.
+    private static func workTree(_ path: String, below tree: String) -> String? {
+        var directory = tree
+        for part in path.unicodeScalars.split(separator: "/").map({ String($0) }) {
+            directory += "/" + part
+            guard part != ".", part != "..", fileType(of: directory) == S_IFDIR else { return nil }
+        }
+        // No commit can contain this name.
+        return directory != tree && isRegularFile(directory + "/.git") ? directory : nil
+    }
+
+    private static func isRegularFile(_ path: String) -> Bool { fileType(of: path) == S_IFREG }
+
+    private static func fileType(of path: String) -> mode_t? {
+        var status = stat()
+        return lstat(path, &status) == 0 ? status.st_mode & S_IFMT : nil
     }
 
     /// Moves a subdirectory of the checkout to the root, and removes the rest.
@@ -114,7 +152,7 @@ struct GitCheckout: Sendable {
     private func moveDirectory(from tree: String) throws {
         let noDirectory = GitError.directory(request.directory, remote: request.remote.shownURL)
         var directory = try FileDescriptor.open(tree, O_RDONLY | O_DIRECTORY)
-        for part in request.directory.split(separator: "/") {
+        for part in request.directory.unicodeScalars.split(separator: "/") {
             do throws(SystemError) {
                 directory = try directory.open(
                     beneath: Array(String(part).utf8CString), O_RDONLY | O_DIRECTORY | O_NOFOLLOW, shown: String(part))

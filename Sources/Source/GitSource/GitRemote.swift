@@ -21,39 +21,47 @@ package struct GitRemote: Sendable, Hashable {
         guard isPlain, text.utf8.count <= 4096 else {
             throw .address(String(text.prefix(80)), "it contains spaces or control characters, or is too long")
         }
-        if !text.contains("://"), let (user, host, path) = Self.shortForm(text) {
-            guard !user.hasPrefix("-"), !host.hasPrefix("-"), !path.hasPrefix("-") else {
+        let mark = text.utf8.firstRange(of: "://".utf8)
+        if mark == nil, let (user, host, path) = Self.shortForm(text) {
+            guard ![user, host, path].contains(where: Self.isOption) else {
                 throw .address(text, "no part of it may begin with -")
             }
-            (url, scheme, self.host, shownURL) = (text, "ssh", String(host), text)
+            // With a colon or brackets, git would find another transport or host.
+            guard (user + host).allSatisfy({ $0.isASCII && ($0.isLetter || $0.isNumber || "-_.".contains($0)) }) else {
+                throw .address(Self.shown(text), "use user@host:path, or a URL with a scheme")
+            }
+            (url, scheme, self.host, shownURL) = (text, "ssh", host, text)
             return
         }
-        let full = text.contains("://") ? text : "https://" + text
-        let mark = full.firstRange(of: "://") ?? full.startIndex..<full.startIndex
-        let scheme = full[..<mark.lowerBound].lowercased()
+        let scheme = mark.map { String(text.unicodeScalars[..<$0.lowerBound]).lowercased() } ?? "https"
         guard Self.schemes.contains(scheme) else { throw .address(Self.shown(text), "use http, https, ssh or git") }
-        let (userInfo, host, path) = Self.split(full[mark.upperBound...])
-        guard !host.isEmpty, !host.hasPrefix("-"), userInfo?.hasPrefix("-") != true else {
-            throw .address(Self.shown(full), "it has no valid host")
+        let (userInfo, host, path) = Self.split(text)
+        guard !host.isEmpty, !Self.isOption(host), !Self.isOption(userInfo ?? "") else {
+            throw .address(Self.shown(text), "it has no valid host")
         }
         // An HTTP user is a credential or token; an SSH user is part of the location.
         let user = scheme == "ssh" ? userInfo.map { String($0.unicodeScalars.prefix { $0 != ":" }) } : nil
         // Git decodes such a URL before it looks for the host.
         guard user.map({ ($0.removingPercentEncoding ?? "/").utf8.contains(where: "/[]".utf8.contains) }) != true else {
-            throw .address(Self.shown(full), "its user name must not contain / or brackets")
+            throw .address(Self.shown(text), "its user name must not contain / or brackets")
         }
         self.scheme = scheme
         self.host = host
         shownURL = scheme + "://" + (user.map { $0 + "@" } ?? "") + host + path
         // Reading `url` proves access to `shownURL`, so they differ only where git has a use for credentials.
-        url = scheme.hasPrefix("http") ? scheme + "://" + full[mark.upperBound...] : shownURL
+        // Git and libcurl end those at the first `@`.
+        let credentials = userInfo.map { $0.unicodeScalars.map { $0 == "@" ? "%40" : String($0) }.joined() + "@" }
+        url = scheme.hasPrefix("http") ? "\(scheme)://\(credentials ?? "")\(host)\(path)" : shownURL
     }
 
-    /// Splits what follows `://` at the same places as git and libcurl.
+    /// Whether a program could take the text for an option.
+    static func isOption(_ text: String) -> Bool { text.unicodeScalars.first == "-" }
+
+    /// Splits a URL after its scheme, if it has one, at the same places as git and libcurl.
     ///
     /// As a `Character`, a delimiter would merge with a combining mark beside it.
-    static func split(_ text: Substring) -> (userInfo: String?, host: String, path: String) {
-        let scalars = text.unicodeScalars
+    static func split(_ url: String) -> (userInfo: String?, host: String, path: String) {
+        let scalars = url.unicodeScalars[(url.utf8.firstRange(of: "://".utf8)?.upperBound ?? url.startIndex)...]
         let authority = scalars.prefix { $0 != "/" && $0 != "?" && $0 != "#" }
         let path = String(scalars[authority.endIndex...])
         guard let at = authority.lastIndex(of: "@") else { return (nil, String(authority), path) }
@@ -61,32 +69,28 @@ package struct GitRemote: Sendable, Hashable {
     }
 
     /// Parses the scp-like form `user@host:path`.
-    private static func shortForm(_ text: String) -> (user: Substring, host: Substring, path: Substring)? {
-        guard let at = text.firstIndex(of: "@") else { return nil }
-        let rest = text[text.index(after: at)...]
-        guard let colon = rest.firstIndex(of: ":"), !text[..<colon].contains("/") else { return nil }
-        return (text[..<at], rest[..<colon], rest[rest.index(after: colon)...])
+    private static func shortForm(_ text: String) -> (user: String, host: String, path: String)? {
+        let scalars = text.unicodeScalars
+        guard let at = scalars.firstIndex(of: "@"), let colon = scalars[at...].firstIndex(of: ":"),
+            !scalars[..<colon].contains("/")
+        else { return nil }
+        return (String(scalars[..<at]), String(scalars[at..<colon].dropFirst()), String(scalars[colon...].dropFirst()))
     }
 
     /// Removes the URL's credentials from git's output.
     func masked(_ text: String) -> String {
-        guard isHTTP, let userInfo = Self.userInfo(in: url) else { return text }
+        guard let userInfo else { return text }
         let user = userInfo.prefix { $0 != ":" }
         return text.replacingOccurrences(of: userInfo + "@", with: "").replacingOccurrences(of: user + "@", with: "")
     }
 
-    /// Returns the user information before the host's `@`.
-    private static func userInfo(in url: String) -> String? {
-        split(url.firstRange(of: "://").map { url[$0.upperBound...] } ?? url[...]).userInfo
-    }
-
     /// Removes the credentials from a URL, for messages.
     private static func shown(_ text: String) -> String {
-        userInfo(in: text).map { text.replacingOccurrences(of: $0 + "@", with: "") } ?? text
+        split(text).userInfo.map { text.replacingOccurrences(of: $0 + "@", with: "") } ?? text
     }
 
     /// The user and password in an HTTP URL, if any.
-    var userInfo: String? { isHTTP ? Self.userInfo(in: url) : nil }
+    var userInfo: String? { isHTTP ? Self.split(url).userInfo : nil }
 
     /// `SCHEME://HOST/`.
     var server: String { scheme + "://" + host + "/" }

@@ -90,7 +90,8 @@ package struct GitRequest: Sendable, Hashable {
     /// Whether the text can be a ref name: it contains no pattern, range or option.
     private static func isRef(_ text: String) -> Bool {
         let forbidden = Set("~^:?*[\\".unicodeScalars)
-        return text.utf8.count <= 1024 && !text.hasPrefix("-") && !text.contains("..") && !text.contains("@{")
+        return text.utf8.count <= 1024 && !GitRemote.isOption(text)
+            && ["..", "@{"].allSatisfy { text.utf8.firstRange(of: $0.utf8) == nil }
             && text.unicodeScalars.allSatisfy { $0.value > 0x20 && $0.value != 0x7f && !forbidden.contains($0) }
     }
 
@@ -104,8 +105,8 @@ package struct GitRequest: Sendable, Hashable {
 
     /// Resolves `.`, `..` and repeated slashes in a path.
     static func cleaned(_ text: String) -> String {
-        var parts: [Substring] = []
-        for part in text.split(separator: "/") where part != "." {
+        var parts: [String] = []
+        for part in text.unicodeScalars.split(separator: "/").map({ String($0) }) where part != "." {
             if part == ".." { _ = parts.popLast() } else { parts.append(part) }
         }
         return parts.joined(separator: "/")
@@ -155,13 +156,11 @@ extension GitRemote {
 
     /// The absolute, normalised path on the host.
     fileprivate var path: String {
-        let rest =
-            if let mark = url.firstRange(of: "://") {
-                Self.split(url[mark.upperBound...]).path.prefix { !"?#".contains($0) }
-            } else {
-                url.drop { $0 != ":" }.dropFirst()
-            }
-        let text = String(rest)
+        let hasScheme = url.utf8.firstRange(of: "://".utf8) != nil
+        let text =
+            hasScheme
+            ? String(Self.split(url).path.unicodeScalars.prefix { $0 != "?" && $0 != "#" })
+            : String(url.unicodeScalars.drop { $0 != ":" }.dropFirst())
         return "/" + GitRequest.cleaned(text.removingPercentEncoding ?? text)
     }
 }

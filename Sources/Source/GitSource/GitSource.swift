@@ -98,11 +98,22 @@ package final class GitSource: Sendable {
     }
 
     private func lookUp(_ request: GitRequest, _ context: OperationContext) async throws -> GitRevision {
-        let ref = request.ref.isEmpty || request.pinned != nil ? "HEAD" : request.ref
+        if let pinned = request.pinned {
+            guard try await hasRefs(request, context) else {
+                throw GitError.unknownRef(pinned, remote: request.remote.shownURL)
+            }
+            return GitRevision(ref: pinned, object: pinned)
+        }
+        let ref = request.ref.isEmpty ? "HEAD" : request.ref
         let patterns = ref == "HEAD" ? [ref] : [ref, ref + "^{}"]
         let listing = try await list(patterns, request, context)
-        if let pinned = request.pinned { return GitRevision(ref: pinned, object: pinned) }
         return try GitRevision(listing: String(decoding: listing, as: UTF8.self), request: request)
+    }
+
+    /// Whether the remote lists a ref; git takes some error pages with status 200 for an empty repository.
+    private func hasRefs(_ request: GitRequest, _ context: OperationContext) async throws -> Bool {
+        if try await !list(["HEAD"], request, context).isEmpty || request.bundle != nil { return true }
+        return try await !list([], request, context).isEmpty
     }
 
     private func list(_ patterns: [String], _ request: GitRequest, _ context: OperationContext) async throws -> [UInt8]
@@ -111,7 +122,7 @@ package final class GitSource: Sendable {
             try await userInfo(request, context).use(in: scratch) { program in
                 var program = program
                 // Ignore the configuration of any repository that contains this directory.
-                program.environment.append("GIT_CEILING_DIRECTORIES=" + scratch)
+                program.environment.append("GIT_CEILING_DIRECTORIES=\(scratch)/..")
                 return try await program.forRemote.run(
                     ["ls-remote", "--symref", GitCLI.remoteName] + patterns, in: scratch,
                     .query("fetch remote", request.remote))
@@ -127,7 +138,7 @@ package final class GitSource: Sendable {
         guard remote.scheme != "ssh",
             let anonymous = try? GitRequest(identifier: "", attributes: ["git.fullurl": remote.shownURL])
         else { return false }
-        return (try? await list(["HEAD"], anonymous, OperationContext(build: context.build))) != nil
+        return (try? await hasRefs(anonymous, OperationContext(build: context.build))) == true
     }
 
     /// Returns the submodules, also nested ones, that `identify` has read with a client's credentials.

@@ -90,7 +90,7 @@ struct SubmoduleAccessCheck: Sendable {
                 }
             }
         }
-        program.environment.append("GIT_CEILING_DIRECTORIES=" + scratch)
+        program.environment.append("GIT_CEILING_DIRECTORIES=\(scratch)/..")
         try await program.run(
             ["ls-remote", GitCLI.remoteName, "HEAD"], in: scratch, .query("fetch remote", place.remote))
         return state.withLock { $0.supportsPartialClone }

@@ -26,6 +26,25 @@ struct SubmoduleList: Sendable {
         }
     }
 
+    /// Returns the submodules' paths in the output of `git config -z --list`.
+    ///
+    /// Nil if a name, path or URL has a control character or is not UTF-8. Git copies these to other files and programs,
+    /// which may read them differently.
+    static func checkedPaths(config: [UInt8]) -> [String]? {
+        var paths: [String] = []
+        for entry in config.split(separator: 0) where entry.starts(with: "submodule.".utf8) {
+            let key = entry.prefix { $0 != UInt8(ascii: "\n") }
+            let value = entry.dropFirst(key.count + 1)
+            let variable = String(decoding: key.split(separator: UInt8(ascii: ".")).last ?? [], as: UTF8.self)
+            guard variable == "path" || variable == "url" else { continue }
+            guard (key + value).allSatisfy({ $0 >= 0x20 && $0 != 0x7f }),
+                let text = String(validating: value, as: UTF8.self)
+            else { return nil }
+            if variable == "path" { paths.append(text) }
+        }
+        return paths
+    }
+
     /// Parses the output of `git config -z --list`: name, newline, value, zero byte.
     init(config: String) {
         var (paths, urls): ([Substring: String], [Substring: String]) = ([:], [:])
@@ -49,13 +68,17 @@ struct SubmoduleList: Sendable {
     /// - Throws: `GitError` for a forbidden URL, or a submodule that `.gitmodules` does not list.
     func places(tree: String, remote: GitRemote) throws(GitError) -> [CommitLocation] {
         var commits: [Substring: Substring] = [:]
+        var unlisted: [Substring] = []
         for entry in tree.split(separator: "\0") {
             // `160000 commit HASH<tab>PATH`
             let parts = entry.split(separator: "\t", maxSplits: 1)
             let facts = parts[0].split(separator: " ")
-            if parts.count == 2, facts.count == 3, facts[1] == "commit" { commits[parts[1]] = facts[2] }
+            guard parts.count == 2, facts.count == 3, facts[1] == "commit" else { continue }
+            commits[parts[1]] = facts[2]
+            // Different paths can be equal as Unicode texts.
+            if !addresses.contains(where: { $0.path.utf8.elementsEqual(parts[1].utf8) }) { unlisted.append(parts[1]) }
         }
-        if let path = Set(commits.keys.map(String.init)).subtracting(addresses.map(\.path)).min() {
+        if let path = unlisted.min() {
             throw .stopped(
                 action: "read the submodules of", remote: remote.shownURL, why: ".gitmodules has no URL for \(path)")
         }
