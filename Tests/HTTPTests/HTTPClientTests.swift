@@ -35,6 +35,19 @@ import Testing
         try await answer.body.reduce(into: []) { $0 += $1 }
     }
 
+    @Test func `oversized headers end a request, and a URL cannot contain a NUL`() async throws {
+        let headers = (0..<33).map { ("X-Marker-\($0)", String(repeating: "a", count: 8 << 10)) }
+        try await Self.with { _ in
+            LoopbackHTTPServer.Response(200, headers: headers)
+        } _: { server, client in
+            let error = await #expect(throws: HTTPError.self) {
+                try await client.send(HTTPRequest(url: "http://\(server.host)/"))
+            }
+            #expect(error?.description.contains("headers exceed") == true)
+        }
+        #expect(HTTPAddress("http://a\0b/") == nil)
+    }
+
     @Test func `a redirect is followed without sending credentials to another host`() async throws {
         let body = Array("moved".utf8)
         try await Self.with { _ in

@@ -28,7 +28,9 @@ import Testing
         #expect(try Reference(parsing: "docker.io/alpine@\(digest)") == reference)
     }
 
-    @Test(arguments: ["", "Alpine", "a//b", "x:", "x:-a", "x@sha256:12", "-x", "a b", "host.io/"])
+    @Test(arguments: [
+        "", "Alpine", "a//b", "x:", "x:-a", "x@sha256:12", "-x", "a b", "host.io/", "a.io@b.io/x", "a.io?/x",
+    ])
     func `the error for an invalid reference includes the input`(text: String) {
         #expect { try Reference(parsing: text) } throws: { "\($0)".contains("invalid reference format: \"\(text)\"") }
     }

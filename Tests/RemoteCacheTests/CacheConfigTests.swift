@@ -80,6 +80,24 @@ import Testing
         }
     }
 
+    @Test func `results may not expand to too many layers`() throws {
+        var config = CacheConfig()
+        config.layers = (0..<CacheConfig.chainMax).map { .init(blob: Self.one, parent: $0 == 0 ? nil : $0 - 1) }
+        let result = CacheConfig.Result(layer: CacheConfig.chainMax - 1, created: nil)
+        let full = CacheConfig.Record(digest: Self.key, results: Array(repeating: result, count: 16))
+        config.records = [full]
+        try config.check()
+        config.records[0].results.append(result)
+        #expect(throws: CacheConfigError.self) { try config.check() }
+        config.records = Array(repeating: full, count: 33)
+        #expect(throws: CacheConfigError.self) { try config.check() }
+    }
+
+    @Test func `a layer with a negative size is rejected`() {
+        let layer = #"{"blob":"\#(Self.one)","parent":-1,"annotations":{"diffID":"\#(Self.two)","size":-1}}"#
+        #expect(throws: CacheConfigError.self) { try read(#"{"layers":[\#(layer)]}"#) }
+    }
+
     @Test func `an overlong layer chain is rejected, and a chain of 10,000 records is sorted without a crash`() throws {
         var config = CacheConfig()
         config.layers = (0...CacheConfig.chainMax).map { .init(blob: Self.one, parent: $0 == 0 ? nil : $0 - 1) }

@@ -36,6 +36,20 @@ import Testing
         }
     }
 
+    @Test func `the documents of one cache are limited in total`() async throws {
+        let store = Store()
+        func add(_ bytes: [UInt8]) -> Descriptor {
+            let digest = Digest.of(bytes)
+            store.blobs.withLock { $0[digest] = bytes }
+            return Descriptor(mediaType: MediaType.ociIndex, digest: digest, size: Int64(bytes.count))
+        }
+        let images = (UInt8(0)..<9).map { add([UInt8](repeating: $0, count: 4 << 20)) }
+        let root = add([UInt8](try JSONEncoder().encode(ImageIndex(mediaType: MediaType.ociIndex, manifests: images))))
+        let reader = ManifestCacheReader(blobs: SessionBlobs(store, name: "test")) { root }
+        let error = await #expect(throws: RemoteCacheError.self) { try await reader.caches() }
+        #expect(error?.description.contains("its documents exceed") == true)
+    }
+
     @Test func `an exported cache is imported from the manifest named in the response`() async throws {
         let store = Store()
         let writer = DirectoryCacheWriter(store: store, layout: CacheTarget.Layout())

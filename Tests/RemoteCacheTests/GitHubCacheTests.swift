@@ -28,6 +28,16 @@ import Testing
         try await server.stop()
     }
 
+    @Test func `the largest version number of a config does not overflow`() async throws {
+        let service = GitHubCacheServer()
+        let server = try await LoopbackHTTPServer.start { service.answer($0) }
+        let key = GitHubCache.configKey("test", branch: "refs/heads/main")
+        #expect(try await GitHubService(options(server.host)).save("\(key)\(Int.max)") { HTTPBody([1]) })
+        _ = try await GitHubCache(options(server.host)).finish(CacheConfig(), blobs: [:])
+        #expect(service.stored.last?.key == key + "1")
+        try await server.stop()
+    }
+
     @Test func `a blob that is lost before its upload reserves no key`() async throws {
         struct Lost: Error {}
         let service = GitHubCacheServer()

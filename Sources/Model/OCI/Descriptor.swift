@@ -1,5 +1,8 @@
 /// A reference to content: its media type, digest and size (OCI image-spec, "Content Descriptors").
 package struct Descriptor: Hashable, Sendable, Codable {
+    /// The sizes that are accepted from outside, up to 1 TiB, so that sums and ranges of them cannot overflow.
+    package static let validSizes: ClosedRange<Int64> = 0...(1 << 40)
+
     package var mediaType: String
     package var digest: Digest
     /// Length of the content in bytes.
@@ -18,6 +21,21 @@ package struct Descriptor: Hashable, Sendable, Codable {
         self.size = size
         self.annotations = annotations
         self.platform = platform
+    }
+
+    package init(from decoder: any Decoder) throws {
+        let fields = try decoder.container(keyedBy: CodingKeys.self)
+        mediaType = try fields.decode(String.self, forKey: .mediaType)
+        digest = try fields.decode(Digest.self, forKey: .digest)
+        size = try fields.decode(Int64.self, forKey: .size)
+        annotations = try fields.decodeIfPresent([String: String].self, forKey: .annotations)
+        platform = try fields.decodeIfPresent(Platform.self, forKey: .platform)
+        artifactType = try fields.decodeIfPresent(String.self, forKey: .artifactType)
+        urls = try fields.decodeIfPresent([String].self, forKey: .urls)
+        guard Self.validSizes.contains(size) else {
+            throw DecodingError.dataCorruptedError(
+                forKey: .size, in: fields, debugDescription: "a size of \(size) bytes for \(digest)")
+        }
     }
 }
 

@@ -5,6 +5,8 @@
 package struct Reference: Hashable, Sendable {
     /// The maximum length of a repository name (distribution-spec, "Pulling manifests").
     package static let nameBytesMax = 255
+    /// A DNS name with its final dot and a port.
+    private static let hostBytesMax = 260
 
     /// Registry host with optional port, such as `docker.io`.
     package var host: String
@@ -50,6 +52,10 @@ package struct Reference: Hashable, Sendable {
             host = "docker.io"
             repository = String(rest)
         }
+        // The host goes into URLs and proofs as it is, where other characters would make it name another server.
+        guard host.utf8.count <= Self.hostBytesMax,
+            host.utf8.allSatisfy({ Self.isWord($0) || ".-:[]".utf8.contains($0) })
+        else { throw ReferenceError(text, "the registry must be a host name or an address, with an optional port") }
         if host == "index.docker.io" { host = "docker.io" }
         // Docker Hub serves official images only under `library/`.
         if host == "docker.io" || host == "registry-1.docker.io", !repository.contains("/") {

@@ -1,5 +1,6 @@
 internal import Foundation
 internal import HTTP
+internal import OCI
 
 /// Reading of registry responses, with size limits.
 extension HTTPResponse {
@@ -9,7 +10,9 @@ extension HTTPResponse {
 
     var isOK: Bool { status == 200 }
 
-    var contentLength: Int64? { header("Content-Length").flatMap { Int64($0) } }
+    var contentLength: Int64? {
+        header("Content-Length").flatMap { Int64($0) }.flatMap { Descriptor.validSizes.contains($0) ? $0 : nil }
+    }
 
     /// Reads the whole body; throws if it exceeds `bytesMax`.
     func body(bytesMax: Int, _ target: RequestTarget) async throws -> [UInt8] {

@@ -4,6 +4,8 @@ internal import Foundation
 /// The libcurl state of one transfer; used only on the `CurlThread`.
 final class CurlTransfer {
     private static let bufferBytes = 512 << 10
+    /// The maximum size of a response's headers and trailers, which not every version of libcurl limits.
+    private static let headerBytesMax = 256 << 10
     private static let httpScheme = "http,https"
 
     let transfer: HTTPTransfer
@@ -12,6 +14,7 @@ final class CurlTransfer {
     private let errorBuffer: UnsafeMutablePointer<CChar>
     private var list: UnsafeMutablePointer<curl_slist>?
     private var lines = HeaderParser()
+    private var headerBytes = 0
     private var isSent = false
     private var hasResponse = false
     private var hasBody = false
@@ -92,6 +95,9 @@ final class CurlTransfer {
     func outcome(of code: CURLcode) -> Result<Void, any Error> {
         guard code != CURLE_OK else { return .success(()) }
         notice(false)
+        guard headerBytes <= Self.headerBytesMax else {
+            return .failure(HTTPError(.request, "the response's headers exceed \(Self.headerBytesMax) bytes"))
+        }
         if code == CURLE_COULDNT_CONNECT, let refusal = check.refusal { return .failure(HTTPError(.request, refusal)) }
         if code == CURLE_COULDNT_CONNECT, peerbuild_curl_errno(easy) == ECONNREFUSED {
             return .failure(HTTPError(.connect, "connection refused"))
@@ -138,7 +144,10 @@ final class CurlTransfer {
             _ = peerbuild_curl_set_pointer(easy, option, Unmanaged.passUnretained(self).toOpaque())
         }
         _ = peerbuild_curl_set_transfer(easy, CURLOPT_HEADERFUNCTION) { bytes, size, count, context in
-            CurlTransfer.of(context)?.receivedLine(UnsafeRawBufferPointer(start: bytes, count: size * count))
+            guard let self = CurlTransfer.of(context) else { return 0 }
+            self.headerBytes += size * count
+            guard self.headerBytes <= CurlTransfer.headerBytesMax else { return 0 }
+            self.receivedLine(UnsafeRawBufferPointer(start: bytes, count: size * count))
             return size * count
         }
         _ = peerbuild_curl_set_transfer(easy, CURLOPT_WRITEFUNCTION) { bytes, size, count, context in

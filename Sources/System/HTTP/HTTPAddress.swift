@@ -15,7 +15,8 @@ package struct HTTPAddress: Sendable, Hashable {
     ///
     /// The segments `.` and `..` are resolved, unless `keepsPath` is set.
     package init?(_ url: String, relativeTo base: String? = nil, keepsPath: Bool = false) {
-        guard let handle = curl_url() else { return nil }
+        // libcurl would see only the text before a NUL.
+        guard !url.utf8.contains(0), let handle = curl_url() else { return nil }
         defer { curl_url_cleanup(handle) }
         if let base, curl_url_set(handle, CURLUPART_URL, base, 0) != CURLUE_OK { return nil }
         // Servers put spaces and non-ASCII text into `Location`.

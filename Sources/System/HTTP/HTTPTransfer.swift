@@ -6,6 +6,7 @@ final class HTTPTransfer: Sendable {
     static let bufferedMax = 1 << 20
     /// Consecutive chunks are merged up to this size.
     private static let pieceBytesMax = 256 << 10
+    private static let noHeaders = HTTPError(.broken, "the response has no headers")
 
     struct Head: Sendable {
         var status: Int
@@ -51,6 +52,7 @@ final class HTTPTransfer: Sendable {
             let known: Result<Head, any Error>? = state.withLock { state in
                 if let head = state.head { return .success(head) }
                 if case .failure(let error) = state.outcome { return .failure(error) }
+                if state.outcome != nil { return .failure(Self.noHeaders) }
                 state.headWaiter = continuation
                 return nil
             }
@@ -211,7 +213,7 @@ final class HTTPTransfer: Sendable {
         waiting.bodyReadWaiter?.resume(returning: nil)
         switch outcome {
         case .success:
-            waiting.headWaiter?.resume(throwing: HTTPError(.broken, "the response has no headers"))
+            waiting.headWaiter?.resume(throwing: Self.noHeaders)
             waiting.pieceWaiter?.resume(returning: nil)
         case .failure(let error):
             waiting.headWaiter?.resume(throwing: error)

@@ -5,25 +5,36 @@ extension CacheConfig {
     package func check() throws(CacheConfigError) {
         guard layers.count <= Self.layersMax else { throw .tooMany("layers", layers.count, max: Self.layersMax) }
         guard records.count <= Self.recordsMax else { throw .tooMany("records", records.count, max: Self.recordsMax) }
-        try checkLayers()
+        let heights = try checkedHeights()
+        var total = 0
         for (index, record) in records.enumerated() {
             for layer in record.results.map(\.layer) + record.chains.flatMap(\.layers) {
                 guard layers.indices.contains(layer) else { throw .layerIndex(layer) }
             }
             guard record.chains.allSatisfy({ $0.layers.count <= Self.chainMax }) else { throw .longChain }
+            let counts = record.results.map { heights[$0.layer] } + record.chains.map(\.layers.count)
+            let count = counts.reduce(0, +)
+            guard count <= Self.recordLayersMax else {
+                throw .tooMany("layers in the results of a record", count, max: Self.recordLayersMax)
+            }
+            total += count
             for inputs in record.inputs {
                 guard !inputs.isEmpty else { throw .emptyInput(record: index) }
                 for input in inputs where !records.indices.contains(input.link) { throw .recordIndex(input.link) }
             }
         }
+        guard total <= Self.resultLayersMax else {
+            throw .tooMany("layers in results", total, max: Self.resultLayersMax)
+        }
         _ = try inputsFirst()
     }
 
-    private func checkLayers() throws(CacheConfigError) {
+    /// Returns the length of the chain that ends at each layer.
+    private func checkedHeights() throws(CacheConfigError) -> [Int] {
         for case let parent? in layers.map(\.parent) where !layers.indices.contains(parent) {
             throw .layerIndex(parent)
         }
-        /// The chain length at each layer; 0 while unknown.
+        // 0 while unknown.
         var heights = [Int](repeating: 0, count: layers.count)
         for start in layers.indices where heights[start] == 0 {
             var path: [Int] = []
@@ -40,6 +51,7 @@ extension CacheConfig {
             }
             guard height <= Self.chainMax else { throw .longChain }
         }
+        return heights
     }
 
     /// Returns the record indices in topological order.

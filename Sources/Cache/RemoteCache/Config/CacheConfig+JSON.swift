@@ -111,6 +111,10 @@ extension CacheConfig.Annotations: Decodable {
         mediaType = try values.decodeIfPresent(String.self, forKey: .mediaType) ?? ""
         diffID = try values.decode(Digest.self, forKey: .diffID)
         size = try values.decodeIfPresent(Int64.self, forKey: .size) ?? 0
+        guard Descriptor.validSizes.contains(size) else {
+            throw DecodingError.dataCorruptedError(
+                forKey: .size, in: values, debugDescription: "a size of \(size) bytes")
+        }
         created = CacheTime.nanoseconds(try values.decodeIfPresent(String.self, forKey: .createdAt))
     }
 }

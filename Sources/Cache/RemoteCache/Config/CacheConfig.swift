@@ -15,6 +15,10 @@ package struct CacheConfig: Sendable, Hashable {
     package static let layersMax = 50_000
     /// The maximum number of layers in one result.
     package static let chainMax = 4096
+    /// The maximum numbers of layers in the results of one record and of all records.
+    ///
+    /// A result names only its top layer, so a small config could otherwise expand to gigabytes.
+    static let (recordLayersMax, resultLayersMax) = (1 << 16, 1 << 21)
 
     /// A layer blob and its parent.
     package struct Layer: Sendable, Hashable {

@@ -78,7 +78,7 @@ struct GitHubCache: CacheReader, CacheWriter {
         var number = 0
         for _ in 0..<Self.attemptsMax {
             if let newest = try await service.entry(key) {
-                number = max(number, Int(newest.key.dropFirst(key.count)) ?? 0)
+                number = max(number, Int(Int32(newest.key.dropFirst(key.count)) ?? 0))
             }
             if try await service.save("\(key)\(number + 1)", { HTTPBody(text) }) { return [:] }
             if ContinuousClock.now < deadline {

@@ -7,6 +7,8 @@ struct ManifestCacheReader: CacheReader {
     /// The maximum number of indexes and manifests read for one cache reference.
     private static let documentsMax = 200
     private static let documentBytesMax = 4 << 20
+    /// The maximum size of all documents of one cache reference, which stay in memory during the build.
+    private static let totalBytesMax = 32 << 20
 
     let blobs: any BlobProvider
     /// Resolves the current root manifest.
@@ -33,34 +35,40 @@ struct ManifestCacheReader: CacheReader {
     /// `docker buildx imagetools create` (0.34) wraps a cache manifest in an index when it adds a tag.
     func caches() async throws -> [ImportedCache] {
         let root = try await self.root()
+        var total = 0
+        func load(_ descriptor: Descriptor, bytesMax: Int = Self.documentBytesMax) async throws -> [UInt8] {
+            let bytes = try await document(descriptor, bytesMax: bytesMax)
+            total += bytes.count
+            guard total <= Self.totalBytesMax else {
+                throw RemoteCacheError.malformed("its documents exceed \(Self.totalBytesMax) bytes", backend: name)
+            }
+            return bytes
+        }
         var seen: Set<Digest> = [root.digest]
-        var waiting = [try await document(root, bytesMax: Self.documentBytesMax)]
+        var waiting = [try await load(root)]
         var found: [ImportedCache] = []
         while let next = waiting.popLast() {
             let manifest = try CacheManifest(json: next, backend: name)
             if let config = manifest.config {
                 found.append(
                     ImportedCache(
-                        config: try CacheConfig(json: try await document(config, bytesMax: CacheConfig.bytesMax)),
+                        config: try CacheConfig(json: try await load(config, bytesMax: CacheConfig.bytesMax)),
                         blobs: Dictionary(manifest.blobs.map { ($0.digest, $0) }) { first, _ in first }))
-            } else if manifest.images.isEmpty, let cache = try await inlineCache(next) {
-                found.append(cache)
+            } else if manifest.images.isEmpty,
+                let image = try? JSONDecoder().decode(ImageManifest.self, from: Data(next)),
+                !image.layers.isEmpty
+            {
+                let config = try await load(image.config, bytesMax: CacheConfig.bytesMax)
+                if let cache = try InlineCache.read(config, layers: image.layers) { found.append(cache) }
             }
             for image in manifest.images where seen.insert(image.digest).inserted {
                 guard seen.count <= Self.documentsMax else {
                     throw RemoteCacheError.malformed("it has more than \(Self.documentsMax) images", backend: name)
                 }
-                waiting.append(try await document(image, bytesMax: Self.documentBytesMax))
+                waiting.append(try await load(image))
             }
         }
         return found
-    }
-
-    private func inlineCache(_ manifest: [UInt8]) async throws -> ImportedCache? {
-        guard let image = try? JSONDecoder().decode(ImageManifest.self, from: Data(manifest)), !image.layers.isEmpty
-        else { return nil }
-        let config = try await document(image.config, bytesMax: CacheConfig.bytesMax)
-        return try InlineCache.read(config, layers: image.layers)
     }
 }
 

@@ -51,12 +51,6 @@ struct ImageDocument {
 
     func index() throws -> ImageIndex {
         guard try isIndex() else { throw malformed("a manifest is listed as an index") }
-        let index = try decode(ImageIndex.self)
-        try checkSizes(index.manifests)
-        return index
-    }
-
-    func checkSizes(_ parts: [Descriptor]) throws {
-        for part in parts where part.size < 0 { throw malformed("a size of \(part.size) bytes for \(part.digest)") }
+        return try decode(ImageIndex.self)
     }
 }

@@ -72,7 +72,6 @@ package struct ImageLoader: Sendable {
             }
         }
         let manifest = try current.decode(ImageManifest.self)
-        try current.checkSizes([manifest.config] + manifest.layers)
         guard manifest.layers.count <= Self.layersMax else {
             throw current.malformed("more than \(Self.layersMax) layers")
         }
