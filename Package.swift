@@ -406,7 +406,7 @@ let package = Package(
             "DaemonTests",
             [
                 "Admission", "Authorization", "CacheMap", "CacheRecords", "Cluster", "ClusterCache", "ClusterModel",
-                "ContentStore", "Contexts", "Coordinator", "Daemon", "Dashboard", "Execution", "Exporters",
+                "ContentStore", "Contexts", "Coordinator", "Daemon", "Dashboard", "Execution", "Exporters", "Files",
                 "GarbageCollection", "GitSource", "Gossip", "History", "HTTP", "HTTPServing", "ImageCatalog",
                 "ImageSource", "Interfaces", "LLB", "Login", "NodeFixtures", "OCI", "Provenance", "Registry",
                 "RegistryFixtures", "RemoteCache", "SavedImages", "Scheduler", "Snapshots", "Sodium", "Solver",

@@ -142,6 +142,14 @@ import Testing
         }
     }
 
+    @Test func `only the layer limit that is in a source's cache key applies`() throws {
+        let both = ["image.layerlimit": "2", "oci.layerlimit": "1"]
+        #expect(try ImageAttributes(attributes: both).layerLimit == 2)
+        #expect(try ImageAttributes(attributes: ["oci.layerlimit": "1"]).layerLimit == nil)
+        #expect(try ImageAttributes(attributes: ["image.layerlimit": "1"], isLayout: true).layerLimit == nil)
+        #expect(try ImageAttributes(attributes: both, isLayout: true).layerLimit == 1)
+    }
+
     @Test func `a layer limit keeps the lowest layers, and a wrong checksum is rejected`() async throws {
         let registry = try await DockerRegistry.start()
         defer { registry.stop() }

@@ -1,7 +1,9 @@
 internal import ClusterCache
 internal import ClusterModel
+internal import Files
 internal import Foundation
 internal import GitSource
+internal import ImageSource
 internal import Interfaces
 internal import LLB
 internal import OCI
@@ -85,15 +87,14 @@ actor VertexKeys {
         guard source.isImage else { return [] }
         let platform = vertex.platform ?? .host
         // The build has resolved the image already, so the result is cached and any failure was reported there.
-        guard
+        guard let attributes = try? ImageAttributes(attributes: source.attrs, isLayout: source.imageName == nil),
             let image = try? await metadata.resolve(
                 source, platform: platform, resolveMode: "", needsConfig: true, session: session),
             let digest = image.digest,
             let config = try? JSONDecoder().decode(ImageConfig.self, from: Data(image.config))
         else { return [] }
-        let limit = source.attrs["image.layerlimit"] ?? source.attrs["oci.layerlimit"]
         return BuildKitKey.image(
-            digest, platform: platform, diffIDs: config.rootfs.diffIDs, limit: limit.flatMap { Int($0) })
+            digest, platform: platform, diffIDs: config.rootfs.diffIDs, limit: attributes.layerLimit)
     }
 
     private func findRepository(_ source: Pb_SourceOp) async -> [BuildKitKey] {
@@ -139,19 +140,27 @@ actor VertexKeys {
     private static func digest(
         of node: MergedTree.Node, header: [UInt8], in snapshots: SnapshotStore
     ) throws -> Digest {
+        guard case .file(let size, _) = node.kind, size > 0, let layer = node.layer else { return Digest.of(header) }
+        guard
+            let found = try digest(
+                of: node.entry.path, in: snapshots.contentPath(of: layer), size: size, header: header)
+        else { throw SnapshotError.corruptLayer(layer, "\(node.entry.displayPath) is not a file of \(size) bytes") }
+        return found
+    }
+
+    /// Hashes a header and a file below `root`; nil unless that is a regular file with at least `size` bytes.
+    ///
+    /// The path stays in bytes: as a text, a name that is not UTF-8 would name another entry, such as a link.
+    static func digest(of path: [UInt8], in root: String, size: Int64, header: [UInt8]) throws -> Digest? {
+        let directory = try FileDescriptor.open(root, O_RDONLY | O_DIRECTORY)
+        guard let file = try directory.openRegularFile(beneath: path, shown: root) else { return nil }
         var hasher = DigestHasher()
         hasher.update(header)
-        guard case .file(let size, _) = node.kind, size > 0, let layer = node.layer else { return hasher.finish() }
-        let path = snapshots.contentPath(of: layer) + "/" + String(decoding: node.entry.path, as: UTF8.self)
-        let file = try FileHandle(forReadingFrom: URL(fileURLWithPath: path))
-        defer { try? file.close() }
-        var left = size
-        while left > 0 {
-            guard let piece = try file.read(upToCount: Int(min(left, Int64(pieceBytes)))), !piece.isEmpty else {
-                throw SnapshotError.corruptLayer(layer, "\(node.entry.displayPath) is shorter than \(size) bytes")
-            }
+        for offset in stride(from: 0, to: size, by: pieceBytes) {
+            let count = Int(min(size - offset, Int64(pieceBytes)))
+            let piece = try file.bytes(at: offset, count: count, name: root)
+            guard piece.count == count else { return nil }
             hasher.update(piece)
-            left -= Int64(piece.count)
         }
         return hasher.finish()
     }

@@ -193,7 +193,7 @@ struct SourceIdentification: SourceResolver {
             }
             return SourceIdentity(key: key, result: record.result)
         }
-        let attributes = try ImageAttributes(attributes: source.attrs)
+        let attributes = try ImageAttributes(attributes: source.attrs, isLayout: true)
         let chain = try await pinnedSnapshot(for: reader, progress) {
             try await metadata.layouts.verifyLayers(
                 digest, platform: platform, attributes: attributes, in: blobs, scope: scope, progress: progress)

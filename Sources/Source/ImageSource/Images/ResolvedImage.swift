@@ -32,10 +32,13 @@ package struct ImageAttributes: Sendable, Hashable {
 
     package init() {}
 
-    /// Parses `image.layerlimit` or `oci.layerlimit`, and `image.checksum`.
-    package init(attributes: [String: String]) throws(ImageError) {
-        for name in ["image.layerlimit", "oci.layerlimit"] {
-            guard let text = attributes[name] else { continue }
+    /// Parses `image.checksum`, and `image.layerlimit` or, for an OCI layout, `oci.layerlimit`.
+    ///
+    /// The other limit is ignored, as in BuildKit. It is not in the cache key, so it must not reduce the layers of which
+    /// a build needs proof.
+    package init(attributes: [String: String], isLayout: Bool = false) throws(ImageError) {
+        let name = isLayout ? "oci.layerlimit" : "image.layerlimit"
+        if let text = attributes[name] {
             guard let limit = Int(text), limit > 0 else {
                 throw .attribute(name, text, "invalid layer limit; use the number of layers to keep, 1 or more")
             }
