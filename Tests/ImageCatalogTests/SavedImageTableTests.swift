@@ -43,6 +43,20 @@ struct SavedImageTableTests {
         #expect(try Self.tagged(table) == [new])
     }
 
+    @Test func `each expiry is reported once, even while its entry must stay`() throws {
+        var (old, new) = (try Self.image(1, expires: 20), try Self.image(2, expires: 10))
+        let table = Self.table([old, new])
+        old.tag = nil
+        let rounds = [(0, 9), (9, 10), (10, 19), (19, 30)].map { table.images(expiredSince: $0, at: $1) }
+        #expect(rounds == [[], [new], [], [old]])
+        new.holders = [Self.nodes[3], Self.nodes[2]]
+        for (live, recorder) in [(4, 3), (3, 2), (2, 0)] {
+            let nodes = Array(Self.nodes.prefix(live))
+            let recorders = nodes.filter { HolderRepair(own: $0, live: nodes, inService: nodes).recordsExpiry(of: new) }
+            #expect(recorders == [Self.nodes[recorder]])
+        }
+    }
+
     @Test func `an expired image does not return its tag to an older one`() throws {
         var table = Self.table([try Self.image(1, expires: 20), try Self.image(2, expires: 10)])
         #expect(try Self.tagged(table, at: 9).count == 1)

@@ -164,6 +164,36 @@ struct SavedImageIndexTests {
         }
     }
 
+    @Test func `an image that the quota evicts is recorded`() async throws {
+        let small = { (settings: inout NodeConfiguration) in settings.savedImages.quota = 10 }
+        try await TestCluster.with(1, change: small) { cluster in
+            let node = cluster.nodes[0]
+            var (old, new) = (try Self.image("first", at: node), try Self.image("second", at: node))
+            (old.expires, old.holders, new.client) = (UnixTime.seconds + 600, [node.selfID], "ci")
+            await node.savedImages.store.index.update { [$0.entry(saving: old, by: node.selfID, atMilliseconds: 0)] }
+            _ = try await node.savedImages.save([new])
+            let records = cluster.logs.flatMap { $0.fields(of: "audit") }.filter { $0["outcome"] == "removing" }
+            #expect(records.map { $0["target"] } == [old.auditText])
+        }
+    }
+
+    @Test func `one node records the expiry of a tag`() async throws {
+        let brief = { (settings: inout NodeConfiguration) in
+            Self.repairSoon(&settings)
+            settings.savedImages.ttl = .seconds(2)
+        }
+        try await TestCluster.with(2, change: brief) { cluster in
+            var image = try Self.image("manifest", at: cluster.nodes[0])
+            image.client = "ci"
+            _ = try await cluster.nodes[0].savedImages.save([image])
+            try await TestCluster.wait("all have deleted it") { [root = image.root.digest] in
+                cluster.nodes.allSatisfy { !$0.stores.blobs.isPinned(root) }
+            }
+            let records = cluster.logs.flatMap { $0.fields(of: "audit") }.filter { $0["method"] == "expiry" }
+            #expect(records.map { $0["target"] } == [image.auditText] && records.first?["identity"] == "ci")
+        }
+    }
+
     @Test func `an image whose only copy of a blob is corrupt is not saved`() async throws {
         try await TestCluster.with(2) { cluster in
             let node = cluster.nodes[0]

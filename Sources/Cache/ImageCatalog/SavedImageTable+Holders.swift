@@ -50,6 +50,11 @@ package struct HolderRepair: Sendable {
         return remaining.count < SavedImageTable.copies && inService.count > serving
     }
 
+    /// Whether this is the one node that records an image's expiry: its first live holder, or else the lowest id.
+    package func recordsExpiry(of image: SavedImage) -> Bool {
+        (image.holders.first(where: live.contains) ?? live.min()) == own
+    }
+
     /// Returns the holders after some nodes have confirmed their copies; former holders stay unless those are enough.
     package static func holders(confirmed: [PeerID], former: [PeerID]) -> [PeerID] {
         guard confirmed.count < SavedImageTable.copies else { return confirmed }

@@ -119,6 +119,14 @@ package struct SavedImageTable: Sendable {
         Self.distinct(live(at: now).map(\.image).filter { scope.contains($0.scope) })
     }
 
+    /// Returns the images that were live at `earlier` and have expired by `now`, each with the tag that it had last.
+    package func images(expiredSince earlier: Int64, at now: Int64) -> [SavedImage] {
+        let affected = repositories.filter {
+            $0.value.values.contains { $0.isLive(at: earlier) && !$0.isLive(at: now) }
+        }
+        return affected.keys.sorted().flatMap { live(in: $0, at: earlier) }.map(\.image).filter { $0.expires <= now }
+    }
+
     /// Returns the blobs that a node must keep.
     package func blobs(heldBy node: PeerID, at now: Int64) -> Set<Digest> {
         let held = entries.filter { $0.isLive(at: now) && $0.image.holders.contains(node) }

@@ -37,7 +37,7 @@ package final class SavedImageService: NodeComponent {
     package let settings: SavedImageSettings
     private let quota: Int64
     private let scopes: ScopePolicies
-    private let store: SavedImageStore
+    let store: SavedImageStore
     private let holders: SavedImageHolders
     private let invalidations: Invalidations
     private let selfID: PeerID
@@ -85,8 +85,10 @@ package final class SavedImageService: NodeComponent {
             group.addTask { while (try? await Task.sleep(for: interval)) != nil { await self.holders.repair() } }
             await store.finishImport()
             var checked: [UInt64] = []
+            // The first round includes what has expired while the node was stopped.
+            var expiredUntil: Int64 = 0
             while (try? await Task.sleep(for: interval)) != nil {
-                store.purge()
+                expiredUntil = expire(since: expiredUntil)
                 do {
                     let tables = [invalidations.revocationChecksum, store.index.checksum]
                     if tables != checked { try await removeRevoked() }
@@ -96,6 +98,16 @@ package final class SavedImageService: NodeComponent {
                 }
             }
         }
+    }
+
+    /// Records and deletes the images that have expired since a Unix time, and returns the time for the next call.
+    private func expire(since earlier: Int64) -> Int64 {
+        let (now, view) = (UnixTime.seconds, holders.view)
+        for image in store.table.images(expiredSince: earlier, at: now) where view.recordsExpiry(of: image) {
+            audit("removing", image, method: "expiry", by: image)
+        }
+        store.purge(at: now)
+        return now
     }
 
     /// Removes the images that `cache revoke` has missed, such as those saved on the other side of a partition.

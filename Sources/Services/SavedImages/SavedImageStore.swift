@@ -86,8 +86,8 @@ struct SavedImageStore: Sendable {
     }
 
     /// Deletes the expired entries and reservations, and unpins their blobs.
-    func purge() {
-        index.remove(table.expired(at: UnixTime.seconds))
+    func purge(at now: Int64) {
+        index.remove(table.expired(at: now))
         pins.update({ table }) { reservations, _ in reservations = reservations.filter { $0.value.until > .now } }
     }
 }
