@@ -329,8 +329,8 @@ let package = Package(
             "BuildSimulation", in: "Tools",
             [
                 "CacheMap", "Cluster", "ClusterCache", "ClusterModel", "Coordinator", "Execution", "GarbageCollection",
-                "Gossip", "Interfaces", "LLB", "OCI", "Scheduler", "Simulation", "Solver", "Tasks", "Telemetry",
-                "Worker", logging, protobuf,
+                "GitSource", "Gossip", "Interfaces", "LLB", "OCI", "Scheduler", "Simulation", "Solver", "Tasks",
+                "Telemetry", "Worker", logging, protobuf,
             ], settings: core),
         tool(
             "Fuzz", in: "Tools",

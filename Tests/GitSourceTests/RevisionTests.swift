@@ -57,15 +57,6 @@ import Testing
         #expect(Set(others + [plain]).count == others.count + 1)
     }
 
-    @Test func `storing a resolved revision in the attributes replaces any that a client has set`() throws {
-        var attributes = ["peerbuild.git.ref": "x", "peerbuild.git.object": Self.hashes[0], "git.mtime": "commit"]
-        GitRevision.store(nil, in: &attributes)
-        #expect(attributes == ["git.mtime": "commit"])
-        let revision = GitRevision(ref: "refs/heads/main", object: Self.hashes[0])
-        GitRevision.store(revision, in: &attributes)
-        #expect(GitRevision(foundIn: attributes) == revision)
-    }
-
     @Test func `a commit yields its time, its signature and the signed content`() {
         let head = "tree \(Self.hashes[0])\nauthor A <a@h> 1 +0000\ncommitter B > C <b@h> 1700000101 +0100\n"
         let message = "\nsubject\n\ngpgsig is no header here\n"

@@ -7,7 +7,7 @@ import Testing
 @Suite struct ImageDestinationsTests {
     private static func destinations(_ attributes: [String: String]) throws -> ImageDestinations {
         var input = ExportInput(items: [], attributes: attributes)
-        try ImageDestinations.prepare(&input) { $0 == "own.example:8443" }
+        try input.findOwnHosts { $0 == "own.example:8443" }
         return try ImageDestinations(input)
     }
 
@@ -37,6 +37,6 @@ import Testing
     @Test func `a client cannot remove the secret marker`() throws {
         let forged = ["name": "app", "save": "", "peerbuild.secret": "false", "peerbuild.private-images": "a"]
         let found = try Self.destinations(forged)
-        #expect(found.isSecret && found.privateImages.isEmpty)
+        #expect(found.saving.isSecret && found.saving.privateImages.isEmpty)
     }
 }

@@ -15,6 +15,7 @@ package struct ExportInput: Sendable {
     ///
     /// Its image then has an index.
     package var isMultiPlatform: Bool
+    package var saving = Saving()
 
     /// The result for one platform.
     package struct Item: Sendable {

@@ -77,21 +77,3 @@ package struct GitRevision: Sendable, Hashable {
         return identity
     }
 }
-
-/// The attributes that pass the coordinator's resolved revision to the node that fetches the source.
-extension GitRevision {
-    private static let (refName, objectName) = ("peerbuild.git.ref", "peerbuild.git.object")
-
-    /// Reads the revision that the coordinator stored; nil for a definition as the client sent it.
-    package init?(foundIn attributes: [String: String]) {
-        guard let ref = attributes[Self.refName], let object = attributes[Self.objectName], GitRequest.isCommit(object)
-        else { return nil }
-        self.init(ref: ref, object: object)
-    }
-
-    /// Stores a revision in a source's attributes; nil removes values that a client may have set.
-    package static func store(_ revision: GitRevision?, in attributes: inout [String: String]) {
-        attributes[refName] = revision?.ref
-        attributes[objectName] = revision?.object
-    }
-}

@@ -2,6 +2,7 @@ internal import CacheMap
 internal import ClusterCache
 internal import ClusterModel
 internal import Coordinator
+internal import GitSource
 internal import Interfaces
 internal import LLB
 internal import OCI
@@ -106,6 +107,8 @@ extension SimulatedCache: SourceResolver {
     }
 
     func pinned(_ vertex: Vertex, key: CacheKey, session: (any ClientSession)?) -> Vertex { vertex }
+
+    func revision(of vertex: Vertex, key: CacheKey, session: (any ClientSession)?) -> GitRevision? { nil }
 
     func digest(_ tree: Assignment.Input, _ selections: [ContentSelection]) async throws -> Digest {
         guard let digest = try await callback({ store.digest(tree, then: $0) }) else {

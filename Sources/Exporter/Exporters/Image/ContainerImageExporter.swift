@@ -90,9 +90,9 @@ extension ImageWriter {
         let images = destinations.saved.map {
             var image = SavedImage(
                 scope: build.scope, repository: $0.repository, tag: $0.tag, root: root, blobs: blobs,
-                build: build.id.rawValue, isSecret: destinations.isSecret, created: 0, expires: 0)
-            (image.client, image.origins) = (build.client, destinations.origins)
-            image.privateImages = destinations.privateImages
+                build: build.id.rawValue, isSecret: destinations.saving.isSecret, created: 0, expires: 0)
+            (image.client, image.origins) = (build.client, destinations.saving.origins)
+            image.privateImages = destinations.saving.privateImages
             return image
         }
         for warning in try await client.save(images) { progress(.done("warning: " + warning)) }

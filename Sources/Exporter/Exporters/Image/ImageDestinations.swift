@@ -1,4 +1,3 @@
-internal import Foundation
 internal import Interfaces
 package import OCI
 
@@ -14,19 +13,11 @@ package struct ImageDestinations: Sendable {
 
     /// The key of the exporter response with the references of the saved images, separated by commas.
     package static let responseKey = "peerbuild.saved"
-    /// The attributes in which the coordinator passes its decisions to the node that exports.
-    private static let (ownHostsKey, secretKey) = ("peerbuild.own-hosts", "peerbuild.secret")
-    private static let originsKey = "peerbuild.origins"
-    private static let privateImagesKey = "peerbuild.private-images"
 
     private(set) var pushed: [Reference] = []
     private(set) var saved: [SavedName] = []
     let isByDigest: Bool
-    /// See the properties of `SavedImage`.
-    let isSecret: Bool
-    /// See `SavedImage.origins`.
-    let origins: [UInt8]
-    let privateImages: [Reference]
+    let saving: ExportInput.Saving
 
     /// Whether the export saves an image.
     package var saves: Bool { !saved.isEmpty }
@@ -36,11 +27,7 @@ package struct ImageDestinations: Sendable {
         let pushes = try input.flag("push", default: false)
         let saves = try input.flag("save", default: false)
         isByDigest = try (pushes || saves) && input.flag("push-by-digest", default: false)
-        isSecret = input.attributes[Self.secretKey] != "false"
-        origins = Array(Data(base64Encoded: input.attributes[Self.originsKey] ?? "") ?? Data())
-        privateImages = try input.attributes[Self.privateImagesKey, default: ""].split(separator: ",").map {
-            try Reference(parsing: String($0))
-        }
+        saving = input.saving
         let names = try input.names()
         guard !names.isEmpty || !pushes else {
             throw ExportError.result(
@@ -49,32 +36,33 @@ package struct ImageDestinations: Sendable {
         guard !names.isEmpty || !saves else {
             throw ExportError.result("cannot save an image without a name; add name=REPOSITORY:TAG to the output")
         }
-        let ownHosts = input.attributes[Self.ownHostsKey, default: ""].split(separator: ",").map(String.init)
         for name in names {
-            let isOwn = ownHosts.contains(name.host)
+            let isOwn = saving.ownHosts.contains(name.host)
             if pushes, !isOwn { pushed.append(name) }
             guard saves || pushes && isOwn else { continue }
             let savedName = SavedName(repository: name.savedRepository, tag: isByDigest ? nil : name.tag)
             if !saved.contains(savedName) { saved.append(savedName) }
         }
     }
+}
 
-    /// Records the origins of an image that is saved, in place of whatever the client has sent in that attribute.
-    package static func record(origins: [UInt8], in input: inout ExportInput) {
-        input.attributes[originsKey] = Data(origins).base64EncodedString()
+extension ExportInput {
+    /// What the coordinator has decided about saving an image; no attribute of the client affects it.
+    package struct Saving: Hashable, Sendable {
+        /// The hosts of the image's names that are the cluster's own, so that a push to them is a save.
+        package var ownHosts: [String] = []
+        /// See `SavedImage.isSecret`.
+        package var isSecret = true
+        /// See `SavedImage.privateImages`.
+        package var privateImages: [Reference] = []
+        /// See `SavedImage.origins`.
+        package var origins: [UInt8] = []
+
+        package init() {}
     }
 
-    /// Records which hosts of the names are the cluster's own, and that the image is secret.
-    ///
-    /// It replaces whatever the client has sent in these attributes.
-    package static func prepare(_ input: inout ExportInput, isOwn: (String) -> Bool) throws {
-        input.attributes[ownHostsKey] = try input.names().map(\.host).filter(isOwn).joined(separator: ",")
-        mark(&input, isSecret: true, privateImages: [])
-    }
-
-    /// Records what the saved image derives from.
-    package static func mark(_ input: inout ExportInput, isSecret: Bool, privateImages: [Reference]) {
-        input.attributes[secretKey] = "\(isSecret)"
-        input.attributes[privateImagesKey] = privateImages.map(\.description).joined(separator: ",")
+    /// Records which hosts of the image's names are the cluster's own.
+    package mutating func findOwnHosts(_ isOwn: (String) -> Bool) throws {
+        saving.ownHosts = try names().map(\.host).filter(isOwn)
     }
 }

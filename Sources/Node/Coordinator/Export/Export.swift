@@ -113,11 +113,11 @@ struct Export: Sendable {
                     items: try Self.items(trees, result), metadata: result.metadata, attributes: attributes,
                     isMultiPlatform: result.isMultiPlatform)
                 if exporter.type == .image {
-                    try ImageDestinations.prepare(&input, isOwn: node.savedImages.isOwn(host:))
+                    try input.findOwnHosts(node.savedImages.isOwn(host:))
                     if try ImageDestinations(input).saves {
                         let (isSecret, images) = await node.solver.savedImageMark(of: build.id)
-                        ImageDestinations.mark(&input, isSecret: isSecret, privateImages: images)
-                        ImageDestinations.record(origins: await origins().encoded, in: &input)
+                        (input.saving.isSecret, input.saving.privateImages) = (isSecret, images)
+                        input.saving.origins = await origins().encoded
                     }
                 }
                 let request = ExportRunner.Request(

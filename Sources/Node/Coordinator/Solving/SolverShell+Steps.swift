@@ -17,7 +17,9 @@ extension SolverShell {
     func run(_ assignment: Assignment) async {
         let id = assignment.vertex
         guard let vertex = solver.vertex(id), let client = owners(of: id).first?.1 else { return }
-        let pinned = await sources.serving(client.identity).pinned(vertex, key: assignment.key, session: client.session)
+        let resolver = sources.serving(client.identity)
+        let pinned = await resolver.pinned(vertex, key: assignment.key, session: client.session)
+        let revision = await resolver.revision(of: vertex, key: assignment.key, session: client.session)
         // No build waits longer because it shares a step: the highest priority and the widest limit apply.
         let sharers = owners(of: id).map(\.1)
         var build = client.identity
@@ -29,7 +31,7 @@ extension SolverShell {
             resources: vertex.metadata.hasLinuxResources ? vertex.metadata.linuxResources : nil, name: pinned.name,
             key: assignment.key, aliases: assignment.aliases, inputs: assignment.inputs, session: session(of: id),
             ignoresCache: assignment.ignoresCache, isDebuggable: sharers.contains { $0.debugSnapshots.isOpen })
-        (step.lineage, step.reads) = (assignment.lineage, assignment.reads)
+        (step.lineage, step.reads, step.revision) = (assignment.lineage, assignment.reads, revision)
         await addAccess(of: id, to: &step)
         var work = Dispatcher.Work(
             assignment: assignment, vertex: pinned, step: step,

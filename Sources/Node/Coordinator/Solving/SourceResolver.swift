@@ -1,5 +1,6 @@
 package import CacheMap
 package import ClusterModel
+package import GitSource
 package import Interfaces
 package import LLB
 package import OCI
@@ -17,8 +18,10 @@ package protocol SourceResolver: Sendable {
     func identify(
         _ vertex: Vertex, for reader: SourceClients, progress: @escaping OperationContext.Progress
     ) async throws -> SourceIdentity
-    /// Returns the vertex with its image or Git reference pinned to the version that `key` identifies.
+    /// Returns the vertex with its image reference pinned to the version that `key` identifies.
     func pinned(_ vertex: Vertex, key: CacheKey, session: (any ClientSession)?) async -> Vertex
+    /// Returns the revision of a Git source that `key` identifies; nil for another vertex, or if the ref has moved.
+    func revision(of vertex: Vertex, key: CacheKey, session: (any ClientSession)?) async -> GitRevision?
     /// Computes the content digest of parts of a snapshot; throws `LayersUnavailable` if no holder answers.
     func digest(_ tree: Assignment.Input, _ selections: [ContentSelection]) async throws -> Digest
 }

@@ -300,7 +300,6 @@ extension SourceIdentification {
 
     /// Pins the vertex to the digest that its tag had when it got `key`, because the tag may have moved since.
     func pinned(_ vertex: Vertex, key: CacheKey, session: (any ClientSession)?) async -> Vertex {
-        if let source = Self.repository(of: vertex) { return await pinned(vertex, source, key: key, session) }
         guard let name = vertex.source?.imageName, let original = try? Reference(parsing: name) else { return vertex }
         var reference = original
         if reference.digest == nil {
@@ -343,12 +342,11 @@ extension SourceIdentification {
         return CacheKeyDerivation.sourceKey(kind: "git", identity: revision.identity(of: request))
     }
 
-    /// Pins the vertex to the object that its ref had when it got `key`.
+    /// Returns the object that the ref of a Git source had when it got `key`.
     ///
     /// The ref may have moved since, and the cache record must never hold another commit's files.
-    private func pinned(
-        _ vertex: Vertex, _ source: Pb_SourceOp, key: CacheKey, _ session: (any ClientSession)?
-    ) async -> Vertex {
+    func revision(of vertex: Vertex, key: CacheKey, session: (any ClientSession)?) async -> GitRevision? {
+        guard let source = Self.repository(of: vertex) else { return nil }
         var revision = metadata.repositories.cachedRevision(as: "\(key.scoped(scope))")
         let context = OperationContext(session: session, build: metadata.build)
         if revision == nil, let request = try? GitRequest(identifier: source.identifier, attributes: source.attrs),
@@ -357,9 +355,8 @@ extension SourceIdentification {
         {
             revision = found
         }
-        var vertex = vertex
-        GitRevision.store(revision, in: &vertex.operation.source.attrs)
-        return vertex
+        // No more than a peer gets.
+        return revision.map { GitRevision(ref: $0.ref, object: $0.object) }
     }
 }
 

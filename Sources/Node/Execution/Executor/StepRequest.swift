@@ -1,6 +1,7 @@
 package import CacheMap
 package import Cluster
 package import ClusterModel
+package import GitSource
 package import Interfaces
 package import LLB
 package import Scheduler
@@ -16,6 +17,8 @@ package struct StepRequest: Sendable {
     package var coordinator: PeerID
     package var operation: Pb_Op
     var resources: Pb_LinuxResources?
+    /// For a Git source: what the coordinator has resolved its ref to.
+    package var revision: GitRevision?
     package var name: String
     /// The step's key, which is the same in all scopes, as are the aliases.
     package var key: CacheKey

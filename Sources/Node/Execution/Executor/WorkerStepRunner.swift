@@ -216,7 +216,7 @@ package struct WorkerStepRunner: StepRunner {
         case .merge(let merge): return [try await files.merge(merge, inputs: inputs)]
         case .diff(let diff): return [try await files.diff(diff, inputs: inputs)]
         case .source(let source) where source.identifier.hasPrefix("git://"):
-            return [try await repository(source, context)]
+            return [try await repository(source, at: execution.revision, context)]
         case .source(let source): return [try await image(source, operation, context)]
         case .passthrough(let passthrough): return passthrough.outputs.map { inputs[Int($0)] }
         case .build, nil:
@@ -246,9 +246,11 @@ package struct WorkerStepRunner: StepRunner {
         await records.invalidations.flush()
     }
 
-    private func repository(_ source: Pb_SourceOp, _ context: OperationContext) async throws -> LayerChain {
+    private func repository(
+        _ source: Pb_SourceOp, at revision: GitRevision?, _ context: OperationContext
+    ) async throws -> LayerChain {
         let request = try GitRequest(identifier: source.identifier, attributes: source.attrs)
-        guard let revision = GitRevision(foundIn: source.attrs) else {
+        guard let revision, GitRequest.isCommit(revision.object) else {
             throw OperationError.unsupported("source \"\(source.identifier)\" has no resolved commit")
         }
         let chain = try await repositories.tree(request, revision, context: context)

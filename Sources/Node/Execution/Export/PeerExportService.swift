@@ -77,8 +77,9 @@ package struct PeerExportService: Sendable {
             ? RemoteSession(
                 requester: .build(BuildID(message.build.id)), coordinator: PeerID(rawValue: message.coordinator),
                 dialer: dialer) : nil
-        let input = ExportInput(
+        var input = ExportInput(
             items: items, metadata: metadata, attributes: message.attributes, isMultiPlatform: message.platforms)
+        input.saving = try PeerMessage.saving(message.saving)
         return ExportRunner.Request(
             build: try PeerMessage.identity(message.build), exporter: exporter, index: Int(message.index), input: input,
             session: session)
@@ -105,6 +106,7 @@ package struct PeerExportService: Sendable {
             $0.exporter = request.exporter.type.description
             $0.index = UInt32(clamping: request.index)
             $0.platforms = request.input.isMultiPlatform
+            $0.saving = PeerMessage.saving(request.input.saving)
             $0.items = request.input.items.map { item in
                 .with {
                     $0.platform = item.id
@@ -122,6 +124,21 @@ extension PeerMessage {
     /// The maximum number of attestation statements per platform.
     private static let statementsMax = 1_024
     private static let subjectsMax = 65_536
+
+    static func saving(_ saving: ExportInput.Saving) -> Peerbuild_Peer_V1_ExportRequest.Saving {
+        .with {
+            ($0.ownHosts, $0.withoutSecret) = (saving.ownHosts, !saving.isSecret)
+            ($0.privateImages, $0.origins) = (saving.privateImages.map(\.description), Data(saving.origins))
+        }
+    }
+
+    static func saving(_ message: Peerbuild_Peer_V1_ExportRequest.Saving) throws -> ExportInput.Saving {
+        var saving = ExportInput.Saving()
+        (saving.ownHosts, saving.isSecret) = (message.ownHosts, !message.withoutSecret)
+        saving.privateImages = try message.privateImages.map { try Reference(parsing: $0) }
+        saving.origins = Array(message.origins)
+        return saving
+    }
 
     static func statement(_ draft: StatementDraft) -> Peerbuild_Peer_V1_ExportRequest.Statement {
         .with {

@@ -3,6 +3,7 @@ package import Cluster
 internal import ClusterCache
 package import ClusterModel
 internal import Foundation
+internal import GitSource
 package import Interfaces
 internal import LLB
 internal import SwiftProtobuf
@@ -148,6 +149,9 @@ package struct ExecutionService: NodeComponent {
         execution.lineage = try PeerMessage.lineage(request.lineage)
         execution.reads = try PeerMessage.lineage(request.reads)
         execution.constraints = try PeerMessage.constraints(request.constraints)
+        if !request.gitObject.isEmpty {
+            execution.revision = GitRevision(ref: request.gitRef, object: request.gitObject)
+        }
         execution.resetMounts = Set(request.resetMounts)
         execution.sourceMark = try PeerMessage.accessMark(request.sourceMark)
         let words = request.provenSources

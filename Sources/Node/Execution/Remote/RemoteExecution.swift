@@ -2,6 +2,7 @@ internal import CacheMap
 internal import Cluster
 package import ClusterModel
 internal import Foundation
+internal import GitSource
 internal import OCI
 internal import SwiftProtobuf
 internal import Synchronization
@@ -124,6 +125,7 @@ package final class RemoteExecution: NodeComponent {
         var request = joinRequest(execution)
         request.operation = try execution.operation.serializedBytes()
         request.name = execution.name
+        if let revision = execution.revision { (request.gitRef, request.gitObject) = (revision.ref, revision.object) }
         request.aliases = execution.aliases.map { Data($0.digest.bytes) }
         request.inputs = execution.inputs.map(PeerMessage.input)
         if let resources = execution.resources { request.resources = try resources.serializedBytes() }

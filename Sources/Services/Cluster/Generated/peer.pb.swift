@@ -1156,6 +1156,17 @@ package nonisolated struct Peerbuild_Peer_V1_ExecuteRequest: @unchecked Sendable
     set {_uniqueStorage()._keyInBuild = newValue}
   }
 
+  /// For a Git source: the full name of the ref, and the object to which the coordinator has resolved it.
+  package var gitRef: String {
+    get {_storage._gitRef}
+    set {_uniqueStorage()._gitRef = newValue}
+  }
+
+  package var gitObject: String {
+    get {_storage._gitObject}
+    set {_uniqueStorage()._gitObject = newValue}
+  }
+
   package var unknownFields = SwiftProtobuf.UnknownStorage()
 
   package init() {}
@@ -1816,6 +1827,15 @@ package nonisolated struct Peerbuild_Peer_V1_ExportRequest: @unchecked Sendable 
     set {_uniqueStorage()._platforms = newValue}
   }
 
+  package var saving: Peerbuild_Peer_V1_ExportRequest.Saving {
+    get {_storage._saving ?? Peerbuild_Peer_V1_ExportRequest.Saving()}
+    set {_uniqueStorage()._saving = newValue}
+  }
+  /// Returns true if `saving` has been explicitly set.
+  package var hasSaving: Bool {_storage._saving != nil}
+  /// Clears the value of `saving`. Subsequent reads from it will return its default value.
+  package mutating func clearSaving() {_uniqueStorage()._saving = nil}
+
   package var unknownFields = SwiftProtobuf.UnknownStorage()
 
   package nonisolated struct Item: Sendable {
@@ -1885,6 +1905,26 @@ package nonisolated struct Peerbuild_Peer_V1_ExportRequest: @unchecked Sendable 
 
     /// The subject is the exported artifact, under an additional name.
     package var exported: Bool = false
+
+    package var unknownFields = SwiftProtobuf.UnknownStorage()
+
+    package init() {}
+  }
+
+  /// See `ExportInput.Saving`.
+  package nonisolated struct Saving: Sendable {
+    // SwiftProtobuf.Message conformance is added in an extension below. See the
+    // `Message` and `Message+*Additions` files in the SwiftProtobuf library for
+    // methods supported on all messages.
+
+    package var ownHosts: [String] = []
+
+    /// Unset means secret.
+    package var withoutSecret: Bool = false
+
+    package var privateImages: [String] = []
+
+    package var origins: Data = Data()
 
     package var unknownFields = SwiftProtobuf.UnknownStorage()
 
@@ -4900,7 +4940,7 @@ nonisolated extension Peerbuild_Peer_V1_Requester: SwiftProtobuf.Message, SwiftP
 
 nonisolated extension Peerbuild_Peer_V1_ExecuteRequest: SwiftProtobuf.Message, SwiftProtobuf._MessageImplementationBase, SwiftProtobuf._ProtoNameProviding {
   package static let protoMessageName: String = _protobuf_package + ".ExecuteRequest"
-  package static let _protobuf_nameMap = SwiftProtobuf._NameMap(bytecode: "\0\u{1}requester\0\u{1}coordinator\0\u{1}operation\0\u{1}name\0\u{1}key\0\u{1}aliases\0\u{1}inputs\0\u{1}resources\0\u{3}ignores_cache\0\u{3}has_session\0\u{1}build\0\u{1}debuggable\0\u{1}lineage\0\u{1}reads\0\u{1}generation\0\u{1}refreshes\0\u{3}reset_mounts\0\u{3}source_mark\0\u{3}proven_sources\0\u{1}prefetch\0\u{1}movable\0\u{3}excluded_nodes\0\u{1}constraints\0\u{1}estimate\0\u{3}key_in_build\0")
+  package static let _protobuf_nameMap = SwiftProtobuf._NameMap(bytecode: "\0\u{1}requester\0\u{1}coordinator\0\u{1}operation\0\u{1}name\0\u{1}key\0\u{1}aliases\0\u{1}inputs\0\u{1}resources\0\u{3}ignores_cache\0\u{3}has_session\0\u{1}build\0\u{1}debuggable\0\u{1}lineage\0\u{1}reads\0\u{1}generation\0\u{1}refreshes\0\u{3}reset_mounts\0\u{3}source_mark\0\u{3}proven_sources\0\u{1}prefetch\0\u{1}movable\0\u{3}excluded_nodes\0\u{1}constraints\0\u{1}estimate\0\u{3}key_in_build\0\u{4}\u{f}git_ref\0\u{3}git_object\0")
 
   fileprivate class _StorageClass {
     var _requester: Peerbuild_Peer_V1_Requester? = nil
@@ -4928,6 +4968,8 @@ nonisolated extension Peerbuild_Peer_V1_ExecuteRequest: SwiftProtobuf.Message, S
     var _constraints: Peerbuild_Peer_V1_Constraints? = nil
     var _estimate: Peerbuild_Peer_V1_DurationEstimate? = nil
     var _keyInBuild: Data = Data()
+    var _gitRef: String = String()
+    var _gitObject: String = String()
 
       // This property is used as the initial default value for new instances of the type.
       // The type itself is protecting the reference to its storage via CoW semantics.
@@ -4963,6 +5005,8 @@ nonisolated extension Peerbuild_Peer_V1_ExecuteRequest: SwiftProtobuf.Message, S
       _constraints = source._constraints
       _estimate = source._estimate
       _keyInBuild = source._keyInBuild
+      _gitRef = source._gitRef
+      _gitObject = source._gitObject
     }
   }
 
@@ -5006,6 +5050,8 @@ nonisolated extension Peerbuild_Peer_V1_ExecuteRequest: SwiftProtobuf.Message, S
         case 23: try { try decoder.decodeSingularMessageField(value: &_storage._constraints) }()
         case 24: try { try decoder.decodeSingularMessageField(value: &_storage._estimate) }()
         case 25: try { try decoder.decodeSingularBytesField(value: &_storage._keyInBuild) }()
+        case 40: try { try decoder.decodeSingularStringField(value: &_storage._gitRef) }()
+        case 41: try { try decoder.decodeSingularStringField(value: &_storage._gitObject) }()
         default: break
         }
       }
@@ -5093,6 +5139,12 @@ nonisolated extension Peerbuild_Peer_V1_ExecuteRequest: SwiftProtobuf.Message, S
       if !_storage._keyInBuild.isEmpty {
         try visitor.visitSingularBytesField(value: _storage._keyInBuild, fieldNumber: 25)
       }
+      if !_storage._gitRef.isEmpty {
+        try visitor.visitSingularStringField(value: _storage._gitRef, fieldNumber: 40)
+      }
+      if !_storage._gitObject.isEmpty {
+        try visitor.visitSingularStringField(value: _storage._gitObject, fieldNumber: 41)
+      }
     }
     try unknownFields.traverse(visitor: &visitor)
   }
@@ -5127,6 +5179,8 @@ nonisolated extension Peerbuild_Peer_V1_ExecuteRequest: SwiftProtobuf.Message, S
         if _storage._constraints != rhs_storage._constraints {return false}
         if _storage._estimate != rhs_storage._estimate {return false}
         if _storage._keyInBuild != rhs_storage._keyInBuild {return false}
+        if _storage._gitRef != rhs_storage._gitRef {return false}
+        if _storage._gitObject != rhs_storage._gitObject {return false}
         return true
       }
       if !storagesAreEqual {return false}
@@ -6235,7 +6289,7 @@ nonisolated extension Peerbuild_Peer_V1_ExportCall: SwiftProtobuf.Message, Swift
 
 nonisolated extension Peerbuild_Peer_V1_ExportRequest: SwiftProtobuf.Message, SwiftProtobuf._MessageImplementationBase, SwiftProtobuf._ProtoNameProviding {
   package static let protoMessageName: String = _protobuf_package + ".ExportRequest"
-  package static let _protobuf_nameMap = SwiftProtobuf._NameMap(bytecode: "\0\u{1}build\0\u{1}coordinator\0\u{3}has_session\0\u{1}attributes\0\u{1}metadata\0\u{1}items\0\u{1}exporter\0\u{1}index\0\u{1}platforms\0")
+  package static let _protobuf_nameMap = SwiftProtobuf._NameMap(bytecode: "\0\u{1}build\0\u{1}coordinator\0\u{3}has_session\0\u{1}attributes\0\u{1}metadata\0\u{1}items\0\u{1}exporter\0\u{1}index\0\u{1}platforms\0\u{1}saving\0")
 
   fileprivate class _StorageClass {
     var _build: Peerbuild_Peer_V1_BuildIdentity? = nil
@@ -6247,6 +6301,7 @@ nonisolated extension Peerbuild_Peer_V1_ExportRequest: SwiftProtobuf.Message, Sw
     var _exporter: String = String()
     var _index: UInt32 = 0
     var _platforms: Bool = false
+    var _saving: Peerbuild_Peer_V1_ExportRequest.Saving? = nil
 
       // This property is used as the initial default value for new instances of the type.
       // The type itself is protecting the reference to its storage via CoW semantics.
@@ -6266,6 +6321,7 @@ nonisolated extension Peerbuild_Peer_V1_ExportRequest: SwiftProtobuf.Message, Sw
       _exporter = source._exporter
       _index = source._index
       _platforms = source._platforms
+      _saving = source._saving
     }
   }
 
@@ -6293,6 +6349,7 @@ nonisolated extension Peerbuild_Peer_V1_ExportRequest: SwiftProtobuf.Message, Sw
         case 7: try { try decoder.decodeSingularStringField(value: &_storage._exporter) }()
         case 8: try { try decoder.decodeSingularUInt32Field(value: &_storage._index) }()
         case 9: try { try decoder.decodeSingularBoolField(value: &_storage._platforms) }()
+        case 10: try { try decoder.decodeSingularMessageField(value: &_storage._saving) }()
         default: break
         }
       }
@@ -6332,6 +6389,9 @@ nonisolated extension Peerbuild_Peer_V1_ExportRequest: SwiftProtobuf.Message, Sw
       if _storage._platforms != false {
         try visitor.visitSingularBoolField(value: _storage._platforms, fieldNumber: 9)
       }
+      try { if let v = _storage._saving {
+        try visitor.visitSingularMessageField(value: v, fieldNumber: 10)
+      } }()
     }
     try unknownFields.traverse(visitor: &visitor)
   }
@@ -6350,6 +6410,7 @@ nonisolated extension Peerbuild_Peer_V1_ExportRequest: SwiftProtobuf.Message, Sw
         if _storage._exporter != rhs_storage._exporter {return false}
         if _storage._index != rhs_storage._index {return false}
         if _storage._platforms != rhs_storage._platforms {return false}
+        if _storage._saving != rhs_storage._saving {return false}
         return true
       }
       if !storagesAreEqual {return false}
@@ -6508,6 +6569,51 @@ nonisolated extension Peerbuild_Peer_V1_ExportRequest.Subject: SwiftProtobuf.Mes
     if lhs.name != rhs.name {return false}
     if lhs.digests != rhs.digests {return false}
     if lhs.exported != rhs.exported {return false}
+    if lhs.unknownFields != rhs.unknownFields {return false}
+    return true
+  }
+}
+
+nonisolated extension Peerbuild_Peer_V1_ExportRequest.Saving: SwiftProtobuf.Message, SwiftProtobuf._MessageImplementationBase, SwiftProtobuf._ProtoNameProviding {
+  package static let protoMessageName: String = Peerbuild_Peer_V1_ExportRequest.protoMessageName + ".Saving"
+  package static let _protobuf_nameMap = SwiftProtobuf._NameMap(bytecode: "\0\u{3}own_hosts\0\u{3}without_secret\0\u{3}private_images\0\u{1}origins\0")
+
+  package mutating func decodeMessage<D: SwiftProtobuf.Decoder>(decoder: inout D) throws {
+    while let fieldNumber = try decoder.nextFieldNumber() {
+      // The use of inline closures is to circumvent an issue where the compiler
+      // allocates stack space for every case branch when no optimizations are
+      // enabled. https://github.com/apple/swift-protobuf/issues/1034
+      switch fieldNumber {
+      case 1: try { try decoder.decodeRepeatedStringField(value: &self.ownHosts) }()
+      case 2: try { try decoder.decodeSingularBoolField(value: &self.withoutSecret) }()
+      case 3: try { try decoder.decodeRepeatedStringField(value: &self.privateImages) }()
+      case 4: try { try decoder.decodeSingularBytesField(value: &self.origins) }()
+      default: break
+      }
+    }
+  }
+
+  package func traverse<V: SwiftProtobuf.Visitor>(visitor: inout V) throws {
+    if !self.ownHosts.isEmpty {
+      try visitor.visitRepeatedStringField(value: self.ownHosts, fieldNumber: 1)
+    }
+    if self.withoutSecret != false {
+      try visitor.visitSingularBoolField(value: self.withoutSecret, fieldNumber: 2)
+    }
+    if !self.privateImages.isEmpty {
+      try visitor.visitRepeatedStringField(value: self.privateImages, fieldNumber: 3)
+    }
+    if !self.origins.isEmpty {
+      try visitor.visitSingularBytesField(value: self.origins, fieldNumber: 4)
+    }
+    try unknownFields.traverse(visitor: &visitor)
+  }
+
+  package static func ==(lhs: Peerbuild_Peer_V1_ExportRequest.Saving, rhs: Peerbuild_Peer_V1_ExportRequest.Saving) -> Bool {
+    if lhs.ownHosts != rhs.ownHosts {return false}
+    if lhs.withoutSecret != rhs.withoutSecret {return false}
+    if lhs.privateImages != rhs.privateImages {return false}
+    if lhs.origins != rhs.origins {return false}
     if lhs.unknownFields != rhs.unknownFields {return false}
     return true
   }

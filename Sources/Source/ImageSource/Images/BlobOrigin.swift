@@ -34,16 +34,22 @@ package enum ForeignLayer {
 
     /// Returns the internal annotation for a manifest's layer; empty for a distributable layer.
     static func annotations(of blob: Descriptor) -> [String: String] {
-        let urls = (blob.urls ?? []).filter { url in
-            url.utf8.count <= urlBytesMax && !url.contains(where: \.isWhitespace)
-                && ["http://", "https://"].contains(where: url.hasPrefix)
-        }
-        return urls.isEmpty ? [:] : [annotation: urls.prefix(urlsMax).joined(separator: " ")]
+        let urls = usable(blob.urls ?? [])
+        return urls.isEmpty ? [:] : [annotation: urls.joined(separator: " ")]
     }
 
     /// Returns the URLs of a layer's blob outside registries.
     package static func urls(of blob: Descriptor) -> [String] {
-        (blob.annotations?[annotation] ?? "").split(separator: " ").map(String.init)
+        // The descriptor of an imported cache may have any annotation.
+        usable((blob.annotations?[annotation] ?? "").split(separator: " ").map(String.init))
+    }
+
+    private static func usable(_ urls: [String]) -> [String] {
+        let valid = urls.filter { url in
+            url.utf8.count <= urlBytesMax && !url.contains(where: \.isWhitespace)
+                && ["http://", "https://"].contains(where: url.hasPrefix)
+        }
+        return Array(valid.prefix(urlsMax))
     }
 
     /// Whether the media type is non-distributable, so that registries may reject the blob.
