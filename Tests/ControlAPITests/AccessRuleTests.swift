@@ -41,6 +41,15 @@ struct AccessRuleTests {
         #expect(AccessRules.readPaths.union(AccessRules.metricsPaths) == scoped.union(unscoped))
     }
 
+    @Test func `the health service knows the other services`() async throws {
+        try await Harness.run { harness in
+            let known = try await Grpc_Health_V1_Health.Client(wrapping: harness.client).list(.init()).statuses.keys
+            #expect(
+                ["", "moby.buildkit.v1.Control", "peerbuild.v1.Builds", "peerbuild.v1.Images"].allSatisfy(
+                    known.contains))
+        }
+    }
+
     @Test func `every registered method has an access rule`() async throws {
         try await Harness.run { harness in
             _ = try await harness.control.listWorkers(.init())

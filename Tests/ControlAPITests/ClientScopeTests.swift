@@ -223,7 +223,7 @@ struct ClientScopeTests {
             try await solve("image") { ($0.definition, $0.exporterDeprecated) = (.init(), "image") }
             try await solve("session") { ($0.definition, $0.enableSessionExporter) = (.init(), true) }
             try await solve("cache") { ($0.definition, $0.cache.exports) = (.init(), [.init()]) }
-            for reference in ["line\nbreak", String(repeating: "a", count: 300)] {
+            for reference in ["line\nbreak", "blank ", "unseen\u{200B}", String(repeating: "a", count: 300)] {
                 let refusal = await Self.failure { try await solve(reference) { $0.definition = .init() } }
                 #expect(refusal?.code == .invalidArgument)
             }
@@ -250,6 +250,19 @@ struct ClientScopeTests {
             #expect(
                 clients.audit.changes.filter { $0.contains("building") }.sorted() == listed.map { "pr building " + $0 })
             #expect(clients.audit.changes.contains("pr allowed delete:large"))
+        }
+    }
+
+    @Test func `a build is cancelled although the record of its reference is that of another build`() async throws {
+        try await Self.run { clients in
+            let (guest, admin) = (clients.pullRequest, clients.admin)
+            async let running = Self.failure { try await Self.solve(guest, "twice", hasDefinition: false) }
+            try #require(await eventually { !admin.history.entries(of: ["twice"]).isEmpty })
+            var other = try #require(admin.history.entries(of: ["twice"]).first)
+            (other.created, other.completed) = (other.created + 1, other.created + 2)
+            admin.history.finish(other)
+            _ = try await Builds(wrapping: admin.client).cancel(.with { $0.ref = "twice" })
+            #expect(await running?.code == .cancelled)
         }
     }
 

@@ -243,6 +243,8 @@ struct LoneNode: ClusterView {
         [.with { ($0.name, $0.id, $0.address, $0.state) = ("n1", "1", "127.0.0.1:7946", "alive") }]
     }
     func builds(for viewer: BuildViewer) async -> [BuildView] { [] }
+    func activities(for viewer: BuildViewer) async -> [ActivityView] { [] }
+    func stopActivities(of reference: String, in scope: CacheScope) async -> Bool { false }
     func scopes(within scope: CacheScope) async -> [ScopeView] { [] }
     func policy(of identity: ClientIdentity) -> (isUntrusted: Bool, limits: [LimitView]) { (false, []) }
     func counters() async -> NodeCounters { NodeCounters() }

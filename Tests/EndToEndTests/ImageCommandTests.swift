@@ -76,10 +76,11 @@ extension EndToEnd {
                 let silent = try await LoopbackHTTPServer.start { _ in .init(200, silentAfter: -1) }
                 let hanging = ["image", "push", "app:1", silent.host + "/slow:1"]
                 async let stopped = other.command(hanging)
-                let reference = try await eventually("the push is listed") {
-                    try await other.status().builds.first?.ref
+                let reference = try await eventually("the push is listed at another node") {
+                    try await holder.status().activities.first?.ref
                 }
-                #expect(try await other.command(["cancel", reference]).status == 0)
+                #expect(try await holder.command(["status"]).output.contains(reference))
+                #expect(try await holder.command(["cancel", reference]).status == 0)
                 let result = try await stopped
                 #expect(result.status != 0 && result.errors.contains("peerbuild cancel"), "\(result)")
                 try await silent.stop()

@@ -338,7 +338,7 @@ internal import Worker
         (status.members, status.builds) = ([member], [build])
         let text = try status.json.jsonLine()
         #expect(
-            text == #"{"builds":[{"cached":3,"completed":4,"home":"n","ref":"r","running":1,"#
+            text == #"{"activities":[],"builds":[{"cached":3,"completed":4,"home":"n","ref":"r","running":1,"#
                 + #""started":"2026-01-01T00:00:00Z","vertices":5}],"counters":{"bloomHits":0,"bloomHitsDenied":0,"#
                 + #""layerBytesDeduplicated":0,"layerBytesLeftOut":0,"layerBytesPrefetched":0,"layerBytesPulled":0,"#
                 + #""layerBytesResumed":0,"layerBytesServed":0,"links":{},"registryBytesPulled":0,"#

@@ -18,10 +18,12 @@ package struct LoadRecord: Hashable, Sendable {
     /// Steps of the member's builds that wait for a node.
     package var unplaced = UnplacedSteps()
     package var flags: Flags = []
-    /// The index of the native platform in the member's metadata; below 64.
+    /// The index of the native platform in the member's metadata; below 32.
     package var platform: UInt8 = 0
     /// Whether the member has recently found corrupt data in its store; the top bit of the platform's byte.
     package var hasFoundCorruption = false
+    /// Whether the member pushes a saved image or runs steps without a coordinator; a bit of the platform's byte.
+    package var hasActivities = false
     /// A short hash of the member's key ring, which shows when a new key has reached all members.
     package var keySet: UInt16 = 0
     /// Increases with each change within a boot, modulo 65,536; set by `Membership`.
@@ -83,7 +85,8 @@ package struct LoadRecord: Hashable, Sendable {
     func differsSignificantly(after other: LoadRecord) -> Bool {
         loadClass != other.loadClass || slots != other.slots || running != other.running || queued != other.queued
             || flags != other.flags || platform != other.platform || keySet != other.keySet
-            || hasFoundCorruption != other.hasFoundCorruption || unplaced != other.unplaced
+            || hasFoundCorruption != other.hasFoundCorruption || hasActivities != other.hasActivities
+            || unplaced != other.unplaced
     }
 
     /// Whether this record is newer than `other` of the same boot (serial numbers, RFC 1982).
@@ -120,7 +123,8 @@ package struct LoadRecord: Hashable, Sendable {
         writer.append(LogScale.encode(memoryFree / Self.sizeUnit))
         writer.append(LogScale.encode(diskFree / Self.sizeUnit))
         writer.append(flags.rawValue)
-        writer.append(min(platform, 0x3F) | (unplaced.isEmpty ? 0 : 0x40) | (hasFoundCorruption ? 0x80 : 0))
+        let states: UInt8 = (hasActivities ? 0x20 : 0) | (hasFoundCorruption ? 0x80 : 0)
+        writer.append(min(platform, 0x1F) | (unplaced.isEmpty ? 0 : 0x40) | states)
         writer.append(keySet)
         if !unplaced.isEmpty { writer.append(unplaced.bytes) }
     }
@@ -135,7 +139,9 @@ package struct LoadRecord: Hashable, Sendable {
         diskFree = LogScale.decode(try reader.read()) * Self.sizeUnit
         flags = Flags(rawValue: try reader.read())
         let byte: UInt8 = try reader.read()
-        (platform, hasFoundCorruption) = (byte & 0x3F, byte & 0x80 != 0)
+        platform = byte & 0x1F
+        hasActivities = byte & 0x20 != 0
+        hasFoundCorruption = byte & 0x80 != 0
         keySet = try reader.read()
         guard byte & 0x40 != 0 else { return }
         unplaced.bytes = try reader.read()

@@ -54,6 +54,7 @@ package final class Node: Sendable {
     package let dashboard: DashboardService
     let imageBackend: NodeImages
     let status: NodeStatus
+    let activities: ActivityService
     let drains: DrainService
     let doctor: Doctor
     let logins: LoginService
@@ -214,9 +215,7 @@ package final class Node: Sendable {
                 WorkerDescription.Device(name: $0.name, annotations: $0.annotations, isAllowed: $0.isAllowed)
             }
         }
-        let local = LocalCoordinator(builds: settings.process.runningBuilds, hasClusterKey: hasClusterKey) {
-            executor.orphans.stop(of: $0, within: $1)
-        }
+        let local = LocalCoordinator(builds: settings.process.runningBuilds, hasClusterKey: hasClusterKey)
         let history = try Self.history(
             settings, stores, local, blobs: blobFetcher, cacheBytes: disk.capacity, dialer: cluster, jobs: jobs, logger)
 
@@ -225,6 +224,7 @@ package final class Node: Sendable {
             health: health, disk: disk, counters: counters, drain: drain)
         let dashboard = DashboardService(node: status, builds: shownBuilds, dialer: cluster, shares: shares, jobs: jobs)
         let doctor = Doctor(settings, peers: peers, health: health, steps: steps)
+        let activities = ActivityService(executor.activities, dialer: cluster)
         let recordServer = RecordServer(records: records) { slots.current }
 
         let listed: [any NodeComponent] = [
@@ -269,6 +269,7 @@ package final class Node: Sendable {
             InternalData(root: stores.root),
             claims,
             executor.scopeSlots,
+            activities,
             health,
             capabilities,
             PortBlocker(settings, peers: peers, steps: steps, memberPorts: memberPorts, logger: logger),
@@ -284,8 +285,9 @@ package final class Node: Sendable {
             doctor,
             ScopeUsageService(counters: counters.scopes, dialer: cluster),
             LoadReporter(
-                requests: loadRequests, peers: peers, stores: stores, slots: slots, dispatcher: dispatcher,
-                health: health, capabilities: capabilities, machine: MachineSampler(root: stores.root),
+                requests: loadRequests, peers: peers, stores: stores, slots: slots, activities: executor.activities,
+                dispatcher: dispatcher, health: health, capabilities: capabilities,
+                machine: MachineSampler(root: stores.root),
                 platforms: settings.worker.platforms),
             BackgroundTask { await Heap.trimPeriodically() },
 
@@ -318,12 +320,11 @@ package final class Node: Sendable {
             jobs: jobs)
         imageBackend = NodeImages(
             settings: settings, hasClusterKey: hasClusterKey, index: savedImages, savedBlobs: savedBlobs,
-            pusher: imagePush,
-            cluster: cluster)
+            pusher: imagePush, activities: executor.activities, cluster: cluster)
         (self.settings, self.logger, self.jobs, self.root, self.peers) = (settings, logger, jobs, root, peers)
         (self.builds, self.history, self.savedImages, self.dashboard) = (builds, history, savedImages, dashboard)
         (self.status, self.doctor, self.logins, revocations) = (status, doctor, logins, revoked)
-        self.cache = cache
+        (self.cache, self.activities) = (cache, activities)
         for component in components { await component.start() }
     }
 

@@ -29,8 +29,14 @@ extension Peerbuild_V1_StatusResponse {
                 "cacheHits": $0.cacheHits,
             ])
         }
+        let activities = activities.map {
+            JSONValue([
+                "kind": $0.kind, "ref": $0.ref, "node": $0.node, "scope": $0.scope, "identity": $0.identity,
+                "started": $0.started,
+            ])
+        }
         return JSONValue([
-            "members": members.map(\.json), "builds": builds, "counters": counters.json,
+            "activities": activities, "members": members.map(\.json), "builds": builds, "counters": counters.json,
             "gossip": JSONValue(nesting: gossip.counters) + lists, "links": links, "scopes": scopes,
         ])
     }
@@ -48,6 +54,7 @@ extension Peerbuild_V1_StatusResponse {
             text += "\n\n" + TextTable.paragraph(paragraph, columns: columns)
         }
         if !scopes.isEmpty { text += "\n\n" + scopeTable(columns: columns) }
+        if !activities.isEmpty { text += "\n\n" + activityTable(columns: columns) }
         guard !builds.isEmpty else { return text }
         let buildRows = builds.map { build in
             [
@@ -59,6 +66,13 @@ extension Peerbuild_V1_StatusResponse {
         return text + "\n\n"
             + TextTable.format(
                 header, buildRows, overflowing: [.below("STARTED"), .below("COORDINATOR")], columns: columns)
+    }
+
+    private func activityTable(columns: Int) -> String {
+        let rows = activities.map { [$0.ref, $0.kind, $0.node, $0.scope, $0.identity, $0.started] }
+        return TextTable.format(
+            ["ACTIVITY", "KIND", "NODE", "SCOPE", "IDENTITY", "STARTED"], rows,
+            overflowing: [.below("STARTED"), .below("IDENTITY"), .below("SCOPE")], columns: columns)
     }
 
     private static let scopeRowsMax = 20

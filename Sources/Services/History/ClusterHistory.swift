@@ -227,11 +227,6 @@ private struct HistoryBlobIngest: HistoryBlobWriter {
 extension ClusterHistory: ClusterBuilds {
     package func announce(clientAddresses: [String]) { own.addresses.fulfil(clientAddresses) }
 
-    package func stopOrphans(of reference: String, in scope: CacheScope) async -> Bool {
-        let wereHere = own.stopOrphans(reference, scope)
-        return await peers.change(.stopOrphans(reference), in: scope) || wereHere
-    }
-
     package func otherCoordinators() async -> [(id: String, address: String)] {
         own.hasClusterKey ? await peers.clientAddresses() : []
     }
@@ -243,9 +238,9 @@ extension ClusterHistory: ClusterBuilds {
         try await builds.follow(reference, created: created, write)
     }
 
-    package func cancel(_ reference: String, in scope: CacheScope) async {
-        await own.builds?.cancel(reference, in: scope)
-        _ = await peers.change(.cancel(reference), in: scope)
+    package func cancel(_ reference: String, in scope: CacheScope) async -> Bool {
+        let ranHere = await own.builds?.cancel(reference, in: scope) == true
+        return await peers.change(.cancel(reference), in: scope) || ranHere
     }
 }
 
@@ -256,17 +251,10 @@ package struct LocalCoordinator: Sendable {
     /// The addresses of the client API, which are known once it listens.
     let addresses = Promise<[String]>()
     let hasClusterKey: Bool
-    let stopOrphans: @Sendable (_ reference: String, CacheScope) -> Bool
 
     /// Only with `hasClusterKey` are clients referred to other members, which would then receive their secrets.
-    ///
-    /// `stopOrphans` stops the local steps of a build that lost its coordinator, and returns whether there were any.
-    package init(
-        builds: (any RunningBuilds)?, hasClusterKey: Bool,
-        stopOrphans: @escaping @Sendable (_ reference: String, CacheScope) -> Bool
-    ) {
+    package init(builds: (any RunningBuilds)?, hasClusterKey: Bool) {
         self.builds = builds
         self.hasClusterKey = hasClusterKey
-        self.stopOrphans = stopOrphans
     }
 }

@@ -50,8 +50,7 @@ struct HistoryServer: Sendable {
             response.found = try store.delete(reference, in: scope, at: max(0, build.time))
         case .pin(let reference): response.found = try store.pin(reference, true)
         case .unpin(let reference): response.found = try store.pin(reference, false)
-        case .cancel(let reference): await own.builds?.cancel(reference, in: scope)
-        case .stopOrphans(let reference): response.found = own.stopOrphans(reference, scope)
+        case .cancel(let reference): response.found = await own.builds?.cancel(reference, in: scope) == true
         case .addresses: response.addresses = try own.addresses.outcome?.get() ?? []
         case .entries, .read, nil: throw PeerCallError.malformed("an invalid history request")
         }

@@ -85,12 +85,14 @@ struct BuildMigrationNodeTests {
             let lead = try await Lead(["echo begun; sleep 1000"], at: 0, cluster)
             let other = try #require(cluster.nodes.last)
             try await lead.untilBegun { await cluster.nodes[0].stop(leaving: false) }
-            try await TestCluster.wait("its step is found") {
-                try #require(await !other.history.stopOrphans(of: "another", in: .root))
-                let stranger = try #require(CacheScope("stranger"))
-                try #require(await !other.history.stopOrphans(of: "b", in: stranger))
-                return await other.history.stopOrphans(of: "b", in: .root)
+            for node in cluster.nodes[1...] {
+                try await TestCluster.wait("each node lists it") { await node.activities().map(\.ref) == ["b"] }
             }
+            let stranger = try #require(CacheScope("stranger"))
+            #expect(await other.activities(for: BuildViewer(stranger)).isEmpty)
+            #expect(await !other.stopActivities(of: "another", in: .root))
+            #expect(await !other.stopActivities(of: "b", in: stranger))
+            #expect(await other.stopActivities(of: "b", in: .root))
             try await TestCluster.wait("no step runs") { cluster.nodes.allSatisfy { $0.slots.current.running == 0 } }
         }
     }

@@ -77,10 +77,7 @@ struct CoordinatorFailoverTests {
             try await Self.withStepElsewhere("sleep 1000") { cluster, definition, build in
                 if hasLostCoordinator {
                     await Self.end(cluster.nodes[0], .dies)
-                    @Sendable func orphaned() async -> [String] {
-                        await (cluster.nodes[1].builds() + cluster.nodes[2].builds()).filter(\.coordinator.isEmpty).map(
-                            \.ref)
-                    }
+                    @Sendable func orphaned() async -> [String] { await cluster.nodes[1].activities().map(\.ref) }
                     try await TestCluster.wait("the executor lists the build") { await orphaned() == ["b"] }
                     let again = try await cluster.nodes[1].builds.beginBuild(
                         BuildRequest(reference: "again", session: cluster.session("again")))

@@ -76,7 +76,7 @@ struct SharedRunTests {
         let lines = LogLines()
         let orphans = OrphanedRuns(
             jobs: TaskRegistry(), logger: Logger(label: "test") { _ in lines }, clock: SystemClock(),
-            orphanTimeout: .milliseconds(1))
+            orphanTimeout: .milliseconds(1), activities: Activities())
         let run = SharedRun(abandon: { ended.finish() }, orphaned: { orphans.keep($0, $1, step: "RUN make") })
         run.observer.started()
         let (coordinator, executor) = MemoryStream.pair()

@@ -20,6 +20,10 @@ struct ClusterStatus: Decodable, Sendable {
         var running: Int
     }
 
+    struct Activity: Decodable, Sendable {
+        var ref: String
+    }
+
     struct Counters: Decodable, Sendable {
         var verticesExecuted: Int
         var layerBytesPulled: Int
@@ -52,6 +56,7 @@ struct ClusterStatus: Decodable, Sendable {
     var members: [Member]
     var gossip: Gossip
     var builds: [Build]
+    var activities: [Activity]
     var counters: Counters
     var links: [Link]
 

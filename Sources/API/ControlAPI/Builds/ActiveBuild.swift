@@ -28,6 +28,7 @@ final class ActiveBuild: Sendable {
         ///
         /// The backend releases the remaining ones when the build ends.
         var containers: [String: any BuildContainer] = [:]
+        var hasOutcome = false
         var hasEnded = false
         var isHandedOver = false
     }
@@ -62,6 +63,9 @@ final class ActiveBuild: Sendable {
 
     /// Whether `Control.Solve` has its response.
     var hasEnded: Bool { state.withLock { $0.hasEnded } }
+
+    /// Whether its work is over, although its record may not be stored yet.
+    var hasOutcome: Bool { state.withLock { $0.hasOutcome || $0.hasEnded } }
 
     /// The recorder of the build's history record; nil until the build has started and is listed.
     var recording: HistoryRecording? { try? recorded.outcome?.get() }
@@ -102,6 +106,7 @@ final class ActiveBuild: Sendable {
     ///
     /// A build that has succeeded by then is not affected.
     func unlessCancelled<Value: Sendable>(_ work: @escaping @Sendable () async throws -> Value) async throws -> Value {
+        defer { state.withLock { $0.hasOutcome = true } }
         do {
             return try await firstToEnd(work) {
                 _ = try await self.cancellation.value

@@ -117,8 +117,14 @@ extension BuildRegistry: RunningBuilds {
         try await build.waitUntilEnded()
     }
 
-    package func cancel(_ reference: String, in scope: CacheScope) async {
+    @discardableResult
+    package func cancel(_ reference: String, in scope: CacheScope) async -> Bool {
         recordCancelled(reference, in: scope)
-        try? await build(reference, within: .zero) { scope.contains($0.cacheScope) }.cancel()
+        guard let build = try? await build(reference, within: .zero, if: { scope.contains($0.cacheScope) }) else {
+            return false
+        }
+        let isRunning = !build.hasOutcome
+        build.cancel()
+        return isRunning
     }
 }

@@ -19,16 +19,6 @@ package struct AttachState: Sendable {
         case ended(created: Int64)
         /// Ended `ago` by a node that stopped or migrated it.
         case interrupted(created: Int64, ago: Duration)
-
-        /// Whether steps of the build may be running without a live coordinator.
-        ///
-        /// An ended build may be a later one with the same reference.
-        var mayHaveOrphans: Bool {
-            switch self {
-            case .nothing, .interrupted, .ended: true
-            case .running: false
-            }
-        }
     }
 
     package enum Step: Hashable, Sendable {

@@ -26,7 +26,6 @@ struct BuildsService: Peerbuild_V1_Builds.SimpleServiceProtocol {
 
     let history: any BuildHistory
     let local: BuildRegistry
-    let pushes: RunningPushes
     /// Nil if only this server's builds are available.
     let cluster: (any ClusterBuilds)?
     let live: (any DashboardStream)?
@@ -112,29 +111,38 @@ struct BuildsService: Peerbuild_V1_Builds.SimpleServiceProtocol {
         request: Peerbuild_V1_CancelRequest, context: ServerContext
     ) async throws -> Peerbuild_V1_CancelResponse {
         let viewer = try context.viewer
-        if pushes.cancel(request.ref, for: viewer) { return .init() }
         let history = VisibleHistory(history, to: viewer)
         return try await cancelledByClient(context, shutdown) {
             var state = AttachState(wasRunning: false)
+            // The start times of the builds that the history has shown as running.
+            var followed: Set<Int64> = []
+            var hasCancelled = false
             let start = ContinuousClock.now
             while true {
                 let (status, record) = try await observe(at: request.ref, in: history)
-                if status.mayHaveOrphans, await cluster?.stopOrphans(of: request.ref, in: viewer.scope) == true {
-                    // Makes the nodes reject the build if its client fails over later.
-                    await running.cancel(request.ref, in: viewer.scope)
-                    return .init()
+                if case .running(let created) = status { followed.insert(created) }
+                let step = state.next(status, now: .now - start)
+                // The history has one entry for a reference, but clients can use it for more than one thing at a time.
+                let hadActivities = await authorizer.cluster.stopActivities(of: request.ref, in: viewer.scope)
+                var isRunning = false
+                if hadActivities || status != .nothing {
+                    // Repeated, because the build may have failed over and its earlier coordinator may be back. It also
+                    // makes the nodes reject the build if its client fails over later.
+                    isRunning = await running.cancel(request.ref, in: viewer.scope)
                 }
-                switch state.next(status, now: .now - start) {
-                case .follow:
+                if hadActivities, !isRunning { return .init() }
+                hasCancelled = hasCancelled || isRunning
+                switch step {
+                case _ where isRunning, .follow:
                     guard .now - start < AttachState.failoverTimeout + Self.completionTimeout else {
                         throw RPCError(
                             code: .deadlineExceeded, message: "build \(request.ref) is still running; try again")
                     }
-                    // Repeated, because the build may have failed over and its earlier coordinator may be back.
-                    await running.cancel(request.ref, in: viewer.scope)
                 case .wait, .announceLoss: break
                 case .end:
                     guard record.error.code != RPCError.Code.cancelled.rawValue else { return .init() }
+                    // The record is that of another build with the reference.
+                    if hasCancelled, case .ended(let created) = status, !followed.contains(created) { return .init() }
                     let end = record.hasError ? "failed" : "succeeded"
                     throw RPCError(code: .failedPrecondition, message: "build \(request.ref) has already \(end)")
                 case .unknown: throw await unknown(request.ref, in: history)

@@ -10,7 +10,6 @@ internal import SwiftProtobuf
 /// `peerbuild.v1.Cluster`: serves `peerbuild status`, `explain`, `drain`, `leave` and related commands.
 struct ClusterService: Peerbuild_V1_Cluster.SimpleServiceProtocol {
     let cluster: any ClusterView
-    let pushes: RunningPushes
     let authorizer: ClientAuthorizer
     let requiresCertificates: Bool
 
@@ -19,7 +18,8 @@ struct ClusterService: Peerbuild_V1_Cluster.SimpleServiceProtocol {
     ) async throws -> Peerbuild_V1_StatusResponse {
         var response = Peerbuild_V1_StatusResponse()
         response.members = await cluster.members()
-        response.builds = try await cluster.builds(for: context.viewer) + pushes.views(for: context.viewer)
+        response.builds = try await cluster.builds(for: context.viewer)
+        response.activities = try await cluster.activities(for: context.viewer)
         response.counters = await cluster.counters()
         response.scopes = await cluster.scopes(within: try context.viewer.scope)
         response.gossip = await cluster.gossip(for: try context.viewer)

@@ -28,6 +28,11 @@ extension ControlService {
                 code: .invalidArgument,
                 message: "Solve needs a Session of at most \(HistoryEntry.referenceBytesMax) bytes")
         }
+        // An administrator must be able to read it in a list, and to type it.
+        guard try context.client.scope.isRoot || request.message.ref.utf8.allSatisfy({ (0x21...0x7E).contains($0) })
+        else {
+            throw RPCError(code: .invalidArgument, message: "in a scope, Solve needs a Ref in ASCII without spaces")
+        }
         let client = ClientTraits(headerValues: Array(request.metadata[stringValues: ClientTraits.header]))
         let isDryRun = request.metadata[stringValues: DryRunReport.header].contains { _ in true }
         let listing = BuildListing(isListed: !isDryRun && !Self.mayBeProbe(request.message))

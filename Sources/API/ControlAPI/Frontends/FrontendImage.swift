@@ -146,7 +146,8 @@ struct FrontendImage: Sendable {
         let tunnel = HTTP2Tunnel(.server, limits: limits)
         let service = GatewayService(
             backend: runner.backend, builds: BuildRegistry(), shutdown: runner.shutdown, fixedBuild: own)
-        let server = GRPCServer(transport: HTTP2ServerTransport(tunnel), services: [service, HealthService()])
+        let server = GRPCServer(
+            transport: HTTP2ServerTransport(tunnel), services: [service, HealthService(beside: [service])])
         let standardError = Mutex<[UInt8]>([])
         let end = await withTaskGroup(of: Void.self) { group in
             group.addTask {

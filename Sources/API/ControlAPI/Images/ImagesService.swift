@@ -16,7 +16,6 @@ struct ImagesService: Peerbuild_V1_Images.SimpleServiceProtocol {
 
     /// Nil if the server has no saved images.
     let images: (any SavedImageBackend)?
-    let pushes: RunningPushes
     let shutdown: ServerShutdown
     let authorizer: ClientAuthorizer
 
@@ -72,7 +71,7 @@ struct ImagesService: Peerbuild_V1_Images.SimpleServiceProtocol {
         }
         destination.digest = image.root.digest
         var push = ImagePush(image, to: destination, clientScope: try context.client.scope)
-        push.isInsecure = request.insecure
+        (push.client, push.isInsecure) = (try context.client.verifiedName, request.insecure)
         if !request.secret.isEmpty { push.credentials = .init(username: request.username, secret: request.secret) }
         if !request.registryToken.isEmpty { push.token = RegistryToken(text: request.registryToken) }
         try audit("pushing", image, to: destination, context)
@@ -82,9 +81,7 @@ struct ImagesService: Peerbuild_V1_Images.SimpleServiceProtocol {
             try await withThrowingTaskGroup(of: Void.self) { group in
                 group.addTask {
                     defer { progress.finish() }
-                    try await pushes.run(in: push.clientScope) {
-                        try await ErrorStatus.translated { try await backend.push(push) { progress.yield($0) } }
-                    }
+                    try await ErrorStatus.translated { try await backend.push(push) { progress.yield($0) } }
                 }
                 for await line in lines { try await response.write(.with { $0.progress = line }) }
                 try await group.waitForAll()

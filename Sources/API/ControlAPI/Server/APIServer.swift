@@ -86,7 +86,6 @@ package final class APIServer: Sendable {
             for socket in sockets { socket.removeName() }
             throw error
         }
-        let pushes = RunningPushes()
         let sessions = SessionRegistry()
         let shutdown = ServerShutdown()
         var services: [any RegistrableRPCService] = [
@@ -98,16 +97,14 @@ package final class APIServer: Sendable {
                 logger: logger),
             ContentService(history: history),
             GatewayService(backend: backend, builds: builds, shutdown: shutdown),
-            HealthService(gate: gate, isJoining: isJoining),
-            ClusterService(
-                cluster: cluster, pushes: pushes, authorizer: authorizer, requiresCertificates: tls?.authority != nil),
+            ClusterService(cluster: cluster, authorizer: authorizer, requiresCertificates: tls?.authority != nil),
             BuildsService(
-                history: history, local: builds, pushes: pushes, cluster: running, live: live, gate: gate,
-                shutdown: shutdown,
+                history: history, local: builds, cluster: running, live: live, gate: gate, shutdown: shutdown,
                 backend: backend, authorizer: authorizer, images: images?.index),
-            ImagesService(images: images, pushes: pushes, shutdown: shutdown, authorizer: authorizer),
+            ImagesService(images: images, shutdown: shutdown, authorizer: authorizer),
         ]
         if let spans = telemetry.spans { services.append(TraceService(spans: spans)) }
+        services.append(HealthService(beside: services, gate: gate, isJoining: isJoining))
         records = { DashboardHistory(history: VisibleHistory(history, to: $0), running: running ?? builds) }
         running?.announce(clientAddresses: sockets.map(\.address.description))
         self.builds = builds
@@ -131,11 +128,7 @@ package final class APIServer: Sendable {
     }
 
     /// The registered methods, as `SERVICE/METHOD`.
-    package var methods: [String] {
-        var router = RPCRouter<HTTP2ServerTransport>()
-        for service in services { service.registerMethods(with: &router) }
-        return router.methods.map(\.fullyQualifiedMethod)
-    }
+    package var methods: [String] { services.methods.map(\.fullyQualifiedMethod) }
 
     /// Returns why a request on an HTTP port with mutual TLS is denied, or nil if it is allowed.
     ///

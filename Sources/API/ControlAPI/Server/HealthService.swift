@@ -1,20 +1,27 @@
 internal import GRPCCore
+internal import GRPCTransport
 internal import Interfaces
 internal import Protos
 internal import SwiftProtobuf
 
 /// `grpc.health.v1.Health`: a node is serving unless it rejects new clients or has not joined its cluster yet.
 struct HealthService: Grpc_Health_V1_Health.SimpleServiceProtocol {
-    /// The known service names; the empty name is the whole server.
-    private static let names: Set<String> = [
-        "", "moby.buildkit.v1.Control", "moby.buildkit.v1.frontend.LLBBridge", "peerbuild.v1.Cluster",
-    ]
-
     /// The interval at which `Watch` checks the status.
     private static let watchInterval = Duration.milliseconds(250)
 
-    var gate = AdmissionGate()
-    var isJoining: @Sendable () -> Bool = { false }
+    /// The known service names; the empty name is the whole server.
+    private let names: Set<String>
+    private let gate: AdmissionGate
+    private let isJoining: @Sendable () -> Bool
+
+    /// `services` are the server's other services.
+    init(
+        beside services: [any RegistrableRPCService], gate: AdmissionGate = AdmissionGate(),
+        isJoining: @escaping @Sendable () -> Bool = { false }
+    ) {
+        names = Set(services.methods.map(\.service.fullyQualifiedService) + [""])
+        (self.gate, self.isJoining) = (gate, isJoining)
+    }
 
     private var status: Grpc_Health_V1_HealthCheckResponse.ServingStatus {
         gate.refusal == nil && !isJoining() ? .serving : .notServing
@@ -23,7 +30,7 @@ struct HealthService: Grpc_Health_V1_Health.SimpleServiceProtocol {
     func check(
         request: Grpc_Health_V1_HealthCheckRequest, context: ServerContext
     ) async throws -> Grpc_Health_V1_HealthCheckResponse {
-        guard Self.names.contains(request.service) else {
+        guard names.contains(request.service) else {
             throw RPCError(code: .notFound, message: "unknown service \(request.service)")
         }
         return .with { $0.status = status }
@@ -33,7 +40,7 @@ struct HealthService: Grpc_Health_V1_Health.SimpleServiceProtocol {
         request: Grpc_Health_V1_HealthListRequest, context: ServerContext
     ) async throws -> Grpc_Health_V1_HealthListResponse {
         .with { response in
-            for name in Self.names { response.statuses[name] = .with { $0.status = status } }
+            for name in names { response.statuses[name] = .with { $0.status = status } }
         }
     }
 
@@ -44,10 +51,19 @@ struct HealthService: Grpc_Health_V1_Health.SimpleServiceProtocol {
     ) async throws {
         var sent: Grpc_Health_V1_HealthCheckResponse.ServingStatus?
         while !context.cancellation.isCancelled {
-            let current = Self.names.contains(request.service) ? status : .serviceUnknown
+            let current = names.contains(request.service) ? status : .serviceUnknown
             if current != sent { try await response.write(.with { $0.status = current }) }
             sent = current
             try await Task.sleep(for: Self.watchInterval)
         }
+    }
+}
+
+extension [any RegistrableRPCService] {
+    /// The methods that the services register.
+    var methods: [MethodDescriptor] {
+        var router = RPCRouter<HTTP2ServerTransport>()
+        for service in self { service.registerMethods(with: &router) }
+        return router.methods
     }
 }

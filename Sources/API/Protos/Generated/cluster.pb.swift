@@ -78,6 +78,12 @@ package nonisolated struct Peerbuild_V1_StatusResponse: @unchecked Sendable {
     set {_uniqueStorage()._scopes = newValue}
   }
 
+  /// Those of all nodes that the client may see.
+  package var activities: [Interfaces.Peerbuild_V1_Activity] {
+    get {_storage._activities}
+    set {_uniqueStorage()._activities = newValue}
+  }
+
   package var unknownFields = SwiftProtobuf.UnknownStorage()
 
   package init() {}
@@ -674,7 +680,7 @@ nonisolated extension Peerbuild_V1_StatusRequest: SwiftProtobuf.Message, SwiftPr
 
 nonisolated extension Peerbuild_V1_StatusResponse: SwiftProtobuf.Message, SwiftProtobuf._MessageImplementationBase, SwiftProtobuf._ProtoNameProviding {
   package static let protoMessageName: String = _protobuf_package + ".StatusResponse"
-  package static let _protobuf_nameMap = SwiftProtobuf._NameMap(bytecode: "\0\u{1}members\0\u{1}builds\0\u{1}counters\0\u{1}gossip\0\u{2}8links\0\u{2}\u{a}scopes\0")
+  package static let _protobuf_nameMap = SwiftProtobuf._NameMap(bytecode: "\0\u{1}members\0\u{1}builds\0\u{1}counters\0\u{1}gossip\0\u{2}8links\0\u{2}\u{a}scopes\0\u{1}activities\0")
 
   fileprivate class _StorageClass {
     var _members: [Interfaces.Peerbuild_V1_Member] = []
@@ -683,6 +689,7 @@ nonisolated extension Peerbuild_V1_StatusResponse: SwiftProtobuf.Message, SwiftP
     var _gossip: Interfaces.Peerbuild_V1_Gossip? = nil
     var _links: [Interfaces.Peerbuild_V1_PeerLink] = []
     var _scopes: [Interfaces.Peerbuild_V1_ScopeStatus] = []
+    var _activities: [Interfaces.Peerbuild_V1_Activity] = []
 
       // This property is used as the initial default value for new instances of the type.
       // The type itself is protecting the reference to its storage via CoW semantics.
@@ -699,6 +706,7 @@ nonisolated extension Peerbuild_V1_StatusResponse: SwiftProtobuf.Message, SwiftP
       _gossip = source._gossip
       _links = source._links
       _scopes = source._scopes
+      _activities = source._activities
     }
   }
 
@@ -723,6 +731,7 @@ nonisolated extension Peerbuild_V1_StatusResponse: SwiftProtobuf.Message, SwiftP
         case 4: try { try decoder.decodeSingularMessageField(value: &_storage._gossip) }()
         case 60: try { try decoder.decodeRepeatedMessageField(value: &_storage._links) }()
         case 70: try { try decoder.decodeRepeatedMessageField(value: &_storage._scopes) }()
+        case 71: try { try decoder.decodeRepeatedMessageField(value: &_storage._activities) }()
         default: break
         }
       }
@@ -753,6 +762,9 @@ nonisolated extension Peerbuild_V1_StatusResponse: SwiftProtobuf.Message, SwiftP
       if !_storage._scopes.isEmpty {
         try visitor.visitRepeatedMessageField(value: _storage._scopes, fieldNumber: 70)
       }
+      if !_storage._activities.isEmpty {
+        try visitor.visitRepeatedMessageField(value: _storage._activities, fieldNumber: 71)
+      }
     }
     try unknownFields.traverse(visitor: &visitor)
   }
@@ -768,6 +780,7 @@ nonisolated extension Peerbuild_V1_StatusResponse: SwiftProtobuf.Message, SwiftP
         if _storage._gossip != rhs_storage._gossip {return false}
         if _storage._links != rhs_storage._links {return false}
         if _storage._scopes != rhs_storage._scopes {return false}
+        if _storage._activities != rhs_storage._activities {return false}
         return true
       }
       if !storagesAreEqual {return false}

@@ -7,6 +7,10 @@ package import ClusterModel
 package protocol ClusterView: Sendable {
     func members() async -> [MemberView]
     func builds(for viewer: BuildViewer) async -> [BuildView]
+    /// Returns the image pushes and orphaned steps of all nodes, oldest first; a peer's appear after a few seconds.
+    func activities(for viewer: BuildViewer) async -> [ActivityView]
+    /// Stops those with a reference in `scope` and its descendants, on all nodes; false if there are none.
+    func stopActivities(of reference: String, in scope: CacheScope) async -> Bool
     func counters() async -> NodeCounters
     /// Returns what a cache scope and its descendants have used on all live nodes.
     func scopes(within scope: CacheScope) async -> [ScopeView]
@@ -68,6 +72,8 @@ package typealias GossipView = Peerbuild_V1_Gossip
 package typealias SeedView = Peerbuild_V1_Seed
 package typealias KeyView = Peerbuild_V1_Key
 package typealias BuildView = Peerbuild_V1_RunningBuild
+/// An image push, or the steps of a build that has lost its coordinator.
+package typealias ActivityView = Peerbuild_V1_Activity
 package typealias ScopeView = Peerbuild_V1_ScopeStatus
 package typealias LimitView = Peerbuild_V1_Limit
 package typealias NodeCounters = Peerbuild_V1_Counters

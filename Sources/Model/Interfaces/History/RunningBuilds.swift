@@ -15,8 +15,9 @@ package protocol RunningBuilds: Sendable {
 
     /// Asks every coordinator of that reference to cancel the build, if it is in `scope` or a descendant.
     ///
-    /// The history record shows the outcome.
-    func cancel(_ reference: String, in scope: CacheScope) async
+    /// - Returns: whether a build had no outcome yet, even one that the history does not show.
+    @discardableResult
+    func cancel(_ reference: String, in scope: CacheScope) async -> Bool
 }
 
 /// The running builds of all nodes.
@@ -25,11 +26,6 @@ package protocol ClusterBuilds: RunningBuilds {
     ///
     /// Call it once, before serving clients.
     func announce(clientAddresses: [String])
-
-    /// Stops, on all nodes, the steps of a build that has lost its coordinator; false if there are none.
-    ///
-    /// Only builds in `scope` and its descendants are affected.
-    func stopOrphans(of reference: String, in scope: CacheScope) async -> Bool
 
     /// Returns the client addresses of some other nodes that can take builds, each with the node's id.
     func otherCoordinators() async -> [(id: String, address: String)]

@@ -7,6 +7,8 @@ package struct ImagePush: Sendable {
     package var destination: Reference
     /// The client's scope, which decides whether the node adds its own credentials.
     package var clientScope: CacheScope
+    /// The client's verified name, or empty.
+    package var client = ""
     /// Whether HTTP and unverified TLS are allowed.
     package var isInsecure = false
     /// The client's credentials for the destination's host.

@@ -19,6 +19,7 @@ struct LoadReporter: NodeComponent {
     let peers: PeerNetwork
     let stores: NodeStores
     let slots: Slots
+    let activities: Activities
     let dispatcher: Dispatcher
     let health: RuntimeHealth
     let capabilities: LocalCapabilities
@@ -51,6 +52,7 @@ struct LoadReporter: NodeComponent {
         record.fault = health.missing?.fault
         if peers.cluster.stalls.isLocal { record.flags.insert(.transfersStall) }
         record.hasFoundCorruption = stores.corruption.recentDamage != nil
+        record.hasActivities = !activities.isEmpty
         await peers.cluster.handle(.loadChanged(record))
         var cacheSummary = CacheSummary()
         cacheSummary.cacheKeys = UInt32(clamping: position.count)

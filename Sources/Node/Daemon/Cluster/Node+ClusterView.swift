@@ -3,6 +3,7 @@ internal import Cluster
 internal import ClusterCache
 package import ClusterModel
 internal import Coordinator
+internal import Execution
 package import Interfaces
 internal import Login
 internal import Tasks
@@ -12,7 +13,15 @@ internal import Wire
 extension Node: ClusterView {
     package func members() async -> [MemberView] { await status.members() }
 
-    package func builds(for viewer: BuildViewer = .unrestricted) async -> [BuildView] { status.builds(for: viewer) }
+    package func builds(for viewer: BuildViewer = .unrestricted) async -> [BuildView] { builds.views(for: viewer) }
+
+    package func activities(for viewer: BuildViewer = .unrestricted) async -> [ActivityView] {
+        await activities.all(in: viewer.scope)
+    }
+
+    package func stopActivities(of reference: String, in scope: CacheScope) async -> Bool {
+        await activities.stop(reference, in: scope)
+    }
 
     package func counters() async -> NodeCounters { status.counters.current }
 

@@ -104,13 +104,6 @@ struct NodeStatus: Sendable {
         }
     }
 
-    func builds(for viewer: BuildViewer) -> [BuildView] {
-        let orphaned = executor.orphans.builds(for: viewer).sorted { $0.key < $1.key }.map { build, steps in
-            BuildView.with { ($0.ref, $0.running) = (build.rawValue, UInt32(clamping: steps)) }
-        }
-        return builds.views(for: viewer) + orphaned
-    }
-
     func scopes(within scope: CacheScope) async -> [ScopeView] {
         let usage = counters.scopes
         // In a cluster without scopes, the status must not wait for peers.

@@ -14,6 +14,7 @@ struct NodeImages: SavedImageBackend {
     let index: any SavedImageIndex
     let savedBlobs: SavedBlobs
     let pusher: SavedImagePush
+    let activities: Activities
     let cluster: ClusterShell
 
     var blobs: any SavedBlobReader { savedBlobs }
@@ -28,7 +29,9 @@ struct NodeImages: SavedImageBackend {
                 "\(push.destination.host) is the cluster itself; push to a registry, or give the build another -t")
         }
         let run: @Sendable () async throws -> Void = {
-            try await pusher.push(push, hasClusterKey: hasClusterKey, progress: progress)
+            try await activities.runPush(of: push.client, in: push.clientScope) {
+                try await pusher.push(push, hasClusterKey: hasClusterKey, progress: progress)
+            }
         }
         guard let timeout = ScopeLimits(of: push.clientScope, in: settings.scopes).buildTimeout else {
             return try await run()

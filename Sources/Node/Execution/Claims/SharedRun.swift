@@ -1,6 +1,6 @@
 internal import CacheMap
 internal import Cluster
-package import ClusterModel
+internal import ClusterModel
 internal import Interfaces
 internal import Logging
 internal import Scheduler
@@ -191,27 +191,31 @@ package final class OrphanedRuns: Sendable {
     private let logger: Logger
     private let clock: any NodeClock
     private let orphanTimeout: Duration
-    /// The steps that are kept, with the build that started each.
-    private let runs = Mutex<[(build: BuildIdentity?, run: SharedRun, gracePeriod: Int)]>([])
+    private let activities: Activities
 
     init(
         jobs: TaskRegistry, logger: Logger, clock: any NodeClock, orphanTimeout: Duration = orphanTimeout,
-        waitUntilRevoked: RevocationWait? = nil
+        activities: Activities, waitUntilRevoked: RevocationWait? = nil
     ) {
-        self.waitUntilRevoked = waitUntilRevoked
+        (self.activities, self.waitUntilRevoked) = (activities, waitUntilRevoked)
         (self.jobs, self.logger, self.clock, self.orphanTimeout) = (jobs, logger, clock, orphanTimeout)
     }
 
-    /// Keeps the run for `orphanTimeout`, or until its client is revoked.
+    /// Keeps the run for `orphanTimeout`, or until its client is revoked or its build is cancelled.
     ///
     /// `gracePeriod` is the number that `StepSubscribers` gave this wait.
     func keep(_ run: SharedRun, _ gracePeriod: Int, step: String, of build: BuildIdentity? = nil) {
         logger.info(
             "the coordinator of a step is unreachable; the step keeps running in case its build fails over",
             metadata: ["step": "\(step)", "seconds": "\(orphanTimeout.components.seconds)"])
-        runs.withLock { $0.append((build, run, gracePeriod)) }
+        let remove = build.map { build in
+            activities.add(
+                .init(
+                    kind: .steps, reference: build.id.rawValue, scope: build.scope, client: build.client,
+                    isListed: { run.isInGracePeriod(gracePeriod) }, stop: { run.gracePeriodExpired(gracePeriod) }))
+        }
         jobs.start(for: .current) { [self] in
-            defer { runs.withLock { $0.removeAll { $0.run === run && $0.gracePeriod == gracePeriod } } }
+            defer { remove?() }
             _ = try? await withTimeout(orphanTimeout, clock: clock) { [self] in
                 guard let client = build?.client, !client.isEmpty, let waitUntilRevoked else {
                     return await run.waitUntilEnded()
@@ -223,21 +227,5 @@ package final class OrphanedRuns: Sendable {
                 "no build resumed an orphaned step; the step is cancelled, and a later build will run it again",
                 metadata: ["step": "\(step)", "seconds": "\(orphanTimeout.components.seconds)"])
         }
-    }
-
-    /// Returns the builds whose steps run here without a coordinator, each with the number of those steps.
-    package func builds(for viewer: BuildViewer) -> [BuildID: Int] {
-        let builds = runs.withLock { $0 }.filter { $0.run.isInGracePeriod($0.gracePeriod) }.compactMap(\.build)
-        return Dictionary(builds.filter { viewer.sees($0.scope) }.map { ($0.id, 1) }, uniquingKeysWith: +)
-    }
-
-    /// Cancels the steps of a build unless another build has joined them; returns whether there were any.
-    ///
-    /// Only builds of `scope` and its descendants are affected.
-    package func stop(of build: String, within scope: CacheScope = .root) -> Bool {
-        let orphans = runs.withLock { runs in
-            runs.filter { $0.build.map { $0.id.rawValue == build && scope.contains($0.scope) } == true }
-        }
-        return orphans.count { $0.run.gracePeriodExpired($0.gracePeriod) } > 0
     }
 }

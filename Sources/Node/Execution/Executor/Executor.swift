@@ -44,7 +44,8 @@ package struct Executor: Sendable {
     /// Runs vertices on other nodes.
     package let remote: RemoteExecution
     /// The steps that keep running without a coordinator.
-    package let orphans: OrphanedRuns
+    let orphans: OrphanedRuns
+    package let activities: Activities
     /// Evicts the steps of other coordinators during a drain.
     package let evictions = StepEvictions()
     let logger: Logger
@@ -71,7 +72,9 @@ package struct Executor: Sendable {
             count: Self.fileOperationsMax, spare: SlotQueue.spareSlots(beside: Self.fileOperationsMax), clock: clock)
         scopeSlots = ScopeSlots(dialer: dialer, clock: clock)
         waiting = WaitingSteps(clock: clock)
-        orphans = OrphanedRuns(jobs: jobs, logger: logger, clock: clock, waitUntilRevoked: waitUntilRevoked)
+        activities = Activities()
+        orphans = OrphanedRuns(
+            jobs: jobs, logger: logger, clock: clock, activities: activities, waitUntilRevoked: waitUntilRevoked)
         remote = RemoteExecution(dialer: dialer, jobs: jobs)
     }
 

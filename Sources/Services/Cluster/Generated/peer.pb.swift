@@ -2450,7 +2450,7 @@ package nonisolated struct Peerbuild_Peer_V1_HistoryRequest: Sendable {
   // `Message` and `Message+*Additions` files in the SwiftProtobuf library for
   // methods supported on all messages.
 
-  /// Limits `delete`, `cancel` and `stop_orphans` to the builds of this cache scope and its descendants.
+  /// Limits `delete` and `cancel` to the builds of this cache scope and its descendants.
   package var scope: String = String()
 
   package var request: Peerbuild_Peer_V1_HistoryRequest.OneOf_Request? = nil
@@ -2533,15 +2533,6 @@ package nonisolated struct Peerbuild_Peer_V1_HistoryRequest: Sendable {
     set {request = .cancel(newValue)}
   }
 
-  /// Stops the steps that still run for a build that has lost its coordinator.
-  package var stopOrphans: String {
-    get {
-      if case .stopOrphans(let v)? = request {return v}
-      return String()
-    }
-    set {request = .stopOrphans(newValue)}
-  }
-
   /// Returns the addresses of the peer's client API.
   package var addresses: Bool {
     get {
@@ -2569,8 +2560,6 @@ package nonisolated struct Peerbuild_Peer_V1_HistoryRequest: Sendable {
     case follow(Peerbuild_Peer_V1_HistoryRequest.Build)
     /// Cancels the build if the peer coordinates it.
     case cancel(String)
-    /// Stops the steps that still run for a build that has lost its coordinator.
-    case stopOrphans(String)
     /// Returns the addresses of the peer's client API.
     case addresses(Bool)
 
@@ -2633,7 +2622,7 @@ package nonisolated struct Peerbuild_Peer_V1_HistoryResponse: Sendable {
   /// Each is a `HistoryEntry.encoded`. A long list takes several responses.
   package var entries: [Data] = []
 
-  /// Whether the request found a record or orphaned steps.
+  /// Whether the request found a record, or a build to cancel.
   package var found: Bool = false
 
   package var size: Int64 = 0
@@ -2641,6 +2630,23 @@ package nonisolated struct Peerbuild_Peer_V1_HistoryResponse: Sendable {
   package var data: Data = Data()
 
   package var addresses: [String] = []
+
+  package var unknownFields = SwiftProtobuf.UnknownStorage()
+
+  package init() {}
+}
+
+/// Service "activities". Each message of the response is a `peerbuild.v1.Activity` that was listed or stopped.
+package nonisolated struct Peerbuild_Peer_V1_ActivityRequest: Sendable {
+  // SwiftProtobuf.Message conformance is added in an extension below. See the
+  // `Message` and `Message+*Additions` files in the SwiftProtobuf library for
+  // methods supported on all messages.
+
+  /// Selects the activities of this cache scope and its descendants.
+  package var scope: String = String()
+
+  /// The reference of the activities to stop; empty only lists all.
+  package var stop: String = String()
 
   package var unknownFields = SwiftProtobuf.UnknownStorage()
 
@@ -7647,7 +7653,7 @@ nonisolated extension Peerbuild_Peer_V1_LiveResponse: SwiftProtobuf.Message, Swi
 
 nonisolated extension Peerbuild_Peer_V1_HistoryRequest: SwiftProtobuf.Message, SwiftProtobuf._MessageImplementationBase, SwiftProtobuf._ProtoNameProviding {
   package static let protoMessageName: String = _protobuf_package + ".HistoryRequest"
-  package static let _protobuf_nameMap = SwiftProtobuf._NameMap(bytecode: "\0\u{1}scope\0\u{1}outlines\0\u{1}entries\0\u{1}store\0\u{1}read\0\u{1}delete\0\u{1}pin\0\u{1}unpin\0\u{1}follow\0\u{1}cancel\0\u{3}stop_orphans\0\u{1}addresses\0")
+  package static let _protobuf_nameMap = SwiftProtobuf._NameMap(bytecode: "\0\u{1}scope\0\u{1}outlines\0\u{1}entries\0\u{1}store\0\u{1}read\0\u{1}delete\0\u{1}pin\0\u{1}unpin\0\u{1}follow\0\u{1}cancel\0\u{2}\u{2}addresses\0")
 
   package mutating func decodeMessage<D: SwiftProtobuf.Decoder>(decoder: inout D) throws {
     while let fieldNumber = try decoder.nextFieldNumber() {
@@ -7748,14 +7754,6 @@ nonisolated extension Peerbuild_Peer_V1_HistoryRequest: SwiftProtobuf.Message, S
           self.request = .cancel(v)
         }
       }()
-      case 11: try {
-        var v: String?
-        try decoder.decodeSingularStringField(value: &v)
-        if let v = v {
-          if self.request != nil {try decoder.handleConflictingOneOf()}
-          self.request = .stopOrphans(v)
-        }
-      }()
       case 12: try {
         var v: Bool?
         try decoder.decodeSingularBoolField(value: &v)
@@ -7813,10 +7811,6 @@ nonisolated extension Peerbuild_Peer_V1_HistoryRequest: SwiftProtobuf.Message, S
     case .cancel?: try {
       guard case .cancel(let v)? = self.request else { preconditionFailure() }
       try visitor.visitSingularStringField(value: v, fieldNumber: 10)
-    }()
-    case .stopOrphans?: try {
-      guard case .stopOrphans(let v)? = self.request else { preconditionFailure() }
-      try visitor.visitSingularStringField(value: v, fieldNumber: 11)
     }()
     case .addresses?: try {
       guard case .addresses(let v)? = self.request else { preconditionFailure() }
@@ -7990,6 +7984,41 @@ nonisolated extension Peerbuild_Peer_V1_HistoryResponse: SwiftProtobuf.Message, 
     if lhs.size != rhs.size {return false}
     if lhs.data != rhs.data {return false}
     if lhs.addresses != rhs.addresses {return false}
+    if lhs.unknownFields != rhs.unknownFields {return false}
+    return true
+  }
+}
+
+nonisolated extension Peerbuild_Peer_V1_ActivityRequest: SwiftProtobuf.Message, SwiftProtobuf._MessageImplementationBase, SwiftProtobuf._ProtoNameProviding {
+  package static let protoMessageName: String = _protobuf_package + ".ActivityRequest"
+  package static let _protobuf_nameMap = SwiftProtobuf._NameMap(bytecode: "\0\u{1}scope\0\u{1}stop\0")
+
+  package mutating func decodeMessage<D: SwiftProtobuf.Decoder>(decoder: inout D) throws {
+    while let fieldNumber = try decoder.nextFieldNumber() {
+      // The use of inline closures is to circumvent an issue where the compiler
+      // allocates stack space for every case branch when no optimizations are
+      // enabled. https://github.com/apple/swift-protobuf/issues/1034
+      switch fieldNumber {
+      case 1: try { try decoder.decodeSingularStringField(value: &self.scope) }()
+      case 2: try { try decoder.decodeSingularStringField(value: &self.stop) }()
+      default: break
+      }
+    }
+  }
+
+  package func traverse<V: SwiftProtobuf.Visitor>(visitor: inout V) throws {
+    if !self.scope.isEmpty {
+      try visitor.visitSingularStringField(value: self.scope, fieldNumber: 1)
+    }
+    if !self.stop.isEmpty {
+      try visitor.visitSingularStringField(value: self.stop, fieldNumber: 2)
+    }
+    try unknownFields.traverse(visitor: &visitor)
+  }
+
+  package static func ==(lhs: Peerbuild_Peer_V1_ActivityRequest, rhs: Peerbuild_Peer_V1_ActivityRequest) -> Bool {
+    if lhs.scope != rhs.scope {return false}
+    if lhs.stop != rhs.stop {return false}
     if lhs.unknownFields != rhs.unknownFields {return false}
     return true
   }
