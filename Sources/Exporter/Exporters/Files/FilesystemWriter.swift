@@ -78,6 +78,11 @@ package struct FilesystemWriter: Sendable {
         }
     }
 
+    /// Returns a platform's key, which the frontend chooses, as one component of a path.
+    static func fileName(ofPlatform id: String) -> String {
+        String(decoding: id.utf8.map { $0 == UInt8(ascii: "/") || $0 == 0 ? UInt8(ascii: "_") : $0 }, as: UTF8.self)
+    }
+
     /// One platform's mounted snapshot and its directory in the export; an empty name is the export's root.
     private struct View: Sendable {
         var directory: String
@@ -105,7 +110,7 @@ package struct FilesystemWriter: Sendable {
             held.append(view)
             views.append(
                 View(
-                    directory: isSplit ? item.id.replacing("/", with: "_") : "", path: view.path,
+                    directory: isSplit ? Self.fileName(ofPlatform: item.id) : "", path: view.path,
                     epoch: try input.epoch(for: item)))
             if let files = try await statements(about: item, at: view.path, of: input, isSplit: isSplit) {
                 written.append(files)
@@ -121,7 +126,7 @@ package struct FilesystemWriter: Sendable {
     ) async throws -> StatementFiles? {
         let drafts = item.statements.filter { !$0.isInlineOnly }
         guard !drafts.isEmpty else { return nil }
-        let suffix = input.isMultiPlatform && !isSplit ? item.id.replacing("/", with: "_") : ""
+        let suffix = input.isMultiPlatform && !isSplit ? Self.fileName(ofPlatform: item.id) : ""
         return try await BlockingThread.run { [snapshots, content, workDirectory] in
             try StatementFiles(
                 drafts, about: try snapshots.tree(of: item.chain), at: root,
