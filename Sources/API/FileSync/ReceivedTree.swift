@@ -118,8 +118,10 @@ final class ReceivedTree {
             throw FileSyncError.protocolViolation("\(entry.path) is listed after \(lastPath)")
         }
         let (parentPath, name) = SyncPath.split(entry.path)
-        while let frame = frames.last, frame.path != parentPath, !frame.path.isEmpty { try leave(frame) }
-        guard frames.last?.path == parentPath else {
+        while let frame = frames.last, !frame.path.utf8.elementsEqual(parentPath.utf8), !frame.path.isEmpty {
+            try leave(frame)
+        }
+        guard frames.last?.path.utf8.elementsEqual(parentPath.utf8) == true else {
             throw FileSyncError.protocolViolation("\(entry.path) is listed without its directory")
         }
         if !parent.isAt(parentPath) { parent = try root.openDirectory(parentPath) }

@@ -30,10 +30,19 @@ struct CachedContext {
     /// Deletes files, so that the client sends them again.
     func remove(_ files: [[UInt8]]) throws {
         let root = try FileDescriptor.open(path, O_RDONLY | O_DIRECTORY)
-        for file in files where unlinkat(root.number, file.map { CChar(bitPattern: $0) } + [0], 0) != 0 {
-            // A repeated sync may have removed it.
-            guard errno != ENOENT else { continue }
-            throw SystemError("unlinkat", path + "/" + String(decoding: file, as: UTF8.self), code: errno)
+        for file in files {
+            let shown = path + "/" + String(decoding: file, as: UTF8.self)
+            let names = file.split(separator: UInt8(ascii: "/")).map { Array($0) }
+            do throws(SystemError) {
+                let parent = try root.open(
+                    beneath: RootedTree.Location.relative(names.dropLast()), O_RDONLY | O_DIRECTORY, shown: shown)
+                defer { withExtendedLifetime(parent) {} }
+                let name = RootedTree.Location.relative(names.suffix(1))
+                try SystemError.check(unlinkat(parent.number, name, 0), "unlinkat", shown)
+            } catch {
+                // A repeated sync may have removed it, or replaced a parent with a symbolic link.
+                guard [ENOENT, ENOTDIR, ELOOP].contains(error.code) else { throw error }
+            }
         }
     }
 }

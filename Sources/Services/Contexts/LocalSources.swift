@@ -70,6 +70,8 @@ package actor LocalSources {
         self.root = root
         self.snapshots = snapshots
         try FileManager.default.createDirectory(atPath: root, withIntermediateDirectories: true)
+        // Clients choose the modes of these files, including setuid, so the machine's users must not reach them.
+        try FileManager.default.setAttributes([.posixPermissions: 0o700], ofItemAtPath: root)
         // Directories of earlier runs are reused.
         for name in try FileManager.default.contentsOfDirectory(atPath: root) {
             if name.hasPrefix(Self.temporaryPrefix) {
