@@ -33,6 +33,58 @@ private final class Directory {
         #expect(entries == [["/a b", "ext4"], ["/c", "overlay"]])
     }
 
+    @Test func `a location whose parent has become a link has no status and no target`() throws {
+        let (directory, outside) = (Directory(), Directory())
+        #expect(symlink("marker", outside.path + "/link") == 0)
+        let tree = try RootedTree(directory.path)
+        try tree.makeDirectories("/a/b", mode: 0o755, owner: (getuid(), getgid()))
+        let location = try tree.resolve("/a/b/link")
+        #expect(location.existing == 2)
+        #expect(rmdir(directory.path + "/a/b") == 0 && symlink(outside.path, directory.path + "/a/b") == 0)
+        #expect(tree.status(location) == nil)
+        #expect(throws: SystemError.self) { try tree.readLink(location) }
+        #expect(try tree.readLink(location.parent) == Array(outside.path.utf8))
+        withExtendedLifetime((directory, outside)) {}
+    }
+
+    @Test func `a walk finds every branch of a deep tree whose names are not UTF-8`() throws {
+        let directory = Directory()
+        var current = try FileDescriptor.open(directory.path, O_RDONLY)
+        let middle = [CChar](repeating: -100, count: 50) + [0]
+        for _ in 0..<100 {
+            for name in [[1, 0], middle, [-1, 0]] { #expect(mkdirat(current.number, name, 0o700) == 0) }
+            #expect(mkdirat(current.number, "\u{1}/d", 0o700) == 0)
+            current = try current.open(entry: middle, O_RDONLY, shown: "level")
+        }
+        try current.open(entry: "file", O_WRONLY | O_CREAT, mode: 0o600, shown: "file")
+            .writeAll([UInt8](repeating: 1, count: 1 << 16), name: "file")
+        var (count, blocks) = (0, 0)
+        FileTree.walk(directory.path) { _, _, status in (count, blocks) = (count + 1, blocks + status.st_blocks) }
+        #expect(count == 401)
+        #expect(TreeDiskUsage(of: directory.path).bytes >= blocks * 512)
+        withExtendedLifetime(directory) {}
+    }
+
+    @Test func `an attribute that does not fit into its file is not a full disk`() throws {
+        let directory = Directory()
+        let value = [UInt8](repeating: 1, count: 60_000)
+        do throws(SystemError) {
+            try ExtendedAttributes.set("user.marker", to: value, at: directory.path, shown: "directory")
+        } catch {
+            #expect(!error.isDiskFull)
+        }
+        withExtendedLifetime(directory) {}
+    }
+
+    @Test func `a recorded number of uses that cannot grow is ignored`() throws {
+        let directory = Directory()
+        try? ExtendedAttributes.set(
+            UserNamespace.attributePrefix + "use", to: Array("1 1 \(Int64.max)".utf8), at: directory.path, shown: "")
+        PersistentDirectory(path: directory.path).recordUse("marker", at: 2)
+        #expect(try #require(PersistentDirectory(path: directory.path).usage).uses <= 1)
+        withExtendedLifetime(directory) {}
+    }
+
     @Test func `a rooted tree refuses a path with a zero byte`() throws {
         let directory = Directory()
         let tree = try RootedTree(directory.path)

@@ -1,10 +1,19 @@
 /// Lexical operations on slash-separated paths, like Go's `path` package.
 package enum GoPath {
+    /// Splits a path at each slash, and omits empty components.
+    ///
+    /// As a `Character`, a slash would merge with an adjacent combining mark, and hide a `..` from its reader.
+    package static func components(_ path: String) -> [String] {
+        path.utf8.split(separator: UInt8(ascii: "/")).map { String(decoding: $0, as: UTF8.self) }
+    }
+
+    private static func isAbsolute(_ path: String) -> Bool { path.utf8.first == UInt8(ascii: "/") }
+
     /// Returns the shortest equivalent path, like `path.Clean`.
     package static func clean(_ path: String) -> String {
-        let isAbsolute = path.hasPrefix("/")
-        var parts: [Substring] = []
-        for part in path.split(separator: "/") where part != "." {
+        let isAbsolute = Self.isAbsolute(path)
+        var parts: [String] = []
+        for part in components(path) where part != "." {
             if part == "..", let last = parts.last, last != ".." {
                 parts.removeLast()
             } else if part != ".." || !isAbsolute {
@@ -17,7 +26,7 @@ package enum GoPath {
 
     /// Resolves a relative path against `directory`, and cleans the result.
     package static func resolve(_ path: String, in directory: String) -> String {
-        clean(path.hasPrefix("/") ? path : directory + "/" + path)
+        clean(isAbsolute(path) ? path : directory + "/" + path)
     }
 
     /// Returns the clean absolute path, like `path.Join("/", path)`.
@@ -25,7 +34,6 @@ package enum GoPath {
 
     /// Returns the last component, like `path.Base`: `/` for the root and `.` for the empty path.
     package static func base(_ path: String) -> String {
-        guard let last = path.split(separator: "/").last else { return path.isEmpty ? "." : "/" }
-        return String(last)
+        components(path).last ?? (path.isEmpty ? "." : "/")
     }
 }

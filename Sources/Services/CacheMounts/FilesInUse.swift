@@ -40,20 +40,20 @@ enum FilesInUse {
     /// Returns the regular files among `paths` of a directory.
     static func inodes(at paths: [[UInt8]], in directory: String) -> Inodes {
         guard let root = try? FileDescriptor.open(directory, O_RDONLY | O_DIRECTORY) else { return [] }
-        return Set(paths.compactMap { root.status(of: $0.cString) }.filter(\.isRegularFile).map(inode))
+        return Set(paths.compactMap { root.status(beneath: $0.cString) }.filter(\.isRegularFile).map(inode))
     }
 
     /// Returns those of `paths` that do not exist in a directory.
     static func missing(among paths: Set<[UInt8]>, in directory: String) -> Set<[UInt8]> {
         guard let root = try? FileDescriptor.open(directory, O_RDONLY | O_DIRECTORY) else { return [] }
-        return paths.filter { !$0.isEmpty && root.status(of: $0.cString) == nil }
+        return paths.filter { !$0.isEmpty && root.status(beneath: $0.cString) == nil }
     }
 
     /// Returns those of `paths` in a directory that last changed before a Unix time in nanoseconds.
     static func changed(before time: Int64, among paths: [[UInt8]], in directory: String) -> [[UInt8]] {
         guard let root = try? FileDescriptor.open(directory, O_RDONLY | O_DIRECTORY) else { return [] }
         return paths.filter { path in
-            guard let changed = root.status(of: path.cString)?.st_ctim else { return false }
+            guard let changed = root.status(beneath: path.cString)?.st_ctim else { return false }
             return Int64(changed.tv_sec) * 1_000_000_000 + Int64(changed.tv_nsec) < time
         }
     }

@@ -8,6 +8,8 @@ package enum ExtendedAttributes {
     /// Buffer sizes to try: the first fits nearly always, and the last is Linux's limit (XATTR_LIST_MAX,
     /// XATTR_SIZE_MAX).
     private static let capacities = [1_024, 65_536]
+    /// A disk with this much free space has room for any attribute.
+    private static let freeBytesMin: UInt = 16 << 20
 
     /// Returns all attribute names in the file system's order, or none if it does not support attributes.
     package static func names(
@@ -29,14 +31,33 @@ package enum ExtendedAttributes {
     package static func set(
         _ name: UnsafePointer<CChar>, to value: [UInt8], at path: UnsafePointer<CChar>, shown: @autoclosure () -> String
     ) throws(SystemError) {
-        try SystemError.check(lsetxattr(path, name, value, value.count, 0), "lsetxattr", shown())
+        guard lsetxattr(path, name, value, value.count, 0) < 0 else { return }
+        let code = cause(errno) { status in
+            // statvfs(3) would follow a link.
+            let number = open(path, linux_o_path | O_NOFOLLOW | O_CLOEXEC)
+            guard number >= 0 else { return -1 }
+            defer { close(number) }
+            return fstatvfs(number, &status)
+        }
+        throw SystemError("lsetxattr", shown(), code: code)
     }
 
     /// Creates or replaces an attribute of an open file.
     package static func set(
         _ name: UnsafePointer<CChar>, to value: [UInt8], on file: FileDescriptor, shown: @autoclosure () -> String
     ) throws(SystemError) {
-        try SystemError.check(fsetxattr(file.number, name, value, value.count, 0), "fsetxattr", shown())
+        guard fsetxattr(file.number, name, value, value.count, 0) < 0 else { return }
+        let code = cause(errno) { fstatvfs(file.number, &$0) }
+        throw SystemError("fsetxattr", shown(), code: code)
+    }
+
+    /// Returns `E2BIG` for an `ENOSPC` on a disk with free space, which is how ext4 refuses large attributes.
+    ///
+    /// A build could otherwise make the node evict its cache.
+    private static func cause(_ code: Int32, _ read: (inout statvfs) -> Int32) -> Int32 {
+        var status = statvfs()
+        guard code == ENOSPC, read(&status) == 0, status.f_bavail * status.f_frsize >= freeBytesMin else { return code }
+        return E2BIG
     }
 
     /// Creates or replaces an attribute, unless the file system does not support it.

@@ -43,11 +43,13 @@ package final class FileDescriptor: Sendable {
     /// Opens a regular file below this directory for reading, without following links.
     ///
     /// Returns nil for other file types, which are never opened: a step must not make the node open a device.
-    package func openRegularFile(beneath path: [UInt8], shown: String) throws(SystemError) -> FileDescriptor? {
+    package func openRegularFile(
+        beneath path: [UInt8], _ flags: Int32 = O_RDONLY, shown: String
+    ) throws(SystemError) -> FileDescriptor? {
         let found = try open(beneath: path.isEmpty ? Array(".".utf8CString) : path.cString, linux_o_path, shown: shown)
         guard found.status?.isRegularFile == true else { return nil }
         defer { withExtendedLifetime(found) {} }
-        return try Self.open(found.procPath, O_RDONLY)
+        return try Self.open(found.procPath, flags)
     }
 
     /// Returns the contents of a system file, such as one in `/proc`, or nil if it cannot be read.
@@ -70,10 +72,17 @@ package final class FileDescriptor: Sendable {
         return fstat(number, &status) == 0 ? status : nil
     }
 
-    /// Returns the status of an entry of this directory without following a final link, or nil if it cannot be read.
+    /// Returns the status of an entry of this directory without following a link, or nil if it cannot be read.
+    ///
+    /// `name` must be a single component; paths need `status(beneath:)`.
     package func status(of name: UnsafePointer<CChar>) -> stat? {
         var status = stat()
         return fstatat(number, name, &status, AT_SYMLINK_NOFOLLOW) == 0 ? status : nil
+    }
+
+    /// Returns the status of a path below this directory without following any link, or nil if it cannot be read.
+    package func status(beneath path: [CChar]) -> stat? {
+        (try? open(beneath: path, linux_o_path | O_NOFOLLOW, shown: ""))?.status
     }
 
     /// Returns the target of a symbolic link in this directory.

@@ -70,6 +70,15 @@ package enum MountTable {
         try .checked(linux_open_binfmt_misc(), "mount", "binfmt_misc")
     }
 
+    /// Makes the file system at `path` read-only in all of its mounts, including detached ones.
+    ///
+    /// Returns false if a process has one of its files open for writing, or holds a deleted one.
+    package static func makeReadOnly(_ path: String) throws(SystemError) -> Bool {
+        guard mount(nil, path, nil, UInt(MS_REMOUNT | MS_RDONLY), nil) != 0 else { return true }
+        guard errno == EBUSY else { throw SystemError("remount", path, code: errno) }
+        return false
+    }
+
     /// Unmounts `path`, lazily if it is busy; does nothing if it is not a mount point.
     package static func unmount(_ path: String) throws(SystemError) {
         let code = linux_unmount(path)

@@ -48,10 +48,10 @@ package struct PersistentDirectory: Sendable {
     private var stored: Usage? {
         let bytes = (try? ExtendedAttributes.value(of: Self.attribute, at: path, shown: path)) ?? []
         let parts = String(decoding: bytes, as: UTF8.self).split(separator: " ", maxSplits: 3).map(String.init)
-        guard parts.count >= 3, let created = Int64(parts[0]), let lastUsed = Int64(parts[1]),
-            let uses = Int64(parts[2])
-        else { return nil }
-        return Usage(created: created, lastUsed: lastUsed, uses: uses, text: parts.count > 3 ? parts[3] : "")
+        // On a rootless node, a step can write this attribute of its cache mount.
+        let numbers = parts.prefix(3).compactMap { UInt32($0) }.map { Int64($0) }
+        guard numbers.count == 3 else { return nil }
+        return Usage(created: numbers[0], lastUsed: numbers[1], uses: numbers[2], text: parts.count > 3 ? parts[3] : "")
     }
 
     /// The recorded usage, or the directory's file times if none was recorded; nil if it does not exist.

@@ -33,6 +33,9 @@ package final class RootedTree: Sendable {
 
         package var exists: Bool { existing == components.count }
         package var text: String { "/" + components.map { String(decoding: $0, as: UTF8.self) }.joined(separator: "/") }
+        /// The absolute path within the tree; unlike `text`, it is exact for names that are not UTF-8.
+        package var bytes: [UInt8] { [UInt8(ascii: "/")] + components.joined(separator: [UInt8(ascii: "/")]) }
+
         /// The path relative to the root, for `openat`.
         package var relative: [CChar] { Self.relative(components) }
 
@@ -99,7 +102,14 @@ package final class RootedTree: Sendable {
         guard !path.contains(0) else { throw SystemError("resolve", shown, code: EINVAL) }
         var pending = Self.split(path).reversed() as [[UInt8]]
         var components: [[UInt8]] = []
-        var existing = 0
+        // Most parents exist and contain no link, which one call shows.
+        let parent = Location(components: Array(pending.dropFirst().reversed()), existing: 0)
+        if parent.components.count > 1, !parent.components.contains(where: { "..".utf8.starts(with: $0) }),
+            status(parent)?.isDirectory == true
+        {
+            (components, pending) = (parent.components, [pending[0]])
+        }
+        var existing = components.count
         var links = 0
         while let name = pending.popLast() {
             if name == [UInt8(ascii: ".")] { continue }
@@ -115,7 +125,7 @@ package final class RootedTree: Sendable {
             if status.fileType == S_IFLNK, followsLast || !pending.isEmpty {
                 links += 1
                 guard links <= Self.linksMax else { throw SystemError("resolve", shown, code: ELOOP) }
-                let target = try directory.readLink(location.relative, shown: location.text)
+                let target = try readLink(location)
                 components.removeLast()
                 if target.first == UInt8(ascii: "/") { components = [] }
                 existing = components.count
@@ -127,8 +137,14 @@ package final class RootedTree: Sendable {
         return Location(components: components, existing: existing)
     }
 
-    /// Returns the status of a location without following a link, or nil if it does not exist.
-    package func status(_ location: Location) -> stat? { directory.status(of: location.relative) }
+    /// Returns the status of a location, or nil if it does not exist or one of its parents has become a link.
+    package func status(_ location: Location) -> stat? { directory.status(beneath: location.relative) }
+
+    /// Returns the target of the link at a location; fails if one of its parents has become a link.
+    package func readLink(_ location: Location) throws(SystemError) -> [UInt8] {
+        let (parent, name) = try openParent(of: location)
+        return try parent.readLink(name, shown: location.text)
+    }
 
     private static func split(_ path: [UInt8]) -> [[UInt8]] {
         path.split(separator: UInt8(ascii: "/")).map(Array.init)
@@ -142,7 +158,16 @@ package final class RootedTree: Sendable {
     package func makeDirectories(
         _ path: String, mode: UInt32, owner: (uid: UInt32, gid: UInt32)?, time: timespec? = nil
     ) throws(SystemError) -> [Location] {
-        let location = try resolve(path)
+        try makeDirectories(Array(path.utf8), mode: mode, owner: owner, time: time)
+    }
+
+    /// Creates the directories of a path that need not be UTF-8.
+    @discardableResult
+    package func makeDirectories(
+        _ bytes: [UInt8], mode: UInt32, owner: (uid: UInt32, gid: UInt32)?, time: timespec? = nil
+    ) throws(SystemError) -> [Location] {
+        let path = String(decoding: bytes, as: UTF8.self)
+        let location = try resolve(bytes, followsLast: true, shown: path)
         guard !location.exists else {
             guard status(location)?.isDirectory == true else { throw SystemError("mkdir", path, code: ENOTDIR) }
             return []

@@ -34,12 +34,12 @@ extension MergedTree {
     ///
     /// Symbolic links in parents are followed.
     package func matches(of pattern: String) throws(TreeError) -> [[[UInt8]]] {
-        var visited: [[[UInt8]]]?
+        var visited: Set<[[UInt8]]>?
         return try matches(of: pattern, visited: &visited)
     }
 
-    /// Matches a pattern, and appends every path examined to `visited` unless that is nil.
-    func matches(of pattern: String, visited: inout [[[UInt8]]]?) throws(TreeError) -> [[[UInt8]]] {
+    /// Matches a pattern, and adds every path examined to `visited` unless that is nil.
+    func matches(of pattern: String, visited: inout Set<[[UInt8]]>?) throws(TreeError) -> [[[UInt8]]] {
         var found: [[[UInt8]]] = [[]]
         for component in pattern.split(separator: "/") where component != "." {
             let text = String(component)

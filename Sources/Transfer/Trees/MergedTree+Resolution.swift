@@ -36,15 +36,15 @@ extension MergedTree {
     ///
     /// With `followsLast`, a link in the last component is followed too. Throws a `TreeError` that names `path`.
     package func resolve(_ path: some Collection<UInt8>, followsLast: Bool) throws(TreeError) -> Resolved {
-        var visited: [[[UInt8]]]?
+        var visited: Set<[[UInt8]]>?
         return try resolve(path, followsLast: followsLast, visited: &visited)
     }
 
-    /// Resolves a path, and appends every path traversed to `visited` unless that is nil.
+    /// Resolves a path, and adds every path traversed to `visited` unless that is nil.
     ///
     /// This includes links and directories that `..` leaves again.
     func resolve(
-        _ path: some Collection<UInt8>, followsLast: Bool, visited: inout [[[UInt8]]]?
+        _ path: some Collection<UInt8>, followsLast: Bool, visited: inout Set<[[UInt8]]>?
     ) throws(TreeError) -> Resolved {
         let displayPath = { () -> String in "/" + String(decoding: path.drop { $0 == UInt8(ascii: "/") }, as: UTF8.self)
         }
@@ -60,7 +60,7 @@ extension MergedTree {
             }
             guard directory.isDirectory else { throw .notDirectory(displayPath()) }
             guard let node = directory.child(name) else { throw .notFound(displayPath()) }
-            visited?.append(stack.map(\.name) + [name])
+            visited?.insert(stack.map(\.name) + [name])
             guard case .symlink(let target) = node.kind, followsLast || !pending.isEmpty else {
                 stack.append((name, node))
                 continue

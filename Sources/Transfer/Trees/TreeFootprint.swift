@@ -49,7 +49,7 @@ package struct TreeFootprint: Sendable {
     private mutating func insert(
         _ selector: ContentSelector, in tree: MergedTree, of layers: [LayerManifest]
     ) throws(TreeError) -> Bool {
-        var visited: [[[UInt8]]]? = []
+        var visited: Set<[[UInt8]]>? = []
         defer { for path in visited ?? [] { insert(ancestor: path) } }
         let filter = try selector.filter()
         let isPattern = selector.allowsWildcard && GoPattern.hasWildcards(selector.path)

@@ -134,7 +134,7 @@ struct FileActions {
         let parent = copiesContents ? location : location.parent
         // A numeric mode also applies to the new parent directories.
         let mode = action.modeStr.isEmpty && action.mode >= 0 ? UInt32(action.mode) & 0o777 : 0o755
-        made += try tree.makeDirectories(parent.text, mode: mode, owner: owner)
+        made += try tree.makeDirectories(parent.bytes, mode: mode, owner: owner)
         return location
     }
 

@@ -11,14 +11,20 @@ struct TarExtractor {
     let owner: FileActions.Owner?
     let quota: WriteQuota
 
-    var directoryTimes: [(location: RootedTree.Location, time: timespec)] = []
+    /// The time of each directory's first entry, by its path without links.
+    var directoryTimes: [[UInt8]: timespec] = [:]
+    /// The size of the paths of all directory entries.
+    var directoryBytes = 0
 
     /// Extracts all entries; throws `ArchiveError` for an invalid archive.
     mutating func extract(_ stream: ArchiveStream) throws {
         var reader = TarReader(stream)
         while let entry = try reader.next() { try make(entry, &reader) }
         // Set directory times last, because creating entries changes them.
-        for (location, time) in directoryTimes.reversed() { try tree.setTimes(of: [location], to: time) }
+        for (path, time) in directoryTimes {
+            let components = path.split(separator: UInt8(ascii: "/")).map { Array($0) }
+            try tree.setTimes(of: [.init(components: components, existing: components.count)], to: time)
+        }
     }
 
     private mutating func make(_ entry: TarEntry, _ reader: inout TarReader) throws {
@@ -27,7 +33,8 @@ struct TarExtractor {
         guard !location.components.isEmpty else { return }
         try quota.charge(DiskUsageMeter.entryBytes, for: shown)
         // As in BuildKit (73ed6825c), `owner` does not apply to directories that the archive does not list.
-        try tree.makeDirectories(location.parent.text, mode: 0o755, owner: (0, 0))
+        let made = try tree.makeDirectories(location.parent.bytes, mode: 0o755, owner: (0, 0))
+        try quota.charge(DiskUsageMeter.entryBytes * Int64(made.count), for: shown)
         let (parent, name) = try tree.openParent(of: location)
         if let existing = tree.status(location), entry.kind != .directory || !existing.isDirectory {
             try FileTree.remove(name, in: parent, shown: shown)
@@ -48,7 +55,12 @@ struct TarExtractor {
             guard mkdirat(parent.number, name, 0o700) == 0 || errno == EEXIST else {
                 throw SystemError("mkdir", shown, code: errno)
             }
-            directoryTimes.append((location, Self.time(entry)))
+            let path = location.bytes
+            directoryBytes += path.count
+            guard directoryBytes <= LayerManifest.encodedBytesMax else {
+                throw ArchiveError.entry(name: shown, "there are too many directories")
+            }
+            directoryTimes[path] = directoryTimes[path] ?? Self.time(entry)
         }
         // Linux supports user attributes only on files and directories (xattr(7)); BuildKit skips the others.
         let hasUserAttributes = entry.kind == .file || entry.kind == .directory

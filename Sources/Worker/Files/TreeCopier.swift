@@ -163,6 +163,7 @@ struct TreeCopier {
         }
         if !relative.isEmpty, try !isWanted(relative) { return }
         if !isFree { try clear(target, isDirectory: false) }
+        if status.st_blocks == 0 { try quota?.charge(DiskUsageMeter.entryBytes, for: target.shown) }
         if status.isRegularFile {
             copies.append(.init(source: source.path, target: target.path, size: Int64(status.st_size)))
         }
@@ -201,7 +202,10 @@ struct TreeCopier {
         guard try isSelected || leadsToSelection(source, relative, depth) else { return }
         let inside = try open(source, depth: depth)
         let isNew = try isFree || clear(target, isDirectory: true)
-        if isNew { try SystemError.check(mkdirat(target.directory.number, target.name, 0o700), "mkdir", target.shown) }
+        if isNew {
+            try quota?.charge(DiskUsageMeter.entryBytes, for: target.shown)
+            try SystemError.check(mkdirat(target.directory.number, target.name, 0o700), "mkdir", target.shown)
+        }
         let result = try open(target, depth: depth)
         let names = isNew && defers(entry) ? [] : try DirectoryListing.names(in: inside, shown: source.shown)
         for name in names {

@@ -81,7 +81,7 @@ struct ContainerFiles {
         result.modified = Int64(
             clamping: Int128(status.st_mtim.tv_sec) * 1_000_000_000 + Int128(status.st_mtim.tv_nsec))
         if status.fileType == S_IFLNK {
-            let target = try? tree.directory.readLink(location.relative, shown: name)
+            let target = try? tree.readLink(location)
             result.linkName = String(decoding: target ?? [], as: UTF8.self)
         }
         return result

@@ -19,8 +19,6 @@ struct DiskUsageMeter: Sendable {
     /// Pauses between scans, as multiples of the last scan's duration: at least, and for periodic scans.
     private static let pauseFactor = (minimum: 4, periodic: 50)
     private static let unchargedDivisor: Int64 = 64
-    /// Bounds the descriptors that a scan holds.
-    private static let depthMax = 512
 
     private let limit: StepDiskLimit
     private let root: String
@@ -125,7 +123,7 @@ struct DiskUsageMeter: Sendable {
             status.st_nlink == 1 || seen.insert(status.st_ino).inserted ? Self.bytes(of: status) : 0
         }
         var (own, cached) = (Int64(0), Int64(0))
-        for directory in upperDirectories { Self.walk(directory) { _, _, status in own += count(status) } }
+        for directory in upperDirectories { FileTree.walk(directory) { _, _, status in own += count(status) } }
         for status in deletedFiles(of: processes) { own += count(status) }
         walkChangedCacheFiles { _, _, status in cached += count(status) }
         // Other steps write to shared mounts too, and a change of metadata makes a whole file look new.
@@ -138,7 +136,7 @@ struct DiskUsageMeter: Sendable {
 
     private func walkChangedCacheFiles(_ visit: (FileDescriptor, [CChar], stat) -> Void) {
         for directory in Set(cacheDirectories) {
-            Self.walk(directory) { parent, name, status in
+            FileTree.walk(directory) { parent, name, status in
                 if (status.st_ctim.tv_sec, status.st_ctim.tv_nsec) >= started { visit(parent, name, status) }
             }
         }
@@ -164,23 +162,6 @@ struct DiskUsageMeter: Sendable {
         FileDescriptor.text(at: "/proc/\(pid)/io")?.split(separator: "\n")
             .filter { $0.hasPrefix("wchar:") || $0.hasPrefix("write_bytes:") }
             .compactMap { $0.split(separator: " ").last.flatMap { Int64($0) } }.max()
-    }
-
-    /// Visits every entry below `path` by descriptor, so that a step cannot redirect the walk with a symbolic link.
-    private static func walk(_ path: String, _ visit: (FileDescriptor, [CChar], stat) -> Void) {
-        guard let top = try? FileDescriptor.open(path, O_RDONLY | O_DIRECTORY) else { return }
-        var pending: [(parent: FileDescriptor, name: [CChar], depth: Int)] = [(top, Array(".".utf8CString), 0)]
-        while let (parent, name, depth) = pending.popLast() {
-            guard let directory = try? parent.open(beneath: name, O_RDONLY | O_DIRECTORY, shown: path) else { continue }
-            for bytes in (try? DirectoryListing.names(rewinding: directory, shown: path)) ?? [] {
-                let entry = bytes.cString
-                guard let status = directory.status(of: entry) else { continue }
-                visit(directory, entry, status)
-                if status.isDirectory, depth < depthMax {
-                    pending.append((directory, entry, depth + 1))
-                }
-            }
-        }
     }
 
     private static func bytes(of status: stat) -> Int64 { max(entryBytes, Int64(status.st_blocks) * 512) }

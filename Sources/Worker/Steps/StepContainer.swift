@@ -77,6 +77,7 @@ final class StepContainer {
         _ runtime: ContainerRuntime, hasTerminal: Bool = false
     ) throws -> (run: ContainerRun, specification: OCIRuntimeSpec) {
         let (configuration, meta) = (executor.configuration, request.op.meta)
+        if account.isUntrusted { try meta.checkUntrustedLimits() }
         // Release the network of an earlier start that failed.
         _ = try finishEgress()
         network?.end()

@@ -1,5 +1,6 @@
 import ClusterModel
 import Coordinator
+import Files
 import Foundation
 import Glibc
 import Interfaces
@@ -7,6 +8,7 @@ import LLB
 import Snapshots
 import Solver
 import Testing
+import Worker
 
 @testable import Daemon
 @testable import Execution
@@ -110,6 +112,7 @@ struct NodeFaultTests {
         let errors: [(any Error, FailureCause)] = [
             (SnapshotError.diskFull(path: "/"), disk),
             (SnapshotError.system(call: "write", path: "/", code: EROFS), disk),
+            (OperationError.system(SystemError("mkdir", "/m/d", code: EROFS)), .unknown),
             (VertexFailure("exit", exitCode: 1), .work),
             (VertexFailure("gone", cause: .unknown), .unknown),
             (CocoaError(.fileReadUnknown), .unknown),

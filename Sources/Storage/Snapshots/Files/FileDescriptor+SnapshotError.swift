@@ -30,6 +30,20 @@ extension FileDescriptor {
         }
     }
 
+    /// Opens a regular file below this directory for reading, with additional `flags`.
+    ///
+    /// In a cache mount, the type is checked first. Even one without writers can get a device in place of the file,
+    /// from a process that was passed a descriptor of its directory.
+    func contents(beneath path: [UInt8], isMount: Bool, _ flags: Int32 = 0) throws(SnapshotError) -> FileDescriptor {
+        let flags = O_RDONLY | O_NONBLOCK | flags
+        guard isMount else { return try file(beneath: path, flags) }
+        guard let file = try SnapshotError.converting(openRegularFile(beneath: path, flags, shown: display(path)))
+        else {
+            throw .unsupported(path: display(path), "it is no longer a regular file")
+        }
+        return file
+    }
+
     /// Opens the parent of a path below this directory.
     func entry(beneath path: [UInt8]) throws(SnapshotError) -> DirectoryEntry {
         let (parent, name) = split(path)

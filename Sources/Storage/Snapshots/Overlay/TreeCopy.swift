@@ -41,6 +41,8 @@ struct TreeCopy: Sendable {
     var verifiedLayer: Digest?
     /// The paths of the files to create, if the others exist already.
     var selection: Set<[UInt8]>?
+    /// Whether some of `files` are in the directory of a cache mount.
+    var readsMount = false
 
     /// Fills the empty directory `path`, and gives it the metadata of the manifest's root.
     func make(in path: String) throws(SnapshotError) {
@@ -74,7 +76,7 @@ struct TreeCopy: Sendable {
                 continue
             }
             guard let source = files.files[content] else { throw .failed("open", entry.displayPath, code: ENOENT) }
-            let from = try opened(source.root).file(beneath: source.path, O_RDONLY | O_NONBLOCK)
+            let from = try opened(source.root).contents(beneath: source.path, isMount: readsMount)
             let to = try builder.makeFile(entry)
             try FileContent.copy(from: from, to: to, size: size, entry.path)
             if let verifiedLayer, try FileContent.chunked(to, size: size, entry.path) != content {

@@ -156,6 +156,9 @@ struct TreeScanner {
         let (status, path) = (try child.status(), child.path)
         let type = status.fileType
         if let filter, !filter(path, type == S_IFDIR) { return false }
+        guard status.st_size <= LayerManifest.contentBytesMax else {
+            throw .unsupported(path: display(path), "it is larger than \(LayerManifest.contentBytesMax) bytes")
+        }
         if type == S_IFSOCK {
             sockets.append(path)
             return false
@@ -174,12 +177,18 @@ struct TreeScanner {
 
     /// Returns the `unchecked` entries that may have extended attributes.
     private func uncheckedWithAttributes(_ root: FileDescriptor) throws(SnapshotError) -> [Int] {
-        let (indices, entries, batch) = (unchecked, entries, Self.batchEntries)
+        let (indices, entries, batch, isMount) = (unchecked, entries, Self.batchEntries, form == .exact)
         let found = Mutex<[Int]>([])
         try ParallelWork.forEach((indices.count + batch - 1) / batch) { turn throws(SnapshotError) in
             for index in indices[(turn * batch)..<min(indices.count, (turn + 1) * batch)] {
-                let file = try? root.file(beneath: entries[index].path, O_RDONLY | O_NONBLOCK)
-                if file.flatMap(ExtendedAttributes.exist) != false { found.withLock { $0.append(index) } }
+                let path = entries[index].path
+                let exist: Bool?
+                if isMount {
+                    exist = (try? LayerAttributes.read(root.entry(beneath: path))).map { !$0.isEmpty }
+                } else {
+                    exist = (try? root.file(beneath: path, O_RDONLY | O_NONBLOCK)).flatMap(ExtendedAttributes.exist)
+                }
+                if exist != false { found.withLock { $0.append(index) } }
             }
         }
         return found.withLock { $0 }
@@ -196,9 +205,11 @@ struct TreeScanner {
     }
 
     /// Opens a file without updating its access time if that is permitted, so that its inode is not written again.
-    private static func open(_ path: [UInt8], in root: FileDescriptor) throws(SnapshotError) -> FileDescriptor {
-        if let file = try? root.file(beneath: path, O_RDONLY | O_NONBLOCK | __O_NOATIME) { return file }
-        return try root.file(beneath: path, O_RDONLY | O_NONBLOCK)
+    private static func open(
+        _ path: [UInt8], in root: FileDescriptor, isMount: Bool
+    ) throws(SnapshotError) -> FileDescriptor {
+        if let file = try? root.contents(beneath: path, isMount: isMount, __O_NOATIME) { return file }
+        return try root.contents(beneath: path, isMount: isMount)
     }
 
     /// Converts a file's status to an entry; `isBare` leaves out its attributes.
@@ -251,12 +262,12 @@ struct TreeScanner {
     private mutating func readFiles(_ root: FileDescriptor) throws(SnapshotError) -> [Int] {
         filesRead = unread.count
         guard !unread.isEmpty else { return [] }
-        let (files, checksums) = (unread, checksums)
+        let (files, checksums, isMount) = (unread, checksums, form == .exact && spool == nil)
         let contents = Mutex([ChunkedContent?](repeating: nil, count: files.count))
         let withAttributes = Mutex<[Int]>([])
         @Sendable func read(_ index: Int, _ hash: @escaping ContentChunker.HashRanges) throws(SnapshotError) {
             let file = files[index]
-            let opened = try Self.open(file.path, in: root)
+            let opened = try Self.open(file.path, in: root, isMount: isMount)
             if ExtendedAttributes.exist(on: opened) != false { withAttributes.withLock { $0.append(file.entry) } }
             let content = try FileContent.chunked(
                 opened, size: file.size, file.path, hashing: checksums?.recording(hash) ?? hash)

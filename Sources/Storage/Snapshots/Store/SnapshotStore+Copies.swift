@@ -33,6 +33,7 @@ extension SnapshotStore {
                 path: MountReplica.indexName, mode: 0o600, kind: .file(size: Int64(index.count), content: content))
             let whole = try layerManifest(replica.entries + [entry])
             var copy = TreeCopy(manifest: whole, files: FileLocations(), isStopped: isStopped)
+            copy.readsMount = !scans.isEmpty
             for scan in scans { copy.files.add(scan.files) }
             copy.files.add(content, at: Array("index".utf8), in: scratch)
             for layer in layers {

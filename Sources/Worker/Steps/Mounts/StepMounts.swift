@@ -1,6 +1,7 @@
 internal import ClusterModel
 internal import Files
 internal import Glibc
+internal import GoFormats
 internal import Interfaces
 internal import LLB
 internal import Snapshots
@@ -14,8 +15,10 @@ final class StepMounts {
 
     private struct Content {
         var destination: [String]
-        /// The tree in which nested mount points are created; nil if the runtime creates them.
+        /// Nil for a mount without a directory on the host.
         var tree: RootedTree?
+        /// Whether the node can create mount points and the working directory in `tree`.
+        var isWritable = true
     }
 
     private let snapshots: SnapshotStore
@@ -93,25 +96,27 @@ final class StepMounts {
         if let status = root?.status(.init(components: [Array("dev".utf8)], existing: 1)), !status.isDirectory {
             throw OperationError.invalid("/dev of the step's root file system is not a directory; remove it")
         }
-        for mount in mounts {
-            guard let owner = owner(of: mount.destination), (try? owner.tree.resolve(owner.path))?.components == []
+        for (index, mount) in mounts.enumerated() {
+            guard let owner = owner(of: mount.destination, after: index),
+                (try? owner.tree.resolve(owner.path))?.components == []
             else { continue }
             throw OperationError.invalid("mount \(mount.destination) would replace the root; choose another target")
         }
         let system = ["/proc", "/dev", "/sys"]
-        for path in system { try makeStub(path, isDirectory: true, removesParents) }
-        for mount in mounts {
+        for path in system { try makeStub(path, after: 0, isDirectory: true, removesParents) }
+        for (index, mount) in mounts.enumerated() {
             let isFile = mount.type == "bind" && stat.of(mount.source, followingLinks: true)?.isDirectory == false
-            try makeStub(mount.destination, isDirectory: !isFile, removesParents)
+            try makeStub(mount.destination, after: index, isDirectory: !isFile, removesParents)
         }
     }
 
-    /// Returns the tree that contains a container path, and the path within it; nil if the runtime provides that mount.
-    func owner(of path: String) -> (tree: RootedTree, path: String)? {
+    /// Returns the tree that contains a container path after the first `count` mounts, and the path within it.
+    ///
+    /// Returns nil if the node cannot write to that mount, which leaves the path to the runtime.
+    func owner(of path: String, after count: Int? = nil) -> (tree: RootedTree, path: String)? {
         let components = Self.components(path)
-        let owner = contents.filter { Self.isBelow(components, $0.destination) }
-            .max { $0.destination.count < $1.destination.count }
-        guard let owner, let tree = owner.tree else { return nil }
+        let owner = contents.prefix(1 + (count ?? mounts.count)).last { Self.isBelow(components, $0.destination) }
+        guard let owner, owner.isWritable, let tree = owner.tree else { return nil }
         return (tree, "/" + components.dropFirst(owner.destination.count).joined(separator: "/"))
     }
 
@@ -130,8 +135,8 @@ final class StepMounts {
         return contents.last { $0.destination == components }?.tree
     }
 
-    private func makeStub(_ path: String, isDirectory: Bool, _ removesParents: Bool) throws {
-        guard !Self.isSystem(path), let owner = owner(of: path) else { return }
+    private func makeStub(_ path: String, after count: Int, isDirectory: Bool, _ removesParents: Bool) throws {
+        guard !Self.isSystem(path), let owner = owner(of: path, after: count) else { return }
         try stubs.add(owner.path, isDirectory: isDirectory, in: owner.tree, removesParents: removesParents)
     }
 
@@ -169,10 +174,27 @@ final class StepMounts {
         switch output {
         case .unchanged(let chain): return chain
         case .work(let work):
+            try Self.endWrites(to: work)
             works.removeAll { $0 === work }
             return work.chain.appending(try snapshots.commit(work) ?? snapshots.emptyLayer())
         }
     }
+
+    /// Makes sure that nothing can change a snapshot while it is scanned, or after it has become a shared layer.
+    ///
+    /// The step's processes have exited, but they may have passed descriptors to another step through a socket in a
+    /// cache mount. Such a descriptor outlives the unmount.
+    private static func endWrites(to work: ActiveSnapshot) throws {
+        for _ in 0..<closeChecksMax {
+            if try MountTable.makeReadOnly(work.path) { return }
+            usleep(10_000)
+        }
+        throw OperationError.invalid(
+            "a process outside the step has one of the step's files open; close it before the step ends")
+    }
+
+    /// The number of checks, 10 ms apart, for which the kernel may take to close the files of killed processes.
+    private static let closeChecksMax = 300
 
     /// Discards uncommitted snapshots and releases the inputs.
     func release() {
@@ -196,7 +218,8 @@ final class StepMounts {
 
     private func addBind(_ mount: Pb_Mount, hasNested: Bool) throws {
         var source: String
-        if mount.readonly, !hasNested {
+        let isView = mount.readonly && !hasNested
+        if isView {
             let chain = try input(mount)
             let view = try snapshots.view(of: chain, mounted: Self.selector(of: mount))
             views.append(view)
@@ -207,7 +230,7 @@ final class StepMounts {
             source = try prepare(mount).path
         }
         source = try Self.locate(mount.selector, in: source, wantsDirectory: false)
-        append(bind(source, at: mount.dest, mount.readonly ? ["ro"] : ["rw"]), content: source)
+        append(bind(source, at: mount.dest, mount.readonly ? ["ro"] : ["rw"]), content: source, isWritable: !isView)
     }
 
     private func addTmpfs(_ mount: Pb_Mount) {
@@ -239,10 +262,12 @@ final class StepMounts {
         append(bind(socket.path, at: destination, ["rw", "nosuid", "nodev", "noexec"]))
     }
 
-    private func append(_ mount: OCIRuntimeSpec.Mount, content: String? = nil) {
+    private func append(_ mount: OCIRuntimeSpec.Mount, content: String? = nil, isWritable: Bool = true) {
         mounts.append(mount)
         contents.append(
-            Content(destination: Self.components(mount.destination), tree: content.flatMap { try? RootedTree($0) }))
+            Content(
+                destination: Self.components(mount.destination), tree: content.flatMap { try? RootedTree($0) },
+                isWritable: isWritable))
     }
 
     private func bind(_ source: String, at destination: String, _ options: [String]) -> OCIRuntimeSpec.Mount {
@@ -283,7 +308,7 @@ final class StepMounts {
     }
 
     static func components(_ path: String) -> [String] {
-        path.split(separator: "/").map(String.init).filter { $0 != "." }
+        GoPath.components(path).filter { $0 != "." }
     }
 
     /// Whether `path` is strictly below `parent`.

@@ -1,0 +1,79 @@
+internal import ClusterModel
+internal import Files
+internal import Glibc
+internal import Interfaces
+internal import LLB
+internal import Snapshots
+internal import Testing
+
+@testable import Worker
+
+/// The node's handling of the paths, files and numbers that a build chooses.
+@Suite(.serialized) struct UntrustedPathTests {
+    @Test(.timeLimit(.minutes(1))) func `a descriptor that outlives a step cannot change its layer`() async throws {
+        try await StepFixture.with { fixture in
+            let mounts = StepMounts(snapshots: fixture.snapshots, inputs: [fixture.base], bundle: fixture.root)
+            defer { mounts.release() }
+            let root = try mounts.mountRoot(made(StepFixture.mount("/")) { ($0.input, $0.output) = (0, 0) })
+            var file: FileDescriptor? = try root.open("/file", O_WRONLY | O_CREAT, mode: 0o644)
+            #expect(try MountTable.makeReadOnly(root.path) == false)
+            _ = file.take()
+            #expect(try mounts.commit().count == 1)
+            let error = #expect(throws: SystemError.self) { try root.open("/marker", O_WRONLY | O_CREAT, mode: 0o644) }
+            #expect(error?.code == EROFS)
+        }
+    }
+
+    @Test(.timeLimit(.minutes(1))) func `a read-only mount may hide the hosts file`() async throws {
+        try await StepFixture.with { fixture in
+            let mount = made(StepFixture.mount("/etc", .bind, input: 1)) { $0.readonly = true }
+            let run = try await fixture.run("ls /etc", inputs: [try fixture.files(["file": "x"])]) {
+                $0.mounts.append(mount)
+            }
+            #expect(run.output == "file\n")
+        }
+    }
+
+    @Test(.timeLimit(.minutes(1)))
+    func `a missing working directory in a read-only mount is left to the runtime`() async throws {
+        try await StepFixture.with { fixture in
+            let mount = made(StepFixture.mount("/m", .bind, input: 0)) { $0.readonly = true }
+            let error = await #expect(throws: OperationError.self) {
+                _ = try await fixture.run("true") { ($0.mounts, $0.meta.cwd) = ($0.mounts + [mount], "/m/marker") }
+            }
+            guard case .notStarted? = error else { throw error ?? OperationError.invalid("no error") }
+        }
+    }
+
+    @Test func `a mount's destination is read as the kernel reads it`() {
+        let hidden = StepFixture.step("true") { $0.mounts.append(StepFixture.mount("/dev/../\u{301}")) }
+        #expect(StepMounts.components(hidden.withAbsoluteMounts.mounts[1].dest) == ["\u{301}"])
+        let truncated = StepFixture.step("true") { $0.mounts.append(StepFixture.mount("/dev/a\0b")) }
+        #expect(throws: OperationError.self) { try truncated.check(entitlements: []) }
+    }
+
+    @Test func `an untrusted step gets no real-time priority`() throws {
+        func meta(_ name: String) -> Pb_Meta {
+            made(Pb_Meta()) { $0.ulimit = [made(Pb_Ulimit()) { ($0.name, $0.hard) = (name, 1) }] }
+        }
+        try meta("nofile").checkUntrustedLimits()
+        #expect(throws: OperationError.self) { try meta("rtprio").checkUntrustedLimits() }
+    }
+
+    @Test(.timeLimit(.minutes(1))) func `copies of entries without content count against the disk limit`() async throws
+    {
+        try await StepFixture.with { fixture in
+            let work = try fixture.snapshots.prepare(over: .scratch)
+            defer { fixture.snapshots.discard(work) }
+            let tree = try RootedTree(work.path)
+            try tree.makeDirectories("/d/e", mode: 0o755, owner: nil)
+            for number in 0..<20 { #expect(symlink(".", "\(work.path)/d/e/\(number)") == 0) }
+            try tree.makeDirectories("/copy", mode: 0o755, owner: nil)
+            let quota = WriteQuota(StepDiskLimit(bytes: 10 * DiskUsageMeter.entryBytes))
+            #expect(throws: SystemError.self) {
+                try TreeCopier(.init(), quota: quota).copyContents(of: work.path + "/d", into: work.path + "/copy")
+            }
+            #expect(quota.exceededLimit != nil)
+        }
+    }
+}
