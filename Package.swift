@@ -272,8 +272,7 @@ let package = Package(
                 "ClusterKeys", "ClusterModel", "ContentStore", "Contexts", "Coordinator", "Dashboard", "DashboardModel",
                 "Execution", "Files", "GarbageCollection", "GitSource", "GoFormats", "Gossip", "History", "HTTP",
                 "HTTPServing", "ImageSource", "Interfaces", "Login", "OCI", "Processes", "Registry", "SavedImages",
-                "Scheduler", "Snapshots", "Sodium", "Solver", "Tasks", "Telemetry", "Transfer", "Wire", "Worker",
-                logging, protobuf,
+                "Scheduler", "Snapshots", "Sodium", "Tasks", "Telemetry", "Wire", "Worker", logging, protobuf,
             ]),
         target(
             "Execution", in: "Sources/Node",

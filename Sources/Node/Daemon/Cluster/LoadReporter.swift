@@ -7,7 +7,6 @@ internal import Gossip
 internal import OCI
 internal import Scheduler
 internal import Snapshots
-internal import Solver
 internal import Worker
 
 /// Publishes the node's load and cache summary.

@@ -6,7 +6,6 @@ internal import Execution
 package import Interfaces
 internal import Logging
 internal import Scheduler
-internal import Solver
 internal import SwiftProtobuf
 internal import Synchronization
 

@@ -30,7 +30,7 @@ struct NodeRoot: Sendable {
         lock = try RootLock(root: root)
         try RootOwnership(root: root).adopt()
         if let summary = ContainerExecutor.rootlessSummary { logger.notice("\(summary)") }
-        try RootMetadata(root: root).checkLayerFormat()
+        if let problem = SnapshotStore.formatProblem(at: root + "/snapshots") { throw NodeError.root(root, problem) }
         identity = try NodeIdentity.loadOrCreate(file: root + "/identity")
         selfID = PeerID(rawValue: identity.id)
         bootID = try BootID.next(file: root + "/boot", unixSeconds: settings.process.startSeconds)

@@ -57,6 +57,25 @@ struct CrashRecovery {
     }
 }
 
+extension SnapshotStore {
+    /// Describes a newer or unknown layer format, with a remedy; opening such a store drops layers that may be valid.
+    package static func formatProblem(at root: String) -> String? {
+        let (path, known) = (root + "/format", Int(LayerManifest.formatVersion))
+        // A new store has no such file.
+        guard access(path, F_OK) == 0 else { return nil }
+        let text = String(decoding: (try? readFile(path)) ?? [], as: UTF8.self)
+        guard let found = Int(text.dropLast()), text == "\(found)\n", found > 0 else {
+            guard (try? listDirectory(root + "/layers"))?.isEmpty == false else { return nil }
+            return
+                "\(path) is damaged; if this version wrote the layers, repair it with `echo \(known) >\(path)` and run "
+                + "`peerbuild store verify --repair`, or delete it to drop the layers"
+        }
+        guard found > known else { return nil }
+        return "its layers have format \(found), and this version knows \(known); use the newer peerbuild or another "
+            + "--root, or delete \(path) to drop them"
+    }
+}
+
 extension MountTable {
     /// Lists the mount points below `root` in this mount namespace, newest first.
     static func mounts(below root: String) throws(SnapshotError) -> [String] {
