@@ -38,6 +38,27 @@ struct FrontendTests {
         await #expect(throws: Spent.self) { try await convert(100) }
     }
 
+    @Test(arguments: [
+        ("EXPOSE", " 1-1000", ""), ("COPY", " x", " /$a"), ("WORKDIR /$a", "\nCOPY x /", ""),
+        ("WORKDIR /$a\nRUN", " --mount=type=tmpfs,target=x", " true"),
+    ])
+    func `ports, sources, mounts and the working directory count against the budget`(
+        start: String, repeated: String, end: String
+    ) async throws {
+        struct Spent: Error {}
+        func convert(_ count: Int) async throws {
+            let text =
+                "FROM scratch\nENV a=\(String(repeating: "x", count: 16 << 10))\n"
+                + start + String(repeating: repeated, count: count) + end
+            try await ConversionBudget.$current.withValue(ConversionBudget { if $0 > 1 << 20 { throw Spent() } }) {
+                _ = try await run(["dockerfile/Dockerfile": text])
+            }
+        }
+        try await convert(1)
+        let error = await #expect(throws: DockerfileError.self) { try await convert(100) }
+        #expect(error?.code == .limitExceeded)
+    }
+
     @Test func `the error for a missing Dockerfile names the file`() async {
         await #expect(
             throws: DockerfileError(

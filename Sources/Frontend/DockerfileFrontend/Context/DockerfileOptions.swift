@@ -118,12 +118,12 @@ struct DockerfileOptions: Sendable {
     }
 
     private static func platforms(_ text: String) throws(DockerfileError) -> [Platform] {
-        var result: [Platform] = []
+        var (result, seen) = ([Platform](), Set<Platform>())
         for name in list(text) {
             guard let platform = Platform(name) else {
                 throw failure("failed to parse target platform \(name): expected os/architecture[/variant]")
             }
-            if !result.contains(platform) { result.append(platform) }
+            if seen.insert(platform).inserted { result.append(platform) }
         }
         guard result.count <= DockerfileLimits.platformsMax else {
             throw failure("\(result.count) platforms requested, at most \(DockerfileLimits.platformsMax) are allowed")

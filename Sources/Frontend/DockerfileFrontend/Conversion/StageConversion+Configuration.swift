@@ -123,6 +123,7 @@ enum PortRange {
         guard (1...2).contains(ends.count), let low = ends[0], let high = ends[ends.count - 1], low <= high,
             (0...65_535).contains(low), high <= 65_535
         else { throw failure(text, "invalid port or range") }
+        try ConversionBudget.spend((high - low + 1) * 4 * ConversionBudget.stepBytes)
         return (low...high).map { "\($0)/\(name)" }
     }
 

@@ -15,6 +15,8 @@ extension StageConversion {
         if !copy.owner.isEmpty { template.owner = owner(copy.owner) }
         try copy.checkChecksum()
 
+        let repeated = ([template.dest, copy.owner, copy.mode] + copy.excludes).reduce(0) { $0 + $1.utf8.count + 2 }
+        try ConversionBudget.spend(repeated * (copy.sources.count + copy.contents.count))
         var steps: [FileAction] = []
         for source in copy.sources { steps.append(try fileAction(source, copy, template, step, title)) }
         for content in copy.contents {
@@ -79,7 +81,12 @@ extension StageConversion {
     ) throws(DockerfileError) -> FileAction {
         let instruction = step.instruction
         var action = template
-        if let repository = try AddSource.repository(source) {
+        let repository = try AddSource.repository(source)
+        if repository != nil || ContextLoader.isURL(source) {
+            // A remote source is an op of its own.
+            try ConversionBudget.spend(repeatedBytes(instruction) + title.utf8.count + instruction.original.utf8.count)
+        }
+        if let repository {
             let remote = try copy.checked(repository).source(keepsGitDirectory: copy.keepsGitDirectory ?? false)
             action.src = "/"
             let edge = draft.builder.addSource(

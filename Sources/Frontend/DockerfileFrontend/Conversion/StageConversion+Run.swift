@@ -2,6 +2,7 @@ internal import FoundationEssentials
 internal import GoFormats
 internal import LLB
 internal import OCI
+internal import SwiftProtobuf
 
 extension StageConversion {
     /// Adds the exec op of RUN.
@@ -23,6 +24,7 @@ extension StageConversion {
 
         var mounts: [RunMount] = []
         for text in run.mountTexts { mounts.append(try mount(text, instruction)) }
+        try ConversionBudget.spend(mounts.count * (stage.directory.utf8.count + options.cacheNamespace.utf8.count))
         for (mount, source) in zip(mounts, step.sources) {
             stage.outline.record(mount, instruction.lines)
             try add(mount, source, &execOp)
@@ -33,10 +35,14 @@ extension StageConversion {
             execOp.addMount(sharedMemory)
         }
         execOp.op.meta.args = words
-        execOp.op.meta.env = stage.variables.environment.texts
         execOp.op.meta.cwd = stage.directory
         execOp.op.meta.user = stage.image.config.user ?? ""
         execOp.set(run, options)
+        // Each step repeats the shell and the build's options. Its environment is counted already.
+        let encoded: [UInt8]? = try? execOp.op.meta.serializedBytes()
+        let cpusets = options.resources.map { $0.cpusetCpus.utf8.count + $0.cpusetMems.utf8.count }
+        try ConversionBudget.spend((encoded?.count ?? 0) + (cpusets ?? 0))
+        execOp.op.meta.env = stage.variables.environment.texts
         let secrets = mounts.compactMap { $0.kind == .secret ? $0.env : nil }
         let name = stepName(stage.variables.displayText(title, asShell: true, masking: secrets))
         var metadata = Pb_OpMetadata.named(

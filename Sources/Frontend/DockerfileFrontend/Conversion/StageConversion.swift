@@ -61,6 +61,7 @@ struct StageConversion {
         let instruction = step.instruction
         // The history is copied for each entry.
         try ConversionBudget.spend(stage.image.history?.count ?? 0)
+        try ConversionBudget.spend(repeatedBytes(instruction))
         switch instruction.body {
         case .arg(let arguments): try setArguments(arguments, instruction)
         case .env(let pairs, let isLegacy):
@@ -136,6 +137,13 @@ struct StageConversion {
     }
 
     // MARK: Shared helpers
+
+    /// The bytes of the stage's state and of source locations that each op of an instruction repeats.
+    func repeatedBytes(_ instruction: Instruction) -> Int {
+        let texts = [stage.directory, stage.displayName, stage.image.config.user ?? ""]
+        return texts.reduce(0) { $0 + $1.utf8.count }
+            + 4 * ConversionBudget.stepBytes * max(0, instruction.lines.end - instruction.lines.start)
+    }
 
     /// Expands a word with the stage's variables and reports undefined ones.
     mutating func expand(_ text: String, _ instruction: Instruction) throws(DockerfileError) -> String {

@@ -188,6 +188,7 @@ struct WordExpander {
 
     private mutating func doubleQuoted() throws(DockerfileError) -> String.UnicodeScalarView {
         var result = String.UnicodeScalarView()
+        var produced = 0
         if options.keepsQuotes { result.append("\"") }
         position += 1
         while let scalar = current {
@@ -196,7 +197,11 @@ struct WordExpander {
                 position += 1
                 if options.keepsQuotes { result.append("\"") }
                 return result
-            case "$": result.append(contentsOf: try dollar())
+            case "$":
+                let value = try dollar()
+                produced += value.count
+                try checkCount(produced)
+                result.append(contentsOf: value)
             case options.escape:
                 position += 1
                 guard let next = current else { continue }
