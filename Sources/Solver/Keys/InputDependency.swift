@@ -37,8 +37,8 @@ extension InputDependency {
     /// Returns the dependency on each input of `vertex`, in input order.
     ///
     /// An input that becomes part of the result (a root filesystem, the base of a file op, a side of a merge or diff)
-    /// counts by definition. An input that is only read counts by content: the source of a copy, a read-only mount, or
-    /// a mount whose writes are discarded.
+    /// counts by definition. An input that is only read counts by content: the source of a copy, or a mount without an
+    /// output. A read-only mount's output has the input's layers, with files that no selection covers.
     package static func all(of vertex: Vertex) -> [InputDependency] {
         all(of: vertex.operation, inputs: vertex.inputs.count)
     }
@@ -58,13 +58,8 @@ extension InputDependency {
             // An input that is only required must be built, but is not read.
             return (0..<count).map { passthrough.outputs.contains(Int64($0)) ? nil : [] }
         }
-        return all(of: operation, inputs: count).enumerated().map { index, dependency in
+        return all(of: operation, inputs: count).map { dependency in
             guard case .content(let selections) = dependency else { return nil }
-            if case .exec(let exec) = operation.op,
-                exec.mounts.contains(where: { $0.input == Int64(index) && $0.output >= 0 })
-            {
-                return nil
-            }
             return selections
         }
     }
@@ -78,10 +73,11 @@ extension InputDependency {
     }
 
     private static func isRead(_ mount: Pb_Mount) -> Bool {
-        switch mount.contentCache {
+        guard mount.output < 0 else { return false }
+        return switch mount.contentCache {
         case .on: true
         case .off: false
-        default: mount.mountType == .bind && (mount.readonly || mount.output < 0)
+        default: mount.mountType == .bind
         }
     }
 
