@@ -26,6 +26,19 @@ import Testing
 
     private static func selectors(_ key: BuildKitKey) -> [String?] { key.inputs.map { $0.selector?.description } }
 
+    @Test func `the key of many copies reads no nested path`() throws {
+        let paths = ["/a/b", "/a-b", "/a", "/a/"] + (1_000..<2_000).map { "/f\($0)" }
+        let key = try Self.key(2) { operation in
+            operation.file.actions = paths.map { path in
+                Pb_FileAction.with {
+                    $0.secondaryInput = 1
+                    $0.copy.src = path
+                }
+            }
+        }
+        #expect(key.inputs[1].content?.map(\.path) == ["/a", "/a-b"] + paths.dropFirst(4))
+    }
+
     @Test func `a plain step's key omits the root mount and uses Go's JSON encoding`() throws {
         let key = try Self.key(1) {
             $0.exec.meta.args = ["/bin/sh", "-c", "cat /src/a.txt > /out && echo '<&> \u{2028} ü' >> /out"]

@@ -93,10 +93,15 @@ extension BuildKitKey {
     static func withoutNested(_ paths: [String]) -> [String] {
         guard paths.count > 1 else { return paths }
         // Compare bytes: canonically equivalent Unicode names are different files.
-        let (all, slash) = (Set(paths.map { Array($0.utf8) }), UInt8(ascii: "/"))
-        return all.filter { path in
-            !all.contains { $0 != path && path.starts(with: $0.last == slash ? $0 : $0 + [slash]) }
-        }.sorted { $0.lexicographicallyPrecedes($1) }.map { String(decoding: $0, as: UTF8.self) }
+        let slash = UInt8(ascii: "/")
+        let all = paths.map { Array($0.utf8) }.map { (path: $0, prefix: $0.last == slash ? $0 : $0 + [slash]) }
+        // In this order, the paths inside a directory follow it directly.
+        let sorted = all.sorted {
+            $0.prefix == $1.prefix ? $0.path.count < $1.path.count : $0.prefix.lexicographicallyPrecedes($1.prefix)
+        }
+        var kept: [(path: [UInt8], prefix: [UInt8])] = []
+        for entry in sorted where kept.last.map({ entry.prefix.starts(with: $0.prefix) }) != true { kept.append(entry) }
+        return kept.map(\.path).sorted { $0.lexicographicallyPrecedes($1) }.map { String(decoding: $0, as: UTF8.self) }
     }
 
     private static func names(in path: String) -> [Substring] { GoPath.rooted(path).split(separator: "/") }

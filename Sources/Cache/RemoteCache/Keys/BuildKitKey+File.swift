@@ -7,7 +7,8 @@ internal import Solver
 extension BuildKitKey {
     init(_ file: Pb_FileOp, inputs count: Int) {
         let reads = (0..<count).map { Self.reads($0, of: file) }
-        let actions = file.actions.map { Data(Self.text(of: $0, reads)).base64EncodedString() }
+        let unambiguous = Set(reads.indices.filter { Self.isUnambiguous(reads[$0]) })
+        let actions = file.actions.map { Data(Self.text(of: $0, unambiguous)).base64EncodedString() }
         let actionIndexes = file.actions.map { [$0.input, $0.secondaryInput, $0.output] }
         let key = JSONValue(omittingEmpty: [
             "Type": "buildkit.file.v0", "Actions": actions,
@@ -16,16 +17,13 @@ extension BuildKitKey {
         self.init(digest: Digest.of(key.compact), inputs: reads.map(Self.input))
     }
 
-    /// Returns an action's JSON; `reads` lists the content that the operation reads from each input.
-    private static func text(of action: Pb_FileAction, _ reads: [[ContentSelection]]) -> [UInt8] {
+    /// Returns an action's JSON; `unambiguous` has the inputs whose contents their base names identify.
+    private static func text(of action: Pb_FileAction, _ unambiguous: Set<Int>) -> [UInt8] {
         switch action.action {
         case .copy(var copy):
             // The content has its own key, so the base name suffices if it identifies the content unambiguously.
             // Otherwise keep the whole path, although buildkitd omits it and can match a wrong result.
-            let source = Int(action.secondaryInput)
-            if reads.indices.contains(source), isUnambiguous(reads[source]) {
-                copy.src = GoPath.base(copy.src)
-            }
+            if unambiguous.contains(Int(action.secondaryInput)) { copy.src = GoPath.base(copy.src) }
             return JSONValue(copy).compact
         case .mkfile(let file):
             // BuildKit omits empty data, so that an empty file would have the key of a directory.
