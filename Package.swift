@@ -96,7 +96,7 @@ let package = Package(
         // System interfaces.
         target("Admission", in: "Sources/System", ["IPAddresses"]),
         target("Files", in: "Sources/System", ["CLinux"]),
-        target("HTTP", in: "Sources/System", ["CCurl", "IPAddresses"]),
+        target("HTTP", in: "Sources/System", ["Admission", "CCurl", "IPAddresses"]),
         target(
             "HTTPServing", in: "Sources/System",
             ["Admission", "CLinux", "CMicroHTTPD", "Files", "IPAddresses", "Tasks"]),
@@ -173,8 +173,8 @@ let package = Package(
         target(
             "ImageSource", in: "Sources/Source",
             [
-                "Archive", "ClusterModel", "ContentStore", "Files", "GoFormats", "HTTP", "Interfaces", "OCI",
-                "Registry", "Signatures", "Snapshots", "Tasks", "Telemetry",
+                "Admission", "Archive", "ClusterModel", "ContentStore", "Files", "GoFormats", "HTTP", "Interfaces",
+                "OCI", "Registry", "Signatures", "Snapshots", "Tasks", "Telemetry",
             ]),
         target(
             "Exporters", in: "Sources/Exporter",
@@ -427,8 +427,8 @@ let package = Package(
         tests(
             "GitSourceTests",
             [
-                "ClusterModel", "Files", "GitSource", "HTTP", "Interfaces", "OCI", "RegistryFixtures", "Snapshots",
-                "Tasks",
+                "ClusterModel", "Files", "GitSource", "HTTP", "Interfaces", "OCI", "Processes", "RegistryFixtures",
+                "Snapshots", "Tasks",
             ]),
         tests("GoFormatsTests", ["GoFormats"]),
         tests("GossipTests", ["ClusterKeys", "ClusterModel", "Gossip", "Simulation"]),
@@ -440,7 +440,7 @@ let package = Package(
                 "Tasks", logging, protobuf,
             ]),
         tests("HTTPServingTests", ["Admission", "Files", "HTTP", "HTTPServing"]),
-        tests("HTTPTests", ["HTTP", "IPAddresses", "RegistryFixtures"]),
+        tests("HTTPTests", ["Admission", "HTTP", "IPAddresses", "RegistryFixtures"]),
         tests("IPAddressesTests", ["IPAddresses"]),
         tests("ImageCatalogTests", ["Authorization", "ClusterModel", "ImageCatalog", "Interfaces", "OCI"]),
         tests("ImageDiffTests", ["Archive", "ImageDiff", "OCI", "Transfer"]),

@@ -3,6 +3,7 @@ import Files
 import Foundation
 import Interfaces
 import OCI
+import Processes
 import RegistryFixtures
 import Snapshots
 import Testing
@@ -244,6 +245,40 @@ import Testing
             _ = try nest(nest(first, list + "[submodule \"unused\"]\n\tpath = a\\tb\n"), list)
             let error = await #expect(throws: GitError.self) { try await node.files(repository) }
             #expect(error?.description.contains("control characters") == true)
+        }
+    }
+
+    @Test func `a submodule with a local path is refused before git looks at it, unless it is unused`() async throws {
+        try await Self.with { node, repository in
+            let first = try repository.commit([".gitmodules": "[submodule \"s\"]\n\tpath = s\n\turl = /absent\n"])
+            #expect(try await node.files(repository)[".gitmodules"] != nil)
+            try FileManager.default.createDirectory(
+                atPath: repository.directory + "/s", withIntermediateDirectories: false)
+            try repository.git("update-index", "--add", "--cacheinfo", "160000,\(first),s")
+            let list = "[submodule \"s\"]\n\tpath = s\n\turl = "
+            for url in ["/absent", repository.directory, "h:a"] {
+                try repository.commit([".gitmodules": list + url + "\n", "h:a": ""])
+                let error = await #expect(throws: GitError.self) { try await node.files(repository) }
+                #expect(error?.description.contains("is a local path") == true)
+            }
+            try repository.commit([".gitmodules": list + "/absent\n\tupdate = none\n"])
+            #expect(try await node.files(repository)["s"] == "")
+        }
+    }
+
+    @Test func `git runs with its memory limit`() async throws {
+        var program = GitCLI()
+        program.memory = { SupervisedProgram.MemoryLimit(bytes: 32 << 20) }
+        let work = GitCLI.Work.local("test", try GitRemote("https://h/a"))
+        let output = try await program.runTool(["/bin/sh", "-c", "ulimit -d"], in: "/", work)
+        #expect(String(decoding: output, as: UTF8.self) == "32768\n")
+    }
+
+    @Test func `a pinned commit is checked out although HEAD is unborn`() async throws {
+        try await Self.with { node, repository in
+            let commit = try repository.commit(["note": "text"])
+            try repository.git("symbolic-ref", "HEAD", "refs/heads/unborn")
+            #expect(try await node.files(repository, "#" + commit)["note"] == "text")
         }
     }
 

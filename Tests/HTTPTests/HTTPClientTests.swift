@@ -1,3 +1,4 @@
+import Admission
 import HTTP
 import RegistryFixtures
 import Synchronization
@@ -46,6 +47,22 @@ import Testing
             #expect(error?.description.contains("headers exceed") == true)
         }
         #expect(HTTPAddress("http://a\0b/") == nil)
+    }
+
+    @Test func `bodies that are read into memory add up in their share`() async throws {
+        try await Self.with { _ in
+            LoopbackHTTPServer.Response(200, body: Self.pattern(400))
+        } _: { server, client in
+            let pool = ResourcePool(of: "bytes", capacity: 700)
+            let charge = pool.share(of: Account(team: "a")).charge()
+            func read() async throws -> [UInt8]? {
+                let response = try await client.send(HTTPRequest(url: "http://\(server.host)/"))
+                return try await DocumentMemory.charging(charge) { try await response.bytes(upTo: 400) }
+            }
+            let first = try await read()
+            #expect(first?.count == 400)
+            await #expect(throws: ShareExceeded.self) { try await read() }
+        }
     }
 
     @Test func `a redirect is followed without sending credentials to another host`() async throws {

@@ -3,6 +3,7 @@ internal import ClusterModel
 internal import ContentStore
 internal import Interfaces
 internal import LLB
+import Processes
 internal import Synchronization
 internal import Testing
 
@@ -96,6 +97,22 @@ internal import Testing
         let victims = steps.map { limits.evictions(for: .init(account: $0, bytes: $1), among: others) }
         #expect(victims == [[], ["large"], ["large", "small"], ["large"], []])
         #expect([0, 1_200, 1_600].map(limits.untrustedMemoryBytes(besideTrusted:)) == [800, 300, 100])
+    }
+
+    @Test func `git of untrusted scopes runs in a cgroup with half of their memory`() async throws {
+        try await StepFixture.with(limits: made(StepLimits()) { $0.totalMemoryBytes = 128 << 20 }) { fixture in
+            let limiter = fixture.executor.limiter
+            #expect(limiter.limitGit(of: Account(team: "a")) == nil)
+            let memory = try #require(limiter.limitGit(of: Account(untrusted: ["a", "pr-1"])))
+            let cgroup = Cgroup(path: limiter.untrusted.path + "/git")
+            let (_, output) = try SupervisedProgram.run(
+                ["/bin/cat", cgroup.memoryLimitFile, "/proc/self/cgroup"], environment: [], directory: "/",
+                limits: .init(timeout: .seconds(60), idleTimeout: .seconds(60), outputBytesMax: 1 << 16),
+                memory: memory, cancellation: CancellationSignal()
+            ) { _ in }
+            let text = String(decoding: output, as: UTF8.self)
+            #expect(text.hasPrefix("\(32 << 20)\n") && text.contains("/untrusted/git\n"), "\(text)")
+        }
     }
 
     @Test func `a step has a pids limit and the highest OOM score by default`() async throws {

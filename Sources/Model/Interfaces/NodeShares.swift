@@ -16,7 +16,7 @@ package struct NodeShares: Sendable {
         case queries = "concurrent queries"
         /// Open dashboards and `top` commands.
         case viewers = "dashboards"
-        /// The memory of calls, their messages, and the graphs and warnings of builds.
+        /// The memory of calls, their messages, and the graphs, warnings and `DocumentMemory` of builds.
         case requestBytes = "bytes of requests and build graphs"
         /// The output of steps that is kept for clients.
         case logBytes = "bytes of logs"

@@ -129,10 +129,6 @@ package final class Node: Sendable {
         let loader = ImageLoader(content: stores.blobs, snapshots: snapshots, index: blobIndex)
         let imageSource = RegistryImageSource(
             registry: registry, loader: loader, resolutions: resolutions, sharing: sharing, saved: saved)
-        let repositories = try GitSource(
-            snapshots: snapshots, directory: stores.root + "/git", limits: registry.limits(for:),
-            blobPath: { stores.blobs.path(of: $0) },
-            forwardAgent: { try await ForwardedSSHAgent.withSocket($0, of: $1, $2) })
         let downloads = try HTTPSource(
             content: stores.blobs, snapshots: snapshots, cacheDirectory: stores.root + "/downloads",
             limits: registry.limits(for:))
@@ -165,6 +161,10 @@ package final class Node: Sendable {
             invalidations: invalidations, jobs: jobs, logger: logger)
         let steps = try ContainerExecutor(
             configuration: stepSettings, snapshots: snapshots, cacheMounts: (mountStore, mounts))
+        let repositories = try GitSource(
+            snapshots: snapshots, directory: stores.root + "/git", limits: registry.limits(for:),
+            memory: steps.limitGit(in:), blobPath: { stores.blobs.path(of: $0) },
+            forwardAgent: { try await ForwardedSSHAgent.withSocket($0, of: $1, $2) })
         let shares = NodeShares(
             policies: scopes, memoryBytes: Int(clamping: steps.machineMemoryBytes ?? 0), cpus: CPULimit.count)
         let capabilities = settings.capabilities(of: root.selfID, steps: steps)

@@ -3,6 +3,7 @@ internal import Foundation
 internal import HTTP
 package import Interfaces
 internal import OCI
+internal import Processes
 internal import Synchronization
 internal import Worker
 
@@ -21,6 +22,7 @@ struct GitAuthentication: Sendable {
     /// The path of the bundle that replaces the remote, if any.
     let bundlePath: String?
     let limits: HTTPLimits
+    var memory: @Sendable () -> SupervisedProgram.MemoryLimit? = { nil }
 
     /// Runs `body` with an authenticated git; the known hosts file is written to `directory`.
     func use<Value: Sendable>(
@@ -28,6 +30,7 @@ struct GitAuthentication: Sendable {
     ) async throws -> Value {
         var program = GitCLI()
         program.egress = limits.egress
+        program.memory = memory
         program.settings = [(GitCLI.addressSetting, bundlePath ?? request.remote.url)]
         // Submodules may use SSH even if the repository does not, and must never use this node's keys.
         program.environment += ["GIT_SSH_COMMAND=" + (try sshCommand(in: directory)), "GIT_SSH_VARIANT=ssh"]

@@ -32,6 +32,8 @@ struct GitCLI: Sendable {
         ("http.lowSpeedLimit", "1"), ("http.lowSpeedTime", "60"),
     ]
     private static let stderrBytesMax = 16 << 10
+    private static let memoryHint =
+        "git may have run out of memory; in untrusted scopes it has half of the node's --step-memory-untrusted"
 
     /// The allowed protocols, in the format of `GIT_ALLOW_PROTOCOL`.
     var protocols = "http:https:ssh:git"
@@ -43,6 +45,8 @@ struct GitCLI: Sendable {
     var egress: EgressPolicy?
     /// Replaces the node's network; it applies the egress policy and uses the node's proxy itself.
     var filter: GitFilter?
+    /// Returns the limit for one run; it may block.
+    var memory: @Sendable () -> SupervisedProgram.MemoryLimit? = { nil }
     /// Receives git's standard error while it runs.
     var onOutput: @Sendable (ArraySlice<UInt8>) -> Void = { _ in }
 
@@ -112,10 +116,11 @@ struct GitCLI: Sendable {
         let refusal = Mutex<String?>(nil)
         let allows = try connectionCheck(for: work) { text in refusal.withLock { $0 = text } }
         let (end, output, stderr) = try await withTaskCancellationHandler {
-            let run = { @Sendable [onOutput] () throws -> (SupervisedProgram.End, [UInt8], [UInt8]) in
+            let run = { @Sendable [onOutput, memory] () throws -> (SupervisedProgram.End, [UInt8], [UInt8]) in
                 var stderr: [UInt8] = []
                 let (end, output) = try SupervisedProgram.run(
-                    command, environment: environment, directory: directory, limits: limits, cancellation: cancellation,
+                    command, environment: environment, directory: directory, limits: limits, memory: memory(),
+                    cancellation: cancellation,
                     allowsConnection: allows
                 ) { piece in
                     onOutput(piece)
@@ -129,9 +134,11 @@ struct GitCLI: Sendable {
         }
         switch end {
         case .exited(0): return output
-        case .exited:
+        case .exited(let code):
+            let text = work.remote.masked(GitOutputParser.errorOutput(stderr))
+            let lacksMemory = code == 128 + SIGKILL || ["Out of memory", "signal 9"].contains { text.contains($0) }
             let lines = [
-                work.remote.masked(GitOutputParser.errorOutput(stderr)), refusal.withLock { $0 }, filter?.refusal,
+                text, refusal.withLock { $0 }, filter?.refusal, lacksMemory ? Self.memoryHint : nil,
             ]
             throw GitError.failed(
                 action: work.action, remote: work.remote.shownURL,

@@ -119,13 +119,28 @@ struct GitCheckout: Sendable {
         guard let paths = SubmoduleList.checkedPaths(config: config) else {
             throw work.stopped("a submodule's name, path or URL has control characters or is not UTF-8; rename it")
         }
-        let arguments = place + ["submodule", "update", "--init", "--progress"]
+        // This resolves the URLs of the submodules that the commit has.
+        try await program.run(place + ["submodule", "init"], in: tree, work)
+        let resolved = try await program.run(place + ["config", "--local", "-z", "--list"], in: tree, work)
+        guard !SubmoduleList.urlsToClone(config: resolved).contains(where: { Self.isLocal($0, in: tree) }) else {
+            throw work.stopped("a submodule's URL is a local path; use the URL of a remote repository")
+        }
+        let arguments = place + ["submodule", "update", "--progress"]
         do {
             try await program.run(arguments + ["--depth=1"], in: tree, work)
         } catch GitError.failed(_, _, let stderr) where stderr.contains("shallow") {
             try await program.run(arguments, in: tree, work)
         }
         return paths
+    }
+
+    /// Whether a URL is a path, or could lead from the work tree to one.
+    ///
+    /// Git refuses to clone these, but its error shows whether the path exists on the node.
+    private static func isLocal(_ url: String, in tree: String) -> Bool {
+        let first = url.unicodeScalars.prefix { $0 != "/" }
+        return !first.contains(":")
+            || ["", ".git", ".bundle"].contains { fileType(of: tree + "/" + String(first) + $0) != nil }
     }
 
     /// Returns the directory of a submodule that git has checked out; nil if the path has `..` or a symbolic link.

@@ -3,6 +3,7 @@ internal import Foundation
 package import HTTP
 package import Interfaces
 package import OCI
+package import Processes
 package import Snapshots
 internal import Synchronization
 internal import Tasks
@@ -29,6 +30,8 @@ package final class GitSource: Sendable {
     package let store: RepositoryStore
     private let forwardAgent: SSHAgentForwarder
     private let limits: @Sendable (BuildIdentity?) -> HTTPLimits
+    /// Returns the limit for one run of git; it may block.
+    private let memory: @Sendable (CacheScope) -> SupervisedProgram.MemoryLimit?
     /// Returns the path of a bundle's blob.
     private let blobPath: @Sendable (Digest) -> String
     /// Resolved refs, which stay fixed for the rest of a session.
@@ -46,10 +49,12 @@ package final class GitSource: Sendable {
     package init(
         snapshots: SnapshotStore, directory: String,
         limits: @escaping @Sendable (BuildIdentity?) -> HTTPLimits = { _ in HTTPLimits() },
+        memory: @escaping @Sendable (CacheScope) -> SupervisedProgram.MemoryLimit? = { _ in nil },
         blobPath: @escaping @Sendable (Digest) -> String, forwardAgent: @escaping SSHAgentForwarder
     ) throws {
         self.snapshots = snapshots
         self.limits = limits
+        self.memory = memory
         self.blobPath = blobPath
         self.forwardAgent = forwardAgent
         store = try RepositoryStore(root: directory)
@@ -113,6 +118,8 @@ package final class GitSource: Sendable {
     /// Whether the remote lists a ref; git takes some error pages with status 200 for an empty repository.
     private func hasRefs(_ request: GitRequest, _ context: OperationContext) async throws -> Bool {
         if try await !list(["HEAD"], request, context).isEmpty || request.bundle != nil { return true }
+        // The list of all refs can exceed the limit of git's output.
+        if try await !list(["refs/heads/*"], request, context).isEmpty { return true }
         return try await !list([], request, context).isEmpty
     }
 
@@ -289,7 +296,8 @@ package final class GitSource: Sendable {
     private func userInfo(_ request: GitRequest, _ context: OperationContext) -> GitAuthentication {
         GitAuthentication(
             request: request, session: context.session, forwardAgent: forwardAgent,
-            bundlePath: request.bundle.map { blobPath($0.digest) }, limits: limits(context.build))
+            bundlePath: request.bundle.map { blobPath($0.digest) }, limits: limits(context.build),
+            memory: { [memory, scope = context.scope] in memory(scope) })
     }
 }
 

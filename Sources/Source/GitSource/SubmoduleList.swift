@@ -45,6 +45,18 @@ struct SubmoduleList: Sendable {
         return paths
     }
 
+    /// Returns the URLs in a repository's `git config -z --list`, except those of submodules with `update = none`.
+    static func urlsToClone(config: [UInt8]) -> [String] {
+        let entries = Set(config.split(separator: 0))
+        return entries.compactMap { entry in
+            let key = entry.prefix { $0 != UInt8(ascii: "\n") }
+            guard key.starts(with: "submodule.".utf8), key.suffix(4).elementsEqual(".url".utf8),
+                !entries.contains(key.dropLast(4) + Array(".update\nnone".utf8))
+            else { return nil }
+            return String(decoding: entry.dropFirst(key.count + 1), as: UTF8.self)
+        }
+    }
+
     /// Parses the output of `git config -z --list`: name, newline, value, zero byte.
     init(config: String) {
         var (paths, urls): ([Substring: String], [Substring: String]) = ([:], [:])

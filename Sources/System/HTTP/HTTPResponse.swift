@@ -1,3 +1,4 @@
+internal import Admission
 internal import CCurl
 internal import Glibc
 
@@ -30,11 +31,12 @@ package struct HTTPResponse: Sendable {
         return .serverError(retryAfter: seconds > 0 ? .seconds(seconds) : nil)
     }
 
-    /// Reads the whole body; returns nil if it exceeds `bytesMax`.
+    /// Reads the whole body, which counts as `DocumentMemory`; returns nil if it exceeds `bytesMax`.
     package func bytes(upTo bytesMax: Int) async throws -> [UInt8]? {
         var bytes: [UInt8] = []
         for try await piece in body {
             guard bytes.count + piece.count <= bytesMax else { return nil }
+            try DocumentMemory.add(piece.count)
             bytes += piece
         }
         return bytes

@@ -16,6 +16,19 @@ package enum SupervisedProgram {
         case cancelled
     }
 
+    /// Bounds the memory of a program and its descendants.
+    package struct MemoryLimit: Sendable {
+        /// The heap and stacks of each process (RLIMIT_DATA); files that it maps for reading do not count.
+        package var bytes: Int64
+        /// The cgroup in which the program starts, as for `ChildProcess`.
+        package var taskFiles: [String]?
+        package var cgroup: FileDescriptor?
+
+        package init(bytes: Int64, taskFiles: [String]? = nil, cgroup: FileDescriptor? = nil) {
+            (self.bytes, self.taskFiles, self.cgroup) = (bytes, taskFiles, cgroup)
+        }
+    }
+
     package struct Limits: Sendable {
         package var timeout: Duration
         package var idleTimeout: Duration
@@ -37,14 +50,18 @@ package enum SupervisedProgram {
     /// descendants, which is nil if it cannot be read.
     package static func run(
         _ command: [String], environment: [String], directory: String, limits: Limits,
-        input: FileDescriptor? = nil, cancellation: CancellationSignal,
+        memory: MemoryLimit? = nil, input: FileDescriptor? = nil, cancellation: CancellationSignal,
         allowsConnection: (@Sendable (UnsafeRawPointer?) -> Bool)? = nil, onErrorOutput: (ArraySlice<UInt8>) -> Void
     ) throws(SystemError) -> (end: End, output: [UInt8]) {
         if cancellation.isRaised { return (.cancelled, []) }
         let (output, errors) = (try Pipe(), try Pipe())
+        // This fails only if the limit is lower already.
+        let shell = memory.map { ["/bin/sh", "-c", "ulimit -d \($0.bytes >> 10) 2>/dev/null; exec \"$0\" \"$@\""] }
         let process = try ChildProcess(
-            command, environment: environment, directory: directory, input: input, output: output.writing,
-            errors: errors.writing, supervisesConnections: allowsConnection != nil)
+            (shell ?? []) + command, environment: environment, directory: directory, input: input,
+            output: output.writing,
+            errors: errors.writing, taskFiles: memory?.taskFiles, cgroup: memory?.cgroup,
+            supervisesConnections: allowsConnection != nil)
         output.closeWriting()
         errors.closeWriting()
         var printed: [UInt8] = []

@@ -20,6 +20,7 @@ package struct DetachedSignature: Sendable, Hashable {
 
     private static let limits = SupervisedProgram.Limits(
         timeout: .seconds(60), idleTimeout: .seconds(60), outputBytesMax: 64 << 10)
+    private static let memory = SupervisedProgram.MemoryLimit(bytes: 64 << 20)
     private static let errorOutputBytesMax = 4 << 10
 
     /// Whether to reject a signature whose key has expired since it was made.
@@ -101,7 +102,8 @@ package struct DetachedSignature: Sendable, Hashable {
             var errorOutput: [UInt8] = []
             let input = readsInput ? try FileDescriptor.open(path, O_RDONLY) : nil
             let (end, output) = try SupervisedProgram.run(
-                command, environment: ["LC_ALL=C"], directory: directory, limits: Self.limits, input: input,
+                command, environment: ["LC_ALL=C"], directory: directory, limits: Self.limits, memory: Self.memory,
+                input: input,
                 cancellation: try CancellationSignal()
             ) { piece in
                 errorOutput += piece.prefix(Self.errorOutputBytesMax - errorOutput.count)

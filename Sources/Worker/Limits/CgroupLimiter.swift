@@ -1,5 +1,6 @@
 internal import Admission
 internal import Files
+internal import Processes
 internal import Synchronization
 
 /// Sets the limits of the parent cgroup of all steps, of the cgroups of teams and untrusted scopes, and of each step's.
@@ -16,6 +17,8 @@ final class CgroupLimiter: Sendable {
     private let parent: Cgroup
     private let warn: @Sendable (String) -> Void
     private let isParentLimited = Mutex(false)
+    /// Whether the cgroup of `limitGit` has been used.
+    private let hasGitCgroup = Mutex(false)
     private let isParentYielding = Mutex(false)
     /// The running steps, and those that were ended for their memory, by the paths of their cgroups.
     private let steps = Mutex<(running: [String: CgroupLimits.Usage], evicted: Set<String>)>(([:], []))
@@ -63,13 +66,41 @@ final class CgroupLimiter: Sendable {
         }
         guard let (step, others, victims) = found else { return }
         for victim in victims { Cgroup(path: victim).killAll() }
-        if (others + [step]).contains(where: \.account.isUntrusted) {
-            let trusted = (others + [step]).filter { !$0.account.isUntrusted }.reduce(0) { $0 + $1.bytes }
-            Self.write(limits.untrustedMemoryBytes(besideTrusted: trusted), to: untrusted.memoryLimitFile)
+        if (others + [step]).contains(where: \.account.isUntrusted) || hasGitCgroup.withLock({ $0 }) {
+            limitUntrusted(beside: others + [step])
         }
         guard !hasOwnMemoryLimit, let total = limits.memoryBytes(of: step.account) else { return }
         let rivals = others.filter { $0.account.isUntrusted || !step.account.isUntrusted }.map(\.bytes)
         Self.write(CgroupLimits.memoryBytes(beside: rivals, within: total), to: cgroup.memoryLimitFile)
+    }
+
+    /// Prepares the cgroup in which git runs for all untrusted scopes, with half of the memory of their steps.
+    ///
+    /// Nil for a trusted account. Without cgroups, the result limits only each process.
+    func limitGit(of account: Account) -> SupervisedProgram.MemoryLimit? {
+        guard account.isUntrusted, let bytes = limits.untrustedMemoryBytes.map({ $0 / 2 }), bytes > 0 else {
+            return nil
+        }
+        let cgroup = Cgroup(path: untrusted.path + "/git")
+        // The lock keeps others out of a cgroup that is not complete yet.
+        let placement = hasGitCgroup.withLock { exists in
+            let made =
+                UserNamespace.current == nil ? StepCgroup.make(cgroup, devices: nil) : DelegatedCgroup.create(cgroup)
+            exists = made != nil
+            return made
+        }
+        guard let placement else { return .init(bytes: bytes) }
+        limitParent()
+        limitUntrusted(beside: steps.withLock { Array($0.running.values) })
+        Self.setCPUShares(Self.untrustedCPUShares, of: untrusted)
+        Self.write(bytes, to: cgroup.memoryLimitFile)
+        Self.write(limits.pids(of: account), to: cgroup.pidsLimitFile)
+        return .init(bytes: bytes, taskFiles: placement.taskFiles, cgroup: placement.group)
+    }
+
+    private func limitUntrusted(beside running: [CgroupLimits.Usage]) {
+        let trusted = running.filter { !$0.account.isUntrusted }.reduce(0) { $0 + $1.bytes }
+        Self.write(limits.untrustedMemoryBytes(besideTrusted: trusted), to: untrusted.memoryLimitFile)
     }
 
     /// Whether a step was killed because another one needed its memory.
@@ -81,6 +112,8 @@ final class CgroupLimiter: Sendable {
             $0.running[cgroup.path] = nil
             $0.evicted.remove(cgroup.path)
         }
+        // Unlike a step, a running git causes no updates.
+        if hasGitCgroup.withLock({ $0 }) { limitUntrusted(beside: steps.withLock { Array($0.running.values) }) }
         weighParent()
     }
 

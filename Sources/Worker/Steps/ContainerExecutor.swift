@@ -4,7 +4,7 @@ internal import Files
 package import Interfaces
 internal import Isolation
 package import LLB
-internal import Processes
+package import Processes
 package import Snapshots
 internal import Synchronization
 internal import Tasks
@@ -88,6 +88,11 @@ package final class ContainerExecutor: Sendable {
 
     /// Returns the memory that an account's steps share with others; nil for no limit.
     package func memoryBytes(of account: Account) -> Int64? { limiter.limits.memoryBytes(of: account) }
+
+    /// Returns the limit for a run of git on behalf of a scope, or nil if it has none; blocks its thread.
+    @Sendable package func limitGit(in scope: CacheScope) -> SupervisedProgram.MemoryLimit? {
+        limiter.limitGit(of: configuration.account(scope))
+    }
 
     /// Whether cgroups for steps can currently be created.
     var canCreateCgroups: Bool {

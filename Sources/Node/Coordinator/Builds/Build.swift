@@ -263,7 +263,11 @@ final class Build: BuildHandle {
     }
 
     private func resolveAdmitted(_ query: SourceQuery, shownBy vertex: Digest?) async throws -> ResolvedSource {
-        try await DiskWrite.charging(diskAccount) { try await metadata(of: query, shownBy: vertex) }
+        let documents = node.shares.share(of: .requestBytes, for: request.identity).charge()
+        defer { documents.end() }
+        return try await DocumentMemory.charging(documents) {
+            try await DiskWrite.charging(diskAccount) { try await metadata(of: query, shownBy: vertex) }
+        }
     }
 
     private func metadata(of query: SourceQuery, shownBy vertex: Digest?) async throws -> ResolvedSource {

@@ -1,3 +1,4 @@
+internal import Admission
 internal import CacheMap
 internal import ClusterCache
 internal import ClusterModel
@@ -77,7 +78,8 @@ actor RemoteCacheImports {
     /// The most blobs that a dry run checks at once for one result.
     private static let checksMax = 4
 
-    private let options: [CacheOption]
+    /// The backends, each with the memory of its documents.
+    private let options: [(option: CacheOption, memory: Charge)]
     private let backends: CacheBackends
     private let keys: VertexKeys
     private let loader: ImageLoader
@@ -104,7 +106,8 @@ actor RemoteCacheImports {
 
     init(_ options: [CacheOption], for build: Build) {
         let node = build.node
-        self.options = options
+        let share = node.shares.share(of: .requestBytes, for: build.request.identity)
+        self.options = options.map { ($0, share.charge()) }
         backends = build.cacheBackends
         keys = build.keys
         (loader, fetcher, invalidations) = (node.exports.runner.loader, node.fetcher, node.solver.records.invalidations)
@@ -124,14 +127,18 @@ actor RemoteCacheImports {
         return ((try? await caches.value) ?? []).compactMap(\.source?.proof)
     }
 
-    /// Ends the wait for backends that have not been read, treating them as empty.
-    nonisolated func close() { caches.fulfil([]) }
+    /// Ends the wait for backends that have not been read, treating them as empty, and returns the memory of all.
+    nonisolated func close() {
+        caches.fulfil([])
+        for (_, memory) in options { memory.end() }
+    }
 
     /// Reads the backends' manifests.
     ///
     /// A failure is shown as an error, and the build continues without that backend.
     func read() async {
-        let found = await options.concurrentMap { [progress, backends, loader] option -> [Cache] in
+        let found = await options.concurrentMap { [progress, backends, loader] entry -> [Cache] in
+            let (option, memory) = entry
             let name = option.attributes["ref"] ?? option.attributes["src"] ?? option.type
             let found = try? await progress.around("importing cache manifest from \(name)") { _ in
                 let target = try CacheTarget(importing: option)
@@ -139,10 +146,11 @@ actor RemoteCacheImports {
                 let reader = try backends.reader(of: target)
                 let access = backends.access(to: reader, of: target, loader: loader)
                 let source = RemoteSource(cache: target, backends)
-                return try await reader.caches().map {
+                return try await DocumentMemory.charging(memory) { try await reader.caches() }.map {
                     Cache(backend: name, reader: reader, access: access, source: source, found: $0)
                 }
             }
+            if found == nil { memory.end() }
             return found ?? []
         }
         caches.fulfil(found.flatMap(\.self))

@@ -27,8 +27,10 @@ extension SolverShell {
             let charge = try await dispatcher.executor.shares.share(of: .sources, for: client.identity)
                 .waitForOne(showing: { broadcaster.status($0) })
             defer { charge.end() }
-            let identity = try await sources.serving(client.identity).identify(vertex, for: reader) {
-                broadcaster.status($0)
+            let documents = dispatcher.executor.shares.share(of: .requestBytes, for: client.identity).charge()
+            defer { documents.end() }
+            let identity = try await DocumentMemory.charging(documents) {
+                try await sources.serving(client.identity).identify(vertex, for: reader) { broadcaster.status($0) }
             }
             if solver.vertex(id) != nil { remoteSources[id, default: []] += identity.remoteSources }
             if identity.isSecret { handle(.secretSourceFound(id)) }

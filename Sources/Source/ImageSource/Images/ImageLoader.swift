@@ -1,3 +1,4 @@
+internal import Admission
 package import ClusterModel
 package import ContentStore
 package import Interfaces
@@ -85,7 +86,9 @@ package struct ImageLoader: Sendable {
     ) async throws -> [UInt8] {
         try await access?.require(document: descriptor)
         if try await content.hasIntact(descriptor.digest) {
-            return try content.read(descriptor.digest, maximum: Int64(Self.documentBytesMax))
+            let bytes = try content.read(descriptor.digest, maximum: Int64(Self.documentBytesMax))
+            try DocumentMemory.add(bytes.count)
+            return bytes
         }
         let bytes = try await provider.document(descriptor, bytesMax: Self.documentBytesMax)
         try content.put(bytes, expected: descriptor.digest)

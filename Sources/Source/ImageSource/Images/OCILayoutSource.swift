@@ -1,3 +1,4 @@
+internal import Admission
 package import ClusterModel
 package import Interfaces
 package import OCI
@@ -90,6 +91,7 @@ package struct SessionBlobs: BlobProvider {
                         throw ImageError.malformed(
                             name, descriptor.digest, "the client sent more bytes than it announced")
                     }
+                    try DocumentMemory.add(piece.count)
                     bytes += piece
                 }
             }
