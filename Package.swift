@@ -447,7 +447,7 @@ let package = Package(
         tests(
             "ImageTests",
             [
-                "Archive", "ClusterModel", "ContentStore", "Exporters", "GoFormats", "HTTP", "ImageSource",
+                "Archive", "ClusterModel", "ContentStore", "Exporters", "Files", "GoFormats", "HTTP", "ImageSource",
                 "Interfaces", "OCI", "Registry", "RegistryFixtures", "Snapshots", "Tasks", logging,
             ]),
         tests("LLBTests", ["LLB", "OCI", protobuf]),

@@ -55,4 +55,12 @@ struct TreeDiskUsageTests {
             #expect(TreeDiskUsage.cachedBytes(one) == TreeDiskUsage(of: one).bytes)
         }
     }
+
+    @Test(arguments: [-1, 4_000_000_000]) func `a directory's own time is not taken as its last use`(time: Int) throws {
+        try Self.withTrees { one, _ in
+            try #require(utimes(one, [timeval](repeating: timeval(tv_sec: time, tv_usec: 0), count: 2)) == 0)
+            let usage = try #require(PersistentDirectory(path: one).usage)
+            #expect(usage.created >= 0 && usage.lastUsed < 4_000_000_000)
+        }
+    }
 }

@@ -1,3 +1,4 @@
+import Files
 import Foundation
 import GoFormats
 import Interfaces
@@ -124,5 +125,10 @@ import Testing
                   }
                 }
                 """)
+    }
+
+    @Test func `the hashing of a subject ends when the export is stopped`() throws {
+        let file = try FileDescriptor.open("/dev/null", O_RDONLY)
+        #expect(throws: CancellationError.self) { try StatementFiles.digest(file, "marker") { true } }
     }
 }

@@ -3,6 +3,8 @@ internal import Files
 internal import Glibc
 internal import Interfaces
 internal import LLB
+internal import OCI
+internal import Processes
 internal import Snapshots
 internal import Testing
 
@@ -74,6 +76,63 @@ internal import Testing
                 try TreeCopier(.init(), quota: quota).copyContents(of: work.path + "/d", into: work.path + "/copy")
             }
             #expect(quota.exceededLimit != nil)
+        }
+    }
+
+    @Test(.timeLimit(.minutes(1))) func `an insecure step may leave a file open`() async throws {
+        try await StepFixture.with { fixture in
+            let mounts = StepMounts(
+                snapshots: fixture.snapshots, inputs: [fixture.base], bundle: fixture.root, isInsecure: true)
+            defer { mounts.release() }
+            let root = try mounts.mountRoot(made(StepFixture.mount("/")) { ($0.input, $0.output) = (0, 0) })
+            let file = try root.open("/file", O_WRONLY | O_CREAT, mode: 0o644)
+            #expect(try mounts.commit().count == 1)
+            withExtendedLifetime(file) {}
+        }
+    }
+
+    @Test(.timeLimit(.minutes(1))) func `the export of a layer can be stopped`() async throws {
+        try await StepFixture.with { fixture in
+            let (archives, layer) = (LayerArchives(of: fixture.snapshots), fixture.base.layers[0].id)
+            #expect(throws: CancellationError.self) {
+                try archives.exportTar(layer, to: { _ in }, isStopped: { true })
+            }
+        }
+    }
+
+    @Test(.timeLimit(.minutes(1))) func `unpacking is cancellable, and limits the memory of xz`() async throws {
+        try await StepFixture.with { fixture in
+            let (tree, quota) = (try RootedTree(fixture.root), WriteQuota(nil))
+            let script = "tar -cf a -C /etc passwd && xz -0 <a >small && xz --lzma2=preset=0,dict=128MiB <a >large"
+            try #require(try ChildProcess(["/bin/sh", "-c", script], directory: fixture.root).wait() == 0)
+            func unpack(_ name: String, isUntrusted: Bool) throws -> Bool {
+                try ArchiveUnpacker(tree: tree, owner: nil, quota: quota, isUntrusted: isUntrusted)
+                    .unpack(tree, tree.resolve(name), into: "/to")
+            }
+            #expect(try unpack("small", isUntrusted: true))
+            #expect(try unpack("large", isUntrusted: false))
+            let error = #expect(throws: OperationError.self) { try unpack("large", isUntrusted: true) }
+            #expect(error?.description.contains("needs more memory") == true)
+            quota.cancel()
+            #expect(throws: CancellationError.self) { try unpack("small", isUntrusted: true) }
+        }
+    }
+
+    @Test(.timeLimit(.minutes(1))) func `the attributes of a cache mount do not replace its state file`() async throws {
+        try await StepFixture.with { fixture in
+            let root = fixture.root + "/marker"
+            let earlier = try CacheMounts(root: root, hasStateFiles: false).directory(at: root + "/key-0")
+            try earlier.update { _, _ in }
+            earlier.write(note: [1])
+            earlier.metadata.setScope(path: "own")
+            _ = try CacheMounts(root: root, hasStateFiles: true)
+            // What a step can do on a rootless node.
+            earlier.write(note: [2])
+            earlier.metadata.setScope(path: "other")
+            let found = try CacheMounts(root: root, hasStateFiles: true).existingDirectories().map(\.directory)
+            #expect(found.map(\.note) == [[1]] && found.map(\.metadata.scopePath) == ["own"])
+            try found.first?.remove()
+            #expect(DirectoryListing.names(root) == [])
         }
     }
 }

@@ -1,5 +1,6 @@
 package import Cluster
 internal import ClusterCache
+internal import ClusterModel
 internal import Files
 package import Interfaces
 internal import OCI
@@ -16,11 +17,13 @@ extension ClusterMounts: NodeComponent {
     package func stop(leaving: Bool) async { dropJournals() }
 
     package func cacheUsage() async throws -> [CacheUsage] {
-        try await BlockingThread.run { [shelf, settings] in
+        // A mount's own attributes may have left no room for that of its scope.
+        let scopes = Dictionary(uniqueKeysWithValues: all.map { ($0.directory, $0.state.scope) })
+        return try await BlockingThread.run { [shelf, settings] in
             shelf.directories.compactMap { directory, isInUse in
                 CacheUsage(
-                    PersistentDirectory(path: directory.path), id: directory.name, kind: "exec.cachemount",
-                    isInUse: isInUse, settings.scopes)
+                    directory.metadata, id: directory.name, kind: "exec.cachemount",
+                    isInUse: isInUse, scope: scopes[directory], settings.scopes)
             }
         }
     }

@@ -52,7 +52,7 @@ struct MountSnapshotter: Sendable {
         var state = mount.state
         if allowsJournal, let journal = state.journal, state.isRecorded, state.runningWriters == 0 {
             // The snapshot that replaces a failed entry reports the error.
-            let next = try? await Self.runCancellable { isStopped in
+            let next = try? await BlockingThread.runCancellable { isStopped in
                 try journal.appending(status(of: mount, isStopped), of: mount, in: snapshots, isStopped: isStopped)
             }
             if let next, let entry = next.entries.last {
@@ -63,7 +63,7 @@ struct MountSnapshotter: Sendable {
         }
         await flushJournal(of: mount)
         state = mount.state
-        var draft = try await Self.runCancellable { [state, limit] isStopped in
+        var draft = try await BlockingThread.runCancellable { [state, limit] isStopped in
             let hasWriters = state.runningWriters > 0
             let (spool, locked) = hasWriters ? (try ScratchDirectory(in: snapshots), FilesInUse.locked) : (nil, [])
             let status = hasWriters ? nil : try? self.status(of: mount, isStopped)
@@ -115,7 +115,7 @@ struct MountSnapshotter: Sendable {
                 state.steps[index].partial = Set(kept.prefix(MountStatus.partialPathsMax))
             }
         }
-        let snapshot = try await Self.runCancellable { isStopped in
+        let snapshot = try await BlockingThread.runCancellable { isStopped in
             try store(applied, of: [draft.entry.scan], after: previous, state, pinnedIn: held, isStopped)
         }
         adopt(snapshot, in: mount, status: draft.status, ended: draft.ended, digests: draft.entry.scan.digests)
@@ -130,7 +130,7 @@ struct MountSnapshotter: Sendable {
         defer { held.release() }
         let state = mount.state
         guard state.hasUnfinishedFiles, let previous = mount.snapshot(pinnedIn: held) else { return }
-        let snapshot = try await Self.runCancellable { isStopped in
+        let snapshot = try await BlockingThread.runCancellable { isStopped in
             let replica = try load(previous)
             var applied = MountDraft.Applied(replica: replica, old: replica.entries)
             applied.hasChanged = try applied.replica.removeLocks(
@@ -152,7 +152,7 @@ struct MountSnapshotter: Sendable {
         do {
             guard let previous = mount.snapshot(pinnedIn: held) else { throw SnapshotError.unknownLayer(journal.base) }
             await disk.reclaimSpace()
-            let snapshot = try await Self.runCancellable { isStopped in
+            let snapshot = try await BlockingThread.runCancellable { isStopped in
                 try store(
                     apply(journal.entries, to: previous, state), of: journal.entries.map(\.scan), after: previous,
                     state,
@@ -236,7 +236,7 @@ struct MountSnapshotter: Sendable {
         let held = LayerPins(snapshots)
         defer { held.release() }
         guard let layer = mount.snapshot(pinnedIn: held)?.layer.id else { return }
-        let digests = try await Self.runCancellable { [snapshots] isStopped in
+        let digests = try await BlockingThread.runCancellable { [snapshots] isStopped in
             try mount.directory.update { path, staging in
                 let found = try DirectoryScan(of: path, known: mount.state.digests, isStopped: isStopped)
                 var digests = found.digests
@@ -326,7 +326,7 @@ struct MountSnapshotter: Sendable {
         await disk.reclaimSpace(for: bytes)
         try checkSpace(for: bytes)
         let fetched = missing.isEmpty ? [] : [try await other.fetch { missing[$1] != nil }]
-        let layer = try await Self.runCancellable { isStopped in
+        let layer = try await BlockingThread.runCancellable { isStopped in
             try snapshots.store(
                 merged, from: (previous.map { [$0.layer.id] } ?? []) + fetched, and: [], isStopped: isStopped)
         }
@@ -336,7 +336,7 @@ struct MountSnapshotter: Sendable {
         mount.change {
             $0.needsRestore = isDiscarded || ($0.snapshot != nil && $0.writers == 0 && !$0.hasUnsavedWrites)
         }
-        let digests = try await Self.runCancellable { isStopped in
+        let digests = try await BlockingThread.runCancellable { isStopped in
             try mount.directory.update {
                 try snapshots.patch($0, from: old, to: layer.id, staging: $1, isStopped: isStopped)
             }
@@ -370,17 +370,5 @@ struct MountSnapshotter: Sendable {
     private func checkSpace(for bytes: Int64) throws {
         guard let free = FileSystem.space(at: snapshots.root)?.free, bytes > free / 2 else { return }
         throw NoSpace(description: "a replica needs \(bytes) bytes, and the disk has only \(free) free")
-    }
-
-    /// Runs work on a thread; its argument returns whether this task was cancelled.
-    private static func runCancellable<Value: Sendable>(
-        _ work: @escaping @Sendable (_ isStopped: @escaping @Sendable () -> Bool) throws -> Value
-    ) async throws -> Value {
-        let stop = Atomic(false)
-        return try await withTaskCancellationHandler {
-            try await BlockingThread.run { try work { stop.load(ordering: .relaxed) } }
-        } onCancel: {
-            stop.store(true, ordering: .relaxed)
-        }
     }
 }

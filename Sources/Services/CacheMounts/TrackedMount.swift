@@ -163,7 +163,7 @@ final class TrackedMount: Sendable {
         (self.directory, self.layers) = (directory, layers)
         var state =
             (try? Self.read(directory.note, layers)) ?? State(generation: MountGeneration(), mark: .secret, ended: 1)
-        state.scope = CacheScope(PersistentDirectory(path: directory.path).scopePath) ?? .root
+        state.scope = CacheScope(directory.metadata.scopePath) ?? .root
         current = Mutex(state)
     }
 
@@ -180,7 +180,7 @@ final class TrackedMount: Sendable {
             if state.journal?.base != state.snapshot?.layer.id { state.journal = nil }
             guard !state.isRemoved else { return }
             directory.write(note: Self.note(of: state))
-            PersistentDirectory(path: directory.path).setScope(path: state.scope.path)
+            directory.metadata.setScope(path: state.scope.path)
         }
     }
 

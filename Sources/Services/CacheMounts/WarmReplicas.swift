@@ -128,7 +128,7 @@ extension ClusterMounts {
         var update = MountSync(mount(of: directory, id: offer.id, in: offer.scope), of: self)
         (update.snapshotter.fetcher, update.waits) = (snapshotter.fetcher.forReplication, isUrgent)
         try await update.pull(status.vector, from: offer.holder)
-        PersistentDirectory(path: directory.path).recordUse(
+        directory.metadata.recordUse(
             "cached mount \(offer.id) from node \(dialer.name(of: offer.holder))",
             at: UnixTime.seconds)
     }

@@ -19,6 +19,7 @@ package final class ArchiveStream {
 
     private let decompressor: ArchiveDecompressor
     private let maximum: Int64
+    private let checkCancellation: () throws -> Void
     private let buffer = UnsafeMutableRawBufferPointer.allocate(byteCount: 512 << 10, alignment: 4_096)
     private var available: Range<Int> = 0..<0
     private var hasher: DigestHasher?
@@ -27,7 +28,13 @@ package final class ArchiveStream {
     private var produced: Int64 = 0
 
     /// Creates a stream that throws `ArchiveError.tooLarge` after `maximum` decompressed bytes.
-    package init(_ source: any ByteSource, _ form: Form = .detected, maximum: Int64 = ArchiveStream.bytesMax) {
+    ///
+    /// `checkCancellation` is called before each buffer is filled.
+    package init(
+        _ source: any ByteSource, _ form: Form = .detected, maximum: Int64 = ArchiveStream.bytesMax,
+        checkCancellation: @escaping () throws -> Void = {}
+    ) {
+        self.checkCancellation = checkCancellation
         decompressor = ArchiveDecompressor(source, isPlain: form == .plain)
         hasher = form == .hashed ? DigestHasher() : nil
         self.maximum = maximum
@@ -67,6 +74,7 @@ package final class ArchiveStream {
 
     /// Decompresses into a range of the buffer; returns the byte count, which is 0 at the end.
     private func fill(_ range: Range<Int>) throws -> Int {
+        try checkCancellation()
         let part = UnsafeMutableRawBufferPointer(rebasing: buffer[range])
         let filled = try decompressor.read(into: part)
         produced += Int64(filled)

@@ -41,13 +41,14 @@ package struct TreeDiskUsage: Sendable, Hashable {
 
     /// Returns the usage of a tree that does not change until `invalidate` is called.
     ///
-    /// The result is cached in an extended attribute, unless the tree shares files with others.
-    package static func cachedBytes(_ path: String) -> Int64 {
-        let stored = try? ExtendedAttributes.value(of: attribute, at: path, shown: path)
+    /// The result is cached in an extended attribute of the tree or of `holder`, unless the tree shares files with others.
+    package static func cachedBytes(_ path: String, storedAt holder: String? = nil) -> Int64 {
+        let holder = holder ?? path
+        let stored = try? ExtendedAttributes.value(of: attribute, at: holder, shown: path)
         if let bytes = Int64(String(decoding: stored ?? [], as: UTF8.self)) { return bytes }
         let share = TreeDiskUsage(of: path)
         if !share.isShared {
-            try? ExtendedAttributes.set(attribute, to: Array("\(share.bytes)".utf8), at: path, shown: path)
+            try? ExtendedAttributes.set(attribute, to: Array("\(share.bytes)".utf8), at: holder, shown: path)
         }
         return share.bytes
     }

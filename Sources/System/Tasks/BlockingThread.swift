@@ -21,6 +21,18 @@ package enum BlockingThread {
         }
     }
 
+    /// Runs `body` on a dedicated thread; its argument returns whether this task was cancelled.
+    package static func runCancellable<Value: Sendable>(
+        _ body: @escaping @Sendable (_ isStopped: @escaping @Sendable () -> Bool) throws -> Value
+    ) async throws -> Value {
+        let stop = Atomic(false)
+        return try await withTaskCancellationHandler {
+            try await run { try body { stop.load(ordering: .relaxed) } }
+        } onCancel: {
+            stop.store(true, ordering: .relaxed)
+        }
+    }
+
     /// Runs `body` on Dispatch's small thread pool; cancellation does not interrupt it.
     ///
     /// `body` must not wait for other work.

@@ -3,6 +3,7 @@ internal import Files
 internal import Glibc
 internal import OCI
 internal import Processes
+internal import Tasks
 
 /// Unpacks a tar archive, compressed or not, as `ADD` does.
 ///
@@ -11,7 +12,10 @@ struct ArchiveUnpacker {
     let tree: RootedTree
     let owner: FileActions.Owner?
     let quota: WriteQuota
+    var isUntrusted = DiskWrite.account?.isUntrusted == true
 
+    /// The memory of `xz` for an untrusted scope, outside any cgroup; `xz -9` needs 65 MiB, and bzip2 at most 4 MB.
+    private static let untrustedMemory = "128MiB"
     private static let searchPath = ["/usr/bin", "/bin", "/usr/local/bin"]
     /// The number of bytes that `ArchiveCompression` inspects.
     private static let signatureBytes = 6
@@ -23,7 +27,7 @@ struct ArchiveUnpacker {
         let count = pread(file.number, &head, head.count, 0)
         do {
             switch ArchiveCompression(startOf: head.prefix(max(0, count))) {
-            case .gzip, .zstd, nil: return try extract(ArchiveStream(OpenFile(file, path: location.text)), into: target)
+            case .gzip, .zstd, nil: return try extract(OpenFile(file, path: location.text), .detected, into: target)
             case .bzip2: return try extract(file, by: "bzip2", location.text, into: target)
             case .xz: return try extract(file, by: "xz", location.text, into: target)
             }
@@ -33,7 +37,8 @@ struct ArchiveUnpacker {
     }
 
     /// Unpacks a stream; returns false without changes if it does not start with a tar header.
-    private func extract(_ stream: ArchiveStream, into target: String) throws -> Bool {
+    private func extract(_ file: OpenFile, _ form: ArchiveStream.Form, into target: String) throws -> Bool {
+        let stream = ArchiveStream(file, form, checkCancellation: quota.checkCancellation)
         // Only tar archives are unpacked; any other compressed file, even a corrupt one, is copied unchanged.
         do {
             guard TarReader.isHeader(try stream.start(TarReader.blockBytes)) else { return false }
@@ -53,34 +58,31 @@ struct ArchiveUnpacker {
     private func extract(
         _ file: FileDescriptor, by name: String, _ shown: String, into target: String
     ) throws -> Bool {
-        let (process, output) = try startDecompressor(name, file)
-        var isOver = false
-        defer {
-            if !isOver {
-                process.kill()
-                process.wait()
-            }
-        }
-        guard try extract(ArchiveStream(OpenFile(output, path: shown), .plain), into: target) else { return false }
-        let code = process.wait()
-        isOver = true
-        guard code == 0 else {
-            throw OperationError.invalid("\(shown): \(name) exited with code \(code); is the archive damaged?")
-        }
-        return true
-    }
-
-    /// Starts a program that decompresses `file`, and returns it with the read end of its output.
-    private func startDecompressor(
-        _ name: String, _ file: FileDescriptor
-    ) throws -> (process: ChildProcess, output: FileDescriptor) {
         guard let program = ChildProcess.findProgram(name, in: Self.searchPath) else {
             throw OperationError.unsupported(
                 "unpacking \(name) archives needs the program \(name); install it on the node")
         }
-        let pipe = try Pipe(blocksReads: true)
-        let process = try ChildProcess([program, "-d", "-c"], input: file, output: pipe.writing)
-        pipe.closeWriting()
-        return (process, pipe.reading)
+        // `-q` omits warnings, which could fill the pipe.
+        let limit = isUntrusted && name == "xz" ? ["-q", "--memlimit-decompress=\(Self.untrustedMemory)"] : []
+        let (output, errors) = (try Pipe(blocksReads: true), limit.isEmpty ? nil : try Pipe(blocksReads: true))
+        let process = try ChildProcess(
+            [program, "-d", "-c"] + limit, input: file, output: output.writing, errors: errors?.writing)
+        output.closeWriting()
+        errors?.closeWriting()
+        let isUnpacked = Result { try extract(OpenFile(output.reading, path: shown), .plain, into: target) }
+        if (try? isUnpacked.get()) != true { process.kill() }
+        let code = process.wait()
+        // Without this error, the archive would be copied like a damaged one.
+        let message = try errors?.reading.readAll(bytesMax: 1 << 16, name: name) ?? []
+        guard !String(decoding: message, as: UTF8.self).contains("Memory usage limit") else {
+            throw OperationError.invalid(
+                "\(shown) needs more memory than the \(Self.untrustedMemory) that xz has in an untrusted scope; "
+                    + "compress it with a smaller dictionary, or unpack it with RUN")
+        }
+        guard try isUnpacked.get() else { return false }
+        guard code == 0 else {
+            throw OperationError.invalid("\(shown): \(name) exited with code \(code); is the archive damaged?")
+        }
+        return true
     }
 }

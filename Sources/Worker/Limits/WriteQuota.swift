@@ -18,7 +18,7 @@ final class WriteQuota: Sendable {
     /// The limit, once `charge` has failed.
     var exceededLimit: StepDiskLimit? { exceeded.withLock(\.self) }
 
-    /// Stops the operation at its next path that is matched against patterns.
+    /// Stops the operation at its next path that is matched against patterns, or its next read of an archive.
     func cancel() { isCancelled.store(true, ordering: .relaxed) }
 
     func checkCancellation() throws { if isCancelled.load(ordering: .relaxed) { throw CancellationError() } }

@@ -40,7 +40,9 @@ final class StepContainer {
         let parent = parts.isEmpty ? executor.limiter.parent(of: account).path : "/" + parts.joined(separator: "/")
         cgroup = Cgroup(path: parent + "/" + id)
         bundle = try executor.runDirectory.makeBundle(id, cgroup: cgroup)
-        mounts = StepMounts(snapshots: executor.snapshots, inputs: request.inputs, bundle: bundle)
+        mounts = StepMounts(
+            snapshots: executor.snapshots, inputs: request.inputs, bundle: bundle,
+            isInsecure: request.op.security == .insecure)
     }
 
     private var hostname: String { request.op.meta.hostname.isEmpty ? Self.defaultHostname : request.op.meta.hostname }

@@ -21,4 +21,12 @@ import Testing
         #expect(try VertexKeys.digest(of: name, in: root, size: 7, header: []) == nil)
         #expect((try? VertexKeys.digest(of: Array("\u{fffd}".utf8), in: root, size: 6, header: [])) == nil)
     }
+
+    @Test func `the hashing of a file ends when its task is cancelled`() async throws {
+        let task = Task {
+            withUnsafeCurrentTask { $0?.cancel() }
+            return try VertexKeys.digest(of: Array("passwd".utf8), in: "/etc", size: 1, header: [])
+        }
+        await #expect(throws: CancellationError.self) { try await task.value }
+    }
 }

@@ -17,10 +17,10 @@ final class StatementFiles: Sendable {
     /// `suffix` distinguishes platforms that share a directory, and is empty otherwise.
     init(
         _ drafts: [StatementDraft], about tree: MergedTree, at root: String, prefix: String, suffix: String,
-        content: ContentStore, below directory: String
+        content: ContentStore, below directory: String, isStopped: () -> Bool
     ) throws {
         let names = try Self.names(drafts, prefix: prefix, suffix: suffix)
-        let files = try Self.files(of: tree, at: root)
+        let files = try Self.files(of: tree, at: root, isStopped)
         path = directory + "/statements-" + UUID().uuidString
         do {
             try FileManager.default.createDirectory(
@@ -60,7 +60,9 @@ final class StatementFiles: Sendable {
     }
 
     /// Lists the regular files of a tree with their content digests, in path order.
-    private static func files(of tree: MergedTree, at root: String) throws -> [StatementDraft.Named] {
+    private static func files(
+        of tree: MergedTree, at root: String, _ isStopped: () -> Bool
+    ) throws -> [StatementDraft.Named] {
         var files: [StatementDraft.Named] = []
         let directory = try FileDescriptor.open(root, O_RDONLY | O_DIRECTORY)
         var pending = tree.root.children.reversed().map { (path: $0.name, node: $0.node) }
@@ -70,15 +72,16 @@ final class StatementFiles: Sendable {
             let shown = String(decoding: path, as: UTF8.self)
             let file = try directory.open(
                 beneath: (path + [0]).map { CChar(bitPattern: $0) }, O_RDONLY | O_NOFOLLOW, shown: shown)
-            files.append(StatementDraft.Named(shown, try digest(file, shown)))
+            files.append(StatementDraft.Named(shown, try digest(file, shown, isStopped)))
         }
         return files
     }
 
-    private static func digest(_ file: FileDescriptor, _ path: String) throws -> Digest {
+    static func digest(_ file: FileDescriptor, _ path: String, _ isStopped: () -> Bool) throws -> Digest {
         var hasher = DigestHasher()
         var offset: Int64 = 0
         while true {
+            if isStopped() { throw CancellationError() }
             let piece = try file.bytes(at: offset, count: pieceBytes, name: path)
             guard !piece.isEmpty else { return hasher.finish() }
             hasher.update(piece)

@@ -127,11 +127,11 @@ package struct FilesystemWriter: Sendable {
         let drafts = item.statements.filter { !$0.isInlineOnly }
         guard !drafts.isEmpty else { return nil }
         let suffix = input.isMultiPlatform && !isSplit ? Self.fileName(ofPlatform: item.id) : ""
-        return try await BlockingThread.run { [snapshots, content, workDirectory] in
+        return try await BlockingThread.runCancellable { [snapshots, content, workDirectory] isStopped in
             try StatementFiles(
                 drafts, about: try snapshots.tree(of: item.chain), at: root,
                 prefix: input.attributes["attestation-prefix"] ?? "", suffix: suffix, content: content,
-                below: workDirectory)
+                below: workDirectory, isStopped: isStopped)
         }
     }
 

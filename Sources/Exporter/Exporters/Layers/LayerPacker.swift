@@ -49,7 +49,7 @@ struct LayerPacker: Sendable {
         {
             made = known
         } else {
-            made = try await BlockingThread.run { try archive(layer.id, epoch, attributes) }
+            made = try await BlockingThread.runCancellable { try archive(layer.id, epoch, attributes, isStopped: $0) }
             try loader.index.record(made, for: layer.id, compression, epoch: epoch, attributes: attributes)
         }
         made.blob = normalized(made.blob)
@@ -64,7 +64,7 @@ struct LayerPacker: Sendable {
     }
 
     private func archive(
-        _ layer: Digest, _ epoch: Int64?, _ attributes: PackedAttributes
+        _ layer: Digest, _ epoch: Int64?, _ attributes: PackedAttributes, isStopped: () -> Bool
     ) throws -> LayerBlobIndex.Packed {
         let writer = try loader.content.ingest()
         defer { writer.abort() }
@@ -75,7 +75,8 @@ struct LayerPacker: Sendable {
         if compression.algorithm == .estargz {
             let estargz = EStargzWriter(level: compression.level) { try writer.write($0) }
             _ = try archives.exportTar(
-                layer, latest: epoch, attributes: attributes, to: estargz.write, headerWritten: estargz.begin)
+                layer, latest: epoch, attributes: attributes, to: estargz.write, headerWritten: estargz.begin,
+                isStopped: isStopped)
             let result = try estargz.finish()
             diffID = result.diffID
             annotations = result.annotations
@@ -86,7 +87,7 @@ struct LayerPacker: Sendable {
             diffID = try archives.exportTar(
                 layer, latest: epoch, attributes: attributes,
                 to: { bytes in try compressor.write(bytes) { try writer.write($0) } },
-                headerWritten: { compressor.begin($0) })
+                headerWritten: { compressor.begin($0) }, isStopped: isStopped)
             try compressor.finish { try writer.write($0) }
             sections = compressor.sections
         }

@@ -157,6 +157,7 @@ actor VertexKeys {
         var hasher = DigestHasher()
         hasher.update(header)
         for offset in stride(from: 0, to: size, by: pieceBytes) {
+            try Task.checkCancellation()
             let count = Int(min(size - offset, Int64(pieceBytes)))
             let piece = try file.bytes(at: offset, count: count, name: root)
             guard piece.count == count else { return nil }

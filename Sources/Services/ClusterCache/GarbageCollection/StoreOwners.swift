@@ -1,6 +1,6 @@
 package import Authorization
 internal import Cluster
-internal import ClusterModel
+package import ClusterModel
 package import ContentStore
 package import Files
 package import Interfaces
@@ -70,12 +70,16 @@ extension CacheUsage {
     package static let second: Int64 = 1_000_000_000
 
     /// Measures a directory that builds write to, and blocks its thread; nil if the directory is gone.
-    package init?(_ directory: PersistentDirectory, id: String, kind: String, isInUse: Bool, _ policies: ScopePolicies)
-    {
+    ///
+    /// `scope` overrides the one that is recorded in the directory.
+    package init?(
+        _ directory: PersistentDirectory, id: String, kind: String, isInUse: Bool, scope: CacheScope? = nil,
+        _ policies: ScopePolicies
+    ) {
         guard let facts = directory.usage else { return nil }
         self.init(id: id, kind: kind, size: directory.bytes(isInUse: isInUse), created: facts.created * Self.second)
         (lastUsed, useCount, text) = (facts.lastUsed * Self.second, facts.uses, facts.text)
         (isMutable, self.isInUse) = (true, isInUse)
-        owner = policies.owner(of: CacheScope(directory.scopePath) ?? .root)
+        owner = policies.owner(of: scope ?? CacheScope(directory.scopePath) ?? .root)
     }
 }

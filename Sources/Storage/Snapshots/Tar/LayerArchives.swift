@@ -130,11 +130,12 @@ package struct LayerArchives: Sendable {
     /// is called between each entry's header and its content. `attributes` selects extended attributes.
     ///
     /// - Returns: the diff id, which is the digest of all bytes written.
-    /// - Throws: the errors of `sink`; `SnapshotError`, with `.corruptLayer` before any damaged byte is written.
+    /// - Throws: the errors of `sink`; `SnapshotError`, with `.corruptLayer` before any damaged byte is written;
+    ///   `CancellationError` once `isStopped` is true. The holes of one file can take days to write.
     package func exportTar(
         _ layer: Digest, latest: Int64? = nil, attributes: PackedAttributes = .all,
         to sink: (UnsafeRawBufferPointer) throws -> Void,
-        headerWritten: (TarEntry) -> Void = { _ in }
+        headerWritten: (TarEntry) -> Void = { _ in }, isStopped: () -> Bool = { false }
     ) throws -> Digest {
         try store.pin([layer])
         defer { store.unpin([layer]) }
@@ -142,6 +143,7 @@ package struct LayerArchives: Sendable {
         let reader = try LayerFileReader(layer, in: store, readsSources: true)
         var hasher = DigestHasher()
         func write(_ bytes: UnsafeRawBufferPointer) throws {
+            if isStopped() { throw CancellationError() }
             hasher.update(bytes)
             try sink(bytes)
         }

@@ -51,17 +51,22 @@ final class CacheMounts: Sendable {
     private final class Filling: Sendable { let lock = Mutex(()) }
 
     private let root: String
+    private let hasStateFiles: Bool
     private let state: Mutex<State>
 
     /// The prefix of temporary directories, which are removed at the next start.
     static let unfinishedPrefix = "new-"
+    /// The prefix of an empty file with the attributes of a directory.
+    static let statePrefix = "state-"
     /// The prefix of an empty marker file for a directory that was discarded while in use.
     private static let retiredPrefix = "retired-"
     /// The number of resets remembered; with more concurrent `--no-cache` builds, one of them may reset a mount twice.
     private static let resetsMax = 64
 
-    init(root: String) throws(SystemError) {
+    /// Opens the directories; only a rootless node needs state files, because it cannot use `trusted.*` attributes.
+    init(root: String, hasStateFiles: Bool = UserNamespace.current != nil) throws(SystemError) {
         self.root = root
+        self.hasStateFiles = hasStateFiles
         guard mkdir(root, 0o700) == 0 || errno == EEXIST else { throw SystemError("mkdir", root, code: errno) }
         var names = Set(DirectoryListing.names(root) ?? [])
         for name in names where name.hasPrefix(Self.unfinishedPrefix) || name.hasPrefix(Self.retiredPrefix) {
@@ -72,10 +77,15 @@ final class CacheMounts: Sendable {
             names.remove(name)
             FileTree.remove("\(root)/\(name)")
         }
+        for name in names where name.hasPrefix(Self.statePrefix) {
+            names.remove(name)
+            if !names.contains(String(name.dropFirst(Self.statePrefix.count))) { unlink("\(root)/\(name)") }
+        }
         var state = State()
         for name in names {
             let parts = name.split(separator: "-")
             guard parts.count == 2, let number = Int(parts[1]) else { continue }
+            CacheMountDirectory(root: root, name: name, hasStateFile: hasStateFiles).addMissingStateFile()
             let key = String(parts[0])
             var volume = state.volumes[key] ?? Volume(first: number)
             volume.first = min(volume.first, number)
@@ -92,7 +102,7 @@ final class CacheMounts: Sendable {
     }
 
     func directory(at path: String) -> CacheMountDirectory {
-        CacheMountDirectory(root: root, name: String(path.dropFirst(root.count + 1)))
+        CacheMountDirectory(root: root, name: String(path.dropFirst(root.count + 1)), hasStateFile: hasStateFiles)
     }
 
     /// Leases a directory, waiting while a `locked` one is in use.
@@ -160,7 +170,7 @@ final class CacheMounts: Sendable {
             try SystemError.check(mkdir(unfinished, 0o755), "mkdir", unfinished)
             chmod(unfinished, 0o755)
             try fill(unfinished)
-            try SystemError.check(rename(unfinished, lease.path), "rename", unfinished)
+            try directory(at: lease.path).create(from: unfinished)
         }
         // Later callers find the directory and need no lock.
         state.withLock { $0.fillings[lease.path] = nil }
@@ -241,21 +251,22 @@ extension CacheMounts {
     /// Returns the existing directories, and whether each is in use.
     func existingDirectories() -> [(directory: CacheMountDirectory, isInUse: Bool)] {
         let names = (DirectoryListing.names(root) ?? []).filter {
-            !$0.hasPrefix(Self.unfinishedPrefix) && !$0.hasPrefix(Self.retiredPrefix)
+            ![Self.unfinishedPrefix, Self.retiredPrefix, Self.statePrefix].contains(where: $0.hasPrefix)
         }
         let inUse = state.withLock { pathsInUse($0) }
-        return names.sorted().map { CacheMountDirectory(root: root, name: $0) }.map { ($0, inUse.contains($0.path)) }
+        return names.sorted().map { directory(at: "\(root)/\($0)") }.map { ($0, inUse.contains($0.path)) }
     }
 
     /// Removes a directory unless it is in use; returns whether it is gone.
     func remove(_ name: String, synchronizer: any CacheMountSynchronizer) -> Bool {
         let aside = "\(root)/\(Self.unfinishedPrefix)removed-\(name)"
-        let directory = CacheMountDirectory(root: root, name: name)
+        let directory = directory(at: "\(root)/\(name)")
         let isFree = state.withLock { state in
             // Rename under the lock, so that no step can lease the directory meanwhile.
             guard !pathsInUse(state).contains(directory.path), rename(directory.path, aside) == 0 || errno == ENOENT
             else { return false }
             synchronizer.forget(directory)
+            directory.removeStateFile()
             // Scopes come and go, and each has its own keys.
             if let volume = state.volumes[directory.key], volume.first == 0, volume.last == 0, volume.uses.isEmpty {
                 state.volumes[directory.key] = nil

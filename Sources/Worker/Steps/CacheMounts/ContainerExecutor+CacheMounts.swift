@@ -207,7 +207,7 @@ extension ContainerExecutor {
         let now = Int64(time(nil))
         for held in request.heldCaches {
             let command = request.op.meta.args.joined(separator: " ")
-            PersistentDirectory(path: held.lease.path).recordUse(
+            caches.directory(at: held.lease.path).metadata.recordUse(
                 "cached mount \(request.mounts[held.position].dest) from exec \(command)", at: now)
         }
         return release(request.heldCaches)

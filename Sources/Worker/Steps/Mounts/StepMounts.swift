@@ -24,6 +24,8 @@ final class StepMounts {
     private let snapshots: SnapshotStore
     private let inputs: [LayerChain]
     private let bundle: String
+    /// Such a step may leave a file open in the kernel, as for a loop device, and can change any layer anyway.
+    private let isInsecure: Bool
     private var works: [ActiveSnapshot] = []
     private var views: [ViewSnapshot] = []
     private var outputs: [(index: Int, result: Output)] = []
@@ -39,10 +41,11 @@ final class StepMounts {
         case unchanged(LayerChain)
     }
 
-    init(snapshots: SnapshotStore, inputs: [LayerChain], bundle: String) {
+    init(snapshots: SnapshotStore, inputs: [LayerChain], bundle: String, isInsecure: Bool = false) {
         self.snapshots = snapshots
         self.inputs = inputs
         self.bundle = bundle
+        self.isInsecure = isInsecure
     }
 
     /// Mounts the root file system; its snapshot is always writable, because even a read-only root may need mount
@@ -174,7 +177,7 @@ final class StepMounts {
         switch output {
         case .unchanged(let chain): return chain
         case .work(let work):
-            try Self.endWrites(to: work)
+            if !isInsecure { try Self.endWrites(to: work) }
             works.removeAll { $0 === work }
             return work.chain.appending(try snapshots.commit(work) ?? snapshots.emptyLayer())
         }
