@@ -135,4 +135,16 @@ internal import Testing
             #expect(DirectoryListing.names(root) == [])
         }
     }
+
+    @Test func `the network of a scope's step with a cache mount is not reused`() throws {
+        var request = ContainerExecutor.Request(
+            op: StepFixture.step("true"), root: StepFixture.mount("/"), mounts: [StepFixture.mount("/c", .cache)],
+            inputs: [], context: OperationContext(build: BuildIdentity(id: "build", entitlements: [])))
+        #expect(request.leavesNetworkReusable)
+        let scope = try #require(CacheScope("team"))
+        request.context.build?.scope = scope
+        #expect(!request.leavesNetworkReusable)
+        request.mounts = []
+        #expect(request.leavesNetworkReusable)
+    }
 }

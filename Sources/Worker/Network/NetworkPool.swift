@@ -99,23 +99,23 @@ final class NetworkPool: Sendable {
     struct Lease: Sendable {
         fileprivate let networks: NetworkPool
         fileprivate let connecting: BlockingThread.Pending<Result<Connection, any Error>>
-        fileprivate let isPrivileged: Bool
+        fileprivate let isReusable: Bool
 
         /// Blocks until the network is ready.
         func connection() throws -> Connection { try connecting.wait().get() }
 
         /// Returns the network to the pool; all processes of the step must have exited.
         func end() {
-            guard case .success(.own(let network, let router)) = connecting.wait(), !isPrivileged else { return }
+            guard case .success(.own(let network, let router)) = connecting.wait(), isReusable else { return }
             networks.state.withLock { $0.returned.append(network) }
             networks.fill(router)
         }
     }
 
-    /// Starts to acquire a network; a privileged step can reconfigure its network, so that one is never reused.
-    func acquire(_ mode: Pb_NetMode, isPrivileged: Bool) -> Lease {
+    /// Starts to acquire a network; with `isReusable`, a later step may get it if this one sends nothing.
+    func acquire(_ mode: Pb_NetMode, isReusable: Bool) -> Lease {
         let connecting = BlockingThread.begin { [self] in Result<Connection, any Error> { try connect(mode) } }
-        return Lease(networks: self, connecting: connecting, isPrivileged: isPrivileged)
+        return Lease(networks: self, connecting: connecting, isReusable: isReusable)
     }
 
     private func connect(_ mode: Pb_NetMode) throws -> Connection {

@@ -209,6 +209,14 @@ package final class ContainerExecutor: Sendable {
         var devices = CDIContainerEdits()
         var context: OperationContext
         var share = StepResourceOptions()
+
+        /// Whether a later step, of any scope, may get the same network namespace.
+        ///
+        /// An insecure step can reconfigure it. Through a cache mount, a step can pass a socket to another step, which
+        /// could then read the later step's traffic; only the root scope is trusted not to.
+        var leavesNetworkReusable: Bool {
+            op.security != .insecure && (context.scope == .root || !mounts.contains { $0.mountType == .cache })
+        }
     }
 
     func resolveRequest(

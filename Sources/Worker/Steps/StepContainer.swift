@@ -84,7 +84,7 @@ final class StepContainer {
         _ = try finishEgress()
         network?.end()
         beginCgroup(runtime)
-        let lease = executor.networks.acquire(request.op.network, isPrivileged: isInsecure)
+        let lease = executor.networks.acquire(request.op.network, isReusable: request.leavesNetworkReusable)
         network = lease
         let root = try mountAll()
         let process = try resolveProcess(meta, secrets: request.environmentSecrets)

@@ -41,6 +41,10 @@ struct TreeScanner {
     /// The copies in the `spool`.
     private(set) var spooled = FileLocations()
     private let began = time(nil)
+    /// The bytes of paths, link targets and attributes that still fit into a manifest.
+    ///
+    /// Hard links take almost no disk space, so no disk limit bounds the memory of a scan.
+    var bytesLeft = LayerManifest.encodedBytesMax
 
     private(set) var entries: [LayerEntry] = []
     /// The digests of all files in this scan, for the next scan; empty for an upper directory.
@@ -159,6 +163,7 @@ struct TreeScanner {
         guard status.st_size <= LayerManifest.contentBytesMax else {
             throw .unsupported(path: display(path), "it is larger than \(LayerManifest.contentBytesMax) bytes")
         }
+        try charge(path.count + (type == S_IFLNK ? Int(status.st_size) : 0), for: path)
         if type == S_IFSOCK {
             sockets.append(path)
             return false
@@ -173,6 +178,15 @@ struct TreeScanner {
         }
         entries.append(entry)
         return type == S_IFDIR
+    }
+
+    private mutating func charge(_ bytes: Int, for path: [UInt8]) throws(SnapshotError) {
+        bytesLeft -= bytes
+        guard bytesLeft < 0 || entries.count + sockets.count > LayerManifest.entriesMax else { return }
+        throw .unsupported(
+            path: display(path),
+            "a layer has at most \(LayerManifest.entriesMax) entries, and \(LayerManifest.encodedBytesMax >> 20) MiB of "
+                + "paths and attributes")
     }
 
     /// Returns the `unchecked` entries that may have extended attributes.
@@ -295,7 +309,7 @@ struct TreeScanner {
     }
 
     /// Reads the attributes that belong in the layer, and whether overlayfs' opaque marker is set.
-    private func attributes(
+    private mutating func attributes(
         of child: DirectoryEntry
     ) throws(SnapshotError) -> (attributes: [ExtendedAttribute], isOpaque: Bool) {
         let all = try LayerAttributes.read(child)
@@ -315,6 +329,7 @@ struct TreeScanner {
                 try LayerAttributes.remove(attribute.name, at: child)
             }
         }
+        try charge(kept.reduce(0) { $0 + $1.name.count + $1.value.count }, for: child.path)
         return (kept.sorted(), isOpaque)
     }
 
