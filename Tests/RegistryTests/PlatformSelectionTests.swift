@@ -44,6 +44,22 @@ import Testing
         #expect(Self.index(offered).manifest(for: platform) == nil)
     }
 
+    @Test func `a platform with the description of another chooses nothing`() throws {
+        var versioned = Platform(os: "linux", architecture: "amd64")
+        versioned.osVersion = "+gpu"
+        let imitations = [
+            Platform(os: "linux", architecture: "amd64/v2"), Platform(os: "linux/amd64", architecture: "v2"),
+            Platform(os: "linux(+gpu)", architecture: "amd64"), versioned,
+        ]
+        let index = Self.index([nil])
+        for imitation in imitations {
+            let genuine = try #require(Platform(imitation.description))
+            #expect(genuine != imitation && genuine.description == imitation.description)
+            #expect(index.manifest(for: genuine) != nil)
+            #expect(index.manifest(for: imitation) == nil)
+        }
+    }
+
     @Test func `a manifest without a platform is the last choice, and an attestation is never chosen`() throws {
         let platform = try #require(Platform("linux/amd64"))
         #expect(Self.index([nil, "linux/amd64"]).manifest(for: platform)?.digest == Digest.of([1]))

@@ -40,6 +40,13 @@ extension Platform {
         return (other.osFeatures ?? []).allSatisfy { own.contains($0) || os == "windows" && $0 == "win32k" }
     }
 
+    /// Whether no part contains a delimiter of `description`, which would then be that of another platform too.
+    fileprivate var hasUniqueDescription: Bool {
+        let (names, details) = ([os, architecture, variant ?? ""], [osVersion ?? ""] + (osFeatures ?? []))
+        return !names.contains { $0.utf8.contains(where: "/(".utf8.contains) }
+            && !details.contains { $0.utf8.contains(where: "/+".utf8.contains) }
+    }
+
     private func variants(from high: Int, downTo low: Int) -> [Platform] {
         stride(from: high, through: min(low, high), by: -1).map {
             Platform(os: os, architecture: architecture, variant: "v\($0)")
@@ -60,6 +67,8 @@ extension ImageIndex {
     ///
     /// An entry without a platform is the last choice. Among equal matches, the one with the most OS features wins.
     package func manifest(for platform: Platform) -> Descriptor? {
+        // Cache keys and proofs name the choice by the platform's description.
+        guard platform.hasUniqueDescription else { return nil }
         var best: (rank: Int, features: Int, descriptor: Descriptor)?
         for descriptor in manifests where descriptor.annotations?["vnd.docker.reference.type"] == nil {
             let rank: Int
