@@ -136,6 +136,16 @@ import Testing
         }
     }
 
+    @Test func `a user and password in the address of a mirror are ignored`() throws {
+        let client = RegistryFixture.client([
+            "hub.invalid": RegistryHostConfiguration(mirrors: ["https://node:marker@mirror.invalid:5000/proxy"])
+        ])
+        defer { client.shutdown() }
+        let hub = client.repository(
+            of: try Reference(parsing: "hub.invalid/app:1"), credentials: AnonymousCredentials())
+        #expect(hub.hosts.sorted() == ["hub.invalid", "mirror.invalid:5000"])
+    }
+
     @Test(arguments: [nil, 40_000] as [Int?])
     func `a corrupt blob from a mirror is downloaded from the registry, and the mirror is reported`(
         cutAfter: Int?

@@ -76,7 +76,8 @@ struct RegistryEndpoint: Sendable, Hashable {
             rest = rest.dropFirst("https://".count)
         }
         let slash = rest.firstIndex(of: "/") ?? rest.endIndex
-        let mirrorHost = String(rest[..<slash])
+        // As in BuildKit, a user and password are ignored. They would serve every scope, and errors show the host.
+        let mirrorHost = String(rest[..<slash].split(separator: "@").last ?? "")
         let path = rest[slash...].split(separator: "/").joined(separator: "/")
         var endpoint = Self.registry(mirrorHost, in: configuration)
         endpoint.pathPrefix = path
