@@ -295,6 +295,20 @@ import Testing
         }
     }
 
+    @Test func `a server that lists no refs proves no access to a submodule`() async throws {
+        try await Self.with { node, repository in
+            let parent = CommitLocation(remote: try GitRemote("https://parent.invalid/a"), object: RequestTests.commit)
+            let submodule = CommitLocation(remote: try GitRemote(repository.url), object: RequestTests.commit)
+            let check = SubmoduleAccessCheck(program: GitCLI(), scratch: node.directory, cache: SubmoduleCache())
+            _ = try await check.cache.load(parent) { [submodule] }
+            _ = try await check.cache.load(submodule) { [] }
+            try repository.publish()
+            #expect(try await check.run(on: parent) == .unknown)
+            try repository.commit(["note": "marker"])
+            #expect(try await check.run(on: parent) == .readable)
+        }
+    }
+
     @Test func `a blob that is not a bundle is not passed to git`() async throws {
         try await Self.with { node, repository in
             let digest = String(repeating: "b", count: 64)

@@ -91,9 +91,13 @@ struct SubmoduleAccessCheck: Sendable {
             }
         }
         program.environment.append("GIT_CEILING_DIRECTORIES=\(scratch)/..")
-        try await program.run(
-            ["ls-remote", GitCLI.remoteName, "HEAD"], in: scratch, .query("fetch remote", place.remote))
-        return state.withLock { $0.supportsPartialClone }
+        let work = GitCLI.Work.query("fetch remote", place.remote)
+        // Git takes some error pages with status 200 for an empty repository.
+        for pattern in ["HEAD", "refs/*"] {
+            let listing = try await program.run(["ls-remote", GitCLI.remoteName, pattern], in: scratch, work)
+            if !listing.isEmpty { return state.withLock { $0.supportsPartialClone } }
+        }
+        throw work.stopped("it lists no refs")
     }
 
     /// Reads the submodules of a commit in `repository`; missing blobs are fetched on demand.
