@@ -75,6 +75,18 @@ internal import Testing
                 == "options edns0\nnameserver 10.112.0.3\nsearch a.example b.example\n")
     }
 
+    @Test(arguments: [("shop/pr", true), ("shop/pr/job", true), ("shop", false), ("shop/other", false), ("", false)])
+    func `a network namespace is reused only by scopes that trust its last step`(_ path: String, isReused: Bool) throws
+    {
+        let new = NetworkPool.Idle(network: try .ofThisProcess())
+        let used = NetworkPool.Idle(network: try .ofThisProcess(), scope: try #require(CacheScope("shop/pr")))
+        var ready = [new, used]
+        let taken = NetworkPool.Idle.take(from: &ready, for: CacheScope(path) ?? .root)
+        let isExpected = taken === (isReused ? used : new).network
+        #expect(isExpected)
+        #expect(ready.count == (isReused ? 1 : 0))
+    }
+
     @Test func `a network namespace that sent traffic is not reused`() {
         let silent = """
             Icmp: InMsgs OutMsgs

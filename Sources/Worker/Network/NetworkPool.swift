@@ -1,3 +1,4 @@
+internal import ClusterModel
 internal import Files
 internal import Glibc
 internal import Isolation
@@ -20,9 +21,27 @@ final class NetworkPool: Sendable {
         case confined(NetworkNamespace)
     }
 
+    /// A namespace in the pool.
+    struct Idle: Sendable {
+        var network: NetworkNamespace
+        /// The scope of its last step; the root scope for a new namespace.
+        var scope = CacheScope.root
+
+        /// Removes and returns the last namespace that a step of `scope` may use, and discards those after it.
+        ///
+        /// The counters of `isUnused` miss packet sockets, with which a step can open a way in through the router's
+        /// connection tracking. So only scopes that trust the last step's scope reuse its namespace.
+        static func take(from ready: inout [Idle], for scope: CacheScope) -> NetworkNamespace? {
+            while let idle = ready.popLast() {
+                if idle.scope.contains(scope) { return idle.network }
+            }
+            return nil
+        }
+    }
+
     /// The maximum number of idle namespaces, as in buildkitd's pool.
     private static let readyMax = 16
-    /// A background thread creates namespaces while fewer than this are ready.
+    /// A background thread creates namespaces while fewer than this are ready for every scope.
     fileprivate static let readyMin = 2
     /// A step triggers a background probe if the last one is older than this, because firewall rules can change.
     private static let probeInterval = Duration.seconds(60)
@@ -30,9 +49,9 @@ final class NetworkPool: Sendable {
     fileprivate struct State {
         var router: StepRouter?
         var ports = BlockedPorts()
-        var ready: [NetworkNamespace] = []
+        var ready: [Idle] = []
         /// Namespaces that finished steps returned, not yet checked for reuse.
-        var returned: [NetworkNamespace] = []
+        var returned: [Idle] = []
         var filling: BlockingThread.Pending<Void>?
         var isFilling = false
         var isClosed = false
@@ -49,7 +68,7 @@ final class NetworkPool: Sendable {
         var reported: String?
 
         /// Whether the refill thread has namespaces to check or create.
-        var needsRefill: Bool { !returned.isEmpty || ready.count < NetworkPool.readyMin }
+        var needsRefill: Bool { !returned.isEmpty || ready.count(where: \.scope.isRoot) < NetworkPool.readyMin }
     }
 
     private let settings: StepNetworkSettings
@@ -100,6 +119,7 @@ final class NetworkPool: Sendable {
         fileprivate let networks: NetworkPool
         fileprivate let connecting: BlockingThread.Pending<Result<Connection, any Error>>
         fileprivate let isReusable: Bool
+        fileprivate let scope: CacheScope
 
         /// Blocks until the network is ready.
         func connection() throws -> Connection { try connecting.wait().get() }
@@ -107,18 +127,20 @@ final class NetworkPool: Sendable {
         /// Returns the network to the pool; all processes of the step must have exited.
         func end() {
             guard case .success(.own(let network, let router)) = connecting.wait(), isReusable else { return }
-            networks.state.withLock { $0.returned.append(network) }
+            networks.state.withLock { $0.returned.append(Idle(network: network, scope: scope)) }
             networks.fill(router)
         }
     }
 
     /// Starts to acquire a network; with `isReusable`, a later step may get it if this one sends nothing.
-    func acquire(_ mode: Pb_NetMode, isReusable: Bool) -> Lease {
-        let connecting = BlockingThread.begin { [self] in Result<Connection, any Error> { try connect(mode) } }
-        return Lease(networks: self, connecting: connecting, isReusable: isReusable)
+    func acquire(_ mode: Pb_NetMode, in scope: CacheScope, isReusable: Bool) -> Lease {
+        let connecting = BlockingThread.begin { [self] in
+            Result<Connection, any Error> { try connect(mode, in: scope) }
+        }
+        return Lease(networks: self, connecting: connecting, isReusable: isReusable, scope: scope)
     }
 
-    private func connect(_ mode: Pb_NetMode) throws -> Connection {
+    private func connect(_ mode: Pb_NetMode, in scope: CacheScope) throws -> Connection {
         switch (mode, settings.mode) {
         case (.host, _), (.unset, .host): return .host
         case (.unset, .automatic), (.unset, .bridge): break
@@ -128,7 +150,7 @@ final class NetworkPool: Sendable {
             let router = try connectedRouter()
             try router.connectUplink()
             if isProbeDue(maxAge: Self.probeInterval) { state.withLock { $0.isProbed = false } }
-            let ready = state.withLock { $0.ready.popLast() }
+            let ready = state.withLock { Idle.take(from: &$0.ready, for: scope) }
             fill(router)
             let network = try ready ?? router.connectStep()
             record(unavailableReason: nil)
@@ -252,9 +274,11 @@ final class NetworkPool: Sendable {
                 continue
             }
             // A namespace that sent traffic is discarded, with its addresses.
-            let network = returned.map { $0.isUnused ? $0 : nil } ?? (try? router.connectStep())
+            let network = returned.map { $0.network.isUnused ? $0 : nil } ?? (try? Idle(network: router.connectStep()))
             state.withLock { state in
-                if let network, state.ready.count < Self.readyMax { state.ready.append(network) }
+                // Namespaces that every scope may use are taken last, so that a step of another scope still finds one.
+                if let network { state.ready.insert(network, at: network.scope.isRoot ? 0 : state.ready.count) }
+                if state.ready.count > Self.readyMax { state.ready.removeLast() }
                 if network == nil, returned == nil { state.isFilling = false }
             }
             if network == nil, returned == nil { return }

@@ -84,7 +84,8 @@ final class StepContainer {
         _ = try finishEgress()
         network?.end()
         beginCgroup(runtime)
-        let lease = executor.networks.acquire(request.op.network, isReusable: request.leavesNetworkReusable)
+        let lease = executor.networks.acquire(
+            request.op.network, in: request.context.scope, isReusable: request.leavesNetworkReusable)
         network = lease
         let root = try mountAll()
         let process = try resolveProcess(meta, secrets: request.environmentSecrets)
