@@ -25,9 +25,18 @@ struct BlobLeases {
     }
 
     mutating func end(_ number: UInt64, in scope: String) {
-        scopes[scope]?.open.remove(number)
-        if scopes[scope]?.open.isEmpty == true { scopes[scope] = nil }
+        guard scopes[scope]?.open.remove(number) != nil else { return }
+        guard let oldest = scopes[scope]?.open.min() else {
+            scopes[scope] = nil
+            return
+        }
+        // A busy scope always has an open lease, so the accesses that none covers any longer are removed here.
+        guard number < oldest, let touched = scopes[scope]?.touched else { return }
+        scopes[scope]?.touched = touched.filter { $0.value >= oldest }
     }
+
+    /// The number of accesses that are remembered.
+    var touchedCount: Int { scopes.values.reduce(0) { $0 + $1.touched.count } }
 
     mutating func touch(_ blob: Digest, in scope: String) { scopes[scope]?.touched[blob] = begun }
 
