@@ -250,6 +250,7 @@ struct ClientScopeTests {
             #expect(
                 clients.audit.changes.filter { $0.contains("building") }.sorted() == listed.map { "pr building " + $0 })
             #expect(clients.audit.changes.contains("pr allowed delete:large"))
+            #expect(clients.audit.changes.contains("admin cancelling idle"))
         }
     }
 

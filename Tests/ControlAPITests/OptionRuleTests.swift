@@ -149,6 +149,7 @@ import Testing
             let operations: [Pb_Op] = [
                 .with { $0.exec.mounts = Array(repeating: .init(), count: count) },
                 .with { $0.inputs = Array(repeating: .init(), count: count) },
+                .with { $0.file.actions = Array(repeating: .init(), count: count) },
                 .with { $0.merge.inputs = Array(repeating: .init(), count: count) },
                 .with { $0.passthrough.outputs = Array(repeating: 0, count: count) },
             ]

@@ -112,6 +112,10 @@ struct BuildsService: Peerbuild_V1_Builds.SimpleServiceProtocol {
     ) async throws -> Peerbuild_V1_CancelResponse {
         let viewer = try context.viewer
         let history = VisibleHistory(history, to: viewer)
+        // Recorded first, because the call takes effect even if its client does not wait for the result.
+        authorizer.audit(
+            "cancelling", context.descriptor.fullyQualifiedMethod, by: try context.client, from: context.remotePeer,
+            target: ClientIdentity.escaped(String(request.ref.prefix(HistoryEntry.referenceBytesMax))))
         return try await cancelledByClient(context, shutdown) {
             var state = AttachState(wasRunning: false)
             // The start times of the builds that the history has shown as running.

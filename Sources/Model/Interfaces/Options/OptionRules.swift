@@ -96,7 +96,7 @@ package enum OptionRules {
         ("pb.PassthroughOp", .harmless, "id=1"),
         ("pb.PassthroughOp", .list, "outputs=2"),
 
-        ("pb.FileOp", .bounded(.disk), "actions=2"),
+        ("pb.FileOp", .list, "actions=2"),
         ("pb.FileAction", .harmless, "input=1 secondaryInput=2 output=3 mkdir=6 rm=7 symlink=8"),
         ("pb.FileAction", .bounded(.disk), "copy=4 mkfile=5"),
         ("pb.FileActionCopy", .harmless, "src=1 dest=2 owner=3 mode=4 followSymlink=5 dirCopyContents=6"),
