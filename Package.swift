@@ -512,8 +512,7 @@ let package = Package(
             "WorkerTests",
             [
                 "Admission", "ClusterModel", "ContentStore", "Files", "Interfaces", "Isolation", "LLB", "OCI",
-                "Processes",
-                "Snapshots", "Transfer", "Worker",
+                "Processes", "Snapshots", "Tasks", "Transfer", "Worker",
             ]),
     ],
     swiftLanguageModes: [.v6]

@@ -1,6 +1,7 @@
 import Foundation
 import Interfaces
 import Synchronization
+import Tasks
 import Testing
 
 @testable import Worker
@@ -28,6 +29,41 @@ import Testing
         }
         func finishWriting() async { answers.continuation.finish() }
         func close() { answers.continuation.finish() }
+    }
+
+    @Test func `connections beyond the limit are closed, and the others are served`() async throws {
+        let directory = "/tmp/peerbuild-agent-" + UUID().uuidString
+        try FileManager.default.createDirectory(atPath: directory, withIntermediateDirectories: false)
+        defer { try? FileManager.default.removeItem(atPath: directory) }
+        let agent = try SSHSocket(
+            directory: directory, name: "s", options: (uid: getuid(), gid: getgid(), mode: 0o600), agentID: "default")
+        var address = sockaddr_un()
+        address.sun_family = sa_family_t(AF_UNIX)
+        withUnsafeMutableBytes(of: &address.sun_path) { $0.copyBytes(from: agent.path.utf8) }
+        let forwarder = SSHForwarder(connectionsMax: 1)
+        let clients = (0..<2).map { _ in socket(AF_UNIX, Int32(SOCK_STREAM.rawValue | SOCK_CLOEXEC.rawValue), 0) }
+        defer { for client in clients { close(client) } }
+        for client in clients {
+            let code = withUnsafePointer(to: &address) { pointer in
+                pointer.withMemoryRebound(to: sockaddr.self, capacity: 1) {
+                    connect(client, $0, socklen_t(MemoryLayout<sockaddr_un>.size))
+                }
+            }
+            try #require(code == 0)
+            forwarder.accept(from: agent)
+        }
+        #expect(write(clients[0], "x", 1) == 1)
+        async let served: Void = forwarder.serve(Agent())
+        let counts = try await BlockingThread.run {
+            clients.map { client -> Int in
+                var request = pollfd(fd: client, events: Int16(POLLIN), revents: 0)
+                var bytes = [UInt8](repeating: 0, count: 16)
+                return poll(&request, 1, 20_000) == 1 ? read(client, &bytes, 16) : -1
+            }
+        }
+        forwarder.finish()
+        await served
+        #expect(counts == [5, 0])
     }
 
     @Test func `a program reaches the client's agent through a temporary socket`() async throws {

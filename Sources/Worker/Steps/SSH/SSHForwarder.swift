@@ -2,6 +2,7 @@ internal import Files
 internal import Glibc
 internal import Interfaces
 internal import Sockets
+internal import Synchronization
 internal import Tasks
 
 /// A Unix socket in a step whose connections are forwarded to an SSH agent of the client.
@@ -31,7 +32,11 @@ struct SSHForwarder: Sendable {
     /// The size of one read, as in BuildKit.
     private static let pieceBytes = 32 << 10
 
+    /// The most open connections; further ones are closed, because each holds a thread and a descriptor of the node.
+    private let connectionsMax: Int
     private let connections = AsyncStream<(agentID: String, socket: FileDescriptor)>.makeStream()
+
+    init(connectionsMax: Int = 256) { self.connectionsMax = connectionsMax }
 
     /// Accepts a pending connection, and queues it for `serve`.
     func accept(from socket: SSHSocket) {
@@ -44,9 +49,12 @@ struct SSHForwarder: Sendable {
     /// Serves connections until `finish` is called.
     func serve(_ session: (any StepSession)?) async {
         guard let session else { return }
+        let count = Atomic(0)
         await withDiscardingTaskGroup { group in
-            for await connection in connections.stream {
-                group.addTask {
+            for await connection in connections.stream where count.load(ordering: .relaxed) < connectionsMax {
+                count.add(1, ordering: .relaxed)
+                group.addTask { @Sendable in
+                    defer { count.subtract(1, ordering: .relaxed) }
                     await Self.forward(connection.socket, to: connection.agentID, session: session)
                 }
             }
