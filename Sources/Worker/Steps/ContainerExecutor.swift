@@ -210,7 +210,7 @@ package final class ContainerExecutor: Sendable {
         var context: OperationContext
         var share = StepResourceOptions()
 
-        /// Whether a later step, of any scope, may get the same network namespace.
+        /// Whether a later step may get the same network namespace.
         ///
         /// An insecure step can reconfigure it. Through a cache mount, a step can pass a socket to another step, which
         /// could then read the later step's traffic; only the root scope is trusted not to.
