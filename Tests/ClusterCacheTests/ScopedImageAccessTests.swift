@@ -119,36 +119,6 @@ import Testing
         }
     }
 
-    @Test func `the proof for one platform does not count for another with the same description`() async throws {
-        let config = [UInt8](try JSONEncoder().encode(ImageConfig(platform: .host)))
-        let described = Descriptor(mediaType: MediaType.ociConfig, digest: Digest.of(config), size: Int64(config.count))
-        let manifest = [UInt8](try JSONEncoder().encode(ImageManifest(config: described, layers: [])))
-        let entry = #"{"mediaType":"\#(MediaType.ociManifest)","size":\#(manifest.count),"digest":"#
-        let index = Array(
-            """
-            {"schemaVersion":2,"mediaType":"\(MediaType.ociIndex)","manifests":[\(entry)"\(Digest.of(manifest))"},
-            \(entry)"\(Digest.of("absent".utf8))","platform":{"os":"linux","architecture":"arm","variant":"v7"}}]}
-            """.utf8)
-        let server = try await LoopbackHTTPServer.start { request in
-            let found = [index, manifest, config].first { request.target.hasSuffix(Digest.of($0).hex) }
-            return found.map { LoopbackHTTPServer.Response(200, body: $0) } ?? LoopbackHTTPServer.Response(404)
-        }
-        let reference = try Reference(parsing: server.host + "/own:1")
-        try await TestCluster.with(1) { cluster in
-            let images = cluster.nodes[0].parts.metadata.images
-            func verify(_ platform: Platform) async throws {
-                try await images.verifyLayers(
-                    Digest.of(index), of: reference, platform: platform, attributes: ImageAttributes(),
-                    credentials: try Self.credentials("b"), progress: { _ in })
-            }
-            try await verify(Platform(os: "linux", architecture: "arm/v7"))
-            await #expect(throws: (any Error).self) {
-                try await verify(Platform(os: "linux", architecture: "arm", variant: "v7"))
-            }
-        }
-        try await server.stop()
-    }
-
     /// A client with a password for every host.
     private struct Authorized: CredentialSource {
         let scope: CacheScope

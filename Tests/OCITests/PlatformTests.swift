@@ -11,17 +11,6 @@ import Testing
         #expect(Platform(text)?.description == normal)
     }
 
-    @Test func `a key is the description, unless a field contains a delimiter`() throws {
-        for text in ["linux/amd64", "linux/arm/v7", "windows(10.0.1+win32k)/amd64"] {
-            #expect(try #require(Platform(text)).key == text)
-        }
-        #expect(Platform(os: "linux", architecture: "arm/v7").key != "linux/arm/v7")
-        #expect(Platform(os: "linux/arm", architecture: "v7").key != "linux/arm/v7")
-        var versioned = Platform(os: "windows", architecture: "amd64")
-        versioned.osVersion = "10.0.1+win32k"
-        #expect(versioned.key != versioned.description)
-    }
-
     @Test(arguments: ["", "/", "linux/", "a/b/c/d"])
     func `invalid platforms are rejected`(text: String) {
         #expect(Platform(text) == nil)

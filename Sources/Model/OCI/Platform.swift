@@ -1,5 +1,3 @@
-internal import GoFormats
-
 /// The operating system and CPU architecture of an image (OCI image-index spec, `platform`).
 package struct Platform: Hashable, Sendable, Codable {
     package var os: String
@@ -93,16 +91,5 @@ extension Platform: CustomStringConvertible {
         let details = ([osVersion ?? ""] + (osFeatures ?? [])).joined(separator: "+")
         return [os + (details.isEmpty ? "" : "(\(details))"), architecture, variant].compactMap(\.self)
             .joined(separator: "/")
-    }
-
-    /// The description for cache keys and proofs, which differs for any two platforms that may select different images.
-    ///
-    /// Clients choose each field, so delimiters in them are escaped: `arm/v7` is not `arm` with the variant `v7`.
-    package var key: String {
-        let escape = { (text: String) in PercentEncoding.encode(text) }
-        var escaped = self
-        (escaped.os, escaped.architecture, escaped.variant) = (escape(os), escape(architecture), variant.map(escape))
-        (escaped.osVersion, escaped.osFeatures) = (osVersion.map(escape), osFeatures?.map(escape))
-        return escaped.description
     }
 }

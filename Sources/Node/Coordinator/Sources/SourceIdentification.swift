@@ -90,7 +90,7 @@ struct SourceIdentification: SourceResolver {
                 digest, of: reference, platform: platform, attributes: attributes,
                 credentials: metadata.credentials(of: reader.clients), progress: progress)
         }
-        let identity = [digest.description, platform.key, limit, source.attrs["image.checksum"] ?? ""]
+        let identity = [digest.description, platform.description, limit, source.attrs["image.checksum"] ?? ""]
         // The layers of a saved image name no registry, so its results must not replace those of a pushed copy.
         let kind = metadata.images.saved.isOwn(host: reference.host) ? "saved-image" : "image"
         var found = SourceIdentity(key: CacheKeyDerivation.sourceKey(kind: kind, identity: identity))
@@ -186,7 +186,7 @@ struct SourceIdentification: SourceResolver {
         try await metadata.layouts.verifyAccess(digest, in: blobs)
         let key = CacheKeyDerivation.sourceKey(
             kind: "oci-layout",
-            identity: [digest.description, platform.key, source.attrs["oci.layerlimit"] ?? ""])
+            identity: [digest.description, platform.description, source.attrs["oci.layerlimit"] ?? ""])
         if let record = records.local(key.scoped(reader.scope)) {
             for case let chain? in record.result.outputs {
                 await metadata.layouts.restoreBlobs(of: chain, from: blobs, progress: progress)

@@ -42,7 +42,7 @@ package struct BlobAccess: Sendable {
         image root: Descriptor, platform: Platform, limit: Int?, from documents: any BlobProvider,
         progress: @escaping OperationContext.Progress
     ) async throws -> Bool {
-        let selection = "\(platform.key) \(limit ?? 0)"
+        let selection = "\(platform) \(limit ?? 0)"
         let proof = BlobProof.image(root.digest, selection: selection, by: supplier)
         // What only this build's credentials could fetch counts for its scope alone.
         let scoped = BlobProof.image(root.digest, selection: selection, by: "\(supplier) for scope \(scope)")
