@@ -20,6 +20,11 @@ private func cut(_ bytes: [UInt8], pieces: Int = .max) -> ChunkedContent {
 }
 
 @Suite struct ContentChunkerTests {
+    @Test func aFileThatContainsTheListOfAnotherFilesPiecesIsNotEqualToIt() {
+        let large = ChunkedContent(pieces: [.init(digest: nil, length: 1 << 20)])
+        #expect(ChunkedContent(whole: large.digest) != large)
+    }
+
     @Test func `the gear table is stable, because other nodes store the resulting chunk IDs`() {
         #expect(FastCDC.gear.count == 256)
         let content = cut(bytes(300_000, seed: 1))

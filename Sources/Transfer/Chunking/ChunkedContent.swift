@@ -49,7 +49,11 @@ package struct ChunkedContent: Sendable, Hashable {
 
     package static let empty = ChunkedContent(whole: Digest.of([UInt8]()))
 
-    package static func == (left: ChunkedContent, right: ChunkedContent) -> Bool { left.digest == right.digest }
+    /// A file that contains the list of another file's pieces has that file's digest, so the digest is not enough.
+    package static func == (left: ChunkedContent, right: ChunkedContent) -> Bool {
+        left.digest == right.digest && left.pieces.count == right.pieces.count
+    }
+
     package func hash(into hasher: inout Hasher) { hasher.combine(digest) }
 
     /// Calls `body` with each chunk of a file of `size` bytes, in order; `index` counts holes too.
