@@ -190,7 +190,7 @@ final class StepMounts {
     private static func endWrites(to work: ActiveSnapshot) throws {
         for _ in 0..<closeChecksMax {
             if try MountTable.makeReadOnly(work.path) { return }
-            usleep(10_000)
+            poll(nil, 0, 10)
         }
         throw OperationError.invalid(
             "a process outside the step has one of the step's files open; close it before the step ends")
