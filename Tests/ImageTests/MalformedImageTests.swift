@@ -40,7 +40,10 @@ import Testing
         ),
         (#"{"schemaVersion":2,"config":\#(part),"layers":[\#(negative)]}"#, "a size of -2 bytes"),
         (#"{"schemaVersion":2,"manifests":[\#(negative)]}"#, "a size of -2 bytes"),
-        (#"{"manifests":[\#(negative.replacing("-2", with: "\(Int64.max)"))]}"#, "a size of \(Int64.max) bytes"),
+        (
+            #"{"schemaVersion":2,"manifests":[\#(negative.replacing("-2", with: "\(Int64.max)"))]}"#,
+            "a size of \(Int64.max) bytes"
+        ),
         (#"{"schemaVersion":2,"config":\#(part)}"#, "ImageManifest expected"),
         (#"{"schemaVersion":2,"config":7,"layers":[]}"#, "ImageManifest expected"),
         ("[]", "DocumentKind expected"), ("", "DocumentKind expected"),

@@ -26,6 +26,9 @@ struct ImageDocument {
 
     func decode<Value: Decodable>(_ type: Value.Type) throws -> Value {
         do { return try JSONDecoder().decode(type, from: Data(bytes)) } catch {
+            if case DecodingError.dataCorrupted(let context) = error {
+                throw malformed("\(type) expected: \(context.debugDescription)")
+            }
             throw malformed("\(type) expected: \(error)")
         }
     }
