@@ -59,6 +59,19 @@ internal import Worker
         }
     }
 
+    @Test func `streams that the client did not request are not files of the node`() async throws {
+        try await Self.with { _, container in
+            _ = try await Self.start("cat", in: container)
+            var meta = Pb_Meta()
+            // The output exceeds the capacity of a pipe.
+            let script = "[ -p /proc/self/fd/1 ] && [ -p /proc/self/fd/2 ] && cat && /bin/busybox seq 50000"
+            meta.args = ["/bin/sh", "-c", script]
+            let process = try await container.start(ProcessRequest(meta: meta, descriptors: []))
+            #expect(await Self.output(of: process) == "")
+            #expect(await process.end() == .exited(0))
+        }
+    }
+
     @Test func `additional processes share the container and are killed when the first exits`() async throws {
         try await Self.with { _, container in
             let first = try await Self.start("cat", in: container)

@@ -33,13 +33,14 @@ package struct UnixListener: Sendable {
     package func acceptConnection() -> FileDescriptor? {
         (try? acceptSocket(on: listener.number)).map(FileDescriptor.init)
     }
+}
 
-    /// Accepts a pending connection and returns the descriptor that it sends (`SCM_RIGHTS`), close-on-exec.
+extension FileDescriptor {
+    /// Returns the descriptor that the peer of this socket has sent (`SCM_RIGHTS`), close-on-exec.
     ///
-    /// OCI runtimes pass a container's terminal to their console socket in this way.
+    /// OCI runtimes pass a container's terminal in this way. It blocks unless the socket is readable.
     package func receiveDescriptor() -> FileDescriptor? {
-        guard let connection = acceptConnection() else { return nil }
-        return withExtendedLifetime(connection) { try? .checked(linux_receive_descriptor($0.number), "recvmsg", path) }
+        withExtendedLifetime(self) { try? .checked(linux_receive_descriptor($0.number), "recvmsg", "console socket") }
     }
 }
 

@@ -12,9 +12,12 @@ struct ProcessPump {
     /// The node's ends of the process's standard streams.
     struct Streams {
         var input: InputEnd?
-        var outputs: [(stream: Int, source: FileDescriptor)] = []
-        /// The socket on which the runtime sends the terminal, which then replaces the other streams.
+        /// An output without a stream number is discarded.
+        var outputs: [(stream: Int?, source: FileDescriptor)] = []
+        /// The socket on which the runtime sends the terminal.
         var console: UnixListener?
+        /// The runtime's connection to `console`, until the terminal arrives, which may never happen.
+        var consoleConnection: FileDescriptor?
     }
 
     /// A descriptor that is polled.
@@ -109,11 +112,13 @@ struct ProcessPump {
             (.runtime, runtime.pidfd.number, readable), (.wakeup, process.descriptor, readable),
         ]
         if !isCancelled { sources.append((.cancellation, cancellation.descriptor, readable)) }
-        if commands.takesOutput {
-            sources += streams.outputs.enumerated().map { (.output($0.offset), $0.element.source.number, readable) }
+        for (index, output) in streams.outputs.enumerated() where commands.takesOutput || output.stream == nil {
+            sources.append((.output(index), output.source.number, readable))
         }
         if commands.hasInput, let input = streams.input { sources.append((.input, input.number, Int16(POLLOUT))) }
-        if let console = streams.console { sources.append((.console, console.listener.number, readable)) }
+        if let console = streams.consoleConnection ?? streams.console?.listener {
+            sources.append((.console, console.number, readable))
+        }
         return sources + sockets.map { (.agent($0), $0.listener.number, readable) }
     }
 
@@ -129,9 +134,14 @@ struct ProcessPump {
     }
 
     private mutating func takeTerminal() {
-        guard let terminal = streams.console?.receiveDescriptor() else { return }
+        if streams.consoleConnection == nil { streams.consoleConnection = streams.console?.acceptConnection() }
+        guard let connection = streams.consoleConnection, connection.isReadable() else { return }
+        streams.consoleConnection = nil
+        guard let terminal = connection.receiveDescriptor() else { return }
         _ = fcntl(terminal.number, F_SETFL, fcntl(terminal.number, F_GETFL) | O_NONBLOCK)
-        streams = Streams(input: InputEnd(terminal), outputs: [(1, terminal)])
+        streams.console = nil
+        streams.input = InputEnd(terminal)
+        streams.outputs.append((1, terminal))
         hasTerminal = true
     }
 
@@ -177,7 +187,7 @@ struct ProcessPump {
         // A terminal fails with EIO once its other side is closed.
         if count < 0 { return errno == EINTR || errno == EAGAIN ? 0 : nil }
         guard count > 0 else { return nil }
-        process.add(ProcessOutput(stream: output.stream, bytes: Array(piece[..<count])))
+        if let stream = output.stream { process.add(ProcessOutput(stream: stream, bytes: Array(piece[..<count]))) }
         return count
     }
 

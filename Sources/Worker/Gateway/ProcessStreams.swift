@@ -24,33 +24,35 @@ final class InputEnd: Sendable {
 
 /// Both ends of a new process's standard streams; the runtime's ends close when this value is destroyed.
 struct ProcessStreams {
-    let input: FileDescriptor
+    /// Nil if the client sends no input.
+    let input: FileDescriptor?
     let output: FileDescriptor
     let errors: FileDescriptor
     let own: ProcessPump.Streams
 
-    /// Connects unrequested streams to `/dev/null`; a terminal arrives later through a socket in the bundle.
+    /// Unrequested outputs are pipes too, because a process can change the mode and owner of a file that it is given.
+    ///
+    /// A terminal arrives later through a socket in the bundle.
     init(_ request: ProcessRequest, in bundle: String, name: String) throws(SystemError) {
-        let nowhere = try FileDescriptor.open("/dev/null", O_RDWR)
         var own = ProcessPump.Streams()
-        var ends = [nowhere, nowhere, nowhere]
-        if request.hasTerminal {
-            own.console = try UnixListener(directory: bundle, name: Self.consoleName(name))
+        func isPiped(_ stream: Int) -> Bool { !request.hasTerminal && request.descriptors.contains(UInt32(stream)) }
+        if request.hasTerminal { own.console = try UnixListener(directory: bundle, name: Self.consoleName(name)) }
+        if isPiped(0) {
+            // Programs expect their standard input to block.
+            let pipe = try Pipe(blocksReads: true)
+            _ = fcntl(pipe.writing.number, F_SETFL, O_NONBLOCK)
+            input = pipe.reading
+            own.input = InputEnd(pipe.writing)
         } else {
-            if request.descriptors.contains(0) {
-                // Programs expect their standard input to block.
-                let pipe = try Pipe(blocksReads: true)
-                _ = fcntl(pipe.writing.number, F_SETFL, O_NONBLOCK)
-                ends[0] = pipe.reading
-                own.input = InputEnd(pipe.writing)
-            }
-            for stream in 1...2 where request.descriptors.contains(UInt32(stream)) {
-                let pipe = try Pipe()
-                ends[stream] = pipe.writing
-                own.outputs.append((stream, pipe.reading))
-            }
+            input = nil
         }
-        (input, output, errors) = (ends[0], ends[1], ends[2])
+        var ends: [FileDescriptor] = []
+        for stream in 1...2 {
+            let pipe = try Pipe()
+            ends.append(pipe.writing)
+            own.outputs.append((isPiped(stream) ? stream : nil, pipe.reading))
+        }
+        (output, errors) = (ends[0], ends[1])
         self.own = own
     }
 

@@ -108,12 +108,19 @@ struct ScopeLimitNodeTests {
             }
             #expect(error?.message.contains("confined to nodes with pool=untrusted") == true)
             // Docker's own frontend is exempt, and gets as far as its pull.
-            for (image, expected) in [("docker/dockerfile:1.7", "egress-allow"), ("other/dockerfile:1.7", "confined")] {
+            let cases: [(String, String?, String)] = [
+                ("docker/dockerfile:1.7", "docker.io/docker/dockerfile", "egress-allow"),
+                ("docker/dockerfile:1.7", nil, "confined"),
+                ("docker/dockerfile:1.7", "docker.io/other/dockerfile", "confined"),
+                ("other/dockerfile:1.7", "docker.io/other/dockerfile", "confined"),
+            ]
+            for (image, configRepository, expected) in cases {
                 var builder = DefinitionBuilder()
                 let root = builder.add(.source(.with { $0.identifier = "docker-image://docker.io/" + image }))
                 let tree = try await pull.load(try builder.definition(of: root))
                 var frontend = ContainerRequest(mounts: [.init(.with { $0.dest = "/" }, tree: .reference(tree))])
                 frontend.isFrontend = true
+                frontend.configRepository = configRepository
                 let failure = await #expect(throws: (any Error).self) { _ = try await pull.newContainer(frontend) }
                 #expect("\(String(describing: failure))".contains(expected))
             }

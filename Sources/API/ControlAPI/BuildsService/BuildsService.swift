@@ -128,12 +128,9 @@ struct BuildsService: Peerbuild_V1_Builds.SimpleServiceProtocol {
                 let step = state.next(status, now: .now - start)
                 // The history has one entry for a reference, but clients can use it for more than one thing at a time.
                 let hadActivities = await authorizer.cluster.stopActivities(of: request.ref, in: viewer.scope)
-                var isRunning = false
-                if hadActivities || status != .nothing {
-                    // Repeated, because the build may have failed over and its earlier coordinator may be back. It also
-                    // makes the nodes reject the build if its client fails over later.
-                    isRunning = await running.cancel(request.ref, in: viewer.scope)
-                }
+                // Repeated, because the build may have failed over and its earlier coordinator may be back. It also
+                // makes the nodes reject the build if its client fails over later. A build may have no record.
+                let isRunning = await running.cancel(request.ref, in: viewer.scope)
                 if hadActivities, !isRunning { return .init() }
                 hasCancelled = hasCancelled || isRunning
                 switch step {
@@ -149,6 +146,7 @@ struct BuildsService: Peerbuild_V1_Builds.SimpleServiceProtocol {
                     if hasCancelled, case .ended(let created) = status, !followed.contains(created) { return .init() }
                     let end = record.hasError ? "failed" : "succeeded"
                     throw RPCError(code: .failedPrecondition, message: "build \(request.ref) has already \(end)")
+                case .unknown where hasCancelled: return .init()
                 case .unknown: throw await unknown(request.ref, in: history)
                 case .lost: throw Self.lost(request.ref)
                 }

@@ -28,7 +28,7 @@ struct FrontendImage: Sendable {
     let runner: FrontendRunner
 
     func run() async throws -> BuildResult {
-        let (definition, bytes) = try await loading { try await resolve() }
+        let (definition, bytes, repository) = try await loading { try await resolve() }
         let config = try FrontendImageConfig(bytes)
         if let missing = config.missingCapability(attributes["frontend.caps"], hasInputs: !inputs.isEmpty) {
             var error = BuildError("the frontend image \(name) has no capability \(missing); use a newer one")
@@ -42,6 +42,7 @@ struct FrontendImage: Sendable {
                 mounts: [.init(mount, tree: .reference(try await handle.load(definition)))],
                 network: config.isOffline ? .none : .unset)
             wanted.isFrontend = true
+            wanted.configRepository = repository
             return try await handle.newContainer(wanted)
         }
         do {
@@ -71,10 +72,10 @@ struct FrontendImage: Sendable {
         }
     }
 
-    /// Returns the graph of the image's files, and its config.
+    /// Returns the graph of the image's files, its config, and the repository of a config from a registry.
     ///
     /// A named context for the image replaces it.
-    private func resolve() async throws -> (Pb_Definition, [UInt8]) {
+    private func resolve() async throws -> (Pb_Definition, [UInt8], String?) {
         let context = NamedContext.value(of: name, for: .host, in: attributes) ?? "docker-image:" + name
         let scheme = context.prefix { $0 != ":" }
         let rest = String(context.dropFirst(scheme.count + 1).trimmingPrefix("//"))
@@ -85,14 +86,15 @@ struct FrontendImage: Sendable {
         case "input":
             guard let input = inputs[rest] else { throw BuildError("invalid input \(rest) for \(name)") }
             let config = try NamedContext.config(ofInput: rest, for: .host, in: attributes)
-            return (input, config.isEmpty ? Array("{}".utf8) : config)
+            return (input, config.isEmpty ? Array("{}".utf8) : config, nil)
         default:
             throw BuildError(
                 "the context \(name)=\(context) is not an image; use docker-image://, oci-layout:// or a bake target")
         }
         var builder = DefinitionBuilder()
         let image = builder.add(.source(resolved.source), platform: .host)
-        return (try builder.definition(of: image), resolved.config)
+        let repository = try resolved.source.imageName.map { try Reference(parsing: $0).name }
+        return (try builder.definition(of: image), resolved.config, scheme == "docker-image" ? repository : nil)
     }
 
     private func resolve(layout text: String) async throws -> (source: Pb_SourceOp, config: [UInt8]) {

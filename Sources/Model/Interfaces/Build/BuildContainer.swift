@@ -69,6 +69,8 @@ package struct ContainerRequest: Sendable {
     package var platform: Pb_Platform?
     /// Whether it runs a frontend image, the only kind of container that a dry run allows.
     package var isFrontend = false
+    /// The repository from which a frontend's config was pulled; nil if the client has supplied the config.
+    package var configRepository: String?
 
     package init(
         mounts: [Mount], network: Pb_NetMode = .unset, hostname: String = "", extraHosts: [Pb_HostIP] = [],

@@ -9,6 +9,7 @@ internal import Interfaces
 internal import LLB
 internal import OCI
 internal import Synchronization
+internal import Tasks
 package import Worker
 
 /// What gateway containers need to run next to a node's steps.
@@ -51,13 +52,14 @@ extension Build {
 
     /// Whether a container is a release of `docker/dockerfile`, which like the built-in frontend only reads the build.
     ///
-    /// The graph has the image that named contexts and source policies have left.
+    /// The graph has the image that named contexts and source policies have left. The config chooses the program,
+    /// so it must be from the same repository.
     private func isDockerfileFrontend(_ container: ContainerRequest) -> Bool {
         guard container.isFrontend, container.mounts.count == 1, case .reference(let root) = container.mounts[0].tree,
             let vertices = graph(of: root)?.vertices, vertices.count == 1, let name = vertices[0].source?.imageName,
             let image = try? Reference(parsing: name)
         else { return false }
-        return DockerfileBuild.repositories.contains(image.name)
+        return DockerfileBuild.repositories.contains(image.name) && container.configRepository == image.name
     }
 
     private func openContainer(_ wanted: ContainerRequest, in held: LayerPins) async throws -> GatewayContainer {
@@ -116,6 +118,9 @@ final class OpenContainers: Sendable {
     /// The longest wait for the scope's share of containers; a bake starts the frontends of all its targets at once.
     static let timeout = Duration.seconds(300)
 
+    /// How long the end of a build waits for its containers, whose cache mounts may be locked by any step.
+    private static let releaseTimeouts = (succeeded: Duration.seconds(30), failed: Duration.seconds(5))
+
     private struct State {
         var containers: [ObjectIdentifier: GatewayContainer] = [:]
         var isOver = false
@@ -136,14 +141,27 @@ final class OpenContainers: Sendable {
         state.withLock { $0.containers[ObjectIdentifier(container)] = nil }
     }
 
-    /// Releases all containers and accepts no more.
-    func end() async {
+    /// Starts to release all containers, which first kills their processes, and accepts no more.
+    func end() -> [Promise<Void>] {
         let containers = state.withLock { state in
             state.isOver = true
             return Array(state.containers.values)
         }
-        await withDiscardingTaskGroup { group in
-            for container in containers { group.addTask { try? await container.release() } }
+        return containers.map { container in
+            let released = Promise<Void>()
+            Task {
+                try? await container.release()
+                released.fulfil(())
+            }
+            return released
+        }
+    }
+
+    /// Waits for the releases that `end` has started; those that take too long continue.
+    static func wait(for releases: [Promise<Void>], hasFailed: Bool) async {
+        guard !releases.isEmpty else { return }
+        _ = try? await withTimeout(hasFailed ? releaseTimeouts.failed : releaseTimeouts.succeeded) {
+            for release in releases { try await release.value }
         }
     }
 }

@@ -426,23 +426,31 @@ final class Build: BuildHandle {
         await end(failure: reason)
     }
 
+    /// Stops everything that the build runs, and only then waits for it, for a limited time.
+    ///
+    /// Nothing that a client can delay may be awaited before the solver has ended the build.
     private func end(failure: String? = nil) async {
         guard !isOver.exchange(true, ordering: .acquiringAndReleasing) else { return }
         proxy.policy.withLock { $0 = nil }
-        await containers.end()
+        let releases = containers.end()
         debugSnapshots.end()
         await closeTimeline(failure: failure)
         if request.listing.isListed || request.isDryRun {
             let recording = await InputRecording(of: self)
             inputs.withLock { $0 = recording }
         }
-        await node.solver.end(id)
-        // Ends the client's remaining calls, which could otherwise go on downloading for a build that nobody sees.
-        stopReason.fail(CancellationError())
+        // A task of its own, because the end of the build's calls may cancel the caller.
+        await Task {
+            await node.solver.end(id) { [self] in
+                // Ends the exports and the client's remaining calls.
+                stopReason.fail(CancellationError())
+                progress.closeOpenVertices()
+            }
+            await OpenContainers.wait(for: releases, hasFailed: failure != nil)
+        }.value
         node.inputProvenance.forget(request.reference)
         blobs.end()
         memory.end()
-        progress.closeOpenVertices()
         progress.log.end()
         await onEnd(self)
     }

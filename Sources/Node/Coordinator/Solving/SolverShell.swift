@@ -89,7 +89,9 @@ package actor SolverShell: NodeComponent, ResultUser {
     /// Ends a build: cancels the work that only it needed and releases its leases.
     ///
     /// If the build has refreshed results, all live nodes have the invalidations when this returns.
-    package func end(_ build: BuildID) async {
+    ///
+    /// `onStop` is called once the build's steps are cancelled, before any wait for other nodes.
+    package func end(_ build: BuildID, onStop: @Sendable () -> Void = {}) async {
         let hasExpired = expiredKeys.removeValue(forKey: build) != nil
         let hasRefreshed = hasExpired || clients[build]?.refreshes == true
         let (holders, reference) = (leaseHolders(of: build), clients[build]?.identity.id)
@@ -106,6 +108,7 @@ package actor SolverShell: NodeComponent, ResultUser {
         remoteSources = remoteSources.filter { solver.vertex($0.key) != nil }
         (lazyRequests[build], unpulledResults[build]) = (nil, nil)
         failRequests(of: build, with: CancellationError())
+        onStop()
         if hasRefreshed { await records.invalidations.flush() }
         if let holders, let reference { await releaseLeases(of: reference, at: holders) }
     }

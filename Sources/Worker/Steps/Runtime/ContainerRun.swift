@@ -81,11 +81,29 @@ struct ContainerRun {
         return process
     }
 
+    /// Returns an empty standard input whose mode and owner a container cannot change for the node.
+    ///
+    /// It is a null device if possible, because some programs read their input only if it is a pipe.
+    private func emptyInput() throws(SystemError) -> FileDescriptor {
+        let (path, nullDevice) = (bundle + "/null", dev_t(1 << 8 | 3))
+        if mknod(path, S_IFCHR | 0o666, nullDevice) == 0 {
+            defer { unlink(path) }
+            chmod(path, 0o666)
+            if let device = try? FileDescriptor.open(path, O_RDONLY) { return device }
+        }
+        // The owner of the host's device is not mapped in the user namespace of a rootless node.
+        if let status = stat.of("/dev/null", followingLinks: true), status.st_uid != 0, UserNamespace.current != nil {
+            return try FileDescriptor.open("/dev/null", O_RDONLY)
+        }
+        return try Pipe(blocksReads: true).reading
+    }
+
     /// Starts the runtime with a subcommand, in the step's cgroup.
     func launch(
         _ command: [String], log: String, input: FileDescriptor?, output: FileDescriptor, errors: FileDescriptor
     ) throws(SystemError) -> ChildProcess {
         let options = placement == nil ? [] : ["--cgroup-manager", "disabled"]
+        let input = if let input { input } else { try emptyInput() }
         return try ChildProcess(
             [runtime.path, "--root", stateDirectory, "--log", log, "--log-format", "json"] + options + command,
             environment: Self.environment, directory: bundle, input: input, output: output, errors: errors,
