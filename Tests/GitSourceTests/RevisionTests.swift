@@ -90,4 +90,11 @@ import Testing
         }
         #expect(GitOutputParser.errorOutput(Array("Counting:  1% (1/9)\rfatal: gone".utf8)) == "fatal: gone")
     }
+
+    @Test func `an invalid proxy is reported without its URL`() {
+        for problem in ["fatal: Invalid proxy URL", "fatal: unable to access: Unsupported proxy"] {
+            let output = GitOutputParser.errorOutput(Array("\(problem) 'http://ann:marker@proxy/a'".utf8))
+            #expect(output == problem + "; check the proxy variables of the node")
+        }
+    }
 }

@@ -52,6 +52,15 @@ import Testing
         for server in [server, proxy] { try await server.stop() }
     }
 
+    @Test func `the error for an invalid proxy omits its password`() async {
+        let client = HTTPClient(environment: HTTPEnvironment(["HTTP_PROXY": "http://ann:marker@127.0.0.1:port"]))
+        let error = await #expect(throws: HTTPError.self) {
+            _ = try await client.send(HTTPRequest(url: "http://outside.invalid/"))
+        }
+        #expect(error?.description.contains("check HTTP_PROXY") == true)
+        #expect(error?.description.contains("marker") == false)
+    }
+
     @Test func `an authority is trusted through SSL_CERT_FILE or SSL_CERT_DIR`() async throws {
         let (files, other) = (try DockerRegistry.certificates(), try DockerRegistry.certificates())
         defer { for directory in [files, other] { try? FileManager.default.removeItem(atPath: directory) } }

@@ -253,6 +253,10 @@ struct GitOutputParser: Sendable {
         let line = String(decoding: bytes, as: UTF8.self)
         let text = line.drop { $0 == " " }
         guard !text.isEmpty else { return nil }
+        // git and libcurl quote the node's proxy URL with its password.
+        if let problem = text.firstRange(of: "Invalid proxy URL") ?? text.firstRange(of: "Unsupported proxy") {
+            return .line(String(text[..<problem.upperBound]) + "; check the proxy variables of the node")
+        }
         guard let percent = text.firstRange(of: "% ("), let colon = text[..<percent.lowerBound].lastIndex(of: ":")
         else {
             return .line(String(text))

@@ -108,6 +108,10 @@ final class CurlTransfer {
             return .failure(HTTPError(.connect, "dial tcp: lookup \(name): no such host", retryReason: .unknownHost))
         }
         let detail = String(cString: errorBuffer)
+        // libcurl quotes the proxy's URL with its password, and clients see this error.
+        if detail.hasPrefix("Unsupported proxy") {
+            return .failure(HTTPError(.connect, "the proxy's URL is not valid; check HTTP_PROXY and HTTPS_PROXY"))
+        }
         let text = detail.isEmpty ? String(cString: curl_easy_strerror(code)) : detail
         let reason: RetryReason? = code == CURLE_OPERATION_TIMEDOUT ? .timeout : nil
         return .failure(HTTPError(kind(of: code, detail: detail), text, retryReason: reason))
