@@ -67,6 +67,20 @@ struct SavedImageIndexTests {
         }
     }
 
+    @Test func `a cancelled save sets no tag`() async throws {
+        try await TestCluster.with(1) { cluster in
+            let node = cluster.nodes[0]
+            let image = try Self.image("manifest", at: node)
+            await withTaskGroup(of: Void.self) { group in
+                group.cancelAll()
+                group.addTask { _ = try? await node.savedImages.save([image]) }
+            }
+            #expect(await Self.found(at: node) == nil)
+            _ = try await node.savedImages.save([image])
+            #expect(await Self.found(at: node)?.root == image.root)
+        }
+    }
+
     @Test func `a lost blob and a lost holder are replaced`() async throws {
         try await TestCluster.with(3, change: Self.repairSoon) { cluster in
             let first = cluster.nodes[0]

@@ -263,6 +263,8 @@ extension SavedImageService: SavedImageWriter {
                 "cannot save \(revoked.repository): the build has used results that `peerbuild cache revoke` has "
                     + "revoked meanwhile; run it again")
         }
+        // Nothing above notices a cancelled build if the only holder is this node.
+        try Task.checkCancellation()
         var previous: [SavedImage] = []
         let entries = try await store.index.update { table in
             let time = Int64(UnixTime.milliseconds)

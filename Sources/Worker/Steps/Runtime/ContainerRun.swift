@@ -25,6 +25,8 @@ struct ContainerRun {
     var sharesPIDNamespace = false
 
     private static let pieceBytes = 64 << 10
+    /// The most reads of a stream after the exit: more than a pipe holds, but a process elsewhere may keep writing.
+    private static let restReadsMax = 1_024
     /// The interval between attempts to kill the processes of a cancelled step.
     static let killIntervalMilliseconds: Int32 = 10
     /// The number of attempts after which the runtime itself is killed.
@@ -165,7 +167,8 @@ struct ContainerRun {
         }
         // The container has exited, but its last output is still in the pipes.
         for index in streams.indices where requests[index].fd >= 0 {
-            while streams[index].isReadable(), forward(streams[index], index + 1, &piece, &log) {}
+            var rest = Self.restReadsMax
+            while rest > 0, streams[index].isReadable(), forward(streams[index], index + 1, &piece, &log) { rest -= 1 }
         }
         return (process.wait(), unavailableReason)
     }
