@@ -89,10 +89,11 @@ final class StepContainer {
         network = lease
         let root = try mountAll()
         let process = try resolveProcess(meta, secrets: request.environmentSecrets)
+        let resolved = try mounts.resolved(hasTerminal: hasTerminal, sharesCaches: !request.context.scope.isRoot)
         try mounts.makeStubs(removesParents: meta.removeMountStubsRecursive)
         var specification = OCIRuntimeSpec(
             rootPath: root.path, isRootReadOnly: request.root.readonly, process: process, hostname: hostname,
-            mounts: mounts.mounts, ulimits: meta.ulimit, resources: request.resources,
+            mounts: resolved, ulimits: meta.ulimit, resources: request.resources,
             cgroup: (isNested ? cgroup.inner : cgroup).path, isInsecure: isInsecure,
             forbidsNewPrivileges: configuration.forbidsNewPrivileges,
             sharesPIDNamespace: configuration.sharesPIDNamespace, hasTerminal: hasTerminal)

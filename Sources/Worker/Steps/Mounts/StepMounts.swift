@@ -19,6 +19,7 @@ final class StepMounts {
         var tree: RootedTree?
         /// Whether the node can create mount points and the working directory in `tree`.
         var isWritable = true
+        var isCache = false
     }
 
     private let snapshots: SnapshotStore
@@ -69,6 +70,7 @@ final class StepMounts {
             case .cache:
                 guard let lease = caches[position] else { preconditionFailure("no lease for cache mount \(position)") }
                 append(bind(lease.path, at: mount.dest, mount.readonly ? ["ro"] : ["rw"]), content: lease.path)
+                contents[contents.count - 1].isCache = true
             case .tmpfs: addTmpfs(mount)
             case .secret: try addSecret(mount, position, secrets)
             case .ssh: try addSocket(mount, position)
@@ -93,18 +95,25 @@ final class StepMounts {
                 options: hasBind ? mount.options : ["rbind"] + mount.options))
     }
 
-    /// Creates the missing mount points; must be called after all mounts have been added.
-    func makeStubs(removesParents: Bool) throws {
+    /// Returns the mounts for the runtime, whose destinations have no links; call it after all have been added.
+    ///
+    /// With `sharesCaches`, untrusted processes may be writing to the cache mounts.
+    func resolved(hasTerminal: Bool, sharesCaches: Bool) throws -> [OCIRuntimeSpec.Mount] {
         // The runtime creates entries in /dev before it confines itself to the root.
         if let status = root?.status(.init(components: [Array("dev".utf8)], existing: 1)), !status.isDirectory {
             throw OperationError.invalid("/dev of the step's root file system is not a directory; remove it")
         }
-        for (index, mount) in mounts.enumerated() {
-            guard let owner = owner(of: mount.destination, after: index),
-                (try? owner.tree.resolve(owner.path))?.components == []
-            else { continue }
-            throw OperationError.invalid("mount \(mount.destination) would replace the root; choose another target")
+        var points = try MountPoints(root: root, hasTerminal: hasTerminal)
+        return try zip(mounts, contents.dropFirst()).map { mount, content in
+            var mount = mount
+            mount.destination = try points.add(
+                mount.destination, tree: content.tree, isShared: sharesCaches && content.isCache)
+            return mount
         }
+    }
+
+    /// Creates the missing mount points; must be called after all mounts have been added.
+    func makeStubs(removesParents: Bool) throws {
         let system = ["/proc", "/dev", "/sys"]
         for path in system { try makeStub(path, after: 0, isDirectory: true, removesParents) }
         for (index, mount) in mounts.enumerated() {
