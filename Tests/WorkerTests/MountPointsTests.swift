@@ -7,7 +7,7 @@ import Testing
 
 @Suite struct MountPointsTests {
     /// Resolves `destination` in a root with some links, and with a second tree mounted at `/m`.
-    private func resolve(_ destination: String, hasTerminal: Bool = false, isShared: Bool = false) throws -> String {
+    private func resolve(_ destination: String, hasTerminal: Bool = false, isInScope: Bool = false) throws -> String {
         let files = FileManager.default
         let top = files.temporaryDirectory.path + "/peerbuild-mount-points-" + UUID().uuidString
         defer { try? files.removeItem(atPath: top) }
@@ -19,9 +19,9 @@ import Testing
             "/other/up": "/top", "/other/run": "../var/run",
         ]
         for (path, target) in links { try files.createSymbolicLink(atPath: top + path, withDestinationPath: target) }
-        var points = try MountPoints(root: RootedTree(top + "/root"), hasTerminal: hasTerminal)
-        _ = try points.add("/m", tree: RootedTree(top + "/other"), isShared: isShared)
-        return try points.add(destination, tree: nil, isShared: false)
+        var points = try MountPoints(root: RootedTree(top + "/root"), hasTerminal: hasTerminal, isInScope: isInScope)
+        _ = try points.add("/m", tree: RootedTree(top + "/other"), isCache: true)
+        return try points.add(destination, tree: nil, isCache: false)
     }
 
     @Test(arguments: [
@@ -38,14 +38,37 @@ import Testing
     }
 
     @Test(arguments: ["/dev", "/devices", "/m/up/dev/pts"])
-    func `a mount replaces the devices only without a terminal`(destination: String) throws {
+    func `a mount replaces the devices only without a terminal and outside scopes`(destination: String) throws {
         #expect(try resolve(destination).hasPrefix("/dev"))
         #expect(throws: OperationError.self) { try resolve(destination, hasTerminal: true) }
+        #expect(throws: OperationError.self) { try resolve(destination, isInScope: true) }
+    }
+
+    @Test func `in a scope, no mount is inside a cache mount among the devices`() throws {
+        var points = try MountPoints(root: nil, hasTerminal: false, isInScope: true)
+        #expect(try points.add("/dev/shm", tree: nil, isCache: true) == "/dev/shm")
+        #expect(throws: OperationError.self) { try points.add("/dev/shm/x", tree: nil, isCache: false) }
+    }
+
+    @Test func `the devices are mounted after everything else`() throws {
+        let mounts = ["/dev/x", "/devices", "/m"].map {
+            OCIRuntimeSpec.Mount(destination: $0, type: "tmpfs", source: "tmpfs", options: [])
+        }
+        let user = try StepUser.resolve("", accounts: UserDatabase(of: RootedTree("/")))
+        let specification = OCIRuntimeSpec(
+            rootPath: "/", isRootReadOnly: false,
+            process: .init(arguments: [], environment: [], directory: "/", user: user), hostname: "h", mounts: mounts,
+            ulimits: [], resources: nil, cgroup: "c", isInsecure: false, forbidsNewPrivileges: false)
+        #expect(
+            specification.orderedMounts.map(\.destination) == [
+                "/proc", "/sys", "/sys/fs/cgroup", "/devices", "/m", "/dev", "/dev/pts", "/dev/shm", "/dev/mqueue",
+                "/dev/x",
+            ])
     }
 
     @Test func `with a terminal, no mount is inside a tree that others can change`() throws {
-        #expect(try resolve("/m/x", isShared: true) == "/m/x")
-        #expect(try resolve("/x", hasTerminal: true, isShared: true) == "/x")
-        #expect(throws: OperationError.self) { try resolve("/m/x", hasTerminal: true, isShared: true) }
+        #expect(try resolve("/m/x", isInScope: true) == "/m/x")
+        #expect(try resolve("/x", hasTerminal: true, isInScope: true) == "/x")
+        #expect(throws: OperationError.self) { try resolve("/m/x", hasTerminal: true, isInScope: true) }
     }
 }

@@ -89,7 +89,7 @@ final class StepContainer {
         network = lease
         let root = try mountAll()
         let process = try resolveProcess(meta, secrets: request.environmentSecrets)
-        let resolved = try mounts.resolved(hasTerminal: hasTerminal, sharesCaches: !request.context.scope.isRoot)
+        let resolved = try mounts.resolved(hasTerminal: hasTerminal, isInScope: !request.context.scope.isRoot)
         try mounts.makeStubs(removesParents: meta.removeMountStubsRecursive)
         var specification = OCIRuntimeSpec(
             rootPath: root.path, isRootReadOnly: request.root.readonly, process: process, hostname: hostname,

@@ -16,11 +16,14 @@ struct MountPoints {
 
     /// Whether the runtime will create `/dev/console`.
     private let hasTerminal: Bool
-    private var mounted: [(path: Path, tree: RootedTree?, isShared: Bool)]
+    /// Whether the build is in a scope, so that untrusted processes supply its trees and may be changing its caches.
+    private let isInScope: Bool
+    private var mounted: [(path: Path, tree: RootedTree?, isCache: Bool)]
     private var procPath: Path = []
 
     /// Starts with the root file system and the runtime's own mounts.
-    init(root: RootedTree?, hasTerminal: Bool) throws {
+    init(root: RootedTree?, hasTerminal: Bool, isInScope: Bool) throws {
+        self.isInScope = isInScope
         self.hasTerminal = hasTerminal
         mounted = [([], root, false)]
         for destination in ["/proc", "/dev", "/sys"] {
@@ -32,16 +35,15 @@ struct MountPoints {
 
     /// Adds a mount, and returns its destination without links.
     ///
-    /// `tree` has the mount's files, unless it has no links. With `isShared`, an untrusted process may change them
-    /// before the runtime has used them.
-    mutating func add(_ destination: String, tree: RootedTree?, isShared: Bool) throws -> String {
+    /// `tree` has the mount's files, unless it has no links.
+    mutating func add(_ destination: String, tree: RootedTree?, isCache: Bool) throws -> String {
         let path = try resolve(destination)
         let bytes = RootedTree.Location(components: path, existing: 0).bytes
         guard !isReserved(path), let text = String(validating: bytes, as: UTF8.self) else {
             let shown = String(decoding: bytes, as: UTF8.self)
             throw OperationError.invalid("mount \(destination) would replace \(shown); choose another target")
         }
-        mounted.append((path, tree, isShared))
+        mounted.append((path, tree, isCache))
         return text
     }
 
@@ -51,7 +53,8 @@ struct MountPoints {
             let entry = path[procPath.count]
             return Self.processEntries.contains(entry) || entry.allSatisfy { isdigit(Int32($0)) != 0 }
         }
-        return hasTerminal && (path == [Self.dev] || path.starts(with: [Self.dev, Array("pts".utf8)]))
+        guard hasTerminal || isInScope else { return false }
+        return path == [Self.dev] || path.starts(with: [Self.dev, Array("pts".utf8)])
     }
 
     private func resolve(_ destination: String) throws -> Path {
@@ -65,10 +68,10 @@ struct MountPoints {
             path.append(name)
             guard let owner = mounted.last(where: { path.starts(with: $0.path) }), path.count > owner.path.count
             else { continue }
-            guard !hasTerminal || !owner.isShared else {
+            if isInScope, owner.isCache, hasTerminal || path.first == Self.dev {
                 throw OperationError.invalid(
-                    "mount \(destination) is inside a cache mount, which a container with a terminal cannot have in a "
-                        + "scope; move one of them, or start the first process without a terminal")
+                    "mount \(destination) is inside a cache mount, which a scope allows neither below /dev nor in a "
+                        + "container with a terminal; move one of them")
             }
             let location = RootedTree.Location(components: Array(path.dropFirst(owner.path.count)), existing: 0)
             guard let tree = owner.tree, tree.status(location)?.fileType == S_IFLNK else { continue }

@@ -67,7 +67,7 @@ struct OCIRuntimeSpec {
         return JSONValue([
             "ociVersion": "1.0.2", "process": processJSON,
             "root": JSONValue(["path": rootPath, "readonly": isRootReadOnly]),
-            "hostname": hostname, "mounts": (systemMounts + mounts).map(Self.json), "linux": linux,
+            "hostname": hostname, "mounts": orderedMounts.map(Self.json), "linux": linux,
             "annotations": program.map { JSONValue([SeccompFilter.annotation: $0]) },
             "hooks": hooks.isEmpty ? nil : JSONValue.object(hooksByTime),
         ]).compact
@@ -87,6 +87,16 @@ struct OCIRuntimeSpec {
             "rlimits": ulimits.map(Self.json), "oomScoreAdj": Self.oomScoreAdjustment,
             "noNewPrivileges": forbidsNewPrivileges && !isInsecure,
         ])
+    }
+
+    /// All mounts, with those of `/dev` last.
+    ///
+    /// Another step can redirect a mount inside a cache mount by changing a link. If it lands on `/dev`, whose entries
+    /// the runtime opens with all its privileges, the runtime's own `/dev` covers it.
+    var orderedMounts: [Mount] {
+        let all = systemMounts + mounts
+        func isInDev(_ mount: Mount) -> Bool { StepMounts.components(mount.destination).first == "dev" }
+        return all.filter { !isInDev($0) } + all.filter(isInDev)
     }
 
     private var systemMounts: [Mount] {
