@@ -7,7 +7,7 @@ import Testing
 
 @Suite struct MountPointsTests {
     /// Resolves `destination` in a root with some links, and with a second tree mounted at `/m`.
-    private func resolve(_ destination: String, hasTerminal: Bool = false, isInScope: Bool = false) throws -> String {
+    private func resolve(_ destination: String, isGateway: Bool = false, isInScope: Bool = false) throws -> String {
         let files = FileManager.default
         let top = files.temporaryDirectory.path + "/peerbuild-mount-points-" + UUID().uuidString
         defer { try? files.removeItem(atPath: top) }
@@ -19,7 +19,7 @@ import Testing
             "/other/up": "/top", "/other/run": "../var/run",
         ]
         for (path, target) in links { try files.createSymbolicLink(atPath: top + path, withDestinationPath: target) }
-        var points = try MountPoints(root: RootedTree(top + "/root"), hasTerminal: hasTerminal, isInScope: isInScope)
+        var points = try MountPoints(root: RootedTree(top + "/root"), isGateway: isGateway, isInScope: isInScope)
         _ = try points.add("/m", tree: RootedTree(top + "/other"), isCache: true)
         return try points.add(destination, tree: nil, isCache: false)
     }
@@ -29,7 +29,7 @@ import Testing
         ("/var/run/../x", "/x"), ("/dev/shm", "/dev/shm"), ("/proc/meminfo", "/proc/meminfo"),
     ])
     func `links are followed from one mount into another`(destination: String, expected: String) throws {
-        #expect(try resolve(destination, hasTerminal: true) == expected)
+        #expect(try resolve(destination, isGateway: true) == expected)
     }
 
     @Test(arguments: ["/top", "/m/up", "/m/..", "/m/up/proc", "/proc/self/x", "/proc/1", "/loop"])
@@ -38,14 +38,14 @@ import Testing
     }
 
     @Test(arguments: ["/dev", "/devices", "/m/up/dev/pts"])
-    func `a mount replaces the devices only without a terminal and outside scopes`(destination: String) throws {
+    func `a mount replaces the devices only in a step of the root scope`(destination: String) throws {
         #expect(try resolve(destination).hasPrefix("/dev"))
-        #expect(throws: OperationError.self) { try resolve(destination, hasTerminal: true) }
+        #expect(throws: OperationError.self) { try resolve(destination, isGateway: true) }
         #expect(throws: OperationError.self) { try resolve(destination, isInScope: true) }
     }
 
     @Test func `in a scope, no mount is inside a cache mount among the devices`() throws {
-        var points = try MountPoints(root: nil, hasTerminal: false, isInScope: true)
+        var points = try MountPoints(root: nil, isGateway: false, isInScope: true)
         #expect(try points.add("/dev/shm", tree: nil, isCache: true) == "/dev/shm")
         #expect(throws: OperationError.self) { try points.add("/dev/shm/x", tree: nil, isCache: false) }
     }
@@ -66,9 +66,9 @@ import Testing
             ])
     }
 
-    @Test func `with a terminal, no mount is inside a tree that others can change`() throws {
+    @Test func `in a gateway container, no mount is inside a tree that others can change`() throws {
         #expect(try resolve("/m/x", isInScope: true) == "/m/x")
-        #expect(try resolve("/x", hasTerminal: true, isInScope: true) == "/x")
-        #expect(throws: OperationError.self) { try resolve("/m/x", hasTerminal: true, isInScope: true) }
+        #expect(try resolve("/x", isGateway: true, isInScope: true) == "/x")
+        #expect(throws: OperationError.self) { try resolve("/m/x", isGateway: true, isInScope: true) }
     }
 }

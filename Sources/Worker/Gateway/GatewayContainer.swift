@@ -117,7 +117,8 @@ package final class GatewayContainer: BuildContainer {
                 try step.op.check(entitlements: step.context.entitlements)
                 let runtime = try ContainerRuntime(configured: steps.configuration.runtimePath)
                 parts.container.request = step
-                let (run, specification) = try parts.container.prepareRun(runtime, hasTerminal: request.hasTerminal)
+                let (run, specification) = try parts.container.prepareRun(
+                    runtime, isGateway: true, hasTerminal: request.hasTerminal)
                 let command = ["run", "--bundle", run.bundle]
                 // Only the scope's step timeout applies: the container holds none of the node's slots.
                 let subject = parts.container.limit(timeout: .zero)

@@ -76,7 +76,7 @@ final class StepContainer {
 
     /// Prepares the cgroup, network, mounts and OCI bundle, and returns a run that is ready to start.
     func prepareRun(
-        _ runtime: ContainerRuntime, hasTerminal: Bool = false
+        _ runtime: ContainerRuntime, isGateway: Bool = false, hasTerminal: Bool = false
     ) throws -> (run: ContainerRun, specification: OCIRuntimeSpec) {
         let (configuration, meta) = (executor.configuration, request.op.meta)
         if account.isUntrusted { try meta.checkUntrustedLimits() }
@@ -89,7 +89,7 @@ final class StepContainer {
         network = lease
         let root = try mountAll()
         let process = try resolveProcess(meta, secrets: request.environmentSecrets)
-        let resolved = try mounts.resolved(hasTerminal: hasTerminal, isInScope: !request.context.scope.isRoot)
+        let resolved = try mounts.resolved(isGateway: isGateway, isInScope: !request.context.scope.isRoot)
         try mounts.makeStubs(removesParents: meta.removeMountStubsRecursive)
         var specification = OCIRuntimeSpec(
             rootPath: root.path, isRootReadOnly: request.root.readonly, process: process, hostname: hostname,

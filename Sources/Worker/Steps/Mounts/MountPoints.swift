@@ -14,17 +14,17 @@ struct MountPoints {
     /// With the process IDs, these are the entries of `/proc` that contain links to other file systems.
     private static let processEntries = Set(["self", "thread-self", "net", "mounts"].map { Array($0.utf8) })
 
-    /// Whether the runtime will create `/dev/console`.
-    private let hasTerminal: Bool
+    /// Whether it is a gateway container, in which the runtime may create a terminal and start further processes.
+    private let isGateway: Bool
     /// Whether the build is in a scope, so that untrusted processes supply its trees and may be changing its caches.
     private let isInScope: Bool
     private var mounted: [(path: Path, tree: RootedTree?, isCache: Bool)]
     private var procPath: Path = []
 
     /// Starts with the root file system and the runtime's own mounts.
-    init(root: RootedTree?, hasTerminal: Bool, isInScope: Bool) throws {
+    init(root: RootedTree?, isGateway: Bool, isInScope: Bool) throws {
         self.isInScope = isInScope
-        self.hasTerminal = hasTerminal
+        self.isGateway = isGateway
         mounted = [([], root, false)]
         for destination in ["/proc", "/dev", "/sys"] {
             let path = try resolve(destination)
@@ -53,7 +53,7 @@ struct MountPoints {
             let entry = path[procPath.count]
             return Self.processEntries.contains(entry) || entry.allSatisfy { isdigit(Int32($0)) != 0 }
         }
-        guard hasTerminal || isInScope else { return false }
+        guard isGateway || isInScope else { return false }
         return path == [Self.dev] || path.starts(with: [Self.dev, Array("pts".utf8)])
     }
 
@@ -68,10 +68,10 @@ struct MountPoints {
             path.append(name)
             guard let owner = mounted.last(where: { path.starts(with: $0.path) }), path.count > owner.path.count
             else { continue }
-            if isInScope, owner.isCache, hasTerminal || path.first == Self.dev {
+            if isInScope, owner.isCache, isGateway || path.first == Self.dev {
                 throw OperationError.invalid(
                     "mount \(destination) is inside a cache mount, which a scope allows neither below /dev nor in a "
-                        + "container with a terminal; move one of them")
+                        + "gateway container; move one of them")
             }
             let location = RootedTree.Location(components: Array(path.dropFirst(owner.path.count)), existing: 0)
             guard let tree = owner.tree, tree.status(location)?.fileType == S_IFLNK else { continue }

@@ -96,12 +96,12 @@ final class StepMounts {
     }
 
     /// Returns the mounts for the runtime, whose destinations have no links; call it after all have been added.
-    func resolved(hasTerminal: Bool, isInScope: Bool) throws -> [OCIRuntimeSpec.Mount] {
+    func resolved(isGateway: Bool, isInScope: Bool) throws -> [OCIRuntimeSpec.Mount] {
         // The runtime creates entries in /dev before it confines itself to the root.
         if let status = root?.status(.init(components: [Array("dev".utf8)], existing: 1)), !status.isDirectory {
             throw OperationError.invalid("/dev of the step's root file system is not a directory; remove it")
         }
-        var points = try MountPoints(root: root, hasTerminal: hasTerminal, isInScope: isInScope)
+        var points = try MountPoints(root: root, isGateway: isGateway, isInScope: isInScope)
         return try zip(mounts, contents.dropFirst()).map { mount, content in
             var mount = mount
             mount.destination = try points.add(mount.destination, tree: content.tree, isCache: content.isCache)
