@@ -95,7 +95,10 @@ package final class RecordingCredentials: CredentialSource {
 
     package func credentials(forHost host: String) async throws -> RegistryCredentials? {
         let fixed = try await base.credentials(forHost: host)
-        if let fixed, !fixed.secret.isEmpty { used.withLock { _ = $0.insert(CredentialsHash(fixed, host: host)) } }
+        // Some registries take a token as the user name, with an empty password.
+        if let fixed, !fixed.secret.isEmpty || !fixed.username.isEmpty {
+            used.withLock { _ = $0.insert(CredentialsHash(fixed, host: host)) }
+        }
         return fixed
     }
 

@@ -87,7 +87,10 @@ package struct CachedLayers: Sendable {
         }
         var entries = entries
         for index in entries.indices where !entries[index].isMutable {
-            if let owner = owners[entries[index].id] { entries[index].owner = owner }
+            guard let owner = owners[entries[index].id] else { continue }
+            // The description is from the scope that stored the layer first, and may name its URL or command.
+            if !owner.scope.contains(entries[index].owner.scope) { entries[index].text = "" }
+            entries[index].owner = owner
         }
         for (scope, times) in scopes.sorted(by: { $0.key < $1.key }) {
             var usage = CacheUsage(
