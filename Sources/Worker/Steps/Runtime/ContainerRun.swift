@@ -88,7 +88,8 @@ struct ContainerRun {
     /// It is a null device if possible, because some programs read their input only if it is a pipe.
     private func emptyInput() throws(SystemError) -> FileDescriptor {
         let (path, nullDevice) = (bundle + "/null", dev_t(1 << 8 | 3))
-        if mknod(path, S_IFCHR | 0o666, nullDevice) == 0 {
+        // On a rootless node, this thread has the filter of `PrivilegedCallMonitor`, so the call would never return.
+        if UserNamespace.current == nil, mknod(path, S_IFCHR | 0o666, nullDevice) == 0 {
             defer { unlink(path) }
             chmod(path, 0o666)
             if let device = try? FileDescriptor.open(path, O_RDONLY) { return device }
