@@ -16,8 +16,8 @@ private struct Pair {
         reader = MapExchange(selfID: readerID, own: try digest(keys: 0..<0), hashKey: try hashKey())
     }
 
-    mutating func meet(boot: UInt64 = 1) -> [MapExchange.Effect] {
-        reader.handle(.member(ownerID, isLive: true, bootID: boot, clusterSize: 2), at: now)
+    mutating func meet(boot: UInt64 = 1, clusterSize: Int = 2) -> [MapExchange.Effect] {
+        reader.handle(.member(ownerID, isLive: true, bootID: boot, clusterSize: clusterSize), at: now)
     }
 
     /// Delivers the reader's timers and answers its fetches until it is idle.
@@ -50,6 +50,25 @@ struct ExchangeTests {
         pair.settle(pair.meet())
         #expect((0..<3_000).allSatisfy { pair.reader.digests.mayHold(pair.ownerID, mapKey($0)) })
         #expect(pair.reader.mapRoot == pair.owner.mapRoot)
+    }
+
+    @Test(arguments: [0, 50], [false, true])
+    func `in a large cluster, a new member's digest is not fetched if a datagram shows that it is empty`(
+        keys: Int, isAnswered: Bool
+    ) throws {
+        var pair = try Pair(keys: 0..<keys)
+        _ = pair.meet(clusterSize: 100)
+        pair.now = start + .milliseconds(500)
+        var effects = pair.reader.handle(.timer, at: pair.now)
+        let query = DigestMessage.summaryRequest.encoded()
+        #expect(effects.contains(.direct(query, to: pair.ownerID)) && pair.reader.counters.fetches == 0)
+        for case .direct(let answer, _) in pair.owner.handle(.direct(query, from: pair.readerID), at: pair.now)
+        where isAnswered {
+            effects += pair.reader.handle(.direct(answer, from: pair.ownerID), at: pair.now)
+        }
+        pair.settle(effects)
+        #expect(pair.reader.digests.position(of: pair.ownerID) == pair.owner.own.position)
+        #expect(pair.reader.counters.fetches == (keys == 0 && isAnswered ? 0 : 1))
     }
 
     @Test func `changes are batched for a second, except for full packets and expensive results`() throws {

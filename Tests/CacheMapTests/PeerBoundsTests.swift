@@ -176,11 +176,13 @@ struct PeerBoundsTests {
         #expect(strange.allSatisfy { $0 == .unusable(.unknown) } && view.promise(of: peer) == nil)
         _ = view.apply(answer(cover(0), position: position), from: peer)
         let messages = [
-            observe(5, 2, 9), observe(5, 3, 9), observe(6, 0, 0), observe(5, 1, 9), observe(4, 9, 9), observe(5, 2, 8),
+            observe(5, 2, 9), observe(5, 3, 9), observe(6, 0, 1), observe(5, 1, 9), observe(4, 9, 9), observe(5, 2, 8),
         ]
         #expect(
             messages == [.applied, .behind, .unusable(.unknown), .ignored, .ignored, .unusable(.damaged)])
         #expect(view.position(of: peer) == position)
+        let emptied = observe(6, 0, 0)
+        #expect(emptied == .applied && view.position(of: peer) == MapPosition(epoch: 6, sequence: 0, root: 0))
     }
 
     @Test func `deltas of a past epoch are ignored, and the first delta of a new one starts it`() throws {

@@ -54,6 +54,12 @@ struct KeyExchangeTests {
 
     // MARK: Sweeps
 
+    @Test func `a sweep leaves out the members whose key set is not known yet`() {
+        var node = node()
+        let effects = node.handle(.timer(peers(1...5, keySet: 0) + peers(6...6)), at: Self.moment(1_000))
+        #expect(requested(effects) == [6])
+    }
+
     @Test func `a sweep sends the ring to eight live members with another key set, every two seconds`() {
         var node = node()
         let same = peers(20...22, keySet: node.keySet)

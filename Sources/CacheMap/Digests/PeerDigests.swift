@@ -185,6 +185,11 @@ package struct PeerDigests: Sendable {
             return .applied
         }
         if view.position == position { return .applied }
+        if position.isInitial, position.epoch > view.position.epoch {
+            // An empty digest needs no fetch.
+            store(PeerView(epoch: position.epoch), of: owner)
+            return .applied
+        }
         if view.position.isBehind(position) {
             return view.position.epoch == position.epoch ? .behind : .unusable(.unknown)
         }

@@ -11,6 +11,7 @@ extension MapExchange {
         var repair = peers[peer]?.repair ?? Repair(dueAt: now + delay, target: target)
         if repair.failures == 0, repair.fetch == nil { repair.dueAt = min(repair.dueAt, now + delay) }
         repair.isWhole = repair.isWhole || isWhole
+        repair.queriesLeft = 0
         if let target, repair.target?.isBehind(target) ?? true { repair.target = target }
         peers[peer]?.repair = repair
     }
@@ -35,6 +36,12 @@ extension MapExchange {
         }
     }
 
+    /// Ends the queries for an owner's position: its digest is fetched now, unless the replica is current.
+    mutating func positionReported(_ position: MapPosition, by owner: PeerID, at now: MonotonicInstant) {
+        guard let repair = peers[owner]?.repair, repair.target == nil, repair.fetch == nil else { return }
+        scheduleRepair(owner, target: position, after: .zero, at: now)
+    }
+
     /// Starts the fetches that are due, longest overdue first.
     mutating func startFetches(at now: MonotonicInstant) {
         guard fetches.count < Self.fetchesMax else { return }
@@ -45,6 +52,13 @@ extension MapExchange {
         for (_, peer) in due {
             guard let repair = peers[peer]?.repair, isNeeded(repair, peer) else {
                 peers[peer]?.repair = nil
+                continue
+            }
+            if repair.queriesLeft > 0 {
+                let number = Self.positionQueriesMax - repair.queriesLeft
+                peers[peer]?.repair?.queriesLeft -= 1
+                peers[peer]?.repair?.dueAt = now + settings.period / 2 * (1 << number)
+                effects.append(.direct(DigestMessage.summaryRequest.encoded(), to: peer))
                 continue
             }
             guard fetches.count < Self.fetchesMax else { return }

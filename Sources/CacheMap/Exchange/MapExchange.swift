@@ -38,6 +38,12 @@ package struct MapExchange: Sendable {
     static let streamPeriods = 8
     /// The maximum backoff exponent: a failed fetch is retried after T, 2 T, and so on up to 2 to this power times T.
     static let backoffMax = 4
+    /// The largest cluster in which a new member's digest is fetched at once.
+    ///
+    /// In a larger one, a datagram first asks for its position, because new nodes are mostly empty and each fetch needs
+    /// a link. The question is repeated after T / 2, T, 2 T and so on, since the member may not know this node yet.
+    static let immediateFetchMembers = 16
+    static let positionQueriesMax = 4
 
     struct Peer: Sendable {
         var isLive = false
@@ -53,6 +59,8 @@ package struct MapExchange: Sendable {
         /// The minimum position of the owner's digest; nil if unknown.
         var target: MapPosition?
         var isWhole = false
+        /// The number of datagrams that may still ask for the owner's position instead of a fetch.
+        var queriesLeft = 0
         var failures = 0
         var fetch: FetchID?
         /// Whether the last part of the response has arrived.
@@ -116,7 +124,7 @@ package struct MapExchange: Sendable {
         case .direct(let bytes, let peer): direct(bytes, from: peer, at: now)
         case .rootDiffers(let peer): rootDiffers(peer, at: now)
         case .member(let peer, let isLive, let bootID, let size):
-            setMember(peer, isLive: isLive, bootID: bootID, at: now)
+            setMember(peer, isLive: isLive, bootID: bootID, clusterSize: size, at: now)
             follow(clusterSize: size, at: now)
         case .fetched(let id, let bytes): fetched(id, bytes, at: now)
         case .fetchEnded(let id): fetchEnded(id, at: now)
@@ -182,7 +190,9 @@ package struct MapExchange: Sendable {
 
     // MARK: Members
 
-    private mutating func setMember(_ peer: PeerID, isLive: Bool, bootID: UInt64, at now: MonotonicInstant) {
+    private mutating func setMember(
+        _ peer: PeerID, isLive: Bool, bootID: UInt64, clusterSize: Int, at now: MonotonicInstant
+    ) {
         guard peer != selfID,
             peers[peer] != nil || peers.count < PeerDigests.peersMax || isLive && forgetLongestDown()
         else { return }
@@ -198,7 +208,11 @@ package struct MapExchange: Sendable {
         if !isLive, let id = fetch(from: peer) { abandon(id) }
         digests.setLive(peer, isLive)
         if before.bootID != 0, bootID > before.bootID { digests.setRestarted(peer) }
-        if isLive { scheduleRepair(peer, after: jitter(peer, within: settings.period / 2), at: now) }
+        guard isLive else { return }
+        scheduleRepair(peer, after: jitter(peer, within: settings.period / 2), at: now)
+        if before.repair == nil, clusterSize > Self.immediateFetchMembers {
+            peers[peer]?.repair?.queriesLeft = Self.positionQueriesMax
+        }
     }
 
     /// Drops the member that has been down longest, with its digest; returns false if all are live.
@@ -320,7 +334,14 @@ package struct MapExchange: Sendable {
         do throws(CodecError) {
             switch try DigestMessage(decoding: bytes) {
             case .buckets(let theirs): answer(theirs, peer)
-            case .summaries(let summaries): observe(summaries, at: now)
+            case .summaries(let summaries):
+                observe(summaries, at: now)
+                if let reported = summaries.first(where: { $0.owner == peer }) {
+                    positionReported(reported.position, by: peer, at: now)
+                }
+            case .summaryRequest:
+                let summary = MapSummary(owner: selfID, position: own.position)
+                effects.append(.direct(DigestMessage.summaries([summary]).encoded(), to: peer))
             case .have(let request): effects.append(.asked(request, by: peer))
             case .haveResponse(let answer): effects.append(.answered(answer, by: peer))
             default: throw .invalid(field: "digest datagram")

@@ -32,7 +32,7 @@ package struct KeyRotation<Key: RingKey>: Sendable {
         package var name: String
         /// Whether it is alive or suspect, as opposed to dead.
         package var isUp: Bool
-        /// The key set in its load record.
+        /// The key set in its load record; 0 until a record with one has arrived.
         package var keySet: UInt16
 
         package init(id: PeerID, address: PeerAddress, name: String, isUp: Bool, keySet: UInt16) {
@@ -245,7 +245,8 @@ package struct KeyRotation<Key: RingKey>: Sendable {
         guard sweepAt <= moment.now else { return }
         sweepAt = moment.now + settings.sweepInterval
         let own = keySet
-        pushRing(peers.filter { $0.isUp && $0.keySet != own })
+        // In a large cluster, the first load record of a new member takes minutes to reach everyone.
+        pushRing(peers.filter { $0.isUp && $0.keySet != own && $0.keySet != 0 })
         dialDeadPeers(peers.filter { !$0.isUp }.sorted { $0.id < $1.id })
     }
 
