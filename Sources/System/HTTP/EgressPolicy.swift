@@ -119,6 +119,12 @@ package final class MemberPorts: Sendable, Hashable {
         addressesByPort.withLock { $0 = all }
     }
 
+    /// Adds one member's entries.
+    package func add(hosts: Set<String>, ports: Set<UInt16>) {
+        let addresses = hosts.compactMap(IPAddress.init(anySpelling:))
+        addressesByPort.withLock { for port in ports { $0[port, default: []].formUnion(addresses) } }
+    }
+
     fileprivate func addresses(at port: UInt16) -> Set<IPAddress> { addressesByPort.withLock { $0[port] ?? [] } }
 
     package static func == (left: MemberPorts, right: MemberPorts) -> Bool { left === right }

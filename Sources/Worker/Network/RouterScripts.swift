@@ -120,11 +120,11 @@ struct RouterScripts: Sendable {
         return (["meta l4proto { tcp, udp } th dport 53 accept"] + rules).map { "add rule inet steps passing \($0)" }
     }
 
-    /// Returns the `nft` commands that replace the router's sets of blocked addresses and ports.
-    static func blockingRules(_ pairs: (v4: [PeerAddress], v6: [PeerAddress])) -> [String] {
+    /// Returns the `nft` commands that replace or extend the router's sets of blocked addresses and ports.
+    static func blockingRules(_ pairs: (v4: [PeerAddress], v6: [PeerAddress]), replaces: Bool) -> [String] {
         [("closed4", pairs.v4), ("closed6", pairs.v6)].flatMap { name, pairs in
             let elements = pairs.map { "\($0.host) . \($0.port)" }.joined(separator: ", ")
-            return ["flush set inet steps \(name)"]
+            return (replaces ? ["flush set inet steps \(name)"] : [])
                 + (pairs.isEmpty ? [] : ["add element inet steps \(name) { \(elements) }"])
         }
     }

@@ -127,21 +127,25 @@ final class StepRouter: Sendable {
         // Hold the lock while `nft` runs, so that the latest update wins.
         try blocked.withLock { blocked in
             if blocked.ports == ports, blocked.localAddresses == local { return }
-            let lines = Self.blockingRules(ports, local)
-            try router.run { [nft] in _ = try nft.run(lines) }
+            let isAddition = blocked.localAddresses == local && ports.listeners.isSuperset(of: blocked.ports.listeners)
+            let listeners = isAddition ? ports.listeners.subtracting(blocked.ports.listeners) : ports.listeners
+            let lines = Self.blockingRules(BlockedPorts(listeners), local, replaces: !isAddition)
+            if !lines.isEmpty { try router.run { [nft] in _ = try nft.run(lines) } }
             blocked = (ports, local)
         }
     }
 
     /// Returns the `nft` commands for the router.
-    private static func blockingRules(_ ports: BlockedPorts, _ localAddresses: Set<String>) -> [String] {
+    private static func blockingRules(
+        _ ports: BlockedPorts, _ localAddresses: Set<String>, replaces: Bool = true
+    ) -> [String] {
         var ports = ports
         // A rootless node cannot add the host rule that drops broadcasts.
         if UserNamespace.current != nil {
             let all = Set(ports.listeners.flatMap(\.ports))
             ports.listeners.insert(.init(hosts: HostNetwork.current().broadcastAddresses, ports: all))
         }
-        return RouterScripts.blockingRules(ports.pairs(localAddresses: localAddresses))
+        return RouterScripts.blockingRules(ports.pairs(localAddresses: localAddresses), replaces: replaces)
     }
 
     // MARK: Steps

@@ -13,6 +13,9 @@ internal import Worker
 final class PortBlocker: NodeComponent {
     private static let refreshInterval = Duration.seconds(1)
 
+    /// The number of new members after which the ports are read again, without the members that were forgotten.
+    private static let additionsMax = 1_024
+
     private let settings: NodeConfiguration
     private let peers: PeerNetwork
     private let steps: ContainerExecutor
@@ -20,6 +23,10 @@ final class PortBlocker: NodeComponent {
     private let logger: Logger
     private let addressAnnouncer: Mutex<AddressAnnouncer>
     private let memberChanges = LatestValue<Void>()
+    /// The listeners that each member has announced, with the metadata from which they were read.
+    private let members = Mutex<[PeerID: (metadata: MemberMetadata, listener: BlockedPorts.Listener)]>([:])
+    private let blocked = Mutex(BlockedPorts())
+    private let additions = Atomic(0)
 
     init(
         _ settings: NodeConfiguration, peers: PeerNetwork, steps: ContainerExecutor, memberPorts: MemberPorts,
@@ -30,7 +37,10 @@ final class PortBlocker: NodeComponent {
         addressAnnouncer = Mutex(AddressAnnouncer(peers.announcedAddresses))
     }
 
-    func start() async { await blockPorts() }
+    func start() async {
+        rebuild()
+        await blockPorts()
+    }
 
     func run() async {
         async let changes: Void = memberChanges.forEach { await self.blockPorts() }
@@ -43,7 +53,20 @@ final class PortBlocker: NodeComponent {
     }
 
     func memberChanged(_ change: MemberChange) async {
-        if change.kind != .load, change.kind != .cacheSummary { memberChanges.put(()) }
+        let (id, metadata) = (change.member.id, change.member.metadata)
+        let known = members.withLock { $0[id] }
+        guard known?.metadata != metadata else { return }
+        let listener = ListenerLabel.listener(of: metadata, mark: HostNetwork.mark)
+        members.withLock { $0[id] = (metadata, listener) }
+        guard known?.listener != listener else { return }
+        if known == nil, !additions.add(1, ordering: .relaxed).newValue.isMultiple(of: Self.additionsMax) {
+            blocked.withLock { _ = $0.listeners.insert(listener) }
+            memberPorts.add(hosts: listener.hosts.union(listener.elsewhere), ports: listener.ports)
+        } else {
+            // Other members may share the addresses and ports that this one no longer has.
+            rebuild()
+        }
+        memberChanges.put(())
     }
 
     /// Returns the label that this node announces, given its machine's current addresses.
@@ -66,15 +89,23 @@ final class PortBlocker: NodeComponent {
         Set([boundPort] + otherListeners(settings).map(\.port))
     }
 
-    /// Passes the current listeners of all nodes to the executor.
-    private func blockPorts() async {
-        var listeners = Set(
-            peers.cluster.knownMembers.map { ListenerLabel.listener(of: $0.metadata, mark: HostNetwork.mark) })
+    /// Reads the listeners of all members again.
+    private func rebuild() {
+        let all = peers.cluster.knownMembers.map {
+            ($0.id, (metadata: $0.metadata, listener: ListenerLabel.listener(of: $0.metadata, mark: HostNetwork.mark)))
+        }
+        members.withLock { $0 = Dictionary(uniqueKeysWithValues: all) }
+        var listeners = Set(all.map { $0.1.listener })
         memberPorts.replace(with: listeners.map { ($0.hosts.union($0.elsewhere), $0.ports) })
         // This node may listen on another port than it advertises.
         listeners.insert(
             BlockedPorts.Listener(hosts: [], ports: Self.ownPorts(settings, boundPort: peers.boundPort), isHere: true))
-        do { try await steps.block(BlockedPorts(listeners)) } catch { logOpenPorts(error) }
+        blocked.withLock { $0 = BlockedPorts(listeners) }
+    }
+
+    /// Passes the current listeners of all nodes to the executor.
+    private func blockPorts() async {
+        do { try await steps.block(blocked.withLock { $0 }) } catch { logOpenPorts(error) }
     }
 
     /// Reacts to changed interfaces.
