@@ -21,7 +21,10 @@ struct BuilderUnderTest: Sendable {
     private let baseDigest: String
     /// By node; the same address for all if the builder is a buildkitd.
     private let addresses: [APIAddress]
-    private let isCluster: Bool
+    /// Empty if the builder is a buildkitd.
+    private let nodes: [TestNode]
+
+    private var isCluster: Bool { !nodes.isEmpty }
 
     /// Starts a cluster, or the given buildkitd.
     ///
@@ -34,15 +37,16 @@ struct BuilderUnderTest: Sendable {
             let cluster = try await TestCluster.start(
                 (0..<History.nodeCount).map { "n\($0)" }, in: workspace,
                 more: ["--network-mode", "host", "--http", "off"] + config)
-            return try Self(workspace, registry, base, cluster.nodes.map(\.address), isCluster: true)
+            return try Self(workspace, registry, base, cluster.nodes.map(\.address), nodes: cluster.nodes)
         }
         let address = try await workspace.startBuildkitd(buildkitd)
         let addresses = Array(repeating: address, count: History.nodeCount)
-        return try Self(workspace, registry, base, addresses, isCluster: false)
+        return try Self(workspace, registry, base, addresses, nodes: [])
     }
 
     private init(
-        _ workspace: Workspace, _ registry: DockerRegistry, _ base: BaseImage, _ addresses: [String], isCluster: Bool
+        _ workspace: Workspace, _ registry: DockerRegistry, _ base: BaseImage, _ addresses: [String],
+        nodes: [TestNode]
     ) throws {
         struct Index: Decodable {
             struct Manifest: Decodable { var digest: String }
@@ -51,7 +55,7 @@ struct BuilderUnderTest: Sendable {
         let index = try workspace.text(of: base.directory + "/index.json")
         baseDigest = try JSONDecoder().decode(Index.self, from: Data(index.utf8)).manifests[0].digest
         self.addresses = try addresses.map { try APIAddress($0) }
-        (self.workspace, self.registry, self.base, self.isCluster) = (workspace, registry, base, isCluster)
+        (self.workspace, self.registry, self.base, self.nodes) = (workspace, registry, base, nodes)
     }
 
     /// Runs a history under a new name, so that it shares only the base image with earlier ones.
@@ -64,6 +68,7 @@ struct BuilderUnderTest: Sendable {
             for (index, round) in history.rounds.enumerated() {
                 if let prune = round.prune { try await self.prune(prune) }
                 server.begin(round: index)
+                async let thawed: Void = freeze(round.freeze)
                 try await withThrowingTaskGroup(of: (Int, Trace.Outcome, [Int: Int]).self) { group in
                     for build in round.hostileBuilds + round.builds {
                         group.addTask { try await run(build, of: history, server) }
@@ -72,6 +77,7 @@ struct BuilderUnderTest: Sendable {
                         (trace.outcomes[id], trace.nodes[id]) = (outcome, nodes)
                     }
                 }
+                try await thawed
             }
         } catch {
             try await server.stop()
@@ -80,6 +86,12 @@ struct BuilderUnderTest: Sendable {
         try await server.stop()
         (trace.executions, trace.hostileExecutions) = (server.executions, server.hostileExecutions)
         return trace
+    }
+
+    private func freeze(_ freeze: History.Round.Freeze?) async throws {
+        guard let freeze else { return }
+        try await Task.sleep(for: freeze.delay)
+        try await nodes[freeze.node].freeze(for: freeze.duration)
     }
 
     private func prune(_ prune: History.Round.Prune) async throws {

@@ -32,7 +32,7 @@ final class DifferentialRun: Sendable {
             features = try settings.value("FEATURES", parseFeatures) ?? features
             jobs = try settings.count("JOBS") ?? jobs
             buildkitd = try settings.executable("BUILDKITD")
-            if buildkitd != nil { features.subtract([.scopes, .reads]) }
+            if buildkitd != nil { features.subtract([.scopes, .reads, .freezes]) }
             violationsMax = try settings.count("VIOLATIONS") ?? violationsMax
             shrinkTimeout = try settings.value("SHRINK") { Int($0).map { .seconds($0) } } ?? shrinkTimeout
         }
@@ -42,6 +42,7 @@ final class DifferentialRun: Sendable {
         var histories = 0
         var builds = 0
         var executions = 0
+        var freezes = 0
         /// Steps for which the history chose a node and the progress showed one, and those where the two agree.
         var placements = 0
         var placementsFollowed = 0
@@ -59,6 +60,7 @@ final class DifferentialRun: Sendable {
         var description: String {
             let kinds = violations.map { " \($0.key.rawValue)=\($0.value)" }.sorted().joined()
             var parts = ["\(histories) histories", "\(builds) builds", "\(executions) executions"]
+            if freezes > 0 { parts.append("\(freezes) frozen nodes") }
             if placements > 0 { parts.append("\(placementsFollowed) of \(placements) steps on the chosen node") }
             if denied + reused > 0 { parts.append("\(denied) reads denied and \(reused) allowed") }
             if tolerated > 0 { parts.append("\(tolerated) histories with buildkitd's missing invalidation") }
@@ -132,6 +134,7 @@ final class DifferentialRun: Sendable {
             if isTolerated { state.summary.tolerated += 1 }
             state.summary.builds += history.builds.count + history.hostileBuilds.count
             state.summary.executions += trace.executions.count + trace.hostileExecutions.count
+            state.summary.freezes += history.rounds.count { $0.freeze != nil }
             state.summary.placements += followed.count
             state.summary.placementsFollowed += followed.count { $0 }
             if let violation { state.summary.violations[violation.requirement, default: 0] += 1 }

@@ -67,6 +67,14 @@ struct History: Hashable, Sendable {
             case node(Int)
         }
 
+        /// A node of a cluster that is stopped with SIGSTOP and then continued.
+        struct Freeze: Hashable, Sendable {
+            var node: Int
+            /// The time from the submission of the builds.
+            var delay: Duration
+            var duration: Duration
+        }
+
         /// Done before the builds.
         var prune: Prune?
         /// Submitted concurrently.
@@ -77,6 +85,7 @@ struct History: Hashable, Sendable {
         ///
         /// Their steps produce other files than the team's steps would, and some fail.
         var hostileBuilds: [Build] = []
+        var freeze: Freeze?
     }
 
     struct Build: Hashable, Sendable {
@@ -169,6 +178,9 @@ extension History: CustomStringConvertible {
             if case .node(let node) = round.prune { header += " after a prune of n\(node)" }
             if round.prune == .everything { header += " after a prune of all nodes" }
             if !round.failing.isEmpty { header += " with failing " + Self.list("i", round.failing) }
+            if let freeze = round.freeze {
+                header += " with n\(freeze.node) frozen after \(freeze.delay) for \(freeze.duration)"
+            }
             lines += [header] + (round.builds + round.hostileBuilds).map { "  " + Self.describe($0) }
         }
         return lines.joined(separator: "\n")

@@ -9,7 +9,7 @@ struct HistoryGenerator: SeededGenerator {
         case remoteCache = "remote-cache"
         case mounts
         case noCache = "no-cache"
-        case concurrency, failures, prune, scopes
+        case concurrency, failures, prune, scopes, freezes
         /// Adds a `ReadHistory` to each seed.
         case reads
     }
@@ -25,9 +25,10 @@ struct HistoryGenerator: SeededGenerator {
     /// The same seed and features always give the same history.
     static func history(seed: UInt64, features: Set<Feature> = Set(Feature.allCases)) -> History {
         var generator = HistoryGenerator(random: SplitMix64(seed: seed))
-        let features = features.subtracting([.reads])
+        let hasFreezes = features.contains(.freezes)
+        let features = features.subtracting([.reads, .freezes])
         for feature in Feature.allCases
-        where ![.scopes, .reads].contains(feature) && generator.chance(55) && features.contains(feature) {
+        where ![.scopes, .reads, .freezes].contains(feature) && generator.chance(55) && features.contains(feature) {
             generator.features.insert(feature)
         }
         if generator.features.isEmpty { generator.features = features }
@@ -35,6 +36,7 @@ struct HistoryGenerator: SeededGenerator {
         for _ in 0..<generator.number(3...4) { generator.addRound() }
         // Last, so that a seed gives the same builds of the team with and without scopes.
         if features.contains(.scopes), features.count == 1 || generator.chance(55) { generator.addScopes() }
+        if hasFreezes, features.isEmpty || generator.chance(55) { generator.addFreezes() }
         return generator.history
     }
 
@@ -45,6 +47,16 @@ struct HistoryGenerator: SeededGenerator {
     }
 
     private mutating func anyNode() -> Int { number(0...History.nodeCount - 1) }
+
+    /// A freeze lasts long enough for peers to skip the node, and ends before a call for a result that it holds fails.
+    private mutating func addFreezes() {
+        for round in history.rounds.indices where chance(35) {
+            let freeze = History.Round.Freeze(
+                node: anyNode(), delay: .milliseconds(chance(50) ? 0 : number(0...500)),
+                duration: .milliseconds(number(1_000...3_000)))
+            history.rounds[round].freeze = freeze
+        }
+    }
 
     // MARK: The project
 

@@ -81,6 +81,13 @@ final class TestNode: @unchecked Sendable {  // Used by one test, which runs its
 
     func send(_ signal: Int32) { process?.send(signal) }
 
+    /// Stops the node's process for a while, as a paused machine would be; its steps go on.
+    func freeze(for duration: Duration) async throws {
+        send(SIGSTOP)
+        defer { send(SIGCONT) }
+        try await Task.sleep(for: duration)
+    }
+
     /// Kills the node with SIGKILL.
     func crash() async throws {
         send(SIGKILL)

@@ -57,7 +57,8 @@ final class FileTreeRun: Sendable {
 
         var description: String {
             "file trees: \(histories) histories, \(builds) builds, of which \(failedBuilds) fail as the oracle's do, "
-                + "\(faults.kills) kills, \(faults.prunes) prunes, \(reports.count) failures"
+                + "\(faults.kills) kills, \(faults.prunes) prunes, \(faults.freezes) freezes, "
+                + "\(reports.count) failures"
         }
     }
 

@@ -7,6 +7,7 @@ final class TreeBuilders: Sendable {
     struct Faults: Equatable, Sendable {
         var kills = 0
         var prunes = 0
+        var freezes = 0
         var isActive = false
         var isNodeDown = false
     }
@@ -53,8 +54,8 @@ final class TreeBuilders: Sendable {
     }
 
     /// Applies a fault, after any other that is in progress; the builds of other histories go on meanwhile.
-    func apply(_ fault: TreeHistory.Fault) async throws {
-        guard let cluster else { return }
+    func apply(_ fault: TreeHistory.Fault?) async throws {
+        guard let cluster, let fault else { return }
         try await eventually("the end of other faults", within: 300) {
             state.withLock { !exchange(&$0.isActive, with: true) }
         }
@@ -66,6 +67,9 @@ final class TreeBuilders: Sendable {
             earlierLogs.withLock { $0 += cluster.nodes[node].log }
             try await cluster.nodes[node].start()
             try await cluster.waitUntilComplete()
+        case .freeze(let node, let duration):
+            state.withLock { $0.freezes += 1 }
+            try await cluster.nodes[node].freeze(for: duration)
         case .prune(let node):
             state.withLock { $0.prunes += 1 }
             let result = try await cluster.nodes[0].command(

@@ -8,6 +8,8 @@ struct TreeHistory: Sendable {
         case kill(node: Int)
         /// Nil prunes all nodes.
         case prune(node: Int?)
+        /// SIGSTOP, and SIGCONT after that time.
+        case freeze(node: Int, Duration)
     }
 
     struct Dockerfile: Sendable {
@@ -44,6 +46,8 @@ struct TreeHistory: Sendable {
         var builds: [Build]
         /// It follows the builds at once, while the nodes may still be writing large copies.
         var fault: Fault?
+        /// It begins together with the builds.
+        var concurrentFault: Fault?
     }
 
     static let nodeCount = 3
@@ -63,6 +67,7 @@ extension TreeHistory: CustomStringConvertible {
         }
         for (index, round) in rounds.enumerated() {
             lines += ["round \(index):"] + round.commands.map { "  $ " + $0 } + round.builds.map { "  \($0)" }
+            if let fault = round.concurrentFault { lines.append("  meanwhile, \(fault)") }
             if let fault = round.fault { lines.append("  \(fault)") }
         }
         return lines.joined(separator: "\n")
@@ -81,6 +86,7 @@ extension TreeHistory.Fault: CustomStringConvertible {
         switch self {
         case .kill(let node): "kill and restart n\(node)"
         case .prune(let node): "prune " + (node.map { "n\($0)" } ?? "all nodes")
+        case .freeze(let node, let duration): "freeze n\(node) for \(duration)"
         }
     }
 }

@@ -71,9 +71,12 @@ struct TreeHistoryCheck {
     private mutating func run(_ round: TreeHistory.Round, named name: String) async throws {
         let cases = try await prepare(round)
         let start = Int64(Date().timeIntervalSince1970)
+        let builders = self.builders
         let faults = try await builders.waitForNodes()
+        async let applied: Void = builders.apply(round.concurrentFault)
         let outcomes = try await build(cases.map(\.build))
-        if let fault = round.fault { try await builders.apply(fault) }
+        try await applied
+        try await builders.apply(round.fault)
         for (var item, outcome) in zip(cases, outcomes) {
             let expected = try await askOracle(item.build)
             compare(outcome, with: expected, item, start: start, name: name)

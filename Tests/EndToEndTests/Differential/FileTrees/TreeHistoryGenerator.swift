@@ -43,6 +43,11 @@ struct TreeHistoryGenerator: SeededGenerator {
         generator.addRepository()
         let jobPercent = generator.pick([0, 0, 50, 100, 100])
         for _ in 0..<generator.pick([3, 3, 3, 4]) { generator.addRound(jobPercent: jobPercent) }
+        // Last, so that a seed gives the same changes and builds whatever the freezes are.
+        for round in generator.history.rounds.indices where generator.chance(8) {
+            let (node, milliseconds) = (generator.anyNode(), generator.number(1_000...3_000))
+            generator.history.rounds[round].concurrentFault = .freeze(node: node, .milliseconds(milliseconds))
+        }
         return generator.history
     }
 
