@@ -387,8 +387,8 @@ let package = Package(
             "ClusterTests",
             [
                 "CacheMap", "CacheRecords", "Cluster", "ClusterCache", "ClusterKeys", "ClusterModel", "Coordinator",
-                "Daemon", "Gossip", "Interfaces", "LLB", "NodeFixtures", "OCI", "Sodium", "Solver", "Tasks", "Wire",
-                logging, protobuf,
+                "Daemon", "Gossip", "History", "Interfaces", "LLB", "NodeFixtures", "OCI", "Sodium", "Solver", "Tasks",
+                "Wire", logging, protobuf,
             ]),
         tests("ContentStoreTests", ["ContentStore", "OCI", "Tasks"]),
         tests(

@@ -21,7 +21,7 @@ struct KnownMembersTests {
     }
 
     @Test func `of 5,000 departed members the latest 4,096 keep their names, as do all live ones`() {
-        var known = KnownMembers()
+        var known = KnownMembers(selfID: PeerID(rawValue: 1))
         for number in 1...5_000 {
             known.update(member(number, .alive))
             if number > 10 { known.update(member(number, number % 2 == 0 ? .dead : .left)) }
@@ -35,6 +35,19 @@ struct KnownMembersTests {
         known.update(member(6_000, .dead))
         known.update(member(6_001, .dead))
         #expect(name(905, known) == "n905" && name(906, known) == nil && name(907, known) == "n907")
+    }
+
+    @Test func `the sorted lists of peers follow every change of members and stalls`() {
+        var (known, random) = (KnownMembers(selfID: PeerID(rawValue: 1)), SplitMix64(seed: 1))
+        for _ in 0..<500 {
+            var changed = member(Int(random.next() % 20), [.alive, .alive, .suspect, .dead][Int(random.next() % 4)])
+            if random.next() % 8 == 0 { changed.load.flags = .transfersStall }
+            if random.next() % 8 == 0 { known.stalls.peers = [changed.id] } else { known.update(changed) }
+            let up = known.members.values.filter { $0.isUp && $0.id.rawValue != 1 }.sorted { $0.id < $1.id }
+            let live = up.filter(known.stalls.allows)
+            #expect(known.up.members == up && known.live.members == live && known.live.ids == live.map(\.id))
+            #expect(known.live[changed.id] == live.first { $0.id == changed.id })
+        }
     }
 
     @Test func `a key's use is recorded once per minute, and whenever the clock was set back`() {

@@ -38,6 +38,7 @@ final class MemoryHistory: BuildHistory {
     }
 
     func begin(_ entry: HistoryEntry) { put(entry) }
+    func reserve(_ reference: String, for scope: CacheScope) -> CacheScope? { entries(of: [reference]).first?.scope }
     func newBlob() -> any HistoryBlobWriter { Writer(self) }
     func keepImage(_ root: Descriptor) -> [HistoryBlob] { [HistoryBlob(digest: root.digest, size: root.size)] }
     func finish(_ entry: HistoryEntry) { put(entry) }

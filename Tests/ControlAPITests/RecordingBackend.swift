@@ -246,6 +246,7 @@ struct LoneNode: ClusterView {
     func activities(for viewer: BuildViewer) async -> [ActivityView] { [] }
     func stopActivities(of reference: String, in scope: CacheScope) async -> Bool { false }
     func scopes(within scope: CacheScope) async -> [ScopeView] { [] }
+    func unansweredNodes(since start: ContinuousClock.Instant) async -> [String] { [] }
     func policy(of identity: ClientIdentity) -> (isUntrusted: Bool, limits: [LimitView]) { (false, []) }
     func counters() async -> NodeCounters { NodeCounters() }
     func gossip(for viewer: BuildViewer) async -> GossipView { GossipView() }

@@ -68,6 +68,31 @@ struct ClusterHistoryTests {
         }
     }
 
+    @Test func `a reference stays with its scope at every node, and neither that nor a repair asks all nodes`()
+        async throws
+    {
+        try await TestCluster.with(6) { cluster in
+            let (shop, bank) = (try #require(CacheScope("shop")), try #require(CacheScope("bank")))
+            func calls() async -> UInt64 {
+                var sum: UInt64 = 0
+                for node in cluster.nodes { sum += await node.links().counters["services.history.streamsOpened"] ?? 0 }
+                return sum
+            }
+            #expect(await cluster.nodes[0].history.reserve("running", for: shop) == nil)
+            #expect(await (2...3).contains(calls()))
+            var entry = HistoryEntry(reference: "ended", created: UnixTime.now())
+            (entry.scope, entry.completed) = (shop, entry.created + 1)
+            try await cluster.nodes[0].history.finishReplicated(entry)
+            for node in cluster.nodes {
+                #expect(await node.history.reserve("running", for: bank) == shop)
+                #expect(await node.history.reserve("ended", for: bank) == shop)
+            }
+            let before = await calls()
+            for node in cluster.nodes { #expect(await node.history.repairReplicas()) }
+            #expect(await calls() == before)
+        }
+    }
+
     @Test func `a build record survives its coordinator, and then the holder of its replica`() async throws {
         try await TestCluster.with(3) { cluster in
             let coordinator = cluster.nodes[0]

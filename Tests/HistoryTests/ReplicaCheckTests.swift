@@ -44,6 +44,21 @@ struct ReplicaCheckTests {
         #expect(check.unreplicated.isEmpty && check.outdated == ["pinned", "deleted"])
     }
 
+    @Test func `a replica that missed a pin is replaced`() {
+        var pinned = Self.record("a", created: 1)
+        pinned.generation = 1
+        #expect(ReplicaCheck(own: [pinned], others: [[Self.record("a", created: 1)]]).unreplicated == ["a"])
+    }
+
+    @Test func `a reference is reserved for one scope until the reservation is no longer renewed`() throws {
+        var (own, other) = (HistoryEntry(reference: "a", created: 2), HistoryEntry(reference: "a", created: 1))
+        (own.scope, other.scope) = (try #require(CacheScope("shop")), try #require(CacheScope("bank")))
+        var reservations = ReferenceReservations()
+        let calls: [(HistoryEntry, Int)] = [(own, 0), (other, 1), (own, 60), (other, 149), (other, 150), (own, 151)]
+        let earlier = calls.map { reservations.reserve($0, at: .seconds($1)) }
+        #expect(earlier == [nil, own, own, own, nil, other])
+    }
+
     @Test func `a check is due once the set of live nodes has changed and stayed stable for one interval`() {
         let (one, two): (Set, Set) = ([PeerID(rawValue: 1)], [PeerID(rawValue: 1), PeerID(rawValue: 2)])
         var turns = ReplicaCheckSchedule()

@@ -346,7 +346,7 @@ internal import Worker
                 + #""address":"a:1","alternatives":[],"cacheBytes":4,"cacheKeys":3,"conditions":[],"cpuBusy":0,"#
                 + #""diskFree":0,"incarnation":1,"labels":{"k":"v"},"loadAgeSeconds":-1,"memoryFree":0,"name":"n","#
                 + #""platforms":["linux/amd64"],"queued":0,"running":1,"slots":2,"state":"alive","version":"1"}],"#
-                + #""scopes":[]}"#)
+                + #""scopes":[],"unansweredNodes":[]}"#)
     }
 
     @Test func `dots in the names of counters separate JSON objects`() throws {

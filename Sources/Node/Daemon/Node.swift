@@ -79,7 +79,8 @@ package final class Node: Sendable {
         let root = try NodeRoot(settings, logger)
         let (stores, snapshots, hasClusterKey) = (root.stores, root.stores.snapshots, root.ring.hasClusterKey)
         let peers = try await PeerNetwork(settings, root: root, jobs: jobs, logger: logger) { loadRequests.put(()) }
-        let (cluster, digests, claims) = (peers.cluster, peers.digests, ClaimServer())
+        let (cluster, digests) = (peers.cluster, peers.digests)
+        let claims = ClaimServer { await cluster.waitAfterPause() }
         let seedTimeout = settings.cluster.join.isEmpty ? nil : settings.cluster.seedTimeout
         let revoked = try RevokedIdentities(
             maps: peers.maps, root: stores.root, authenticatesClients: settings.api.authenticatesClients,

@@ -4,6 +4,7 @@ internal import DashboardModel
 internal import Foundation
 internal import GRPCCore
 internal import GoFormats
+internal import Interfaces
 internal import Protos
 internal import SwiftProtobuf
 
@@ -28,7 +29,17 @@ struct HistoryCommand: ParsableCommand {
         }
         return try await connection.call("history", timeout: timeout) { connection, options in
             try await connection.control.listenBuildHistory(request, options: options) { response in
-                try await response.messages.reduce(into: [Record]()) { $0.append($1.record) }
+                var records: [Record] = []
+                for try await part in try response.accepted.get().bodyParts {
+                    switch part {
+                    case .message(let event): records.append(event.record)
+                    case .trailingMetadata(let trailers):
+                        for notice in trailers[binaryValues: UnansweredNodes.trailer] {
+                            Terminal.printError("peerbuild: " + String(decoding: notice, as: UTF8.self))
+                        }
+                    }
+                }
+                return records
             }
         }
     }

@@ -38,6 +38,7 @@ extension Peerbuild_V1_StatusResponse {
         return JSONValue([
             "activities": activities, "members": members.map(\.json), "builds": builds, "counters": counters.json,
             "gossip": JSONValue(nesting: gossip.counters) + lists, "links": links, "scopes": scopes,
+            "unansweredNodes": unansweredNodes,
         ])
     }
 
@@ -55,6 +56,9 @@ extension Peerbuild_V1_StatusResponse {
         }
         if !scopes.isEmpty { text += "\n\n" + scopeTable(columns: columns) }
         if !activities.isEmpty { text += "\n\n" + activityTable(columns: columns) }
+        if let notice = UnansweredNodes.notice(unansweredNodes) {
+            text += "\n\n" + TextTable.paragraph("warning: " + notice, columns: columns)
+        }
         guard !builds.isEmpty else { return text }
         let buildRows = builds.map { build in
             [

@@ -46,10 +46,13 @@ struct TopView {
         return isRoundOver
     }
 
-    /// Whether every live member has sent its state.
+    /// Whether every live member has sent its state, or is reported not to answer.
     var isComplete: Bool {
         let members = items("m/")
-        return !members.isEmpty && members.allSatisfy { $0.item.state != "alive" || sources[$0.name] != nil }
+        return !members.isEmpty
+            && members.allSatisfy {
+                $0.item.state != "alive" || sources[$0.name] != nil || $0.item.conditions?.contains("no-answer") == true
+            }
     }
 
     /// Returns the items whose keys have the prefix, each with the rest of its key.

@@ -20,6 +20,16 @@ package struct ClaimSearch: Sendable {
         self.claimant = claimant
     }
 
+    /// Returns the key's arbiter and its successor, which both learn who runs the key and with which result.
+    ///
+    /// So a claimant can skip one that is silent. `members` are the claimant's live peers.
+    package func arbiters(among members: [PeerID]) -> [PeerID] {
+        let nodes = [members, [claimant]].joined()
+        let first = RendezvousHash.owner(of: key.digest, among: nodes)
+        let second = RendezvousHash.owner(of: key.digest, among: nodes.lazy.filter { $0 != first })
+        return [first, second].compactMap { $0 }
+    }
+
     /// Returns the next arbiter to ask, which may be the claimant itself; nil if the step runs without a claim.
     ///
     /// `members` are the claimant's live peers. Call it again if the arbiter ends the claim without a grant or an

@@ -43,10 +43,13 @@ package actor ClusterShell: ClusterMembership {
     private var causes = RateLimitedLog<Cause>()
     /// The conditions that `status` shows for as long as they last.
     private var activeWarnings: [Cause: String] = [:]
-    private let view = Mutex(KnownMembers())
+    private let view: Mutex<KnownMembers>
     private let started = Promise<Void>()
     private let draining = Mutex(false)
-    private let stalled = Mutex(StalledPeers())
+    /// The last time at which a peer left a call unanswered, for at most `missTTL`.
+    private var missedAt: [PeerID: ContinuousClock.Instant] = [:]
+    /// The last time at which this process continued after it was stopped or overloaded.
+    private var resumedAt: ContinuousClock.Instant?
     /// The peers to which a stream could not be opened since the last `takeFailedDials`.
     private let failedDials = Mutex<Set<PeerID>>([])
     /// Whether a clone kept this node's identity, which makes the member table stale.
@@ -58,7 +61,9 @@ package actor ClusterShell: ClusterMembership {
         self.shell = shell
         self.links = links
         self.logger = logger
-        view.withLock { $0.update(own) }
+        var known = KnownMembers(selfID: own.id)
+        known.update(own)
+        view = Mutex(known)
     }
 
     package nonisolated var unownedExecutor: UnownedSerialExecutor { links.unownedExecutor }
@@ -155,7 +160,10 @@ package actor ClusterShell: ClusterMembership {
             defer { known.update(member) }
             return known.members[member.id]
         }
-        if !member.isUp || change.kind == .restarted { stalled.withLock { _ = $0.peers.remove(member.id) } }
+        if !member.isUp || change.kind == .restarted, stalls.peers.contains(member.id) {
+            view.withLock { _ = $0.stalls.peers.remove(member.id) }
+        }
+        if change.kind == .restarted { missedAt[member.id] = nil }
         if let before, before.isUp { reportStall(of: member, wasAllowed: stalls.allows(before)) }
         if change.kind != .load, change.kind != .cacheSummary {
             logger.info(
@@ -168,11 +176,11 @@ package actor ClusterShell: ClusterMembership {
     // MARK: Stalled transfers
 
     /// The nodes whose transfers stall; `livePeers` omits them.
-    package nonisolated var stalls: StalledPeers { stalled.withLock { $0 } }
+    package nonisolated var stalls: StalledPeers { view.withLock { $0.stalls } }
 
     func changeStalls(_ change: @Sendable (inout StalledPeers) -> Void) {
         let before = stalls
-        stalled.withLock { change(&$0) }
+        view.withLock { change(&$0.stalls) }
         for member in upPeers { reportStall(of: member, wasAllowed: before.allows(member)) }
     }
 
@@ -244,6 +252,7 @@ package actor ClusterShell: ClusterMembership {
             activeWarnings[.identity] = text
             log(.givenUp, .error, text)
         case .eventLoopStalled(let duration):
+            resumedAt = .now
             log(.stall, .warning, "this node was stopped or overloaded for \(duration.inSeconds) s")
         case .userRecordsDropped(let count):
             log(.records, .warning, "\(count) cache announcements were dropped: too many at once")
@@ -268,12 +277,14 @@ package actor ClusterShell: ClusterMembership {
 
     // MARK: PeerDialer
 
-    package nonisolated var livePeers: [Member] { upPeers.filter(stalls.allows) }
+    package nonisolated var livePeers: [Member] { view.withLock { $0.live.members } }
+
+    package nonisolated var livePeerIDs: [PeerID] { view.withLock { $0.live.ids } }
+
+    package nonisolated func livePeer(_ peer: PeerID) -> Member? { view.withLock { $0.live[peer] } }
 
     /// The live peers and those whose transfers stall, sorted by ID.
-    package nonisolated var upPeers: [Member] {
-        view.withLock { known in known.members.values.filter { $0.isUp && $0.id != selfID } }.sorted { $0.id < $1.id }
-    }
+    package nonisolated var upPeers: [Member] { view.withLock { $0.up.members } }
 
     /// All remembered members, including this node and those that are down.
     package nonisolated var knownMembers: [Member] { view.withLock { Array($0.members.values) } }
@@ -305,40 +316,100 @@ package actor ClusterShell: ClusterMembership {
     package nonisolated func zone(of peer: PeerID) -> String? { view.withLock { $0.members[peer]?.labels["zone"] } }
 }
 
+/// Detects frozen peers for the calls that wait for them, sooner than the failure detector does.
+extension ClusterShell {
+    /// The time for which a call waits before its peer is pinged, and between pings; most calls end sooner.
+    private static let pingDelay = Duration.milliseconds(200)
+    /// Silence is counted in these steps, so that a pause or overload of this node does not count as the peer's.
+    private static let silenceStep = Duration.milliseconds(100)
+    /// The time after a missed answer for which a peer is doubted; by then, gossip reports a frozen one as suspect.
+    private static let doubtDuration = Duration.seconds(5)
+    /// Longer than any command that names the peers which did not answer.
+    private static let missTTL = Duration.seconds(120)
+    /// The time after a pause in which this node reads what its peers have sent meanwhile.
+    private static let resumeDelay = Duration.milliseconds(250)
+
+    package nonisolated func whileResponsive<Value: Sendable>(
+        _ peer: PeerID, timeout: Duration, _ body: @escaping @Sendable () async throws -> Value
+    ) async throws -> Value {
+        do {
+            return try await withThrowingTaskGroup(of: Value?.self) { group in
+                defer { group.cancelAll() }
+                group.addTask { .some(try await body()) }
+                group.addTask {
+                    try? await self.waitUntilSilent(peer, for: timeout)
+                    return nil
+                }
+                if case .some(.some(let value)) = try await group.next() { return value }
+                group.cancelAll()
+                // The value may be a claim or a slot, which the caller must get in order to release it.
+                if case .success(.some(let value))? = await group.nextResult() { return value }
+                try Task.checkCancellation()
+                throw PeerCallError.silent
+            }
+        } catch {
+            switch error {
+            case PeerCallError.silent, PeerCallError.timedOut, WireError.unreachable, WireError.handshakeFailed,
+                WireError.linkBroken:
+                await recordMiss(of: peer)
+            default: break
+            }
+            throw error
+        }
+    }
+
+    /// Returns the names of the peers that have left a call of `whileResponsive` unanswered since `start`.
+    package func unansweredPeers(since start: ContinuousClock.Instant) -> [String] {
+        missedAt.filter { $0.value >= start }.map { name(of: $0.key) }.sorted()
+    }
+
+    /// Waits briefly if this process has just continued after a pause.
+    package func waitAfterPause() async {
+        guard let end = resumedAt?.advanced(by: Self.resumeDelay), end > .now else { return }
+        try? await Task.sleep(until: end, clock: .continuous)
+    }
+
+    private func waitUntilSilent(_ peer: PeerID, for timeout: Duration) async throws {
+        if !isDoubted(peer) { try await Task.sleep(for: Self.pingDelay) }
+        while try await answersPing(peer, within: timeout) { try await Task.sleep(for: Self.pingDelay) }
+    }
+
+    /// A handshake that completes in time counts as an answer.
+    private func answersPing(_ peer: PeerID, within timeout: Duration) async throws -> Bool {
+        let start = ContinuousClock.now
+        await links.ping(peer)
+        var waited = Duration.zero
+        while waited < (isDoubted(peer) ? timeout / 5 : timeout) {
+            try await Task.sleep(for: Self.silenceStep)
+            waited += Self.silenceStep
+            if hasHeard(from: peer, since: start) { return true }
+        }
+        // If this process was paused in the last step, the answer is read in the next turn of the event loop.
+        try await Task.sleep(for: .milliseconds(5))
+        return hasHeard(from: peer, since: start)
+    }
+
+    private func isDoubted(_ peer: PeerID) -> Bool {
+        if livePeer(peer)?.state == .suspect { return true }
+        guard let missed = missedAt[peer], .now - missed < Self.doubtDuration else { return false }
+        return !hasHeard(from: peer, since: missed)
+    }
+
+    private func hasHeard(from peer: PeerID, since start: ContinuousClock.Instant) -> Bool {
+        links.assumeIsolated { $0.hasHeard(from: peer, since: start) }
+    }
+
+    private func recordMiss(of peer: PeerID) {
+        let now = ContinuousClock.now
+        if missedAt[peer] == nil { missedAt = missedAt.filter { now - $0.value < Self.missTTL } }
+        missedAt[peer] = now
+    }
+}
+
 extension ClusterShell: NodeComponent {
     package nonisolated func register(in services: inout PeerServiceRegistry) {
         services.register(.gossip) { stream, _ in try await self.shell.serveExchange(stream) }
     }
 
     package func stop(leaving: Bool) async { if leaving { await leave() } }
-}
-
-/// All members that are up, and those that went down most recently.
-///
-/// The latter are kept for their names in reports. They are bounded because nodes may have a new identity at each
-/// start.
-struct KnownMembers: Sendable {
-    /// The maximum number of remembered members that are down.
-    static let downMax = 4_096
-
-    private(set) var members: [PeerID: Member] = [:]
-    /// The order in which the members went down.
-    private var downTurns: [PeerID: UInt64] = [:]
-    private var turns: UInt64 = 0
-
-    /// Stores a member's current state, and evicts the one that has been down the longest if there are too many.
-    mutating func update(_ member: Member) {
-        members[member.id] = member
-        guard !member.isUp else {
-            downTurns[member.id] = nil
-            return
-        }
-        guard downTurns[member.id] == nil else { return }
-        turns += 1
-        downTurns[member.id] = turns
-        guard downTurns.count > Self.downMax else { return }
-        guard let oldest = downTurns.min(by: { $0.value < $1.value })?.key else { return }
-        downTurns[oldest] = nil
-        members[oldest] = nil
-    }
 }

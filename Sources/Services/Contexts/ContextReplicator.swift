@@ -139,7 +139,7 @@ package final class ContextReplicator: NodeComponent {
     func checkout(_ name: Digest, pullBytesMax: Int64?, held: LayerPins) async -> Digest? {
         if let own = replica(of: name), held.hold([own.id]) { return own.id }
         guard let pullBytesMax else { return nil }
-        let peers = RendezvousHash.ranked(dialer.livePeers.map(\.id), for: name)
+        let peers = RendezvousHash.ranked(dialer.livePeerIDs, for: name)
         let asked = Array(peers.prefix(Self.checkoutPeersMax))
         guard let (layer, holder) = await find(name, at: asked, bytesMax: min(pullBytesMax, Self.replicaBytesMax))
         else { return nil }
@@ -166,7 +166,7 @@ package final class ContextReplicator: NodeComponent {
     private func find(_ directory: Digest) async -> (LayerDescriptor, holder: PeerID)? {
         if let own = replica(of: directory) { return (own, dialer.selfID) }
         // Nodes may have started or stopped draining since.
-        let candidates = Set([dialer.peersInService, dialer.livePeers.map(\.id)]).flatMap {
+        let candidates = Set([dialer.peersInService, dialer.livePeerIDs]).flatMap {
             dialer.replicaPlacement(among: $0).likelyHolders(of: directory)
         }
         return await find(directory, at: Set(candidates).sorted(), bytesMax: Self.replicaBytesMax)
@@ -197,9 +197,16 @@ package final class ContextReplicator: NodeComponent {
             $0.directory = Data(directory.bytes)
             if let layer { ($0.replicate, $0.scope) = (PeerMessage.layer(layer), scope.path) }
         }
-        let response: Peerbuild_Peer_V1_ContextResponse = try await dialer.call(
-            .directories, at: peer, request, timeout: Self.responseTimeout)
+        let response = try await send(request, to: peer)
         return response.hasReplica ? try PeerMessage.layer(response.replica) : nil
+    }
+
+    private func send(
+        _ request: Peerbuild_Peer_V1_ContextRequest, to peer: PeerID
+    ) async throws -> Peerbuild_Peer_V1_ContextResponse {
+        try await dialer.whileResponsive(peer) { [dialer] in
+            try await dialer.call(.directories, at: peer, request, timeout: Self.responseTimeout)
+        }
     }
 
     // MARK: The last sync of a source
@@ -223,7 +230,7 @@ package final class ContextReplicator: NodeComponent {
     }
 
     private func owner(of source: Digest) -> PeerID {
-        RendezvousHash.ranked([dialer.selfID] + dialer.livePeers.map(\.id), for: source)[0]
+        RendezvousHash.owner(of: source, among: [dialer.selfID] + dialer.livePeerIDs) ?? dialer.selfID
     }
 
     /// Asks the source's owner for the last sync, and tells it of a new one, if any.
@@ -237,8 +244,7 @@ package final class ContextReplicator: NodeComponent {
             $0.directory = Data(source.bytes)
             if let layer { $0.synced = PeerMessage.layer(layer) }
         }
-        let response: Peerbuild_Peer_V1_ContextResponse = try await dialer.call(
-            .directories, at: owner, request, timeout: Self.responseTimeout)
+        let response = try await send(request, to: owner)
         return response.hasSynced ? (try PeerMessage.layer(response.synced), PeerID(rawValue: response.holder)) : nil
     }
 

@@ -108,11 +108,13 @@ final class ClusterItems: DashboardStream {
         await withDiscardingTaskGroup { group in
             group.addTask { [self] in await follow(dialer.selfID) }
             var shown: Set<String> = []
+            let deadline = ContinuousClock.now + PeerClient.commandSilenceTimeout
             while subscribers.hasSubscribers {
-                for peer in dialer.livePeers.map(\.id) where followed.withLock({ $0.insert(peer).inserted }) {
+                for peer in dialer.livePeerIDs where followed.withLock({ $0.insert(peer).inserted }) {
                     group.addTask { [self] in await follow(peer) }
                 }
-                show(await own.node.members(), after: &shown)
+                let members = await own.node.members()
+                show(.now < deadline ? members : members.map(markingUnanswered), after: &shown)
                 try? await Task.sleep(for: Self.membersInterval)
             }
             group.cancelAll()
@@ -141,6 +143,15 @@ final class ClusterItems: DashboardStream {
             try? await Task.sleep(for: delay)
             delay = min(delay * 2, Self.retryDelay.last)
         }
+    }
+
+    /// Adds the condition `no-answer` to a member that is alive but has sent no lines.
+    private func markingUnanswered(_ member: MemberView) -> MemberView {
+        var member = member
+        if member.state == "alive", state.withLock({ $0.tables[member.id] == nil }) {
+            member.conditions.append("no-answer")
+        }
+        return member
     }
 
     private func show(_ members: [MemberView], after shown: inout Set<String>) {

@@ -1,7 +1,6 @@
 package import Cluster
 package import ClusterModel
 internal import ContentStore
-internal import Gossip
 package import Interfaces
 package import Logging
 package import OCI
@@ -12,7 +11,7 @@ internal import Tasks
 /// The build history of the whole cluster, as this node serves it to clients.
 ///
 /// Each node stores the records of the builds that it coordinated and replicates each to one other node, so one node's
-/// failure loses none. If a node is gone permanently, the holder of the remaining replica replicates it again. Every
+/// failure loses none. Each of the two remembers the other, and replicates the record again if that node is gone. Every
 /// node lists the records of all live nodes.
 package final class ClusterHistory: BuildHistory, NodeComponent {
     /// Reads a manifest or configuration from any node of the cluster.
@@ -24,6 +23,8 @@ package final class ClusterHistory: BuildHistory, NodeComponent {
     static let replicationWaitTimeout = Duration.seconds(2)
     /// The interval for checking replicas and expiring records.
     static let maintenanceInterval = Duration.seconds(30)
+    /// The number of intervals, a day, after which all replicas are checked for missed deletions and evictions.
+    private static let fullCheckIntervals = 2_880
     /// After this many consecutive failed replications, a repair stops until the next interval.
     private static let refusalsMax = 10
     /// The maximum number of remote blobs whose holder is cached between reads.
@@ -32,6 +33,7 @@ package final class ClusterHistory: BuildHistory, NodeComponent {
     let store: HistoryStore
     let peers: HistoryClient
     let own: LocalCoordinator
+    private let server: HistoryServer
     private let list: ClusterSummaries
     private let replicaChecks = Mutex(ReplicaCheckSchedule())
     private let readDocument: DocumentReader
@@ -46,7 +48,8 @@ package final class ClusterHistory: BuildHistory, NodeComponent {
     ) {
         self.store = store
         self.own = own
-        peers = HistoryClient(dialer: dialer, logger: logger)
+        peers = HistoryClient(dialer: dialer)
+        server = HistoryServer(store: store, own: own)
         list = ClusterSummaries(store: store, peers: peers, jobs: jobs)
         self.readDocument = readDocument
         self.jobs = jobs
@@ -54,13 +57,29 @@ package final class ClusterHistory: BuildHistory, NodeComponent {
     }
 
     package func register(in services: inout PeerServiceRegistry) {
-        let server = HistoryServer(store: store, own: own)
-        services.register(.history) { stream, _ in try await server.serve(stream) }
+        services.register(.history) { [server] in try await server.serve($0, from: $1) }
     }
 
     // MARK: Builds of this node
 
     package func begin(_ entry: HistoryEntry) { store.begin(entry) }
+
+    package func reserve(_ reference: String, for scope: CacheScope) async -> CacheScope? {
+        var build = HistoryEntry(reference: reference, created: UnixTime.now())
+        build.scope = scope
+        if let begun = store.entry(of: reference), begun.isRunning, begun.scope == scope { build = begun.outline }
+        let holders = placement.likelyHolders(of: Digest.of(reference.utf8))
+        let others = holders.filter { $0 != peers.dialer.selfID }
+        var known = others == holders ? [store.entry(of: reference)].compactMap(\.self) : server.reserve(build)
+        known += await peers.reserve(build, at: others)
+        return known.max { $1.supersedes($0) }?.scope
+    }
+
+    /// The placement of records among this node and its peers, which is the same at all of them.
+    private var placement: ReplicaPlacement {
+        let dialer = peers.dialer
+        return dialer.replicaPlacement(among: dialer.peersPreferringService + [dialer.selfID])
+    }
 
     package func newBlob() throws -> any HistoryBlobWriter { HistoryBlobIngest(writer: try store.blobs.ingest()) }
 
@@ -108,10 +127,13 @@ package final class ClusterHistory: BuildHistory, NodeComponent {
         // It may have been deleted or pinned meanwhile.
         guard let entry = store.entry(of: reference), !entry.isDeleted, entry.completed != nil else { return true }
         let (key, dialer) = (Digest.of(reference.utf8), peers.dialer)
-        let placement = dialer.replicaPlacement(among: dialer.peersPreferringService)
+        server.replicaNodes.withLock { $0[reference] = nil }
         for peer in placement.targets(for: key, apartFrom: [dialer.selfID], limit: Self.candidatesMax) {
             do {
-                try await peers.replicate(entry, from: store.blobs, to: peer)
+                try await dialer.whileResponsive(peer) { [peers, store] in
+                    try await peers.replicate(entry, from: store.blobs, to: peer)
+                }
+                server.replicaNodes.withLock { $0[reference] = peer }
                 return true
             } catch {
                 logger.debug(
@@ -129,31 +151,76 @@ package final class ClusterHistory: BuildHistory, NodeComponent {
 
     /// Maintains a second replica of each record and expires old records, until the task is cancelled.
     package func run() async {
-        while (try? await Task.sleep(for: Self.maintenanceInterval)) != nil {
+        for interval in 1... {
+            guard (try? await Task.sleep(for: Self.maintenanceInterval)) != nil else { return }
             store.expire()
-            let live = Set(peers.dialer.livePeers.map(\.id))
+            server.reservations.withLock { $0.expire(at: SystemClock().elapsed) }
+            let stored = Set(store.outlines().map(\.reference))
+            server.replicaNodes.withLock { $0 = $0.filter { stored.contains($0.key) } }
+            if interval.isMultiple(of: Self.fullCheckIntervals) { forgetReplicas { _ in true } }
+            let live = Set(peers.dialer.peersPreferringService)
             guard replicaChecks.withLock({ $0.isDue(live) }) else { continue }
             if await repairReplicas() { replicaChecks.withLock { $0.done(live) } }
         }
     }
 
-    /// Applies the deletions and pins that this node missed, and replicates the records that no other live node has.
+    /// Forgets the replicas at that node, which may return without them.
+    package func nodeLost(_ peer: PeerID, hasLeft: Bool) async { forgetReplicas { $0 == peer } }
+
+    private func forgetReplicas(at isAffected: (PeerID) -> Bool) {
+        server.replicaNodes.withLock { $0 = $0.filter { !isAffected($0.value) } }
+        replicaChecks.withLock { $0.missed() }
+    }
+
+    /// Checks the records that have no known replica on a live node, or none where `reserve` would look for it.
+    ///
+    /// It applies the deletions and pins that this node missed, and replicates the records that their node lacks. A
+    /// change of one member so causes calls only for the records that this member had or should have.
     ///
     /// - Returns: whether all of them have a replica now.
     package func repairReplicas() async -> Bool {
-        let check = ReplicaCheck(own: store.outlines(), others: await list.ofPeers())
-        for entry in await entries(of: check.outdated) {
+        let (dialer, placement) = (peers.dialer, placement)
+        let replicaNodes = server.replicaNodes.withLock { $0 }
+        var due: [PeerID: [HistoryEntry]] = [:]
+        for entry in store.outlines() where entry.completed != nil && !entry.isDeleted {
+            let key = Digest.of(entry.reference.utf8)
+            if let node = replicaNodes[entry.reference], dialer.isLive(node),
+                placement.likelyHolders(of: key).contains(where: [node, dialer.selfID].contains)
+            {
+                continue
+            }
+            guard let target = placement.targets(for: key, apartFrom: [dialer.selfID]).first else { return false }
+            due[target, default: []].append(entry)
+        }
+        var (refusals, isComplete) = (0, true)
+        for (target, entries) in due {
+            for start in stride(from: 0, to: entries.count, by: HistoryClient.referencesMax) {
+                let some = Array(entries[start...].prefix(HistoryClient.referencesMax))
+                for reference in await unreplicated(some, at: target) {
+                    guard refusals < Self.refusalsMax, !Task.isCancelled else { return false }
+                    let isReplicated = await replicate(reference)
+                    refusals = isReplicated ? 0 : refusals + 1
+                    isComplete = isComplete && isReplicated
+                }
+            }
+        }
+        return isComplete
+    }
+
+    /// Compares records with those of a peer, applies its newer versions, and returns the references that it lacks.
+    private func unreplicated(_ entries: [HistoryEntry], at peer: PeerID) async -> [String] {
+        let others = await peers.entries(of: entries.map(\.reference), at: [peer]).map(\.answer)
+        let check = ReplicaCheck(own: entries, others: others)
+        for entry in others.joined() where check.outdated.contains(entry.reference) {
             // This fails for a newer build with the same reference, which stays where its blobs are.
             _ = try? store.store(entry)
         }
-        var (refusals, isComplete) = (0, true)
-        for reference in check.unreplicated {
-            guard refusals < Self.refusalsMax, !Task.isCancelled else { return false }
-            let isReplicated = await replicate(reference)
-            refusals = isReplicated ? 0 : refusals + 1
-            isComplete = isComplete && isReplicated
+        server.replicaNodes.withLock { nodes in
+            for reference in entries.map(\.reference) {
+                nodes[reference] = check.unreplicated.contains(reference) ? nil : peer
+            }
         }
-        return isComplete
+        return check.unreplicated
     }
 
     // MARK: All builds

@@ -1,6 +1,5 @@
 internal import Cluster
 internal import ClusterModel
-internal import Gossip
 package import Interfaces
 internal import Tasks
 
@@ -34,12 +33,6 @@ actor ClusterSummaries {
         return outlines
     }
 
-    /// Returns the current summaries of each live peer.
-    func ofPeers() async -> [[HistoryEntry]] {
-        await refresh(noOlderThan: .zero)
-        return known.values.map(\.outlines)
-    }
-
     private func refresh(noOlderThan age: Duration) async {
         let earliest = ContinuousClock.now - age
         while refreshedAt.map({ $0 < earliest }) ?? true, !Task.isCancelled {
@@ -55,7 +48,7 @@ actor ClusterSummaries {
         // A cancelled query may lack answers.
         try Task.checkCancellation()
         refreshedAt = began
-        let live = Set(peers.dialer.livePeers.map(\.id))
+        let live = Set(peers.dialer.livePeerIDs)
         if known.keys.contains(where: { !live.contains($0) }) {
             known = known.filter { live.contains($0.key) }
             list = nil

@@ -4,7 +4,6 @@ internal import ContentStore
 internal import Foundation
 internal import Gossip
 internal import Interfaces
-internal import Logging
 internal import OCI
 internal import SwiftProtobuf
 
@@ -13,7 +12,7 @@ typealias HistoryResponse = Peerbuild_Peer_V1_HistoryResponse
 
 /// The client side of the `history` service.
 struct HistoryClient: Sendable {
-    /// The timeout for a peer's response; it is short because clients wait for the slowest peer.
+    /// The timeout for a peer's response; it is short because clients wait for the slowest peer that is not silent.
     static let responseTimeout = Duration.seconds(3)
     /// The timeout for replicating a record with all its blobs.
     static let replicationTimeout = Duration.seconds(120)
@@ -30,7 +29,6 @@ struct HistoryClient: Sendable {
     static let chunkBytesMax = PeerStreamLimits.messageBytesMax - 16
 
     let dialer: any PeerDialer
-    let logger: Logger
 
     /// A node's summaries of all builds; `outlines` is nil if they have not changed since `mark`.
     struct Answer: Sendable {
@@ -51,12 +49,28 @@ struct HistoryClient: Sendable {
         }
     }
 
-    /// Returns each live node's entries for at most `referencesMax` references.
-    func entries(of references: [String]) async -> [(peer: PeerID, answer: [HistoryEntry])] {
-        await callAll { _, stream in
+    /// Returns the entries for at most `referencesMax` references, of each live node or of the given `peers`.
+    func entries(
+        of references: [String], at peers: [PeerID]? = nil
+    ) async -> [(peer: PeerID, answer: [HistoryEntry])] {
+        await callAll(peers) { _, stream in
             try await stream.send(HistoryRequest.with { $0.entries.references = references })
             return try await Self.entries(on: stream, atMost: references.count)
         }
+    }
+
+    /// Reserves a build's reference at these peers, and returns what they knew of it before.
+    func reserve(_ build: HistoryEntry, at peers: [PeerID]) async -> [HistoryEntry] {
+        let request = HistoryRequest.with {
+            $0.scope = build.scope.path
+            $0.reserve = .with { ($0.reference, $0.time) = (build.reference, build.created) }
+        }
+        return await dialer.ask(
+            peers, .history, timeout: Self.responseTimeout, silenceTimeout: PeerClient.silenceTimeout
+        ) { _, stream in
+            try await stream.send(request)
+            return try await Self.entries(on: stream, atMost: 2)
+        }.flatMap(\.answer)
     }
 
     private static func entries(on stream: any PeerStream, atMost count: Int) async throws -> [HistoryEntry] {
@@ -147,7 +161,7 @@ struct HistoryClient: Sendable {
     func clientAddresses() async -> [(id: String, address: String)] {
         let candidates = dialer.livePeers.filter { !$0.load.isDraining && dialer.mayGetCredentials($0.id) }
         let members = Array(candidates.shuffled().prefix(Self.coordinatorsMax))
-        let answers = await callAll(members) { _, stream -> [String] in
+        let answers = await callAll(members.map(\.id)) { _, stream -> [String] in
             try await stream.send(HistoryRequest.with { $0.addresses = true })
             return try await stream.receive(HistoryResponse.self).addresses.prefix(Self.coordinatorsMax).map {
                 String(decoding: $0.utf8.prefix(HistoryEntry.referenceBytesMax * 2), as: UTF8.self)
@@ -168,31 +182,10 @@ struct HistoryClient: Sendable {
 
     // MARK: Calls
 
-    /// Calls all live nodes or the given `members`, and returns the successful answers in order of arrival.
+    /// Calls all live nodes or the given `peers`, and returns the successful answers.
     private func callAll<Answer: Sendable>(
-        _ members: [Member]? = nil,
-        _ body: @escaping @Sendable (PeerID, any PeerStream) async throws -> Answer
+        _ peers: [PeerID]? = nil, _ body: @escaping @Sendable (PeerID, any PeerStream) async throws -> Answer
     ) async -> [(peer: PeerID, answer: Answer)] {
-        await withTaskGroup(of: (PeerID, Answer)?.self) { group in
-            for member in members ?? dialer.livePeers {
-                group.addTask {
-                    do {
-                        let answer = try await dialer.withStream(.history, to: member.id, timeout: Self.responseTimeout)
-                        {
-                            try await body(member.id, $0)
-                        }
-                        return (member.id, answer)
-                    } catch {
-                        logger.debug(
-                            "a history call to a peer failed",
-                            metadata: ["node": "\(dialer.name(of: member.id))", "error": "\(error)"])
-                        return nil
-                    }
-                }
-            }
-            var answers: [(peer: PeerID, answer: Answer)] = []
-            for await answer in group { if let answer { answers.append(answer) } }
-            return answers
-        }
+        await dialer.ask(peers ?? dialer.livePeerIDs, .history, timeout: Self.responseTimeout, body)
     }
 }

@@ -5,6 +5,7 @@ internal import Foundation
 internal import Interfaces
 internal import OCI
 internal import SwiftProtobuf
+internal import Synchronization
 internal import Tasks
 
 extension PeerService {
@@ -15,15 +16,26 @@ extension PeerService {
 /// The server side of the `history` service.
 ///
 /// It answers only from the local store, so requests never loop.
-struct HistoryServer: Sendable {
+final class HistoryServer: Sendable {
     /// The maximum time between two messages of a call.
     static let idleTimeout = Duration.seconds(30)
 
     let store: HistoryStore
     let own: LocalCoordinator
+    /// By reference, the node that this one has sent the record to, received it from, or found it at.
+    let replicaNodes = Mutex<[String: PeerID]>([:])
+    let reservations = Mutex(ReferenceReservations())
+
+    init(store: HistoryStore, own: LocalCoordinator) { (self.store, self.own) = (store, own) }
+
+    /// Reserves a build's reference, and returns the summaries of this node's record and earlier reservation for it.
+    func reserve(_ build: HistoryEntry) -> [HistoryEntry] {
+        let earlier = reservations.withLock { $0.reserve(build, at: SystemClock().elapsed) }
+        return [store.entry(of: build.reference)?.outline, earlier].compactMap(\.self)
+    }
 
     /// Serves one request; throws if it is invalid or the disk fails.
-    func serve(_ stream: any PeerStream) async throws {
+    func serve(_ stream: any PeerStream, from peer: PeerID) async throws {
         var response = HistoryResponse()
         let message = try await stream.receive(HistoryRequest.self, timeout: Self.idleTimeout)
         let scope = try PeerMessage.scope(message.scope)
@@ -36,7 +48,15 @@ struct HistoryServer: Sendable {
         case .entries(let query) where query.references.count <= HistoryClient.referencesMax:
             return try await send(query.references.compactMap(store.entry(of:)), on: stream)
         case .follow(let build): return try await send(logOf: build.reference, created: build.time, on: stream)
-        case .store(let entry): try await storeReplica(HistoryEntry(decoding: [UInt8](entry)), from: stream)
+        case .reserve(let build):
+            let reference = try PeerMessage.text(build.reference, bytesMax: HistoryEntry.referenceBytesMax)
+            var entry = HistoryEntry(reference: reference, created: max(0, build.time))
+            entry.scope = scope
+            return try await send(reserve(entry), on: stream)
+        case .store(let bytes):
+            let entry = try HistoryEntry(decoding: [UInt8](bytes))
+            replicaNodes.withLock { $0[entry.reference] = peer }
+            try await storeReplica(entry, from: stream)
         case .read(let read) where read.offset >= 0 && (0...Int64(HistoryClient.chunkBytesMax)).contains(read.count):
             let digest = try PeerMessage.digest(read.digest)
             // This deletes a corrupt blob, so that the read fails.

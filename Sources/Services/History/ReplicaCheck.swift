@@ -1,9 +1,9 @@
 internal import ClusterModel
 internal import Interfaces
 
-/// The repairs that a node's records need, given the summaries of the other live nodes.
+/// The repairs that a node's records need, given the entries of the nodes that should have their replicas.
 struct ReplicaCheck: Hashable {
-    /// The references of records that no other live node has, newest first.
+    /// The references of records that those nodes lack or have in an older version, newest first.
     private(set) var unreplicated: [String] = []
     /// The references for which another node has a deletion or pin that this node missed.
     private(set) var outdated: [String] = []
@@ -15,16 +15,14 @@ struct ReplicaCheck: Hashable {
             let other = latest[entry.reference]
             if let other, other.supersedes(entry) {
                 outdated.append(entry.reference)
-            } else if !entry.isDeleted, entry.completed != nil,
-                other?.created != entry.created || other?.completed == nil
-            {
+            } else if !entry.isDeleted, entry.completed != nil, other.map(entry.supersedes) ?? true {
                 unreplicated.append(entry.reference)
             }
         }
     }
 }
 
-/// Schedules a `ReplicaCheck` once the set of live nodes has changed and then stayed the same for one interval.
+/// Schedules a check of the replicas once the set of live nodes has changed and then stayed the same for one interval.
 ///
 /// A node that only restarts is back with its records by then.
 struct ReplicaCheckSchedule {

@@ -160,6 +160,26 @@ struct ClaimRenewalTests {
         await expectRecord(try #require(waiting))
     }
 
+    @Test func `a second arbiter learns who runs a key, and the result of a step that was too short for that`()
+        async throws
+    {
+        let servers = [first: arbiters.join(first), second: arbiters.join(second)]
+        let ranked = claims.arbiters(of: key)
+        try #require(ranked == [first, second])
+        let successor = try #require(servers[second])
+        guard case .granted(let claim) = try await claims.acquire(key) else {
+            Issue.record("the key is taken")
+            return
+        }
+        await claims.finish([claim], of: key, with: .record(record(on: arbiters.selfID)))
+        await expectRecord(await successor.open(key, rejecting: nil).1)
+
+        for server in servers.values { await server.nodeLost(arbiters.selfID, hasLeft: false) }
+        var waiting: AsyncStream<ClaimServer.Reply>?
+        try await whileRunning { waiting = try await waiter(at: successor) }
+        await expectRecord(try #require(waiting))
+    }
+
     @Test func `a new or returning arbiter learns who holds the claim, and the old one keeps its waiters`()
         async throws
     {

@@ -28,6 +28,7 @@ struct BuildsService: Peerbuild_V1_Builds.SimpleServiceProtocol {
     let local: BuildRegistry
     /// Nil if only this server's builds are available.
     let cluster: (any ClusterBuilds)?
+    let nodes: any ClusterView
     let live: (any DashboardStream)?
     let gate: AdmissionGate
     let shutdown: ServerShutdown
@@ -99,7 +100,7 @@ struct BuildsService: Peerbuild_V1_Builds.SimpleServiceProtocol {
                 case .wait: break
                 case .announceLoss: try await response.write(.with { $0.notice = Self.loss(of: request.ref) })
                 case .end(let showsLog): return try await end(record, showsLog: showsLog, response)
-                case .unknown: throw await unknown(request.ref, in: history)
+                case .unknown: throw await unknown(request.ref, in: history, since: start)
                 case .lost: throw Self.lost(request.ref)
                 }
                 try await Task.sleep(for: Self.pollInterval)
@@ -147,7 +148,7 @@ struct BuildsService: Peerbuild_V1_Builds.SimpleServiceProtocol {
                     let end = record.hasError ? "failed" : "succeeded"
                     throw RPCError(code: .failedPrecondition, message: "build \(request.ref) has already \(end)")
                 case .unknown where hasCancelled: return .init()
-                case .unknown: throw await unknown(request.ref, in: history)
+                case .unknown: throw await unknown(request.ref, in: history, since: start)
                 case .lost: throw Self.lost(request.ref)
                 }
                 try await Task.sleep(for: Self.pollInterval)
@@ -252,14 +253,17 @@ struct BuildsService: Peerbuild_V1_Builds.SimpleServiceProtocol {
         return try? Google_Rpc_Status(serializedBytes: bytes)
     }
 
-    private func unknown(_ reference: String, in history: VisibleHistory) async -> RPCError {
+    private func unknown(
+        _ reference: String, in history: VisibleHistory, since start: ContinuousClock.Instant
+    ) async -> RPCError {
         let others = await history.outlines(noOlderThan: .zero).filter { $0.completed == nil && !$0.isDeleted }
         let names = others.suffix(Self.namedMax).map(\.reference).joined(separator: ", ")
+        let notice = UnansweredNodes.notice(await nodes.unansweredNodes(since: start)).map { "; " + $0 } ?? ""
         return RPCError(
             code: .notFound,
             message: "no live node runs build \(reference) or has a record of it; if its coordinator has failed, "
                 + "the build reappears when its client fails over. "
-                + (others.isEmpty ? "No build is running" : "The newest running builds: \(names)"))
+                + (others.isEmpty ? "No build is running" : "The newest running builds: \(names)") + notice)
     }
 
     private static func loss(of reference: String) -> String {

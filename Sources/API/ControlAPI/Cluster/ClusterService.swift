@@ -21,7 +21,9 @@ struct ClusterService: Peerbuild_V1_Cluster.SimpleServiceProtocol {
         response.builds = try await cluster.builds(for: context.viewer)
         response.activities = try await cluster.activities(for: context.viewer)
         response.counters = await cluster.counters()
+        let start = ContinuousClock.now
         response.scopes = await cluster.scopes(within: try context.viewer.scope)
+        response.unansweredNodes = await cluster.unansweredNodes(since: start)
         response.gossip = await cluster.gossip(for: try context.viewer)
         let links = await cluster.links()
         response.counters.links = links.counters

@@ -12,6 +12,8 @@ internal import Tasks
 extension ControlService {
     /// The time after which a build is listed although it has done no more than a probe, which takes milliseconds.
     private static let probeTimeout = Duration.seconds(10)
+    /// The interval at which a build in a cache scope renews the reservation of its reference.
+    private static let reservationInterval = Duration.seconds(30)
 
     func solve(
         request: ServerRequest<Moby_Buildkit_V1_SolveRequest>, context: ServerContext
@@ -100,8 +102,11 @@ extension ControlService {
     private func keepVisible(_ build: ActiveBuild, _ listing: BuildListing, _ viewer: BuildViewer) async throws {
         if try await withTimeout(Self.probeTimeout, { try await build.waitUntilRecorded() }) == nil { listing.list() }
         try await build.waitUntilRecorded()
-        // Two nodes may have accepted the reference at the same time, and that of a probe was not checked.
-        do { try await checkReference(of: build, viewer) } catch { build.cancel(reason: error.message) }
+        // The reference of a probe was not checked, and the nodes that keep the reservation may change.
+        while !build.cacheScope.isRoot {
+            do { try await checkReference(of: build, viewer) } catch { return build.cancel(reason: error.message) }
+            try await Task.sleep(for: Self.reservationInterval)
+        }
     }
 
     /// Rejects a build that asks for a scope outside its client's.
@@ -119,8 +124,8 @@ extension ControlService {
     /// Rejects a build whose reference belongs to another scope.
     private func checkReference(of build: ActiveBuild, _ viewer: BuildViewer) async throws(BuildError) {
         // Clients of the root scope may replace any record, so their builds do not wait for the peers.
-        guard !build.cacheScope.isRoot, let known = await history.entries(of: [build.reference]).first,
-            known.scope != build.cacheScope
+        guard !build.cacheScope.isRoot, let owner = await history.reserve(build.reference, for: build.cacheScope),
+            owner != build.cacheScope
         else { return }
         viewer.auditDenial()
         throw BuildError("the build reference \(build.reference) is in use; start the build again with a new one")

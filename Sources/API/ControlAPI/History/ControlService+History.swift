@@ -25,6 +25,7 @@ extension ControlService {
         let (history, scope) = (VisibleHistory(history, to: try context.viewer), try context.client.scope)
         let metadata: Metadata = ["buildkit-current-timestamp": .string(Date().ISO8601Format())]
         return StreamingServerResponse(metadata: metadata) { writer in
+            let start = ContinuousClock.now
             try await cancelledByClient(context, shutdown) {
                 // Subscribed before the first read, so that no change is missed.
                 let changes = history.changes()
@@ -42,7 +43,8 @@ extension ControlService {
                     }
                 }
             }
-            return [:]
+            let notice = UnansweredNodes.notice(await cluster.unansweredNodes(since: start))
+            return notice.map { [UnansweredNodes.trailer: .binary(Array($0.utf8))] } ?? [:]
         }
     }
 

@@ -99,7 +99,8 @@ package final class APIServer: Sendable {
             GatewayService(backend: backend, builds: builds, shutdown: shutdown),
             ClusterService(cluster: cluster, authorizer: authorizer, requiresCertificates: tls?.authority != nil),
             BuildsService(
-                history: history, local: builds, cluster: running, live: live, gate: gate, shutdown: shutdown,
+                history: history, local: builds, cluster: running, nodes: cluster, live: live, gate: gate,
+                shutdown: shutdown,
                 backend: backend, authorizer: authorizer, images: images?.index),
             ImagesService(images: images, shutdown: shutdown, authorizer: authorizer),
         ]

@@ -14,6 +14,8 @@ package protocol ClusterView: Sendable {
     func counters() async -> NodeCounters
     /// Returns what a cache scope and its descendants have used on all live nodes.
     func scopes(within scope: CacheScope) async -> [ScopeView]
+    /// Returns the names of the nodes that have left a call unanswered since `start`, for a command that asks all.
+    func unansweredNodes(since start: ContinuousClock.Instant) async -> [String]
     /// Returns what this node's configuration means for the builds of a client.
     func policy(of identity: ClientIdentity) -> (isUntrusted: Bool, limits: [LimitView])
     func gossip(for viewer: BuildViewer) async -> GossipView

@@ -93,6 +93,10 @@ package protocol BuildHistory: BuildRecords {
     ///
     /// Blobs written from now on are kept at least until `finish`.
     func begin(_ entry: HistoryEntry)
+    /// Reserves a reference for a build in a cache scope for 90 s, at a few nodes.
+    ///
+    /// - Returns: the scope that has used or reserved the reference first; nil if it is new.
+    func reserve(_ reference: String, for scope: CacheScope) async -> CacheScope?
     func newBlob() throws -> any HistoryBlobWriter
     /// Stores the manifests and configs of an exported image, without its layers.
     func keepImage(_ root: Descriptor) async throws -> [HistoryBlob]

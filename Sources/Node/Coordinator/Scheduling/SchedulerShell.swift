@@ -32,6 +32,8 @@ package actor SchedulerShell: NodeComponent {
     private var queue: PlacementQueue
     private var owners = EstimateOwners()
     private var count = 0
+    /// The live peers at the last placement, each with its description.
+    private var listed: (members: [Member], nodes: [NodeInfo]) = ([], [])
     /// Recent negative results of `canPlace`, because hundreds of waiting steps check the same against hundreds of
     /// nodes.
     private var unplaceable: (constraints: Set<PlacementConstraints>, since: Duration) = ([], .zero)
@@ -100,9 +102,20 @@ package actor SchedulerShell: NodeComponent {
     }
 
     private func peers(_ reported: [PeerID: NodeCapabilities]) -> [NodeInfo] {
-        dialer.livePeers.map { member in
-            var node = Self.known(member)
-            node.capabilities = reported[member.id] ?? node.capabilities
+        let members = dialer.livePeers
+        if members.count != listed.members.count {
+            listed.nodes = members.map(Self.known)
+        } else if members != listed.members {
+            // Mostly the loads of a few members have changed.
+            for (index, member) in members.enumerated() where member != listed.members[index] {
+                listed.nodes[index] = Self.known(member)
+            }
+        }
+        listed.members = members
+        guard !reported.isEmpty else { return listed.nodes }
+        return listed.nodes.map { node in
+            var node = node
+            node.capabilities = reported[node.peer] ?? node.capabilities
             return node
         }
     }
@@ -194,7 +207,9 @@ package actor SchedulerShell: NodeComponent {
                 if onlyFreeSlots {
                     await self.peerLoads.load(of: peer, within: limit)
                 } else {
-                    try? await calls.offer(query, at: peer, within: limit)
+                    try? await calls.dialer.whileResponsive(peer) {
+                        try await calls.offer(query, at: peer, within: limit)
+                    }
                 }
             guard let offer, !offer.draining else { return nil }
             var candidate = Candidate(

@@ -27,6 +27,10 @@ extension Node: ClusterView {
 
     package func scopes(within scope: CacheScope) async -> [ScopeView] { await status.scopes(within: scope) }
 
+    package func unansweredNodes(since start: ContinuousClock.Instant) async -> [String] {
+        await peers.cluster.unansweredPeers(since: start)
+    }
+
     package func policy(of identity: ClientIdentity) -> (isUntrusted: Bool, limits: [LimitView]) {
         status.policy(of: identity)
     }

@@ -41,25 +41,16 @@ struct ScopeUsageService: NodeComponent {
     /// Beyond `ScopeUsageCounters.scopesMax`, the deepest scopes are left out.
     func total(within scope: CacheScope) async -> [ScopeView] {
         var sums: [CacheScope: ScopeView] = [:]
-        await withTaskGroup(of: [ScopeView].self) { group in
-            group.addTask { own(within: scope) }
-            for peer in dialer.livePeers {
-                group.addTask {
-                    let response = try? await dialer.call(
-                        .scopeUsage, at: peer.id, Google_Protobuf_StringValue(scope.path), timeout: Self.timeout,
-                        returning: Peerbuild_V1_ScopeStatusList.self)
-                    return response?.scopes ?? []
-                }
-            }
-            for await views in group {
-                for var view in views {
-                    guard let counted = CacheScope(view.scope), scope.contains(counted) else { continue }
-                    view.cpuSeconds += sums[counted]?.cpuSeconds ?? 0
-                    view.bytes &+= sums[counted]?.bytes ?? 0
-                    view.cacheHits &+= sums[counted]?.cacheHits ?? 0
-                    sums[counted] = view
-                }
-            }
+        let answers = await dialer.ask(dialer.livePeerIDs, .scopeUsage, timeout: Self.timeout) { _, stream in
+            try await stream.send(Google_Protobuf_StringValue(scope.path))
+            return try await stream.receive(Peerbuild_V1_ScopeStatusList.self).scopes
+        }
+        for var view in own(within: scope) + answers.flatMap(\.answer) {
+            guard let counted = CacheScope(view.scope), scope.contains(counted) else { continue }
+            view.cpuSeconds += sums[counted]?.cpuSeconds ?? 0
+            view.bytes &+= sums[counted]?.bytes ?? 0
+            view.cacheHits &+= sums[counted]?.cacheHits ?? 0
+            sums[counted] = view
         }
         return sums.keys.sorted { ($0.components.count, $0) < ($1.components.count, $1) }
             .prefix(ScopeUsageCounters.scopesMax).sorted().compactMap { sums[$0] }

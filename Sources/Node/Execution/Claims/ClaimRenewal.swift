@@ -12,10 +12,14 @@ internal import Tasks
 ///
 /// An arbiter that dies forgets who holds the key, and one that joins or returns never knew. Renewal lets a build that
 /// needs the key join this run instead of starting another one. This matters most for a build that fails over after its
-/// coordinator, which was also the arbiter, has died.
+/// coordinator, which was also the arbiter, has died. The run is also claimed at the arbiter's successor, to which other
+/// claimants turn when the arbiter is silent.
 struct ClaimRenewal: Sendable {
     /// The maximum number of claims per run; beyond it, the run continues with those that it has.
     private static let claimsMax = 64
+
+    /// The delay of the claim at the successor, which short steps save; less than `PeerClient.silenceTimeout`.
+    private static let successorDelay = Duration.milliseconds(200)
 
     private enum Event: Sendable {
         case work(Result<StepRequest.Outcome, any Error>)
@@ -79,7 +83,15 @@ struct ClaimRenewal: Sendable {
         }
         return await withTaskGroup(of: Void.self) { group in
             defer { group.cancelAll() }
-            group.addTask { while (try? await claims.dialer.clock.sleep(for: pollInterval)) != nil { signal.yield() } }
+            group.addTask {
+                // An arbiter that was skipped must find this claim as soon as it continues.
+                if first.arbiter != claims.arbiters(of: key).first { signal.yield() }
+                var delay = min(pollInterval, Self.successorDelay)
+                while (try? await claims.dialer.clock.sleep(for: delay)) != nil {
+                    signal.yield()
+                    delay = pollInterval
+                }
+            }
             group.addTask { await watch(first, 0) }
             var (held, count) = ([0: first], 1)
             for await _ in signals {
@@ -99,27 +111,32 @@ struct ClaimRenewal: Sendable {
         }
     }
 
-    /// Claims the key at its current arbiter; returns nil if that is one of `known`, or if no arbiter responds.
+    /// Claims the key at its current arbiter, or if that is one of `known` at its successor.
+    ///
+    /// Returns nil if both are known, or if no arbiter responds.
     private func claimAtCurrentArbiter(besides known: [PeerID]) async -> ClaimResponse? {
-        let dialer = claims.dialer
-        var search = ClaimSearch(key: key, claimant: dialer.selfID)
-        var next = search.nextArbiter(among: dialer.livePeers.map(\.id))
-        var (rejected, rejections): (PeerID?, Int) = (nil, 0)
-        while let arbiter = next, !known.contains(arbiter), !Task.isCancelled {
+        var search = ClaimSearch(key: key, claimant: claims.dialer.selfID)
+        var asked = known
+        while let arbiter = search.nextArbiter(among: claims.dialer.livePeerIDs), !known.contains(arbiter) {
+            if let response = await claim(at: arbiter) { return response }
+            asked.append(arbiter)
+        }
+        guard let successor = claims.arbiters(of: key).last, !asked.contains(successor) else { return nil }
+        return await claim(at: successor)
+    }
+
+    /// Returns one arbiter's response; nil if it gives none, or only results that no longer exist.
+    private func claim(at arbiter: PeerID) async -> ClaimResponse? {
+        var rejected: PeerID?
+        for _ in 0..<ExecutionState.rejectionsMax where !Task.isCancelled {
             let response = try? await claims.acquire(key, rejected, from: arbiter) {
-                [run, own = dialer.selfID] holder in
+                [run, own = claims.dialer.selfID] holder in
                 // The arbiter may notice the end of this node's old claim slightly later.
                 if holder != own { run.superseded() }
             }
-            switch response {
-            case .outcome(.record(let record)):
-                if let confirmed = await confirm(record) { return .outcome(.record(confirmed)) }
-                // The result that the arbiter remembers no longer exists.
-                (rejected, rejections) = (record.result.holders.first, rejections + 1)
-                guard rejections < ExecutionState.rejectionsMax else { return nil }
-            case .granted, .outcome(.failed): return response
-            case nil: next = search.nextArbiter(among: dialer.livePeers.map(\.id))
-            }
+            guard case .outcome(.record(let record)) = response else { return response }
+            if let confirmed = await confirm(record) { return .outcome(.record(confirmed)) }
+            rejected = record.result.holders.first
         }
         return nil
     }

@@ -39,7 +39,9 @@ final class ClaimWaiter: Sendable {
             group.addTask { [self] in
                 defer { holderUpdates.finish() }
                 return .response(
-                    try await executor.claims.acquire(execution.scopedKey, rejecting: rejecting) { holder in
+                    try await executor.claims.acquire(
+                        execution.scopedKey, rejecting: rejecting, skipsSilentArbiters: true
+                    ) { holder in
                         self.currentHolder.withLock { $0 = holder }
                         holderUpdates.yield(holder)
                     })

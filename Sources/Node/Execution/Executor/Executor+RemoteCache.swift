@@ -62,7 +62,7 @@ extension Executor {
         _ key: CacheKey, rejecting rejected: PeerID?, for timeout: Duration
     ) async -> ClaimResponse? {
         await withTaskGroup(of: ClaimResponse?.self) { [claims] group in
-            group.addTask { try? await claims.acquire(key, rejecting: rejected) }
+            group.addTask { try? await claims.acquire(key, rejecting: rejected, skipsSilentArbiters: true) }
             group.addTask {
                 try? await clock.sleep(for: timeout)
                 return nil
@@ -80,7 +80,7 @@ extension Executor {
     ) async -> FoundRecord? {
         let loaded: Loaded? = if let known { (known, isRecorded: true) } else { await load() }
         if let loaded, loaded.isRecorded {
-            await claim.finish(.record(loaded.record))
+            jobs.start { await claim.finish(.record(loaded.record)) }
         } else {
             await claim.release()
         }

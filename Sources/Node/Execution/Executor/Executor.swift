@@ -176,11 +176,11 @@ package struct Executor: Sendable {
         do {
             switch try await run.follow(.init(execution, observer)) {
             case .finished(let record, _, _, _) where usable(record, for: execution) != nil:
-                await claim.finish(.record(record))
+                jobs.start { await claim.finish(.record(record)) }
                 return .finished(record, merged: true, moved: TransferredBytes(), seconds: 0)
             case .failed(let failure) where failure.exitCode != nil && failure.cause == .work:
                 // The step would fail again, and its output has already been streamed.
-                await claim.finish(.failed(failure))
+                jobs.start { await claim.finish(.failed(failure)) }
                 return .failed(failure)
             case .finished, .failed, .inputLost, .requeued, .rejected, nil: return nil
             }
@@ -216,9 +216,8 @@ package struct Executor: Sendable {
             // another client or on another node.
             case .success, .failure: nil
             }
-        for claim in kept {
-            if let outcome { await claim.finish(outcome) } else { await claim.release() }
-        }
+        if let outcome { return await claims.finish(kept, of: execution.scopedKey, with: outcome) }
+        for claim in kept { await claim.release() }
     }
 
     private func run(

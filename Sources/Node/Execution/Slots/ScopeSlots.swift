@@ -90,22 +90,35 @@ package struct ScopeSlots: NodeComponent {
         request.stepsMax = streamsMax
         try await take(request, into: &held)
 
-        let members = dialer.livePeers.map(\.id) + [dialer.selfID]
+        let members = dialer.livePeerIDs + [dialer.selfID]
         for arbiter in RendezvousHash.ranked(members, for: Digest.of(Array(scope.path.utf8))).prefix(Self.arbitersMax) {
             guard arbiter != dialer.selfID else { return try await take(try Self.arbiterRequest(message), into: &held) }
             do {
-                let stream = try await dialer.open(.scopeSlots, to: arbiter)
+                let stream = try await dialer.whileResponsive(arbiter) { try await takeSlot(message, at: arbiter) }
                 held.streams.append(stream)
-                try await stream.send(message)
-                _ = try await withTaskCancellationHandler {
-                    try await stream.receive(Google_Protobuf_Empty.self)
-                } onCancel: {
-                    stream.reset()
-                }
                 return
             } catch {
                 try Task.checkCancellation()
             }
+        }
+    }
+
+    /// Waits for a slot at an arbiter, and returns the stream that holds it.
+    private func takeSlot(
+        _ message: Peerbuild_Peer_V1_ScopeSlotRequest, at arbiter: PeerID
+    ) async throws -> any PeerStream {
+        let stream = try await dialer.open(.scopeSlots, to: arbiter)
+        do {
+            try await stream.send(message)
+            _ = try await withTaskCancellationHandler {
+                try await stream.receive(Google_Protobuf_Empty.self)
+            } onCancel: {
+                stream.reset()
+            }
+            return stream
+        } catch {
+            stream.reset()
+            throw error
         }
     }
 

@@ -133,7 +133,7 @@ package actor CacheMapShell: NodeComponent {
     /// Updates the live members, and drops the digest of one that is down.
     package func memberChanged(_ change: MemberChange) async {
         guard change.member.id != cluster.selfID else { return }
-        clusterSize = cluster.livePeers.count + 1
+        clusterSize = cluster.livePeerIDs.count + 1
         live[change.member.id] = change.member.isUp ? change.member.bootID : nil
         handle(
             .member(

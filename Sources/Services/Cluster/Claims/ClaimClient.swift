@@ -19,6 +19,8 @@ package struct GrantedClaim: Sendable {
     /// The node that granted the claim; nil if there is none.
     package var arbiter: PeerID?
     /// Reports the outcome to the arbiter, which passes it to all waiters.
+    ///
+    /// It waits for a frozen arbiter, so a build must not wait for it.
     package var finish: @Sendable (ClaimOutcome) async -> Void
     /// Releases the claim to the next waiter.
     package var release: @Sendable () async -> Void
@@ -37,8 +39,8 @@ package enum ClaimResponse: Sendable {
 
 /// Acquires claims from the arbiters that `ClaimSearch` selects.
 package struct ClaimClient: Sendable {
-    /// The timeout for reporting an outcome, so that a hung arbiter does not delay the build.
-    static let finishTimeout = Duration.seconds(2)
+    /// The timeout for reporting an outcome; an arbiter that was frozen for less still gets it.
+    static let finishTimeout = Duration.seconds(15)
     /// The delay before waiters contact a new arbiter, so that the node running the key reaches it first.
     private static let holderPrecedenceDelay = Duration.milliseconds(250)
 
@@ -55,25 +57,71 @@ package struct ClaimClient: Sendable {
     /// Waits for the claim on a key, or for another claimant's outcome.
     ///
     /// `heldBy` is called with the node that holds the claim meanwhile, and again whenever that changes.
+    /// `skipsSilentArbiters` is not for locks, because the key may then be granted twice.
     package func acquire(
-        _ key: CacheKey, rejecting: PeerID? = nil, heldBy: @escaping @Sendable (PeerID) -> Void = { _ in }
+        _ key: CacheKey, rejecting: PeerID? = nil, skipsSilentArbiters: Bool = false,
+        heldBy: @escaping @Sendable (PeerID) -> Void = { _ in }
     ) async throws -> ClaimResponse {
         var search = ClaimSearch(key: key, claimant: dialer.selfID)
-        while let arbiter = search.nextArbiter(among: dialer.livePeers.map(\.id)) {
+        var timeout = PeerClient.silenceTimeout
+        while let arbiter = search.nextArbiter(among: dialer.livePeerIDs) {
             try Task.checkCancellation()
-            if let response = try await acquire(key, rejecting, from: arbiter, heldBy) { return response }
+            let ask: @Sendable () async throws -> ClaimResponse? = {
+                try await acquire(key, rejecting, from: arbiter, isNew: true, heldBy)
+            }
+            if skipsSilentArbiters, arbiter != dialer.selfID {
+                if let response = try? await dialer.whileResponsive(arbiter, timeout: timeout, ask) { return response }
+                try Task.checkCancellation()
+            } else if let response = try await ask() {
+                return response
+            }
+            // A third arbiter does not know who runs the key.
+            timeout = PeerClient.commandSilenceTimeout
         }
         logger.warning("no arbiter is reachable; a step runs without a claim and may also run on another node")
         return .granted(.unclaimed)
     }
 
+    /// Returns the key's arbiter and its successor.
+    package func arbiters(of key: CacheKey) -> [PeerID] {
+        ClaimSearch(key: key, claimant: dialer.selfID).arbiters(among: dialer.livePeerIDs)
+    }
+
+    /// Reports a run's outcome under its claims, and its record also to those `arbiters` at which it has none.
+    package func finish(_ claims: [GrantedClaim], of key: CacheKey, with outcome: ClaimOutcome) async {
+        await withDiscardingTaskGroup { group in
+            for claim in claims { group.addTask { await claim.finish(outcome) } }
+            guard case .record = outcome else { return }
+            for arbiter in arbiters(of: key) where !claims.contains(where: { $0.arbiter == arbiter }) {
+                group.addTask { try? await report(outcome, of: key, to: arbiter) }
+            }
+        }
+    }
+
+    /// Claims and finishes a key without waiting for the grant; the arbiter ignores that if the key is taken.
+    private func report(_ outcome: ClaimOutcome, of key: CacheKey, to arbiter: PeerID) async throws {
+        guard arbiter != dialer.selfID else {
+            let (id, _) = await claimServer.open(key, rejecting: nil, from: arbiter)
+            return await claimServer.finish(id, with: outcome)
+        }
+        let stream = try await dialer.open(.claim, to: arbiter)
+        try? await stream.send(Peerbuild_Peer_V1_ClaimRequest.with { $0.key = Data(key.digest.bytes) })
+        await claim(on: stream, of: arbiter).finish(outcome)
+    }
+
     /// Returns one arbiter's response; nil if it is unreachable or refuses the claim.
+    ///
+    /// `isNew` means that no other arbiter has granted the key to this claimant.
     package func acquire(
-        _ key: CacheKey, _ rejecting: PeerID?, from arbiter: PeerID, _ heldBy: @escaping @Sendable (PeerID) -> Void
+        _ key: CacheKey, _ rejecting: PeerID?, from arbiter: PeerID, isNew: Bool = false,
+        _ heldBy: @escaping @Sendable (PeerID) -> Void
     ) async throws -> ClaimResponse? {
-        guard arbiter != dialer.selfID else { return try await acquireHere(key, rejecting, heldBy) }
+        guard arbiter != dialer.selfID else {
+            if isNew { await claimServer.waitAfterPause() }
+            return try await acquireHere(key, rejecting, heldBy)
+        }
         do {
-            return try await acquire(key, rejecting, at: arbiter, heldBy)
+            return try await acquire(key, rejecting, at: arbiter, isNew: isNew, heldBy)
         } catch is CancellationError {
             throw CancellationError()
         } catch {
@@ -108,7 +156,8 @@ package struct ClaimClient: Sendable {
     }
 
     private func acquire(
-        _ key: CacheKey, _ rejecting: PeerID?, at arbiter: PeerID, _ heldBy: @escaping @Sendable (PeerID) -> Void
+        _ key: CacheKey, _ rejecting: PeerID?, at arbiter: PeerID, isNew: Bool,
+        _ heldBy: @escaping @Sendable (PeerID) -> Void
     ) async throws -> ClaimResponse {
         let stream = try await dialer.open(.claim, to: arbiter)
         return try await withTaskCancellationHandler {
@@ -118,6 +167,7 @@ package struct ClaimClient: Sendable {
                     Peerbuild_Peer_V1_ClaimRequest.with {
                         $0.key = Data(key.digest.bytes)
                         $0.rejectedHolder = rejecting?.rawValue ?? 0
+                        $0.isNew = isNew
                     })
                 while true {
                     switch try await stream.receive(Peerbuild_Peer_V1_ClaimReply.self).reply {

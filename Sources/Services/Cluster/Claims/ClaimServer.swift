@@ -22,7 +22,12 @@ package actor ClaimServer: NodeComponent {
     private var waiting: [ClaimID: AsyncStream<Reply>.Continuation] = [:]
     private var count: UInt64 = 0
 
-    package init() {}
+    /// Delays new claims after a pause of this process, in which keys were granted by their next arbiters.
+    ///
+    /// The claims and outcomes that their holders have sent meanwhile then come first.
+    let waitAfterPause: @Sendable () async -> Void
+
+    package init(waitAfterPause: @escaping @Sendable () async -> Void = {}) { self.waitAfterPause = waitAfterPause }
 
     /// Claims a key.
     ///
@@ -74,6 +79,7 @@ package actor ClaimServer: NodeComponent {
         let request = try await stream.receive(Peerbuild_Peer_V1_ClaimRequest.self)
         let key = CacheKey(try PeerMessage.digest(request.key))
         let rejected = request.rejectedHolder == 0 ? nil : PeerID(rawValue: request.rejectedHolder)
+        if request.isNew { await waitAfterPause() }
         let (id, replies) = await open(key, rejecting: rejected, from: peer)
         await withTaskGroup(of: Void.self) { group in
             group.addTask {

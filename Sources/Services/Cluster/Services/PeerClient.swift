@@ -7,6 +7,11 @@ package struct PeerClient: Sendable {
     /// The timeout of a content digest, which may read the manifests of a large snapshot.
     package static let contentTimeout = Duration.seconds(120)
 
+    /// The silence after which a build continues without a peer that it does not need; see `whileResponsive`.
+    package static let silenceTimeout = Duration.milliseconds(500)
+    /// The same for a command that asks all nodes; it leaves time for further rounds of calls within 3 s.
+    package static let commandSilenceTimeout = Duration.milliseconds(1_500)
+
     package let dialer: any PeerDialer
 
     package init(dialer: any PeerDialer) {

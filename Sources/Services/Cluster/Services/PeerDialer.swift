@@ -8,6 +8,19 @@ package protocol PeerDialer: AnyObject, Sendable {
     var selfID: PeerID { get }
     /// The peers that are up and whose transfers do not stall, sorted by ID.
     var livePeers: [Member] { get }
+    /// The IDs of `livePeers`.
+    var livePeerIDs: [PeerID] { get }
+    /// Returns the member if it is one of `livePeers`.
+    func livePeer(_ peer: PeerID) -> Member?
+    /// Runs `body`, which waits for a peer, and cancels it if that peer's process is silent for `timeout`.
+    ///
+    /// A peer that only takes long to do its work is not silent, because its event loop answers pings. One that is
+    /// suspect or was just found silent gets a fifth of `timeout`. A value that `body` returns is never dropped.
+    ///
+    /// - Throws: `PeerCallError.silent`, or the error of `body`.
+    func whileResponsive<Value: Sendable>(
+        _ peer: PeerID, timeout: Duration, _ body: @escaping @Sendable () async throws -> Value
+    ) async throws -> Value
     /// The clock of the timeouts of calls.
     var clock: any NodeClock { get }
     /// Opens a stream to a live peer.
@@ -31,6 +44,40 @@ package protocol ClusterMembership: PeerDialer {
 extension PeerDialer {
     /// The system's clock; only the simulation has another one.
     package var clock: any NodeClock { SystemClock() }
+
+    package var livePeerIDs: [PeerID] { livePeers.map(\.id) }
+
+    package func livePeer(_ peer: PeerID) -> Member? { livePeers.first { $0.id == peer } }
+
+    /// Only runs `body`; a dialer without links cannot ping.
+    package func whileResponsive<Value: Sendable>(
+        _ peer: PeerID, timeout: Duration, _ body: @escaping @Sendable () async throws -> Value
+    ) async throws -> Value {
+        try await body()
+    }
+
+    /// Waits for a peer that a build can do without, unless it is silent for `PeerClient.silenceTimeout`.
+    package func whileResponsive<Value: Sendable>(
+        _ peer: PeerID, _ body: @escaping @Sendable () async throws -> Value
+    ) async throws -> Value {
+        try await whileResponsive(peer, timeout: PeerClient.silenceTimeout, body)
+    }
+
+    /// Calls peers concurrently, and returns the answers in the order of `peers`, without those of failed calls.
+    ///
+    /// A call ends after `timeout`, or when its peer has been silent for `silenceTimeout`.
+    /// `ClusterShell.unansweredPeers` names those peers.
+    package func ask<Answer: Sendable>(
+        _ peers: [PeerID], _ service: PeerService, timeout: Duration,
+        silenceTimeout: Duration = PeerClient.commandSilenceTimeout,
+        _ body: @escaping @Sendable (PeerID, any PeerStream) async throws -> Answer
+    ) async -> [(peer: PeerID, answer: Answer)] {
+        await peers.concurrentMap { peer -> (peer: PeerID, answer: Answer)? in
+            try? await self.whileResponsive(peer, timeout: silenceTimeout) {
+                try await self.withStream(service, to: peer, timeout: timeout) { (peer, try await body(peer, $0)) }
+            }
+        }.compactMap { $0 }
+    }
 
     package func zone(of peer: PeerID) -> String? { nil }
 
@@ -56,7 +103,7 @@ extension PeerDialer {
     /// The peers in service or, if all are cordoned, the live peers: for replicas that are better there than nowhere.
     package var peersPreferringService: [PeerID] {
         let inService = peersInService
-        return inService.isEmpty ? livePeers.map(\.id) : inService
+        return inService.isEmpty ? livePeerIDs : inService
     }
 
     /// Returns the placement of replicas among some members, with their current zones.
@@ -109,11 +156,11 @@ extension PeerDialer {
     package var sharesLoopback: Bool { livePeers.allSatisfy(\.address.isLoopback) }
 
     /// Whether the peer is this node or a live peer.
-    package func isLive(_ peer: PeerID) -> Bool { peer == selfID || livePeers.contains { $0.id == peer } }
+    package func isLive(_ peer: PeerID) -> Bool { peer == selfID || livePeer(peer) != nil }
 
     /// Whether the peer is live, and may pull or push with the credentials of this node's clients.
     package func mayGetCredentials(_ peer: PeerID) -> Bool {
-        peer == selfID || livePeers.contains { $0.id == peer && !$0.metadata.capabilities.contains(.untrusted) }
+        peer == selfID || livePeer(peer)?.metadata.capabilities.contains(.untrusted) == false
     }
 }
 

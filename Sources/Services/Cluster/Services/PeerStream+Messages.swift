@@ -48,6 +48,8 @@ package enum PeerCallError: Error, CustomStringConvertible {
     case unknownPeer(PeerID)
     case timedOut(PeerService, PeerID)
     case idle(Duration)
+    /// The peer's process does not even answer pings.
+    case silent
 
     package var description: String {
         switch self {
@@ -55,6 +57,7 @@ package enum PeerCallError: Error, CustomStringConvertible {
         case .malformed(let what): "the peer sent \(what)"
         case .unknownPeer(let peer): "node \(peer) is not in the cluster"
         case .timedOut(let service, let peer): "node \(peer) did not answer \"\(service.name)\" in time"
+        case .silent: "it does not answer; it may be frozen, overloaded or unreachable"
         case .idle(let timeout): "the peer sent nothing for \(timeout.components.seconds) s"
         }
     }

@@ -33,6 +33,8 @@ package struct BlobFetcher: Sendable {
         /// The number of earlier tries that failed although the peer has the blob.
         var retries = 0
         var peerHasBlob = false
+        /// Whether the peer was skipped because it was silent; it is waited for once all other sources have failed.
+        var wasSilent = false
     }
 
     private final class Downloads: Sendable {
@@ -164,7 +166,7 @@ package struct BlobFetcher: Sendable {
 
     func plan(for blob: Digest, skipsOwners: Bool) -> SharePlan {
         SharePlan(
-            for: blob, own: dialer.selfID, peers: dialer.livePeers.map(\.id), distrusted: reputation.distrustedPeers,
+            for: blob, own: dialer.selfID, peers: dialer.livePeerIDs, distrusted: reputation.distrustedPeers,
             skipsOwners: skipsOwners)
     }
 
@@ -222,6 +224,10 @@ package struct BlobFetcher: Sendable {
                 remaining = attempts(for: digest, from: sources, isSingleSource: true)
             } catch {
                 try Task.checkCancellation()
+                if case PeerCallError.silent = error, let peer = attempt.step.peer {
+                    remaining.append(Attempt(step: .holder(peer), wasSilent: true))
+                    continue
+                }
                 if case ShareError.refused = error, case .holder = attempt.step { continue }
                 logger.debug("cannot pull a blob", metadata: ["blob": "\(digest)", "error": "\(error)"])
                 if attempt.step == .registry { failure = error }
@@ -258,7 +264,8 @@ package struct BlobFetcher: Sendable {
         let isOwner = attempt.step == .owner(peer)
         var call = Call(peer: peer, registry: registry, isOwner: isOwner)
         if isOwner || attempt.retries > 0 { call.idleTimeout = Self.idleTimeout }
-        if try await receive(download, call) { return }
+        let ask: @Sendable () async throws -> Bool = { [call] in try await receive(download, call) }
+        if try await attempt.peerHasBlob || attempt.wasSilent ? ask() : dialer.whileResponsive(peer, ask) { return }
         attempt.peerHasBlob = true
         // Another node may be free, but a short wait is better than a second pull from the registry.
         let firstWait = registry == nil ? .zero : call.idleTimeout

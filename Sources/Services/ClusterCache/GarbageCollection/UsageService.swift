@@ -103,11 +103,34 @@ package struct UsageService: NodeComponent {
     }
 
     private func call(
-        _ member: Member, _ request: UsageRequest, onEvent: (CacheUsage) async throws -> Void
+        _ member: Member, _ request: UsageRequest, onEvent: @escaping @Sendable (CacheUsage) async throws -> Void
     ) async throws -> DiskBytes {
-        try await dialer.withStream(.usage, to: member.id) { stream in
+        let (peer, timeout) = (member.id, PeerClient.commandSilenceTimeout)
+        let stream = try await dialer.whileResponsive(peer, timeout: timeout) { try await begin(request, at: peer) }
+        // A prune that has begun is not stopped for a pause of its node.
+        if case .prune = request { return try await receive(from: stream, onEvent: onEvent) }
+        return try await dialer.whileResponsive(peer, timeout: timeout) {
+            try await receive(from: stream, onEvent: onEvent)
+        }
+    }
+
+    /// Sends the request, and returns its stream when the peer has begun to work on it.
+    private func begin(_ request: UsageRequest, at peer: PeerID) async throws -> any PeerStream {
+        let stream = try await dialer.open(.usage, to: peer)
+        do {
             try await stream.send(PeerMessage.usage(request))
             _ = try await stream.receive(Peerbuild_Peer_V1_UsageEvent.self, timeout: Self.firstMessageTimeout)
+            return stream
+        } catch {
+            stream.reset()
+            throw error
+        }
+    }
+
+    private func receive(
+        from stream: any PeerStream, onEvent: (CacheUsage) async throws -> Void
+    ) async throws -> DiskBytes {
+        try await stream.use { stream in
             var count = 0
             while true {
                 switch try await stream.receive(Peerbuild_Peer_V1_UsageEvent.self, timeout: Self.idleTimeout).event {

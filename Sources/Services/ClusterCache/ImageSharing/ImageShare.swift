@@ -48,16 +48,18 @@ package final class ImageShare: ImageSharing {
         var query = Peerbuild_Peer_V1_ImageMessage.Resolve()
         (query.reference, query.scope) = (reference.description, reader.scope.path)
         query.credentialsHashes = hashes.prefix(ShareMessage.credentialsHashesMax).map { Data($0.bytes) }
-        for member in dialer.livePeers where dialer.mayGetCredentials(member.id) {
-            let response = try? await dialer.withStream(.image, to: member.id) { stream in
-                try await stream.send(ShareMessage.resolve(query).proto)
-                return try await ShareMessage(from: stream, within: BlobFetcher.holderTimeout)
-            }
-            guard case .resolution(let found) = response, let blob = try? found.blob.descriptor() else { continue }
-            return CachedResolution(
-                descriptor: blob, age: .seconds(Int64(found.ageSeconds)), node: "node " + member.metadata.name)
+        let request = ShareMessage.resolve(query)
+        let answers = await dialer.ask(
+            dialer.livePeerIDs.filter(dialer.mayGetCredentials), .image, timeout: BlobFetcher.holderTimeout
+        ) { _, stream in
+            try await stream.send(request.proto)
+            return try ShareMessage(decoding: await stream.receive())
         }
-        return nil
+        return answers.compactMap { peer, response -> CachedResolution? in
+            guard case .resolution(let found) = response, let blob = try? found.blob.descriptor() else { return nil }
+            return CachedResolution(
+                descriptor: blob, age: .seconds(Int64(found.ageSeconds)), node: "node " + dialer.name(of: peer))
+        }.min { $0.age < $1.age }
     }
 
     package func fetchProofs(_ wanted: [BlobProof]) async {

@@ -178,8 +178,10 @@ package final class RecordIndex: RecordProvider {
     ) async -> FoundRecord? {
         let accepts = accepts ?? { self.isValid($0, in: scopes.first ?? .root) && !$0.isKeyOnly }
         // Do this first, so that a digest which arrives meanwhile is covered by one of the two lookups.
-        let live = dialer.livePeers.map(\.id)
-        let peers = queriesAll || live.isEmpty ? live : await digests.withoutDigest(among: live)
+        let live = dialer.livePeerIDs
+        // A suspect would delay every miss until its query times out.
+        let peers = (queriesAll || live.isEmpty ? live : await digests.withoutDigest(among: live))
+            .filter { dialer.livePeer($0)?.state == .alive }
         let searches = scopes.map { Search(key: key.scoped($0), scope: $0, filter: accepts, lookahead: lookahead) }
         // A miss in the digests costs no round trip, so a hit in a distant scope is about as fast as one nearby.
         for search in searches {

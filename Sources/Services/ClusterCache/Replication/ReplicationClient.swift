@@ -46,11 +46,15 @@ package struct ReplicationClient: Sendable {
         // The order is fixed per build, so that each batch can build on the layers of the previous one.
         let placement = dialer.replicaPlacement
         for target in placement.targets(for: build, apartFrom: [dialer.selfID], limit: checkpointTargetsMax) {
-            let kept = Mutex(0)
-            try? await ReplicationClient(dialer: dialer, target: target).replicate(offers) { _, response in
-                if response.refusal.isEmpty { kept.withLock { $0 += 1 } }
+            let kept = try? await dialer.whileResponsive(target) {
+                let kept = Mutex(0)
+                try? await ReplicationClient(dialer: dialer, target: target).replicate(offers) { _, response in
+                    if response.refusal.isEmpty { kept.withLock { $0 += 1 } }
+                }
+                try Task.checkCancellation()
+                return kept.withLock { $0 }
             }
-            if kept.withLock({ $0 }) == offers.count { return true }
+            if kept == offers.count { return true }
         }
         return false
     }

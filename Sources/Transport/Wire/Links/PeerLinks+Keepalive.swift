@@ -1,4 +1,4 @@
-internal import ClusterModel
+package import ClusterModel
 internal import Logging
 internal import UVLoop
 
@@ -33,15 +33,30 @@ extension PeerLinks {
             if link.isPingPending, idleTime >= times.pingTimeout {
                 telemetry.counted.linksSilent += 1
                 close(link, "no answer for \(times.pingTimeout)")
-            } else if idleTime >= times.pingInterval, !link.isPingPending {
-                link.isPingPending = true
-                link.machine.streams.ping(link.number)
-                link.pump(in: self)
+            } else if idleTime >= times.pingInterval {
+                ping(link)
             }
             closeIfIdle(link, now)
         }
         isKeepaliveScheduled = false
         if !table.isEmpty { scheduleKeepalive(after: untilNextTick()) }
+    }
+
+    /// Pings a peer, whose event loop answers whatever its services do; without a link, nothing is sent.
+    package func ping(_ peer: PeerID) { if let link = anyLink(to: peer) { ping(link) } }
+
+    /// Whether a link has received anything from the peer since `instant`.
+    package func hasHeard(from peer: PeerID, since instant: ContinuousClock.Instant) -> Bool {
+        anyLink(to: peer).map { $0.lastReceived >= instant } ?? false
+    }
+
+    private func anyLink(to peer: PeerID) -> Link? { table.link(to: peer) ?? table.all.first { $0.peer == peer } }
+
+    private func ping(_ link: Link) {
+        guard !link.isPingPending else { return }
+        link.isPingPending = true
+        link.machine.streams.ping(link.number)
+        link.pump(in: self)
     }
 
     /// Returns the time until the earliest deadline of any link.

@@ -1,0 +1,78 @@
+import CacheMap
+import ClusterModel
+import Foundation
+import History
+import Interfaces
+import Logging
+import OCI
+import Synchronization
+import Tasks
+import Testing
+import Wire
+
+@testable import Cluster
+@testable import Daemon
+@testable import NodeFixtures
+
+extension PeerLinks {
+    /// Blocks the event loop, so that only the node's kernel answers.
+    fileprivate func freeze(_ began: Promise<Void>, until end: DispatchSemaphore) {
+        began.fulfil(())
+        end.wait()
+    }
+}
+
+/// Calls that do not wait for a frozen peer.
+@Suite(.serialized, .timeLimit(.minutes(3)))
+struct FrozenPeerTests {
+    private static func whileFrozen(_ node: Node, _ body: () async throws -> Void) async throws {
+        let (began, end) = (Promise<Void>(), DispatchSemaphore(value: 0))
+        async let _: Void = node.peers.links.freeze(began, until: end)
+        defer { end.signal() }
+        try await began.value
+        try await body()
+    }
+
+    @Test func `commands answer without a frozen node and name it, and a claim goes to the next arbiter`() async throws
+    {
+        try await TestCluster.with(3) { cluster in
+            let (node, frozen) = (cluster.nodes[0], cluster.nodes[2])
+            let claims = ClaimClient(
+                claimServer: ClaimServer(), dialer: node.cluster, logger: Logger(label: "test") { _ in LogLines() })
+            let keys = (0..<UInt8.max).map { CacheKey(Digest.of([$0])) }
+            let key = try #require(keys.first { claims.arbiters(of: $0).first == frozen.selfID })
+            let successor = claims.arbiters(of: key).last
+            cluster.nodes[1].history.begin(HistoryEntry(reference: "b", created: 1))
+            try await Self.whileFrozen(frozen) {
+                let start = ContinuousClock.now
+                #expect(await node.history.outlines(noOlderThan: .zero).map(\.reference) == ["b"])
+                #expect(await node.unansweredNodes(since: start) == ["n2"])
+
+                let ends = Mutex<[String: UsageEvent]>([:])
+                try await node.usage(.prune(GCPolicy()), at: ["n2"]) { name, event in
+                    ends.withLock { $0[name] = event }
+                }
+                #expect(ends.withLock { $0 } == ["n2": .failed("\(PeerCallError.silent)")])
+
+                guard case .granted(let claim) = try await claims.acquire(key, skipsSilentArbiters: true) else {
+                    Issue.record("the key is taken")
+                    return
+                }
+                #expect(claim.arbiter == successor)
+                await claim.release()
+            }
+        }
+    }
+
+    @Test func `a peer that answers pings is waited for, however long its work takes`() async throws {
+        try await TestCluster.with(2) { cluster in
+            let (dialer, peer) = (cluster.nodes[0].cluster, cluster.nodes[1].selfID)
+            let timeout = PeerClient.commandSilenceTimeout
+            let isDone = try await dialer.whileResponsive(peer, timeout: timeout) {
+                try await dialer.withStream(.history, to: peer) { _ in try await Task.sleep(for: timeout * 1.5) }
+                return true
+            }
+            #expect(isDone)
+        }
+    }
+}
