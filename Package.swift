@@ -207,7 +207,8 @@ let package = Package(
             "CacheMounts", in: "Sources/Services",
             [
                 "Authorization", "CacheMap", "Cluster", "ClusterCache", "ClusterModel", "Files", "Gossip", "Interfaces",
-                "OCI", "Scheduler", "Snapshots", "Solver", "Tasks", "Transfer", "Worker", logging, protobuf,
+                "OCI", "Scheduler", "Snapshots", "Solver", "Tasks", "Telemetry", "Transfer", "Worker", logging,
+                protobuf,
             ]),
         target(
             "Cluster", in: "Sources/Services",

@@ -31,7 +31,7 @@ extension ClusterMountTests {
         func add(_ more: String) { kept.withLock { $0 += more } }
     }
 
-    /// Creates a cluster whose nodes accept no warm replicas unless `change` enables them.
+    /// Creates a cluster whose arbiters count at once, and whose nodes accept no warm replicas unless `change` enables them.
     static func with(
         _ count: Int, change: (inout NodeConfiguration) -> Void = { _ in },
         _ body: @Sendable (TestCluster) async throws -> Void
@@ -39,7 +39,7 @@ extension ClusterMountTests {
         try await TestCluster.with(
             count,
             change: {
-                $0.mounts.warmReplicaDelay = .seconds(3_600)
+                ($0.mounts.warmReplicaDelay, $0.mounts.settleTime) = (.seconds(3_600), .zero)
                 change(&$0)
             }, body)
     }

@@ -338,10 +338,15 @@ struct ClusterMountTests {
         status.failure = .init(reason: "too large", isPermanent: true)
         (status.hasUnfinishedFiles, status.conflictingCommands) = (true, [1, .max])
         status.partialPaths = [[97, 47, 98]]
+        status.listing = MountListing(
+            active: [PeerID(rawValue: 1)], idle: [PeerID(rawValue: 2)], version: status.version)
         let snapshot = TrackedMount.Snapshot(
             layer: LayerDescriptor(id: .of([2]), bytes: 3), vector: status.vector, isLocked: true)
         for message: MountMessage in [
-            .find(status.generation), .status(status), .open(generation: 7, beyond: status.vector), .snapshot(nil),
+            .find(status.generation, nil, lists: false),
+            .find(status.generation, HolderState(number: 4, idle: nil), lists: true),
+            .find(status.generation, HolderState(number: 5, idle: status.version), lists: false),
+            .status(status), .open(generation: 7, beyond: status.vector), .snapshot(nil),
             .snapshot(snapshot), .verify(.of([6])),
             .replicate(id: "/c", scope: try #require(CacheScope("a/b")), bytes: 9, isUrgent: true),
             .done(refusal: "no"), .working,

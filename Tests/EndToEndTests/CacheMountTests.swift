@@ -24,8 +24,9 @@ extension EndToEnd {
                     [try TestNode.binary(), "build", "--addr", "\(a.address),\(b.address)", "--progress", "plain"]
                         + ["--build-context", cluster.base.argument, "--secret", "id=wait,src=" + secret]
                         + ["-o", workspace.path + "/out", context])
+                // The mount is replicated first, and has up to five keys.
                 try await eventually("a replica of its result", state: { build.errors + a.log }) {
-                    try await b.status().members.first { $0.name == "b" }?.cacheKeys ?? 0 > 0
+                    try await b.status().members.first { $0.name == "b" }?.cacheKeys ?? 0 > 5
                 }
                 try workspace.write("", to: "wait")
                 try await a.crash()

@@ -158,7 +158,7 @@ package final class Node: Sendable {
         let mounts = ClusterMounts(
             mountStore, mountSettings, fetcher: fetcher, disk: disk, isIdle: { slots.current.running == 0 },
             isDraining: { cluster.isDraining },
-            claims: ClaimClient(claimServer: claims, dialer: cluster, logger: logger),
+            claims: ClaimClient(claimServer: claims, dialer: cluster, logger: logger), digests: digests,
             invalidations: invalidations, jobs: jobs, logger: logger)
         let steps = try ContainerExecutor(
             configuration: stepSettings, snapshots: snapshots, cacheMounts: (mountStore, mounts))

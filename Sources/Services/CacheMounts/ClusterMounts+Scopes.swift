@@ -13,6 +13,8 @@ struct AncestorMount: Sendable {
     let generation: MountGeneration
     /// The nodes that have the current generation, this one first.
     let holders: [(node: PeerID, status: MountStatus)]
+    /// See `FoundHolders.skipped`.
+    let skipped: [PeerID]
 }
 
 /// Cache mounts in cache scopes.
@@ -20,17 +22,18 @@ extension ClusterMounts {
     /// Returns the mounts that a step's mount inherits from, nearest first, up to the first one that was reset.
     ///
     /// Their finished writes are in snapshots afterwards.
-    func findAncestors(of use: CacheMountUse, at members: [PeerID]) async -> [AncestorMount] {
+    func findAncestors(of use: CacheMountUse) async -> [AncestorMount] {
         guard let parent = use.scope.parent, settings.isShared(use.id) else { return [] }
         let ancestors = await parent.readable.concurrentMap { [self] scope in
-            await findMount(use.key(in: scope), in: scope, at: members)
+            await findMount(use.key(in: scope), in: scope)
         }
         guard let reset = ancestors.firstIndex(where: { $0.generation != MountGeneration() }) else { return ancestors }
         return Array(ancestors[...reset])
     }
 
-    private func findMount(_ key: String, in scope: CacheScope, at members: [PeerID]) async -> AncestorMount {
-        let others = await peers.find(key, generation(of: key), at: members)
+    private func findMount(_ key: String, in scope: CacheScope) async -> AncestorMount {
+        let found = await findHolders(of: key)
+        let others = found.statuses
             .compactMap { node, status in status.map { (node: node, status: $0) } }
             .sorted { $0.status.vector.latest > $1.status.vector.latest }
         let current = adopt(others.reduce(MountGeneration()) { $0.latest($1.status.generation) }, of: key)
@@ -38,7 +41,7 @@ extension ClusterMounts {
         let holders = [(node: dialer.selfID, status: status(of: key))] + others
         return AncestorMount(
             scope: scope, key: key, generation: current,
-            holders: holders.filter { $0.status.generation.id == current.id })
+            holders: holders.filter { $0.status.generation.id == current.id }, skipped: found.skipped)
     }
 
     /// Gives every running step the marks of its mounts, and every mount those of the steps that can write to it.

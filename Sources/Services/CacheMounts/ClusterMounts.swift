@@ -51,6 +51,9 @@ package final class ClusterMounts: CacheMountSynchronizer {
     let isIdle: @Sendable () -> Bool
     private let isDraining: @Sendable () -> Bool
     let offers = Mutex(OfferQueue())
+    /// It may be locked before `table` and the mounts, never after them.
+    let holders: Mutex<Holders>
+    let digests: CacheMapShell
     let layers: MountSnapshotLayers
     let jobs: TaskRegistry
     let logger: Logger
@@ -61,19 +64,22 @@ package final class ClusterMounts: CacheMountSynchronizer {
     package init(
         _ shelf: CacheMountStore, _ settings: MountSettings, fetcher: LayerFetcher, disk: GarbageCollector,
         isIdle: @escaping @Sendable () -> Bool, isDraining: @escaping @Sendable () -> Bool, claims: ClaimClient,
-        invalidations: Invalidations,
-        jobs: TaskRegistry, logger: Logger
+        digests: CacheMapShell, invalidations: Invalidations, jobs: TaskRegistry, logger: Logger
     ) {
         self.shelf = shelf
         self.settings = settings
         self.isIdle = isIdle
         self.isDraining = isDraining
         self.claims = claims
+        self.digests = digests
         self.invalidations = invalidations
         self.jobs = jobs
         self.logger = logger
         dialer = claims.dialer
         peers = MountClient(dialer: dialer)
+        let arbiters = MountArbiters(
+            selfID: claims.dialer.selfID, settleTime: settings.settleTime, at: claims.dialer.clock.elapsed)
+        holders = Mutex(Holders(arbiters: arbiters))
         let layers = MountSnapshotLayers(fetcher.snapshots)
         self.layers = layers
         snapshotter = MountSnapshotter(fetcher: fetcher, disk: disk, layers: layers, bytesMax: settings.bytesMax)
@@ -183,9 +189,9 @@ package final class ClusterMounts: CacheMountSynchronizer {
     package func lock(_ use: CacheMountUse) async throws -> @Sendable () -> Void {
         guard isExchanged(use.id) else { return {} }
         let lock = MountLock(claims: claims, key: CacheKey(Self.name(of: use.key)))
-        let claim = try await lock.acquire()
+        let granted = try await lock.acquire()
         let (ends, end) = AsyncStream.makeStream(of: Void.self)
-        jobs.start { await lock.hold(claim) { for await _ in ends {} } }
+        jobs.start { await lock.hold(granted) { for await _ in ends {} } }
         return { end.finish() }
     }
 
@@ -212,21 +218,17 @@ package final class ClusterMounts: CacheMountSynchronizer {
     /// The digest by which nodes are ranked for a mount, and under which its lock is claimed.
     static func name(of key: String) -> Digest { Digest.of(Array("cache mount \(key)".utf8)) }
 
-    /// Queries all members for their status of the mount, and determines its generation.
+    /// Queries the mount's holders for their status, and determines its generation.
     package func prepare(_ use: CacheMountUse, _ context: OperationContext) async throws -> CacheMountPlan {
-        let members = isExchanged(use.id) ? dialer.livePeers.map(\.id) : []
+        let hasPeers = isExchanged(use.id)
         let notice = "waiting for other nodes to save the cache mount \(use.id)"
-        let (statuses, ancestors) = try await WaitNotice.during(notice, context.progress) { _ in
-            async let ancestors = findAncestors(of: use, at: members)
-            let statuses = await peers.find(use.key, generation(of: use.key), at: members)
-            let known = statuses.reduce(generation(of: use.key)) { $0.latest($1.1?.generation ?? $0) }
-            let settled = adopt(known, of: use.key, resetBy: use.resetBy)
-            // Announce a reset to all nodes at once, so that it survives the loss of this node.
-            if settled != known { _ = await peers.find(use.key, settled, at: members) }
-            return (statuses, await ancestors)
+        let (found, ancestors) = try await WaitNotice.during(notice, context.progress) { _ in
+            async let ancestors = findAncestors(of: use)
+            let found = try await whileActive(for: use) { await findAndReset(use, hasPeers: hasPeers) }
+            return (found, await ancestors)
         }
         try Task.checkCancellation()
-        let hasConflicted = (statuses.compactMap(\.1) + [status(of: use.key)]).contains {
+        let hasConflicted = (found.statuses.compactMap(\.1) + [status(of: use.key)]).contains {
             $0.conflictingCommands.contains(use.sources.command)
         }
         let reserved = Promise<Void>()
@@ -243,17 +245,32 @@ package final class ClusterMounts: CacheMountSynchronizer {
         // A step whose writes were discarded for those of a neighbour gets one more run without the lock.
         return CacheMountPlan(
             reset: pendingReset(of: use.key), expectsConflict: use.writes && (hasConflicted || use.conflicts > 1),
-            reserve: !members.isEmpty && use.writes ? reserve : nil
+            reserve: hasPeers && use.writes ? reserve : nil
         ) { [self] directory, create in
             let reserves = reserved.outcome != nil
             let entry = MountPreparation(
                 mounts: self, mount: mount(of: directory, id: use.id, in: use.scope), use: use, context: context,
                 ancestors: ancestors, holdsWriteLock: reserves)
-            // The previous holders of the lock have written since the first query.
-            let current =
-                reserves ? await peers.find(use.key, generation(of: use.key), at: dialer.livePeers.map(\.id)) : statuses
-            try await entry.run(current, create)
+            try await whileActive(for: use) {
+                // The previous holders of the lock have written since the first query.
+                let current = reserves ? await findHolders(of: use.key) : found
+                // The node may have become idle while the step waited for a directory.
+                await register(use.key)
+                try await entry.run(current, create)
+            }
         }
+    }
+
+    private func findAndReset(_ use: CacheMountUse, hasPeers: Bool) async -> FoundHolders {
+        let key = use.key
+        let found = hasPeers ? await findHolders(of: key) : FoundHolders()
+        let known = found.statuses.reduce(generation(of: key)) { $0.latest($1.1?.generation ?? $0) }
+        let settled = adopt(known, of: key, resetBy: use.resetBy)
+        guard hasPeers, settled != known else { return found }
+        // Tell the arbiters and all holders at once, so that the reset survives the loss of this node.
+        let skipped = await findHolders(of: key).skipped
+        jobs.start { [peers] in _ = await skipped.concurrentMap { await peers.find(key, settled, at: $0) } }
+        return found
     }
 
     package func leave(_ exits: [CacheMountExit]) {
@@ -301,6 +318,7 @@ package final class ClusterMounts: CacheMountSynchronizer {
     package func forget(_ directory: CacheMountDirectory) {
         guard let mount = table.withLock({ $0.mounts.removeValue(forKey: directory) }) else { return }
         mount.change { $0.isRemoved = true }
+        scheduleReview(of: directory.key)
         jobs.start { await self.cleanUpInBackground() }
     }
 
@@ -403,14 +421,16 @@ package final class ClusterMounts: CacheMountSynchronizer {
         let (key, message) = try MountMessage.decode(bytes)
         var refusal = ""
         switch message {
-        case .find(let generation):
+        case .find(let generation, let state, let lists):
             adopt(generation, of: key)
+            if let state { holders.withLock { $0.register.store(state, of: peer, for: key) } }
             if replicas(of: key).contains(where: \.state.hasUnsavedWrites) {
                 try await runWithKeepalive(on: stream, about: key) {
                     for mount in self.replicas(of: key) { await self.save(mount) }
                 }
             }
-            try await stream.send(MountMessage.status(status(of: key)).encoded(about: key))
+            scheduleReview(of: key)
+            try await stream.send(MountMessage.status(await status(of: key, lists: lists)).encoded(about: key))
             return await stream.finish()
         case .open(let generation, let vector):
             let held = LayerPins(layers.snapshots)
@@ -429,6 +449,7 @@ package final class ClusterMounts: CacheMountSynchronizer {
                     await self.save(mount)
                 }
             }
+            scheduleReview(of: key)
         case .replicate(let id, let scope, let bytes, let isUrgent):
             let offer = Offer(key: key, id: id, scope: scope, bytes: bytes, holder: peer)
             if !settings.isShared(id) {

@@ -13,6 +13,10 @@ struct MountClient: Sendable {
     ///
     /// A call to a member that is declared dead fails at once.
     static let idleTimeout = Duration.seconds(30)
+    /// The wait for a node that is not needed: an arbiter of a lock, or a member that has just returned.
+    ///
+    /// A step may wait that long a few times, and a silent node must cost it less than a second.
+    static let silenceTimeout = Duration.milliseconds(200)
     /// The timeout for a response: enough for a snapshot or merge of the largest mount on a slow disk.
     static let workTimeout = Duration.seconds(1_800)
     /// The maximum number of attempts of a call whose link breaks, or of a merge whose transfer fails.
@@ -22,13 +26,14 @@ struct MountClient: Sendable {
 
     let dialer: any PeerDialer
 
-    /// Returns the status of a mount at each of `peers`; nil for those that did not respond.
-    func find(_ key: String, _ generation: MountGeneration, at peers: [PeerID]) async -> [(PeerID, MountStatus?)] {
-        await peers.concurrentMap { peer -> (PeerID, MountStatus?) in
-            let response = try? await call(.find(generation), about: key, at: peer) { $0 }
-            guard case .status(let status) = response else { return (peer, nil) }
-            return (peer, status)
-        }
+    /// Returns the status of a mount at a peer; nil if it did not respond.
+    func find(
+        _ key: String, _ generation: MountGeneration, at peer: PeerID, telling state: HolderState? = nil,
+        lists: Bool = false
+    ) async -> MountStatus? {
+        let response = try? await call(.find(generation, state, lists: lists), about: key, at: peer) { $0 }
+        guard case .status(let status) = response else { return nil }
+        return status
     }
 
     /// Sends a request whose response is `done`.
@@ -118,14 +123,18 @@ struct MountStatus: Hashable, Sendable {
     var conflictingCommands: Set<UInt64> = []
     /// Committed paths that a running step has written; it cannot run again without finding them.
     var partialPaths: [[UInt8]] = []
+    /// The mount's other holders, if the node was asked as an arbiter.
+    var listing: MountListing?
+
+    var version: MountVersion { MountVersion(generation: generation, vector: vector) }
 }
 
 /// A message of the `mounts` peer service.
 enum MountMessage: Hashable, Sendable {
     /// Requests `status` after the writes of all finished steps are saved.
     ///
-    /// It carries the requester's generation.
-    case find(MountGeneration)
+    /// It carries the requester's generation and, for an arbiter, its state. With `lists`, the status has a listing.
+    case find(MountGeneration, HolderState?, lists: Bool)
     case status(MountStatus)
     /// Requests a `snapshot` of a generation with writes that the vector lacks.
     ///
@@ -151,7 +160,10 @@ enum MountMessage: Hashable, Sendable {
         var message = Peerbuild_Peer_V1_MountMessage()
         message.key = key
         switch self {
-        case .find(let generation): message.find = Self.data(generation.encode)
+        case .find(let generation, let state, let lists):
+            (message.find.generation, message.find.lists) = (Self.data(generation.encode), lists)
+            if let state { message.find.stateNumber = state.number }
+            if let idle = state?.idle { message.find.idle = Self.message(idle) }
         case .status(let status):
             message.status.generation = Self.data(status.generation.encode)
             message.status.vector = Self.data(status.vector.encode)
@@ -160,6 +172,11 @@ enum MountMessage: Hashable, Sendable {
             message.status.unfinished = status.hasUnfinishedFiles
             message.status.partialPaths = status.partialPaths.map { Data($0) }
             message.status.conflictingCommands = status.conflictingCommands.sorted()
+            if let listing = status.listing {
+                message.status.listing.active = listing.active.map(\.rawValue)
+                message.status.listing.idle = listing.idle.map(\.rawValue)
+                message.status.listing.version = Self.message(listing.version)
+            }
         case .open(let generation, let vector):
             (message.open.generation, message.open.vector) = (generation, Self.data(vector.encode))
         case .snapshot(nil): message.noSnapshot = true
@@ -186,7 +203,10 @@ enum MountMessage: Hashable, Sendable {
 
     private static func decode(_ kind: Peerbuild_Peer_V1_MountMessage.OneOf_Kind?) throws -> MountMessage {
         switch kind {
-        case .find(let generation): return .find(try read(generation, MountGeneration.init(from:)))
+        case .find(let find):
+            let idle = find.hasIdle ? try version(find.idle) : nil
+            let state = find.stateNumber == 0 ? nil : HolderState(number: find.stateNumber, idle: idle)
+            return .find(try read(find.generation, MountGeneration.init(from:)), state, lists: find.lists)
         case .status(let message):
             var status = MountStatus(generation: try read(message.generation, MountGeneration.init(from:)))
             status.vector = try read(message.vector, VersionVector.init(from:))
@@ -196,6 +216,12 @@ enum MountMessage: Hashable, Sendable {
             status.partialPaths = message.partialPaths.prefix(MountStatus.partialPathsMax).map { [UInt8]($0) }
             if !message.failure.isEmpty {
                 status.failure = .init(reason: cut(message.failure), isPermanent: message.permanent)
+            }
+            if message.hasListing {
+                status.listing = MountListing(
+                    active: message.listing.active.map { PeerID(rawValue: $0) },
+                    idle: message.listing.idle.map { PeerID(rawValue: $0) },
+                    version: try version(message.listing.version))
             }
             return .status(status)
         case .open(let open):
@@ -214,6 +240,16 @@ enum MountMessage: Hashable, Sendable {
         case .working: return .working
         case .replicate, nil: throw PeerCallError.malformed("an invalid message about a cache mount")
         }
+    }
+
+    private static func message(_ version: MountVersion) -> Peerbuild_Peer_V1_MountMessage.Version {
+        .with { ($0.generation, $0.vector) = (data(version.generation.encode), data(version.vector.encode)) }
+    }
+
+    private static func version(_ message: Peerbuild_Peer_V1_MountMessage.Version) throws -> MountVersion {
+        MountVersion(
+            generation: try read(message.generation, MountGeneration.init(from:)),
+            vector: try read(message.vector, VersionVector.init(from:)))
     }
 
     private static func cut(_ text: String) -> String {

@@ -171,10 +171,10 @@ struct MountCommit: Sendable {
         }
     }
 
-    /// Asks this and all other nodes; replicas that cannot be read are left to the check at the next merge.
+    /// Asks this node and the mount's holders; replicas that cannot be read are left to the check at the next merge.
     private func findOthers() async throws -> Others {
         let (key, generation) = (mount.directory.key, mount.state.generation)
-        let statuses = await mounts.peers.find(key, mounts.generation(of: key), at: mounts.dialer.livePeers.map(\.id))
+        let statuses = await mounts.findHolders(of: key).statuses
         for other in mounts.replicas(of: key) where other !== mount { await mounts.save(other) }
         let holders = (statuses + [(mounts.dialer.selfID, mounts.status(of: key))])
             .compactMap { node, status in status.map { (node: node, status: $0) } }

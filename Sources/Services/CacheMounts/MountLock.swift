@@ -3,9 +3,11 @@ internal import Cluster
 internal import ClusterModel
 internal import Gossip
 internal import Scheduler
+internal import Tasks
 
-/// A cluster-wide lock of a cache mount, for `sharing=locked` or for commits: a claim that never has an outcome.
+/// A cluster-wide lock of a cache mount, for `sharing=locked` or for commits: claims that never have an outcome.
 ///
+/// The holder has the claim at two of the first three arbiters, so one may be silent. All nodes claim in the same order.
 /// A holder that dies or hangs loses the lock like any claim. Each node has its own directory, so two holders in a
 /// partitioned cluster corrupt nothing: if their writes conflict, the later ones are kept when the partition heals.
 struct MountLock: Sendable {
@@ -15,50 +17,80 @@ struct MountLock: Sendable {
     let claims: ClaimClient
     let key: CacheKey
 
-    /// Waits for the lock.
-    func acquire() async throws -> GrantedClaim {
-        guard case .granted(let claim) = try await claims.acquire(key) else { return .unclaimed }
+    /// The first `count` live members, by rendezvous hash.
+    private func arbiters(_ count: Int) -> ArraySlice<PeerID> {
+        RendezvousHash.ranked(claims.dialer.livePeers.map(\.id) + [claims.dialer.selfID], for: key.digest).prefix(count)
+    }
+
+    /// Waits for the lock; returns fewer claims than a quorum if too many arbiters are unreachable.
+    func acquire() async throws -> [GrantedClaim] {
+        let arbiters = arbiters(MountArbiters.quorum + ClaimSearch.attemptsMax - 1)
+        var (granted, maySkip) = ([GrantedClaim](), arbiters.count > MountArbiters.quorum)
+        for arbiter in arbiters where granted.count < MountArbiters.quorum && !Task.isCancelled {
+            let next = maySkip ? await claimUnlessSilent(at: arbiter) : await claim(at: arbiter)
+            if let next { granted.append(next) } else { maySkip = false }
+        }
+        guard Task.isCancelled else { return granted }
+        for claim in granted { await claim.release() }
+        throw CancellationError()
+    }
+
+    /// Waits for one arbiter's claim; nil if that is unreachable or the task is cancelled.
+    private func claim(at arbiter: PeerID, isQueued: Promise<Void> = Promise()) async -> GrantedClaim? {
+        let response = try? await claims.acquire(key, nil, from: arbiter) { _ in isQueued.fulfil(()) }
+        guard case .granted(let claim) = response else { return nil }
         return claim
     }
 
+    private func claimUnlessSilent(at arbiter: PeerID) async -> GrantedClaim? {
+        let isQueued = Promise<Void>()
+        return await withTaskGroup(of: GrantedClaim?.self) { group in
+            group.addTask { await claim(at: arbiter, isQueued: isQueued) }
+            group.addTask {
+                try? await Task.sleep(for: MountClient.silenceTimeout)
+                if isQueued.outcome != nil { await Self.waitUntilCancelled() }
+                return nil
+            }
+            let first = await group.next() ?? nil
+            group.cancelAll()
+            for await late in group { await late?.release() }
+            return first
+        }
+    }
+
     /// Holds the lock while `work` runs, also at later arbiters, and then releases it.
-    func hold(_ claim: GrantedClaim, during work: () async -> Void) async {
+    func hold(_ granted: [GrantedClaim], during work: () async -> Void) async {
         await withTaskGroup(of: Void.self) { group in
-            group.addTask { await keep(claim) }
-            group.addTask { await followArbiters(after: claim.arbiter) }
+            for claim in granted { group.addTask { await keep(claim) } }
+            group.addTask { await followArbiters(after: granted.compactMap(\.arbiter)) }
             await work()
             group.cancelAll()
         }
     }
 
-    /// Keeps a claim until the task is cancelled, and claims again if its arbiter is lost.
+    /// Keeps a claim until the task is cancelled, and claims again if the link to its arbiter breaks.
     private func keep(_ first: GrantedClaim) async {
-        var claim = first
-        while await claim.waitUntilLost() {
-            await claim.release()
-            guard let next = try? await acquire() else { return }
-            claim = next
+        var current = first
+        while await current.waitUntilLost() {
+            await current.release()
+            guard let arbiter = current.arbiter, let next = await claim(at: arbiter) else { return }
+            current = next
         }
-        while (try? await Task.sleep(for: .seconds(3_600))) != nil {}
-        await claim.release()
+        await Self.waitUntilCancelled()
+        await current.release()
     }
 
-    /// Claims the lock at the current arbiter and its successor, so that no waiter gets there first if the arbiter
-    /// dies.
-    private func followArbiters(after first: PeerID?) async {
-        let dialer = claims.dialer
+    /// Claims the lock at the members that become its first arbiters, so that no waiter gets a quorum there.
+    private func followArbiters(after first: [PeerID]) async {
         await withDiscardingTaskGroup { group in
-            var known: Set<PeerID?> = [first]
+            var known = Set(first)
             repeat {
-                let members = dialer.livePeers.map(\.id) + [dialer.selfID]
-                for arbiter in RendezvousHash.ranked(members, for: key.digest).prefix(2)
-                where known.insert(arbiter).inserted {
-                    group.addTask {
-                        let response = try? await claims.acquire(key, nil, from: arbiter) { _ in }
-                        if case .granted(let claim) = response { await keep(claim) }
-                    }
+                for arbiter in arbiters(MountArbiters.quorum) where known.insert(arbiter).inserted {
+                    group.addTask { if let next = await claim(at: arbiter) { await keep(next) } }
                 }
             } while (try? await Task.sleep(for: Self.pollInterval)) != nil
         }
     }
+
+    private static func waitUntilCancelled() async { try? await Promise<Void>().value }
 }

@@ -26,15 +26,15 @@ struct MountPreparation: Sendable {
     /// Whether the step holds the mount's write lock.
     let holdsWriteLock: Bool
 
-    /// `statuses` are the other members' responses to this step's query; nil where one did not respond.
+    /// `found` is the result of this step's search.
     ///
     /// - Throws: `CancellationError`, `CacheMountConflict`, the errors of `create`, and a failure that sends the step to
     ///   another node.
-    func run(_ statuses: [(PeerID, MountStatus?)], _ create: CacheMountPlan.Create) async throws {
+    func run(_ found: FoundHolders, _ create: CacheMountPlan.Create) async throws {
         var update = MountSync(mount, of: mounts)
         (update.progress, update.warn) = (context.progress, { [self] in warn($0) })
         let isExchanged = mounts.isExchanged(use.id)
-        let unfinished = try await (isExchanged ? pull(statuses, with: update) : []) + inherit(with: update)
+        let unfinished = try await (isExchanged ? pull(found, with: update) : []) + inherit(with: update)
         let notice = "waiting for the cache mount \(use.id), which is being saved or merged for another step"
         try await WaitNotice.during(notice, context.progress) { isOver in
             try await mount.withExclusiveAccess {
@@ -67,12 +67,11 @@ struct MountPreparation: Sendable {
     }
 
     /// Merges the writes of the mount's other replicas; returns those with unfinished files.
-    private func pull(_ statuses: [(PeerID, MountStatus?)], with update: MountSync) async throws -> [MountSync.Followed]
-    {
+    private func pull(_ found: FoundHolders, with update: MountSync) async throws -> [MountSync.Followed] {
         for other in mounts.replicas(of: use.key) where other !== mount { await mounts.save(other) }
         let own = mounts.status(of: use.key)
         var holders: [(node: PeerID, status: MountStatus)] = []
-        for (node, status) in statuses {
+        for (node, status) in found.statuses {
             guard let status else {
                 warn(missing: node, "it did not respond")
                 continue
@@ -87,7 +86,7 @@ struct MountPreparation: Sendable {
             warn(missing: node, failure.reason)
         }
         for (node, status) in [(node: mounts.dialer.selfID, status: own)] + holders {
-            do { try await update.pull(status.vector, from: node) } catch {
+            do { try await update.pull(status.vector, from: node, or: found.skipped) } catch {
                 try Task.checkCancellation()
                 if error is CacheMountConflict { throw error }
                 if error is MountSnapshotter.NoSpace, status.vector.covers(own.vector) {
@@ -132,7 +131,9 @@ struct MountPreparation: Sendable {
             }
             for (node, status) in ancestor.holders {
                 if let failure = status.failure { warn(missing: node, failure.reason) }
-                do { try await update.pull(status.vector, from: node) } catch let diverged as MountSync.Diverged {
+                do {
+                    try await update.pull(status.vector, from: node, or: ancestor.skipped)
+                } catch let diverged as MountSync.Diverged {
                     warn(
                         "does not get the latest changes of scope \(ancestor.scope), which conflict with those of this "
                             + "scope at /\(String(decoding: diverged.path, as: UTF8.self))")

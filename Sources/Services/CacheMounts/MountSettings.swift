@@ -11,6 +11,8 @@ package struct MountSettings: Sendable, Hashable {
     package var bytesMax: Int64 = 16 << 30
     /// The time after a mount's last write before it is saved and replicated, so that this happens once per build.
     package var warmReplicaDelay = Duration.seconds(5)
+    /// The time in which a change of the members, and then a change of a cache map, reach all nodes (`MountArbiters`).
+    package var settleTime = Duration.seconds(10)
     /// This node's tables, which must also allow a scope to inherit a mount with secrets.
     package var scopes = ScopePolicies()
 

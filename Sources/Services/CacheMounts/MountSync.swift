@@ -103,6 +103,19 @@ struct MountSync: Sendable {
         }
     }
 
+    /// Like `pull(_:from:)`, but tries the first few of `others` if the holder does not deliver the writes.
+    func pull(_ wanted: VersionVector, from holder: PeerID, or others: [PeerID]) async throws {
+        var failure: (any Error)?
+        for node in [holder] + others.prefix(MountClient.attemptsMax) where !mount.state.vector.covers(wanted) {
+            do { try await pull(wanted, from: node) } catch {
+                try Task.checkCancellation()
+                if error is CacheMountConflict || error is Diverged || error is MountSnapshotter.NoSpace { throw error }
+                failure = failure ?? error
+            }
+        }
+        if let failure, !mount.state.vector.covers(wanted) { throw failure }
+    }
+
     private func wait(for use: InUse, at holder: PeerID) async throws {
         var step = "another step"
         if case .atHolder = use { step = "a step on node \(mounts.dialer.name(of: holder))" }
@@ -280,7 +293,7 @@ struct MountSync: Sendable {
             for replica in mounts.replicas(of: key) where replica !== mount { await mounts.save(replica) }
             status = mounts.status(of: key)
         } else {
-            status = await mounts.peers.find(key, mounts.generation(of: key), at: [holder]).first?.1
+            status = await mounts.peers.find(key, mounts.generation(of: key), at: holder)
         }
         guard let status else { return !mounts.dialer.isLive(holder) }
         guard status.generation.id == source.generation else { return true }

@@ -74,11 +74,11 @@ final class MountWriteLock: Sendable {
     }
 
     private func request(_ lock: MountLock) async {
-        let (claim, end) = ((try? await lock.acquire()) ?? .unclaimed, Promise<Void>())
+        let (granted, end) = ((try? await lock.acquire()) ?? [], Promise<Void>())
         state.withLock { state in
             (state.grant, state.isRequested) = ((.now, end), false)
             if state.waiters == 0 { state.release() } else { state.notify() }
         }
-        await lock.hold(claim) { try? await end.value }
+        await lock.hold(granted) { try? await end.value }
     }
 }

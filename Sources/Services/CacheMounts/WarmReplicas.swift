@@ -26,8 +26,10 @@ extension ClusterMounts {
         var holder: PeerID
     }
 
-    /// The number of nodes that are offered a warm replica, by rendezvous hashing; all nodes of a small cluster.
-    private static let nodesMax = 8
+    /// The number of nodes that are offered a warm replica, by rendezvous hashing.
+    ///
+    /// Usually they are the mount's arbiters, so that a search needs no further call.
+    private static let nodesMax = MountArbiters.count
     /// The directory and its snapshot may take at most the free space divided by this.
     private static let freeSpaceDivisor: Int64 = 10
     /// The maximum number of offers that wait for this node to be idle; further ones are dropped.
@@ -97,10 +99,11 @@ extension ClusterMounts {
                     "cannot fetch a warm replica of a cache mount",
                     metadata: ["id": "\(offer.id)", "error": "\(error)"])
             }
+            await review(offer.key)
         }
     }
 
-    /// Merges the replica of a leaving node at once.
+    /// Merges the replica of a leaving node at once, and registers this node as a holder.
     ///
     /// - Throws: the reason why this node still lacks some of its writes.
     func keep(_ offer: Offer) async throws {
@@ -108,6 +111,7 @@ extension ClusterMounts {
             throw VertexFailure("it is out of disk space")
         }
         try await replicate(offer, isUrgent: true)
+        await review(offer.key)
     }
 
     /// Returns the number of bytes by which a directory and its snapshot are expected to grow.
@@ -117,7 +121,7 @@ extension ClusterMounts {
 
     private func replicate(_ offer: Offer, isUrgent: Bool) async throws {
         let key = offer.key
-        guard let status = await peers.find(key, generation(of: key), at: [offer.holder]).first?.1 else {
+        guard let status = await peers.find(key, generation(of: key), at: offer.holder) else {
             throw VertexFailure("it cannot reach node \(dialer.name(of: offer.holder))")
         }
         guard adopt(status.generation, of: key).id == status.generation.id,

@@ -2664,10 +2664,10 @@ package nonisolated struct Peerbuild_Peer_V1_MountMessage: Sendable {
 
   package var kind: Peerbuild_Peer_V1_MountMessage.OneOf_Kind? = nil
 
-  package var find: Data {
+  package var find: Peerbuild_Peer_V1_MountMessage.Find {
     get {
       if case .find(let v)? = kind {return v}
-      return Data()
+      return Peerbuild_Peer_V1_MountMessage.Find()
     }
     set {kind = .find(newValue)}
   }
@@ -2739,7 +2739,7 @@ package nonisolated struct Peerbuild_Peer_V1_MountMessage: Sendable {
   package var unknownFields = SwiftProtobuf.UnknownStorage()
 
   package nonisolated enum OneOf_Kind: Equatable, Sendable {
-    case find(Data)
+    case find(Peerbuild_Peer_V1_MountMessage.Find)
     case status(Peerbuild_Peer_V1_MountMessage.Status)
     case `open`(Peerbuild_Peer_V1_MountMessage.Open)
     case snapshot(Peerbuild_Peer_V1_MountMessage.Snapshot)
@@ -2749,6 +2749,77 @@ package nonisolated struct Peerbuild_Peer_V1_MountMessage: Sendable {
     case done(String)
     case working(Bool)
 
+  }
+
+  package nonisolated struct Version: Sendable {
+    // SwiftProtobuf.Message conformance is added in an extension below. See the
+    // `Message` and `Message+*Additions` files in the SwiftProtobuf library for
+    // methods supported on all messages.
+
+    package var generation: Data = Data()
+
+    package var vector: Data = Data()
+
+    package var unknownFields = SwiftProtobuf.UnknownStorage()
+
+    package init() {}
+  }
+
+  package nonisolated struct Find: Sendable {
+    // SwiftProtobuf.Message conformance is added in an extension below. See the
+    // `Message` and `Message+*Additions` files in the SwiftProtobuf library for
+    // methods supported on all messages.
+
+    package var generation: Data = Data()
+
+    /// The number of the state that the sender registers; 0 for none.
+    package var stateNumber: UInt64 = 0
+
+    /// The sender's writes, if that state is idle.
+    package var idle: Peerbuild_Peer_V1_MountMessage.Version {
+      get {_idle ?? Peerbuild_Peer_V1_MountMessage.Version()}
+      set {_idle = newValue}
+    }
+    /// Returns true if `idle` has been explicitly set.
+    package var hasIdle: Bool {self._idle != nil}
+    /// Clears the value of `idle`. Subsequent reads from it will return its default value.
+    package mutating func clearIdle() {self._idle = nil}
+
+    /// Whether the status is to have a listing.
+    package var lists: Bool = false
+
+    package var unknownFields = SwiftProtobuf.UnknownStorage()
+
+    package init() {}
+
+    fileprivate var _idle: Peerbuild_Peer_V1_MountMessage.Version? = nil
+  }
+
+  /// An arbiter's list of the other holders.
+  package nonisolated struct Listing: Sendable {
+    // SwiftProtobuf.Message conformance is added in an extension below. See the
+    // `Message` and `Message+*Additions` files in the SwiftProtobuf library for
+    // methods supported on all messages.
+
+    package var active: [UInt64] = []
+
+    package var idle: [UInt64] = []
+
+    /// The writes of the idle holders.
+    package var version: Peerbuild_Peer_V1_MountMessage.Version {
+      get {_version ?? Peerbuild_Peer_V1_MountMessage.Version()}
+      set {_version = newValue}
+    }
+    /// Returns true if `version` has been explicitly set.
+    package var hasVersion: Bool {self._version != nil}
+    /// Clears the value of `version`. Subsequent reads from it will return its default value.
+    package mutating func clearVersion() {self._version = nil}
+
+    package var unknownFields = SwiftProtobuf.UnknownStorage()
+
+    package init() {}
+
+    fileprivate var _version: Peerbuild_Peer_V1_MountMessage.Version? = nil
   }
 
   package nonisolated struct Status: Sendable {
@@ -2774,9 +2845,20 @@ package nonisolated struct Peerbuild_Peer_V1_MountMessage: Sendable {
     /// Committed paths that a step which is still running has written.
     package var partialPaths: [Data] = []
 
+    package var listing: Peerbuild_Peer_V1_MountMessage.Listing {
+      get {_listing ?? Peerbuild_Peer_V1_MountMessage.Listing()}
+      set {_listing = newValue}
+    }
+    /// Returns true if `listing` has been explicitly set.
+    package var hasListing: Bool {self._listing != nil}
+    /// Clears the value of `listing`. Subsequent reads from it will return its default value.
+    package mutating func clearListing() {self._listing = nil}
+
     package var unknownFields = SwiftProtobuf.UnknownStorage()
 
     package init() {}
+
+    fileprivate var _listing: Peerbuild_Peer_V1_MountMessage.Listing? = nil
   }
 
   package nonisolated struct Open: Sendable {
@@ -8036,10 +8118,15 @@ nonisolated extension Peerbuild_Peer_V1_MountMessage: SwiftProtobuf.Message, Swi
       switch fieldNumber {
       case 1: try { try decoder.decodeSingularStringField(value: &self.key) }()
       case 2: try {
-        var v: Data?
-        try decoder.decodeSingularBytesField(value: &v)
+        var v: Peerbuild_Peer_V1_MountMessage.Find?
+        var hadOneofValue = false
+        if let current = self.kind {
+          hadOneofValue = true
+          if case .find(let m) = current {v = m}
+        }
+        try decoder.decodeSingularMessageField(value: &v)
         if let v = v {
-          if self.kind != nil {try decoder.handleConflictingOneOf()}
+          if hadOneofValue {try decoder.handleConflictingOneOf()}
           self.kind = .find(v)
         }
       }()
@@ -8143,7 +8230,7 @@ nonisolated extension Peerbuild_Peer_V1_MountMessage: SwiftProtobuf.Message, Swi
     switch self.kind {
     case .find?: try {
       guard case .find(let v)? = self.kind else { preconditionFailure() }
-      try visitor.visitSingularBytesField(value: v, fieldNumber: 2)
+      try visitor.visitSingularMessageField(value: v, fieldNumber: 2)
     }()
     case .status?: try {
       guard case .status(let v)? = self.kind else { preconditionFailure() }
@@ -8190,9 +8277,137 @@ nonisolated extension Peerbuild_Peer_V1_MountMessage: SwiftProtobuf.Message, Swi
   }
 }
 
+nonisolated extension Peerbuild_Peer_V1_MountMessage.Version: SwiftProtobuf.Message, SwiftProtobuf._MessageImplementationBase, SwiftProtobuf._ProtoNameProviding {
+  package static let protoMessageName: String = Peerbuild_Peer_V1_MountMessage.protoMessageName + ".Version"
+  package static let _protobuf_nameMap = SwiftProtobuf._NameMap(bytecode: "\0\u{1}generation\0\u{1}vector\0")
+
+  package mutating func decodeMessage<D: SwiftProtobuf.Decoder>(decoder: inout D) throws {
+    while let fieldNumber = try decoder.nextFieldNumber() {
+      // The use of inline closures is to circumvent an issue where the compiler
+      // allocates stack space for every case branch when no optimizations are
+      // enabled. https://github.com/apple/swift-protobuf/issues/1034
+      switch fieldNumber {
+      case 1: try { try decoder.decodeSingularBytesField(value: &self.generation) }()
+      case 2: try { try decoder.decodeSingularBytesField(value: &self.vector) }()
+      default: break
+      }
+    }
+  }
+
+  package func traverse<V: SwiftProtobuf.Visitor>(visitor: inout V) throws {
+    if !self.generation.isEmpty {
+      try visitor.visitSingularBytesField(value: self.generation, fieldNumber: 1)
+    }
+    if !self.vector.isEmpty {
+      try visitor.visitSingularBytesField(value: self.vector, fieldNumber: 2)
+    }
+    try unknownFields.traverse(visitor: &visitor)
+  }
+
+  package static func ==(lhs: Peerbuild_Peer_V1_MountMessage.Version, rhs: Peerbuild_Peer_V1_MountMessage.Version) -> Bool {
+    if lhs.generation != rhs.generation {return false}
+    if lhs.vector != rhs.vector {return false}
+    if lhs.unknownFields != rhs.unknownFields {return false}
+    return true
+  }
+}
+
+nonisolated extension Peerbuild_Peer_V1_MountMessage.Find: SwiftProtobuf.Message, SwiftProtobuf._MessageImplementationBase, SwiftProtobuf._ProtoNameProviding {
+  package static let protoMessageName: String = Peerbuild_Peer_V1_MountMessage.protoMessageName + ".Find"
+  package static let _protobuf_nameMap = SwiftProtobuf._NameMap(bytecode: "\0\u{1}generation\0\u{3}state_number\0\u{1}idle\0\u{1}lists\0")
+
+  package mutating func decodeMessage<D: SwiftProtobuf.Decoder>(decoder: inout D) throws {
+    while let fieldNumber = try decoder.nextFieldNumber() {
+      // The use of inline closures is to circumvent an issue where the compiler
+      // allocates stack space for every case branch when no optimizations are
+      // enabled. https://github.com/apple/swift-protobuf/issues/1034
+      switch fieldNumber {
+      case 1: try { try decoder.decodeSingularBytesField(value: &self.generation) }()
+      case 2: try { try decoder.decodeSingularUInt64Field(value: &self.stateNumber) }()
+      case 3: try { try decoder.decodeSingularMessageField(value: &self._idle) }()
+      case 4: try { try decoder.decodeSingularBoolField(value: &self.lists) }()
+      default: break
+      }
+    }
+  }
+
+  package func traverse<V: SwiftProtobuf.Visitor>(visitor: inout V) throws {
+    // The use of inline closures is to circumvent an issue where the compiler
+    // allocates stack space for every if/case branch local when no optimizations
+    // are enabled. https://github.com/apple/swift-protobuf/issues/1034 and
+    // https://github.com/apple/swift-protobuf/issues/1182
+    if !self.generation.isEmpty {
+      try visitor.visitSingularBytesField(value: self.generation, fieldNumber: 1)
+    }
+    if self.stateNumber != 0 {
+      try visitor.visitSingularUInt64Field(value: self.stateNumber, fieldNumber: 2)
+    }
+    try { if let v = self._idle {
+      try visitor.visitSingularMessageField(value: v, fieldNumber: 3)
+    } }()
+    if self.lists != false {
+      try visitor.visitSingularBoolField(value: self.lists, fieldNumber: 4)
+    }
+    try unknownFields.traverse(visitor: &visitor)
+  }
+
+  package static func ==(lhs: Peerbuild_Peer_V1_MountMessage.Find, rhs: Peerbuild_Peer_V1_MountMessage.Find) -> Bool {
+    if lhs.generation != rhs.generation {return false}
+    if lhs.stateNumber != rhs.stateNumber {return false}
+    if lhs._idle != rhs._idle {return false}
+    if lhs.lists != rhs.lists {return false}
+    if lhs.unknownFields != rhs.unknownFields {return false}
+    return true
+  }
+}
+
+nonisolated extension Peerbuild_Peer_V1_MountMessage.Listing: SwiftProtobuf.Message, SwiftProtobuf._MessageImplementationBase, SwiftProtobuf._ProtoNameProviding {
+  package static let protoMessageName: String = Peerbuild_Peer_V1_MountMessage.protoMessageName + ".Listing"
+  package static let _protobuf_nameMap = SwiftProtobuf._NameMap(bytecode: "\0\u{1}active\0\u{1}idle\0\u{1}version\0")
+
+  package mutating func decodeMessage<D: SwiftProtobuf.Decoder>(decoder: inout D) throws {
+    while let fieldNumber = try decoder.nextFieldNumber() {
+      // The use of inline closures is to circumvent an issue where the compiler
+      // allocates stack space for every case branch when no optimizations are
+      // enabled. https://github.com/apple/swift-protobuf/issues/1034
+      switch fieldNumber {
+      case 1: try { try decoder.decodeRepeatedFixed64Field(value: &self.active) }()
+      case 2: try { try decoder.decodeRepeatedFixed64Field(value: &self.idle) }()
+      case 3: try { try decoder.decodeSingularMessageField(value: &self._version) }()
+      default: break
+      }
+    }
+  }
+
+  package func traverse<V: SwiftProtobuf.Visitor>(visitor: inout V) throws {
+    // The use of inline closures is to circumvent an issue where the compiler
+    // allocates stack space for every if/case branch local when no optimizations
+    // are enabled. https://github.com/apple/swift-protobuf/issues/1034 and
+    // https://github.com/apple/swift-protobuf/issues/1182
+    if !self.active.isEmpty {
+      try visitor.visitPackedFixed64Field(value: self.active, fieldNumber: 1)
+    }
+    if !self.idle.isEmpty {
+      try visitor.visitPackedFixed64Field(value: self.idle, fieldNumber: 2)
+    }
+    try { if let v = self._version {
+      try visitor.visitSingularMessageField(value: v, fieldNumber: 3)
+    } }()
+    try unknownFields.traverse(visitor: &visitor)
+  }
+
+  package static func ==(lhs: Peerbuild_Peer_V1_MountMessage.Listing, rhs: Peerbuild_Peer_V1_MountMessage.Listing) -> Bool {
+    if lhs.active != rhs.active {return false}
+    if lhs.idle != rhs.idle {return false}
+    if lhs._version != rhs._version {return false}
+    if lhs.unknownFields != rhs.unknownFields {return false}
+    return true
+  }
+}
+
 nonisolated extension Peerbuild_Peer_V1_MountMessage.Status: SwiftProtobuf.Message, SwiftProtobuf._MessageImplementationBase, SwiftProtobuf._ProtoNameProviding {
   package static let protoMessageName: String = Peerbuild_Peer_V1_MountMessage.protoMessageName + ".Status"
-  package static let _protobuf_nameMap = SwiftProtobuf._NameMap(bytecode: "\0\u{1}generation\0\u{1}vector\0\u{1}failure\0\u{1}permanent\0\u{1}unfinished\0\u{3}conflicting_commands\0\u{3}partial_paths\0")
+  package static let _protobuf_nameMap = SwiftProtobuf._NameMap(bytecode: "\0\u{1}generation\0\u{1}vector\0\u{1}failure\0\u{1}permanent\0\u{1}unfinished\0\u{3}conflicting_commands\0\u{3}partial_paths\0\u{1}listing\0")
 
   package mutating func decodeMessage<D: SwiftProtobuf.Decoder>(decoder: inout D) throws {
     while let fieldNumber = try decoder.nextFieldNumber() {
@@ -8207,12 +8422,17 @@ nonisolated extension Peerbuild_Peer_V1_MountMessage.Status: SwiftProtobuf.Messa
       case 5: try { try decoder.decodeSingularBoolField(value: &self.unfinished) }()
       case 6: try { try decoder.decodeRepeatedFixed64Field(value: &self.conflictingCommands) }()
       case 7: try { try decoder.decodeRepeatedBytesField(value: &self.partialPaths) }()
+      case 8: try { try decoder.decodeSingularMessageField(value: &self._listing) }()
       default: break
       }
     }
   }
 
   package func traverse<V: SwiftProtobuf.Visitor>(visitor: inout V) throws {
+    // The use of inline closures is to circumvent an issue where the compiler
+    // allocates stack space for every if/case branch local when no optimizations
+    // are enabled. https://github.com/apple/swift-protobuf/issues/1034 and
+    // https://github.com/apple/swift-protobuf/issues/1182
     if !self.generation.isEmpty {
       try visitor.visitSingularBytesField(value: self.generation, fieldNumber: 1)
     }
@@ -8234,6 +8454,9 @@ nonisolated extension Peerbuild_Peer_V1_MountMessage.Status: SwiftProtobuf.Messa
     if !self.partialPaths.isEmpty {
       try visitor.visitRepeatedBytesField(value: self.partialPaths, fieldNumber: 7)
     }
+    try { if let v = self._listing {
+      try visitor.visitSingularMessageField(value: v, fieldNumber: 8)
+    } }()
     try unknownFields.traverse(visitor: &visitor)
   }
 
@@ -8245,6 +8468,7 @@ nonisolated extension Peerbuild_Peer_V1_MountMessage.Status: SwiftProtobuf.Messa
     if lhs.unfinished != rhs.unfinished {return false}
     if lhs.conflictingCommands != rhs.conflictingCommands {return false}
     if lhs.partialPaths != rhs.partialPaths {return false}
+    if lhs._listing != rhs._listing {return false}
     if lhs.unknownFields != rhs.unknownFields {return false}
     return true
   }
