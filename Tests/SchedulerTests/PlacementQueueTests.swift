@@ -116,6 +116,22 @@ import Testing
         #expect(try place("later", idle: 1) == "1")
     }
 
+    @Test func `a node with the segment's cache mounts gets it, unless it is full or lacks a large input`() throws {
+        var step = request()
+        step.mountHolders = [[peer(150), peer(200)], [], [peer(200)]]
+        func place(running: Int = 0, bytesToPull: Int64 = 1_000) throws -> PeerID {
+            var (queue, actions) = actions(step, (2...300).map { known($0) })
+            let queried = try query(actions).peers
+            #expect(queried.first == peer(200) && queried.count == Placement.queriedMax)
+            var holder = offer(200, running: running)
+            holder.bytesToPull = bytesToPull
+            return try decision(queue.handle(.offered(placement(1), [offer(1), holder]))).node
+        }
+        #expect(try place() == peer(200))
+        #expect(try place(running: 2) == Self.coordinator)
+        #expect(try place(bytesToPull: 50_000_000) == Self.coordinator)
+    }
+
     @Test func `segments are placed one at a time, and placed vertices count as load`() throws {
         var (queue, _) = actions(request(), [known(2)])
         #expect(queue.handle(.requested(placement(2), request())) == [])

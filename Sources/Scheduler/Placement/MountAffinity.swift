@@ -37,6 +37,33 @@ struct MountAffinity: Sendable {
     }
 }
 
+extension PlacementRequest {
+    /// The nodes that have all those cache mounts of the segment that exist.
+    var nodesWithMounts: Set<PeerID> {
+        let existing = mountHolders.filter { !$0.isEmpty }
+        return existing.reduce(Set(existing.first ?? [])) { $0.intersection($1) }
+    }
+}
+
+extension Placement {
+    /// The assumed time to copy a cache mount to a further node.
+    private static let mountCopySeconds = 1.0
+
+    /// Moves a node that has the segment's cache mounts to the front, if it is free and about as good as the best one.
+    ///
+    /// So a mount spreads only when its nodes are busy or lack large inputs.
+    static func preferring(_ nodesWithMounts: Set<PeerID>, in ranked: [RankedCandidate]) -> [RankedCandidate] {
+        guard let best = ranked.first, !nodesWithMounts.contains(best.candidate.peer) else { return ranked }
+        let index = ranked.firstIndex {
+            nodesWithMounts.contains($0.candidate.peer) && $0.candidate.freeSlots > 0
+                && $0.scoreSeconds <= best.scoreSeconds + mountCopySeconds
+                && $0.candidate.bytesToPull <= best.candidate.bytesToPull + smallInputBytesMax
+        }
+        guard let index else { return ranked }
+        return [ranked[index]] + ranked[..<index] + ranked[(index + 1)...]
+    }
+}
+
 extension Pb_Op {
     /// The cache mounts of a step; empty for other operations.
     package var cacheMounts: [Pb_CacheOpt] {

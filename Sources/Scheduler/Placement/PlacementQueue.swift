@@ -23,6 +23,8 @@ package struct PlacementRequest: Hashable, Sendable {
     package var step: SlotRequest?
     /// The ids of the step's `shared` cache mounts (`MountAffinity`).
     package var sharedMounts: Set<String> = []
+    /// For each cache mount of the segment, the nodes that have a replica.
+    package var mountHolders: [[PeerID]] = []
     /// Whether the segment may wait at a holder of its inputs, because rebalancing can still move it.
     package var prefersHolder = false
 

@@ -17,6 +17,7 @@ struct PlacementSearch: Sendable {
     private let constraints: PlacementConstraints
     private let step: SlotRequest?
     private let prefersHolder: Bool
+    private let nodesWithMounts: Set<PeerID>
     private let coordinator: PeerID
     /// The peers that are eligible for the segment.
     private let peers: [NodeInfo]
@@ -43,6 +44,7 @@ struct PlacementSearch: Sendable {
         assignment = request.assignment
         step = request.step
         prefersHolder = request.prefersHolder
+        nodesWithMounts = request.nodesWithMounts
         self.coordinator = coordinator.peer
         self.receivers = receivers
         self.runSeconds = runSeconds
@@ -72,13 +74,14 @@ struct PlacementSearch: Sendable {
         bytes = layers.totalBytes
     }
 
-    /// Samples the eligible peers: all that have some of the inputs, plus others from an offset derived from the key.
+    /// Samples the eligible peers: all that have inputs or the mounts, plus others from an offset derived from the key.
     private static func sampled(
         of peers: [NodeInfo], for request: PlacementRequest, with receivers: [PeerID],
         _ isEligible: (NodeInfo) -> Bool
     ) -> [NodeInfo] {
         let assignment = request.assignment
-        let near = Array(Set(receivers + (assignment.inputs + assignment.secondaryInputs).flatMap(\.holders)))
+        let holders = (assignment.inputs + assignment.secondaryInputs).flatMap(\.holders)
+        let near = Array(request.nodesWithMounts.union(receivers + holders))
         let draw = assignment.key.digest.bytes.prefix(4).reduce(0) { $0 << 8 | Int($1) }
         let first = draw % max(1, peers.count)
         var (sampled, counts) = ([NodeInfo](), NodeCondition.allCases.map { _ in 0 })
@@ -112,6 +115,7 @@ struct PlacementSearch: Sendable {
                 return offer
             })
         if prefersHolder { ranked = Placement.preferringHolder(ranked) }
+        ranked = Placement.preferring(nodesWithMounts, in: ranked)
         guard let first = ranked.first else { return ask(outstanding) }
         return .finish(decision(for: first.candidate.peer, among: ranked))
     }
@@ -126,6 +130,10 @@ struct PlacementSearch: Sendable {
         assigned = outstanding
         let members = peers.filter { group.contains($0.peer) }
         var best = rank(members.map(gossipCandidate), best: Placement.queriedMax).map(\.candidate.peer)
+        // These take the places of others, because each query may meet a silent node.
+        let free = members.filter { nodesWithMounts.contains($0.peer) }.map(gossipCandidate).filter { $0.freeSlots > 0 }
+        let withMounts = rank(free, best: Self.holdersMax).map(\.candidate.peer)
+        best = withMounts + best.filter { !withMounts.contains($0) }.prefix(Placement.queriedMax - withMounts.count)
         let holders = rank(members.compactMap(holderCandidate), best: Self.holdersMax).map(\.candidate.peer)
         for peer in holders + receivers where peer != coordinator && group.contains(peer) && !best.contains(peer) {
             best.append(peer)

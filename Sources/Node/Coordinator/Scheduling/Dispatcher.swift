@@ -37,6 +37,8 @@ package final class Dispatcher: Sendable {
         var alternatives: [BuildReport.Candidate] = []
         /// The names of nodes that get the step only if no other node can.
         var antiAffinity: Set<String> = []
+        /// See `PlacementRequest.mountHolders`.
+        var mountHolders: [[PeerID]] = []
         /// The label constraints of each build that shares it.
         var buildLabels: [[LabelConstraint]] = []
         /// The limits of its cache scope.
@@ -148,6 +150,7 @@ package final class Dispatcher: Sendable {
         request.step = SlotRequest(build: build.id, priority: build.priority, estimate: work.step.estimate)
         request.step?.scope = build.scope
         request.sharedMounts = work.vertex.operation.sharedCacheMounts
+        request.mountHolders = work.mountHolders
         request.prefersHolder = work.assignment.excluded.count < RequeueState.failuresMax
         let nodes = work.antiAffinity.isEmpty ? [] : [dialer.selfID] + dialer.livePeers.map(\.id)
         var antiAffinity = nodes.filter { work.antiAffinity.contains(dialer.name(of: $0)) }

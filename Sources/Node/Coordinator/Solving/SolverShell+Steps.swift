@@ -1,4 +1,5 @@
 internal import CacheMap
+internal import CacheMounts
 internal import Cluster
 internal import ClusterCache
 internal import ClusterModel
@@ -38,6 +39,11 @@ extension SolverShell {
             parallelism: (widest.identity.id, widest.limits.stepsMax), broadcaster: broadcaster(of: id),
             segment: assignment.rest.compactMap { solver.vertex($0)?.name },
             prefetch: { await self.secondaryReads(of: assignment.rest.dropFirst()) })
+        let segment = [vertex] + assignment.rest.compactMap { solver.vertex($0) }
+        for mount in Set(segment.flatMap(\.operation.cacheMounts).map(\.id)) {
+            work.mountHolders.append(
+                await records.publishers(of: ClusterMounts.placementKey(of: mount, in: build.scope)))
+        }
         work.buildLabels = sharers.map(\.limits.labels)
         work.scopeLimits = client.limits.scope
         work.crashes = sharers.map(\.crashes)

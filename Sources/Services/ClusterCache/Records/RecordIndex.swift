@@ -107,6 +107,8 @@ package final class RecordIndex: RecordProvider {
         return record
     }
 
+    package func publishers(of key: CacheKey) async -> [PeerID] { await digests.publishers(of: key) }
+
     /// Records a use of a local record under all its keys.
     ///
     /// Recently used records are evicted last and published first.
