@@ -464,7 +464,7 @@ let package = Package(
             [
                 "Authorization", "CacheMap", "CacheMounts", "CacheRecords", "Cluster", "ClusterCache", "ClusterModel",
                 "Contexts", "Coordinator", "Daemon", "Execution", "HTTP", "ImageSource", "Interfaces", "LLB", "OCI",
-                "Registry", "RegistryFixtures", "Sodium", "Worker", logging, protobuf,
+                "Registry", "RegistryFixtures", "Sodium", "Tasks", "Wire", "Worker", logging, protobuf,
             ]),
         tests("OCITests", ["GoFormats", "OCI"]),
         tests("PathPatternsTests", ["PathPatterns"]),

@@ -1,12 +1,10 @@
 import CacheMap
 import ClusterModel
-import Dispatch
 import Gossip
 import Interfaces
 import LLB
 import OCI
 import Synchronization
-import Tasks
 import Testing
 import Transfer
 import Worker
@@ -30,7 +28,7 @@ struct MountHolderTests {
         try await TestCluster.wait("the nodes know each other's digests") {
             for node in cluster.nodes {
                 guard node.mounts.holders.withLock({ $0.arbiters.members.count }) == ids.count,
-                    await node.digests.withoutDigest(among: node.cluster.livePeers.map(\.id)).isEmpty
+                    await node.digests.withoutDigest(among: node.cluster.livePeerIDs).isEmpty
                 else { return false }
             }
             return true
@@ -40,14 +38,13 @@ struct MountHolderTests {
 
     /// Runs `body` while a node's event loop is blocked, and checks that no timeout or death was needed to finish it.
     private func freezing(_ number: Int, _ cluster: TestCluster, _ body: () async throws -> Void) async throws {
-        let (node, frozen, thaw) = (cluster.nodes[number], Promise<Void>(), DispatchSemaphore(value: 0))
-        async let _: Void = node.cluster.block(frozen, until: thaw)
-        defer { thaw.signal() }
-        try await frozen.value
-        let start = ContinuousClock.now
-        try await body()
-        #expect(ContinuousClock.now - start < .seconds(10))
-        #expect(cluster.nodes.allSatisfy { $0.cluster.isLive(node.selfID) })
+        let node = cluster.nodes[number]
+        try await node.whileFrozen {
+            let start = ContinuousClock.now
+            try await body()
+            #expect(ContinuousClock.now - start < .seconds(10))
+            #expect(cluster.nodes.allSatisfy { $0.cluster.isLive(node.selfID) })
+        }
     }
 
     @Test func `a step calls only the arbiters and the holders, also if two nodes begin at once`() async throws {
@@ -121,13 +118,5 @@ struct MountHolderTests {
             }
             #expect(try await Mounts.run("cat f", at: nodes[4], cluster) == "kept\n")
         }
-    }
-}
-
-extension ClusterShell {
-    /// Blocks the event loop of the node's links and of its gossip, as if the process were stopped.
-    fileprivate func block(_ frozen: Promise<Void>, until thaw: DispatchSemaphore) {
-        frozen.fulfil(())
-        thaw.wait()
     }
 }

@@ -14,25 +14,9 @@ import Wire
 @testable import Daemon
 @testable import NodeFixtures
 
-extension PeerLinks {
-    /// Blocks the event loop, so that only the node's kernel answers.
-    fileprivate func freeze(_ began: Promise<Void>, until end: DispatchSemaphore) {
-        began.fulfil(())
-        end.wait()
-    }
-}
-
 /// Calls that do not wait for a frozen peer.
 @Suite(.serialized, .timeLimit(.minutes(3)))
 struct FrozenPeerTests {
-    private static func whileFrozen(_ node: Node, _ body: () async throws -> Void) async throws {
-        let (began, end) = (Promise<Void>(), DispatchSemaphore(value: 0))
-        async let _: Void = node.peers.links.freeze(began, until: end)
-        defer { end.signal() }
-        try await began.value
-        try await body()
-    }
-
     @Test func `commands answer without a frozen node and name it, and a claim goes to the next arbiter`() async throws
     {
         try await TestCluster.with(3) { cluster in
@@ -43,7 +27,7 @@ struct FrozenPeerTests {
             let key = try #require(keys.first { claims.arbiters(of: $0).first == frozen.selfID })
             let successor = claims.arbiters(of: key).last
             cluster.nodes[1].history.begin(HistoryEntry(reference: "b", created: 1))
-            try await Self.whileFrozen(frozen) {
+            try await frozen.whileFrozen {
                 let start = ContinuousClock.now
                 #expect(await node.history.outlines(noOlderThan: .zero).map(\.reference) == ["b"])
                 #expect(await node.unansweredNodes(since: start) == ["n2"])

@@ -19,6 +19,16 @@ package enum RendezvousHash {
             .sorted { ($0.weight, $0.id) > ($1.weight, $1.id) }.map(\.id)
     }
 
+    /// Returns the first `count` members of `ranked`, without sorting them all.
+    package static func first(_ count: Int, of members: Set<PeerID>, for key: Digest) -> [PeerID] {
+        var (rest, first) = (members, [PeerID]())
+        while first.count < count, let next = owner(of: key, among: rest) {
+            first.append(next)
+            rest.remove(next)
+        }
+        return first
+    }
+
     /// Returns the peer with the largest weight for `key`, or nil if there are no peers.
     package static func owner(of key: Digest, among peers: some Sequence<PeerID>) -> PeerID? {
         peers.max { (weight(of: $0, for: key), $0) < (weight(of: $1, for: key), $1) }

@@ -88,7 +88,7 @@ extension ClusterMounts {
     @discardableResult
     func findHolders(of key: String, onlyRegisters: Bool = false) async -> FoundHolders {
         let (selfID, now) = (dialer.selfID, dialer.clock.elapsed)
-        let live = Set(dialer.livePeers.map(\.id) + [selfID])
+        let live = Set(dialer.livePeerIDs + [selfID])
         guard live.count > 1 else { return FoundHolders() }
         var (state, arbiters) = holders.withLock {
             ($0.own[key]?.state, $0.arbiters.choose(for: Self.name(of: key), among: live, at: now))

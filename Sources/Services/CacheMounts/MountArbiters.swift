@@ -55,11 +55,7 @@ struct MountArbiters: Sendable {
     /// `live` includes this node, and may be ahead of the updates.
     func choose(for name: Digest, among live: Set<PeerID>, at now: Duration) -> Choice {
         let recent = changes.filter { now - $1.time < settleTime }
-        var (candidates, first) = (live.union(members).union(recent.keys), [PeerID]())
-        while first.count < Self.count, let next = RendezvousHash.owner(of: name, among: candidates) {
-            first.append(next)
-            candidates.remove(next)
-        }
+        let first = RendezvousHash.first(Self.count, of: live.union(members).union(recent.keys), for: name)
         let all = first.filter(live.contains)
         return Choice(
             all: all, settled: all.filter { isSettled($0, at: now) }, quorum: min(Self.quorum, first.count),

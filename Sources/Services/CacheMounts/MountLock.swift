@@ -18,8 +18,8 @@ struct MountLock: Sendable {
     let key: CacheKey
 
     /// The first `count` live members, by rendezvous hash.
-    private func arbiters(_ count: Int) -> ArraySlice<PeerID> {
-        RendezvousHash.ranked(claims.dialer.livePeers.map(\.id) + [claims.dialer.selfID], for: key.digest).prefix(count)
+    private func arbiters(_ count: Int) -> [PeerID] {
+        RendezvousHash.first(count, of: Set(claims.dialer.livePeerIDs + [claims.dialer.selfID]), for: key.digest)
     }
 
     /// Waits for the lock; returns fewer claims than a quorum if too many arbiters are unreachable.
@@ -42,6 +42,7 @@ struct MountLock: Sendable {
         return claim
     }
 
+    /// Unlike `whileResponsive`, it never returns a claim that was cancelled as it was granted.
     private func claimUnlessSilent(at arbiter: PeerID) async -> GrantedClaim? {
         let isQueued = Promise<Void>()
         return await withTaskGroup(of: GrantedClaim?.self) { group in
