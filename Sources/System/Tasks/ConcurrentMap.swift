@@ -31,3 +31,21 @@ extension Collection where Element: Sendable {
         }.get()
     }
 }
+
+extension Array where Element: Sendable {
+    /// Runs `work` for up to `limit` elements at a time, in order, until one has a result; the others are cancelled.
+    package func firstResult<Value: Sendable>(
+        limit: Int, _ work: @escaping @Sendable (Element) async -> Value?
+    ) async -> Value? {
+        await withTaskGroup(of: Value?.self) { group in
+            defer { group.cancelAll() }
+            for element in prefix(limit) { group.addTask { await work(element) } }
+            var rest = dropFirst(limit)
+            while let result = await group.next() {
+                if let result { return result }
+                if !Task.isCancelled, let element = rest.popFirst() { group.addTask { await work(element) } }
+            }
+            return nil
+        }
+    }
+}

@@ -47,6 +47,8 @@ package struct BlobFetcher: Sendable {
     static let idleTimeout = Duration.seconds(30)
     /// The idle timeout for the first request to any other node, which responds at once.
     static let holderTimeout = Duration.seconds(5)
+    /// The number of nodes that are asked at a time whether they have a blob.
+    private static let queriesMax = 16
     /// The longest wait in the queue of a node that has the blob, after all other sources were tried.
     private static let queueTimeout = Duration.seconds(300)
     /// The number of times that a node which has the blob is asked again after it was busy or its stream broke.
@@ -194,7 +196,7 @@ package struct BlobFetcher: Sendable {
         var isSingleSource = false
         var corruptPeers: Set<PeerID> = []
         var failure: any Error = BlobFetchError.lost(digest)
-        while var attempt = remaining.popFirst() {
+        while var attempt = try await next(of: &remaining, for: download.blob, sources.registry) {
             if let peer = attempt.step.peer, corruptPeers.contains(peer) { continue }
             if case .holder(let peer) = attempt.step, !dialer.isLive(peer) { continue }
             if isSingleSource, download.written > 0 { try download.restart() }
@@ -240,6 +242,39 @@ package struct BlobFetcher: Sendable {
             }
         }
         throw failure
+    }
+
+    /// Takes the next attempt.
+    ///
+    /// Where several nodes follow that are not known to have the blob, it is at the first of them that says so.
+    private func next(
+        of remaining: inout ArraySlice<Attempt>, for blob: Descriptor, _ registry: SharedSource?
+    ) async throws -> Attempt? {
+        let distrusted = reputation.distrustedPeers
+        let unknown = remaining.prefix {
+            guard case .holder(let peer) = $0.step else { return false }
+            return !$0.peerHasBlob && !$0.wasSilent && !distrusted.contains(peer)
+        }
+        // Asking first costs a round trip.
+        guard unknown.count > 2 else { return remaining.popFirst() }
+        // The reply to a request for no bytes tells whether the peer has the blob.
+        let query = ShareMessage.fetch(Self.request(for: blob, from: blob.size, registry))
+        let skipsSilent = remaining.contains { $0.step == .registry }
+        let holder = await unknown.compactMap(\.step.peer).firstResult(limit: Self.queriesMax) { peer -> PeerID? in
+            let ask: @Sendable () async -> ShareMessage? = {
+                await dialer.exchange(query, with: peer, timeout: Self.holderTimeout)
+            }
+            switch try? await skipsSilent ? dialer.whileResponsive(peer, ask) : ask() {
+            case .end, .waiting, .data, .stored: return peer
+            default: return nil
+            }
+        }
+        try Task.checkCancellation()
+        guard let index = unknown.firstIndex(where: { $0.step.peer == holder }) else {
+            remaining = remaining.dropFirst(unknown.count)
+            return try await next(of: &remaining, for: blob, registry)
+        }
+        return remaining.remove(at: index)
     }
 
     /// Makes a peer that has sent an entire blob with the wrong digest verify its copy, and tries it last from now on.
@@ -320,15 +355,22 @@ package struct BlobFetcher: Sendable {
         var queueDeadline: ContinuousClock.Instant?
     }
 
+    private static func request(
+        for blob: Descriptor, from offset: Int64, _ registry: SharedSource?
+    ) -> Peerbuild_Peer_V1_ImageMessage.Fetch {
+        var fetch = Peerbuild_Peer_V1_ImageMessage.Fetch()
+        (fetch.blob, fetch.offset) = (Peerbuild_Peer_V1_Blob(blob), UInt64(clamping: offset))
+        if let registry {
+            (fetch.repository, fetch.scope) = (registry.reference.name, registry.credentials.scope.path)
+            fetch.egress = PeerMessage.egress(registry.credentials.egress)
+        }
+        return fetch
+    }
+
     /// Receives the rest of the blob; returns false if the peer has stored it and sends it only through its queue.
     private func receive(_ download: BlobDownload, _ call: Call) async throws -> Bool {
-        var fetch = Peerbuild_Peer_V1_ImageMessage.Fetch()
-        (fetch.pull, fetch.blob) = (call.isOwner, Peerbuild_Peer_V1_Blob(download.blob))
-        fetch.offset = UInt64(download.written)
-        if let source = call.registry {
-            (fetch.repository, fetch.scope) = (source.reference.name, source.credentials.scope.path)
-            fetch.egress = PeerMessage.egress(source.credentials.egress)
-        }
+        var fetch = Self.request(for: download.blob, from: download.written, call.registry)
+        fetch.pull = call.isOwner
         let mayGetCredentials = hasClusterKey && dialer.mayGetCredentials(call.peer)
         let credentials = mayGetCredentials ? call.registry?.credentials : nil
         return try await dialer.withStream(call.queueDeadline == nil ? .image : .blob, to: call.peer) { stream in

@@ -15,8 +15,8 @@ extension ShareMessage {
     static let payloadBytesMax = 512 << 10
     /// The maximum number of credentials for one reference: those of a registry and its mirrors.
     static let credentialsHashesMax = 64
-    /// The maximum number of proofs in a message: two for each layer of the largest image.
-    static let proofsMax = 2048
+    /// The maximum number of proofs in a message, which are all about one blob.
+    static let proofsMax = 16
 
     package var proto: Peerbuild_Peer_V1_ImageMessage { .with { $0.kind = self } }
 
@@ -43,6 +43,16 @@ extension ShareMessage {
     init(from stream: any PeerStream, within timeout: Duration) async throws {
         let bytes = try await withTimeout(timeout, orThrow: ShareError.stalled) { try await stream.receive() }
         try self.init(decoding: bytes)
+    }
+}
+
+extension PeerDialer {
+    /// Returns the first reply of a peer's `image` service to a message; nil if the call fails.
+    func exchange(_ message: ShareMessage, with peer: PeerID, timeout: Duration) async -> ShareMessage? {
+        try? await withStream(.image, to: peer, timeout: timeout) { stream in
+            try await stream.send(message.proto)
+            return try ShareMessage(decoding: await stream.receive())
+        }
     }
 }
 

@@ -32,6 +32,11 @@ package struct LayersUnavailable: Error, CustomStringConvertible {
 
 /// Fetches missing layers directly from the nodes that hold them.
 package struct LayerFetcher: Sendable {
+    /// The most nodes that are asked for a layer, one after another, without being known to hold it.
+    ///
+    /// If none has it, the solver looks the result up again, and the cache map leads to any other holder.
+    private static let unknownHoldersMax = 8
+
     package let snapshots: SnapshotStore
     package private(set) var blobs: BlobFetcher
     let dialer: any PeerDialer
@@ -155,8 +160,8 @@ package struct LayerFetcher: Sendable {
 
     private func sources(of layer: Digest, _ holders: [PeerID]) -> [LayerHolder] {
         let known = holders.filter { $0 != dialer.selfID && dialer.isLive($0) }
-        // Other nodes may hold the layer too, and asking costs only one round trip.
-        var others = dialer.nearestFirst(dialer.livePeers.map(\.id).filter { !known.contains($0) })
+        let unknown = dialer.nearestFirst(dialer.livePeers.map(\.id).filter { !known.contains($0) })
+        var others = Array(unknown.prefix(Self.unknownHoldersMax))
         // A pull draws on all known holders at once, so those in other zones are held back as a fallback.
         let (near, far) = dialer.byZone(known)
         let isNear = !reputation.distrustedPeers.isSuperset(of: near)
