@@ -345,7 +345,8 @@ let package = Package(
             ["BuildSimulation", "CacheMap", "GoFormats", "Gossip", "Simulation", argumentParser]),
         target(
             "Simulation", in: "Tools",
-            ["CacheMap", "ClusterKeys", "ClusterModel", "GoFormats", "Gossip", "OCI"], settings: core),
+            ["CacheMap", "ClusterKeys", "ClusterModel", "GoFormats", "Gossip", "OCI", "ReplicatedState"], settings: core
+        ),
         tool(
             "GossipBench", in: "Benchmarks",
             ["Cluster", "ClusterModel", "Gossip", "Sodium", "UVLoop", "Wire", logging]),
@@ -486,7 +487,7 @@ let package = Package(
                 "ClusterModel", "ContentStore", "Exporters", "GitSource", "GoFormats", "HTTP", "ImageSource",
                 "Interfaces", "LLB", "OCI", "Registry", "RegistryFixtures", "RemoteCache", "Solver", logging, protobuf,
             ]),
-        tests("ReplicatedStateTests", ["ClusterModel", "ReplicatedState"]),
+        tests("ReplicatedStateTests", ["ClusterModel", "ReplicatedState", "Simulation"]),
         tests(
             "SavedImagesTests",
             [

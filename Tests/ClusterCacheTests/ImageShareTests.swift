@@ -1,4 +1,5 @@
 import ClusterModel
+import ContentStore
 import Foundation
 import HTTP
 import Interfaces
@@ -37,6 +38,21 @@ import Testing
             await #expect(throws: (any Error).self) {
                 _ = try await cluster.nodes[5].parts.metadata.images.resolve(
                     reference, platform: .host, mode: .pull, credentials: AnonymousCredentials())
+            }
+        }
+    }
+
+    @Test func `five of eight nodes keep a shared proof, and every node finds it`() async throws {
+        try await TestCluster.with(8) { cluster in
+            let blob = Digest.of([1])
+            let proof = BlobProof.supplied(blob, by: "registry.test/team/base")
+            cluster.nodes[0].sharing.shareProofs([proof], about: blob)
+            try await TestCluster.wait("they have it") {
+                cluster.nodes.count { $0.loader.index.proofs.contains(proof) } == 5
+            }
+            for node in cluster.nodes {
+                await node.sharing.fetchProofs([proof], about: blob)
+                #expect(node.loader.index.proofs.contains(proof))
             }
         }
     }

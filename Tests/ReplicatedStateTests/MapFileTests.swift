@@ -2,8 +2,10 @@ import ClusterModel
 import ReplicatedState
 import Testing
 
+@testable import Simulation
+
 @Suite struct MapFileTests {
-    private static let notes = (UInt8(0)..<3).map { Note(key: $0, generation: 1) }
+    private static let notes = (UInt16(0)..<3).map { Note(key: $0, generation: 1) }
 
     private static func write(_ replica: inout Replica<Note>, to file: inout [UInt8]) {
         switch replica.takeWrite() {

@@ -2,6 +2,8 @@ import ClusterModel
 import ReplicatedState
 import Testing
 
+@testable import Simulation
+
 /// Only the tests that set `runsAntiEntropy` have periodic comparisons, which would hide a missing prompt one.
 @Suite struct MapSimulationTests {
     /// Longer than any retry, and than the time for which a writer calls the members that appear.
@@ -28,7 +30,7 @@ import Testing
             case _ where !node.isUp: cluster.start(node)
             default:
                 let (map, live) = (MapCluster.maps[cluster.below(2)], node.members)
-                let (note, isStored) = cluster.publish(UInt8(cluster.below(20)), in: map, at: node) {
+                let (note, isStored) = cluster.publish(UInt16(cluster.below(20)), in: map, at: node) {
                     [unowned cluster] note, unconfirmed in
                     for peer in live where peer != node.id && !unconfirmed.contains(peer) {
                         let disk = Replica<Note>(file: cluster.nodes[Int(peer.rawValue)].files[map])
@@ -148,7 +150,7 @@ import Testing
         silent.side = 1
         var unconfirmed: [[PeerID]] = []
         let counts = cluster.counts(over: .seconds(1)) {
-            for key in UInt8(0)..<50 { cluster.publish(key, at: writer) { unconfirmed.append($1) } }
+            for key in UInt16(0)..<50 { cluster.publish(key, at: writer) { unconfirmed.append($1) } }
         }
         // The first entry, and then all others together.
         #expect(counts.broadcasts == 9 + 8)
@@ -191,7 +193,7 @@ import Testing
         let cluster = Self.running(3)
         cluster.nodes[2].side = 1
         cluster.detect()
-        for key in UInt8(0)..<24 { cluster.publish(key, at: cluster.nodes[key < 12 ? 0 : 2], padding: 100_000) }
+        for key in UInt16(0)..<24 { cluster.publish(key, at: cluster.nodes[key < 12 ? 0 : 2], padding: 100_000) }
         cluster.run(for: Self.quiet)
         #expect(cluster.nodes.map { $0.replicas["a"]?.count } == [12, 12, 12])
         cluster.nodes[2].side = 0

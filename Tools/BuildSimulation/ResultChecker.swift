@@ -20,13 +20,13 @@ final class ResultChecker {
     private var images: [BuildID: [Int]] = [:]
     /// For each key, the layers that have replaced its results, with the times at which their builds returned.
     private var replacements: [CacheKey: [(layer: BuildCluster.Layer, since: MonotonicInstant)]] = [:]
-    /// Until this time, a node may lack an invalidation whose broadcast it has missed.
+    /// Until this time, a node may lack an invalidation from the other side of a partition.
     private var repairedAt = MonotonicInstant.zero
 
     init(_ cluster: BuildCluster) { self.cluster = cluster }
 
-    /// Records that some nodes may miss broadcasts from now on, for this long.
-    func broadcastsFail(for duration: Duration) {
+    /// Records a partition that begins now and lasts this long.
+    func partitioned(for duration: Duration) {
         repairedAt = max(repairedAt, cluster.now + duration + Self.repairDelay)
     }
 
@@ -76,7 +76,7 @@ final class ResultChecker {
             }
         }
         // The nodes that have an invalidation may die before the others get it.
-        let mayBeLost = cluster.hasFault(of: [.split, .reset, .join]) && cluster.hasFault(of: [.kill, .drain])
+        let mayBeLost = cluster.hasFault(of: [.split, .reset]) && cluster.hasFault(of: [.kill, .drain])
         guard start > repairedAt, !mayBeLost else { return }
         // Files that a step only reads count by content, so the results that they came from stay out of this.
         for layer in snapshot.chain.layers.map({ cluster.layers[$0.number] }) {

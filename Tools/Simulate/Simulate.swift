@@ -5,5 +5,7 @@ import ArgumentParser
 struct Simulate: ParsableCommand {
     static let configuration = CommandConfiguration(
         commandName: "simulate", abstract: "Simulate clusters on a virtual clock and network",
-        subcommands: [GossipCommand.self, CacheMapCommand.self, BuildsCommand.self, GoldenCommand.self])
+        subcommands: [
+            GossipCommand.self, CacheMapCommand.self, MapsCommand.self, BuildsCommand.self, GoldenCommand.self,
+        ])
 }

@@ -115,8 +115,7 @@ package final class Node: Sendable {
         // Images, other sources, and exports.
         let savedImages = try SavedImageService(
             settings.savedImages, scopes: scopes, stores: stores, cluster: cluster, maps: peers.maps,
-            expectsPeers: peers.remembersPeers || seedTimeout != nil, fetcher: fetcher, disk: disk,
-            invalidations: invalidations, jobs: jobs, logger: logger)
+            fetcher: fetcher, disk: disk, invalidations: invalidations, logger: logger)
         let savedBlobs = SavedBlobs(fetcher: blobFetcher, disk: disk, jobs: jobs)
         let saved = SavedImageClient(
             settings.savedImages, pullHost: settings.registryHosts(advertising: peers.address).first,
@@ -126,7 +125,7 @@ package final class Node: Sendable {
             configuration: settings.registryConfiguration(boundPort: peers.boundPort, memberPorts: memberPorts),
             logger: logger)
         let blobServer = BlobServer(fetcher: blobFetcher, registry: registry, disk: disk)
-        let sharing = ImageShare(fetcher: blobFetcher, registry: registry, resolutions: resolutions)
+        let sharing = ImageShare(fetcher: blobFetcher, registry: registry, resolutions: resolutions, jobs: jobs)
         let loader = ImageLoader(content: stores.blobs, snapshots: snapshots, index: blobIndex)
         let imageSource = RegistryImageSource(
             registry: registry, loader: loader, resolutions: resolutions, sharing: sharing, saved: saved)

@@ -106,6 +106,9 @@ package final class RevokedIdentities: NodeComponent {
         logger.notice(
             "an identity was \(isRevoked ? "revoked" : "restored")",
             metadata: ["name": "\(ClientIdentity.escaped(name))"])
-        return try await map.publish(entries)
+        // Each call of a client is checked without a quorum, so the administrator waits for all members.
+        let broadcast = map.broadcast(entries)
+        try await map.persist()
+        return await broadcast.unconfirmed()
     }
 }

@@ -19,6 +19,8 @@ extension PeerService {
 actor SavedImageHolders {
     /// The most nodes that are asked to hold one image.
     private static let attemptsMax = 4
+    /// The silence after which a save prefers another node; it may have waited for the same one as a witness.
+    private static let silenceTimeout = Duration.milliseconds(300)
     /// A copy may take this long, plus the time for its bytes at `bytesPerSecondMin`.
     private static let copyTimeoutMin = Duration.seconds(60)
     private static let bytesPerSecondMin: Int64 = 2_000_000
@@ -54,25 +56,38 @@ actor SavedImageHolders {
     }
 
     /// Asks the best of `nodes` to hold an image until `count` do; returns those, and the last failure.
+    ///
+    /// If a build `isWaiting`, the nodes that are silent come last.
     nonisolated func place(
-        _ image: SavedImage, at nodes: [PeerID], count: Int = SavedImageTable.copies
+        _ image: SavedImage, at nodes: [PeerID], count: Int = SavedImageTable.copies, isWaiting: Bool = false
     ) async throws(CancellationError) -> (holders: [PeerID], failure: String?) {
         var (holders, failure) = ([PeerID](), String?.none)
         let (key, placement) = (Digest.of(image.repository.utf8), cluster.replicaPlacement(among: nodes))
         let affinity = store.table.affinity(to: image, at: UnixTime.seconds)
-        var asked: Set<PeerID> = []
+        var (asked, silent) = (Set<PeerID>(), Set<PeerID>())
         while holders.count < count, asked.count < Self.attemptsMax {
             // After a failure, any zone will do: the attempts must not all go to one that is unreachable.
             let targets = placement.targets(for: key, apartFrom: failure == nil ? holders : []) { affinity[$0] ?? 0 }
-            guard let node = targets.first(where: { !asked.contains($0) }) else { break }
-            asked.insert(node)
+            let unasked = targets.filter { !asked.contains($0) }
+            let responsive = unasked.filter { !silent.contains($0) }
+            guard let node = responsive.first ?? unasked.first else { break }
             do {
-                try await hold(image, at: node)
+                if isWaiting, responsive.count > 1, node != cluster.selfID, silent.count < Self.attemptsMax {
+                    try await cluster.whileResponsive(node, timeout: Self.silenceTimeout) {
+                        try await self.hold(image, at: node)
+                    }
+                } else {
+                    try await hold(image, at: node)
+                }
                 holders.append(node)
+            } catch PeerCallError.silent {
+                silent.insert(node)
+                continue
             } catch {
                 guard !Task.isCancelled else { throw CancellationError() }
                 failure = "node \(cluster.name(of: node)): \(error)"
             }
+            asked.insert(node)
         }
         return (holders, failure)
     }
@@ -116,7 +131,7 @@ actor SavedImageHolders {
         absentSince = Dictionary(uniqueKeysWithValues: absent.map { ($0, absentSince[$0] ?? .now) })
         view.lost = Set(absentSince.filter { $0.value + repairDelay <= .now }.keys)
         var isStored: [Digest: Bool] = [:]
-        var (failures, lastFailure) = (0, "")
+        var (failures, lastFailure, hasCaughtUp) = (0, "", false)
         for entry in entries where !Task.isCancelled {
             let image = entry.image
             let (isHolder, isDue) = (image.holders.contains(view.own), view.isDue(image.holders))
@@ -126,8 +141,13 @@ actor SavedImageHolders {
             }
             let isComplete = image.blobs.allSatisfy { isStored[$0.digest] == true }
             do {
-                if isHolder, !isComplete { try await hold(image) }
-                if isDue, isHolder || isComplete { try await move(entry, to: view.inService) }
+                guard isHolder ? isDue || !isComplete : isComplete else { continue }
+                // The image may have been removed or repaired, of which only the witnesses and its holders were told.
+                if !hasCaughtUp { _ = await store.currentTable() }
+                hasCaughtUp = true
+                guard store.table[entry.key] == entry else { continue }
+                if !isComplete { try await hold(image) }
+                if isDue { try await move(entry, to: view.inService) }
             } catch {
                 (failures, lastFailure) = (failures + 1, "\(image.repository)@\(image.root.digest): \(error)")
             }
@@ -140,7 +160,8 @@ actor SavedImageHolders {
     /// Makes sure that a node in service holds each of this node's images; returns the last failure.
     nonisolated func handOver() async -> String? {
         var failure: String?
-        for entry in store.table.entries where entry.image.holders.contains(cluster.selfID) {
+        guard store.table.entries.contains(where: { $0.image.holders.contains(cluster.selfID) }) else { return nil }
+        for entry in await store.currentTable().entries where entry.image.holders.contains(cluster.selfID) {
             guard entry.isLive(at: UnixTime.seconds), !Task.isCancelled else { continue }
             do { try await move(entry, to: view.inService, count: 1) } catch { failure = "\(error)" }
         }
@@ -156,7 +177,7 @@ actor SavedImageHolders {
             let holders = HolderRepair.holders(confirmed: confirmed, former: current.image.holders)
             return holders == current.image.holders ? [] : [current.held(by: holders)]
         }
-        if !changed.isEmpty { _ = try await store.index.publish(changed) }
+        if !changed.isEmpty { _ = try await store.index.publish(changed, alsoAt: confirmed) }
         if confirmed.count < count, let failure { throw BuildError(failure) }
     }
 }

@@ -4,18 +4,16 @@ package import Cluster
 package import ClusterCache
 package import ClusterModel
 internal import ContentStore
-package import Gossip
 internal import ImageCatalog
 package import Interfaces
 package import Logging
 package import OCI
 internal import SwiftProtobuf
-internal import Synchronization
 internal import Tasks
 
 /// A node's access to the saved images of its cluster.
 ///
-/// Every node has the whole index, so reads are local. `SavedImageTable` makes the decisions.
+/// Every node has a copy of the whole index, which a read brings up to date. `SavedImageTable` makes the decisions.
 package final class SavedImageService: NodeComponent {
     /// The saved images of the whole cluster, in numbers.
     package struct Usage: Sendable {
@@ -31,8 +29,8 @@ package final class SavedImageService: NodeComponent {
 
     /// The longest time between two rounds of expiry and repair.
     private static let maintenanceInterval = Duration.seconds(15)
-    /// The time after the start, and after joining, for which reads wait for the tables of peers.
-    private static let startupTimeout = Duration.seconds(5)
+    /// The time for which a list waits for the witnesses; the dashboard must not hang.
+    private static let listTimeout = Duration.seconds(2)
 
     package let settings: SavedImageSettings
     private let quota: Int64
@@ -41,20 +39,15 @@ package final class SavedImageService: NodeComponent {
     private let holders: SavedImageHolders
     private let invalidations: Invalidations
     private let selfID: PeerID
-    private let jobs: TaskRegistry
     private let logger: Logger
-    /// Fulfilled once the node has joined and read the tables of peers, or no longer expects to.
-    private let started = Promise<Void>()
-    /// Nil until the node has a peer; fulfilled once it has read the tables.
-    private let joined = Mutex<Promise<Void>?>(nil)
 
     /// Reads the index, and pins the blobs that this node holds.
     package init(
         _ settings: SavedImageSettings, scopes: ScopePolicies, stores: NodeStores, cluster: any ClusterMembership,
-        maps: ReplicatedMaps, expectsPeers: Bool, fetcher: LayerFetcher, disk: GarbageCollector,
-        invalidations: Invalidations, jobs: TaskRegistry, logger: Logger
+        maps: ReplicatedMaps, fetcher: LayerFetcher, disk: GarbageCollector,
+        invalidations: Invalidations, logger: Logger
     ) throws {
-        (self.settings, self.scopes, self.jobs, self.logger) = (settings, scopes, jobs, logger)
+        (self.settings, self.scopes, self.logger) = (settings, scopes, logger)
         self.invalidations = invalidations
         selfID = cluster.selfID
         quota = settings.quota(forCacheOf: disk.capacity)
@@ -62,7 +55,6 @@ package final class SavedImageService: NodeComponent {
         holders = SavedImageHolders(
             store: store, cluster: cluster, blobs: stores.blobs, fetcher: fetcher, disk: disk,
             bytesMax: settings.quota == nil ? quota : .max, repairDelay: settings.repairDelay, logger: logger)
-        if !expectsPeers { started.fulfil(()) }
     }
 
     package func register(in services: inout PeerServiceRegistry) {
@@ -77,10 +69,6 @@ package final class SavedImageService: NodeComponent {
     package func run() async {
         let interval = min(Self.maintenanceInterval, settings.repairDelay)
         await withDiscardingTaskGroup { group in
-            group.addTask {
-                try? await Task.sleep(for: Self.startupTimeout)
-                self.started.fulfil(())
-            }
             // Copies can take minutes, which must not delay the index.
             group.addTask { while (try? await Task.sleep(for: interval)) != nil { await self.holders.repair() } }
             await store.finishImport()
@@ -112,8 +100,11 @@ package final class SavedImageService: NodeComponent {
 
     /// Removes the images that `cache revoke` has missed, such as those saved on the other side of a partition.
     package func removeRevoked() async throws {
-        guard invalidations.table.revocationGeneration > 0 else { return }
-        let revoked = store.table.images(below: .root, at: UnixTime.seconds).filter(isRevoked)
+        guard invalidations.table.revocationGeneration > 0,
+            store.table.images(below: .root, at: UnixTime.seconds).contains(where: isRevoked)
+        else { return }
+        // Usually another node has removed them.
+        let revoked = await store.currentTable().images(below: .root, at: UnixTime.seconds).filter(isRevoked)
         guard !revoked.isEmpty else { return }
         for image in revoked { audit("removing", image, method: "revocation", by: nil) }
         try await remove(revoked)
@@ -139,26 +130,10 @@ package final class SavedImageService: NodeComponent {
         logger.notice("audit", metadata: fields.compactMapValues { $0.map { .string($0) } })
     }
 
-    /// Makes reads wait for the index of peers when the node gets its first one.
-    package func memberChanged(_ change: MemberChange) async {
-        guard change.member.id != selfID, change.member.isUp else { return }
-        let done = Promise<Void>()
-        let isFirst = joined.withLock { joined in
-            guard joined == nil else { return false }
-            joined = done
-            return true
-        }
-        guard isFirst else { return }
-        jobs.start { [store, started] in
-            _ = await store.index.waitUntilCurrent(within: Self.startupTimeout)
-            done.fulfil(())
-            started.fulfil(())
-        }
-    }
-
     /// Replaces the entries of the blobs that this node holds for images.
     package func folding(_ entries: [CacheUsage]) async -> [CacheUsage] {
-        entries.foldingBlobs(of: await images(below: .root).filter { $0.holders.contains(selfID) }, scopes)
+        let images = store.table.images(below: .root, at: UnixTime.seconds)
+        return entries.foldingBlobs(of: images.filter { $0.holders.contains(selfID) }, scopes)
     }
 
     package func drainReplicator() -> (any DrainReplicator)? { ImageHandover(self) }
@@ -181,12 +156,6 @@ package final class SavedImageService: NodeComponent {
         return Usage(
             images: copies.count, underReplicated: copies.count { $0 < min(SavedImageTable.copies, live.count) },
             unavailable: copies.count { $0 == 0 }, bytes: table.bytes(at: now), quota: quota)
-    }
-
-    private func currentTable() async -> SavedImageTable {
-        let current = joined.withLock { $0 } ?? started
-        if current.outcome == nil { _ = try? await withTimeout(Self.startupTimeout) { try await current.value } }
-        return store.table
     }
 }
 
@@ -212,22 +181,22 @@ extension SavedImageService: SavedImageIndex {
     }
 
     package func images(in repository: String, for reader: CacheScope) async -> [SavedImage] {
-        await currentTable().images(in: repository, for: reader, scopes, at: UnixTime.seconds)
+        await store.currentTable().images(in: repository, for: reader, scopes, at: UnixTime.seconds)
     }
 
     package func restrictedImages(in repository: String, for reader: CacheScope) async -> [SavedImage] {
-        await currentTable().restrictedImages(in: repository, for: reader, scopes, at: UnixTime.seconds)
+        store.table.restrictedImages(in: repository, for: reader, scopes, at: UnixTime.seconds)
     }
 
     package func images(below scope: CacheScope) async -> [SavedImage] {
-        await currentTable().images(below: scope, at: UnixTime.seconds)
+        await store.currentTable(within: Self.listTimeout).images(below: scope, at: UnixTime.seconds)
     }
 
     package func remove(_ images: [SavedImage]) async throws {
         let missed = try await store.index.publish(store.table.tombstones(for: images, at: UnixTime.seconds))
         guard !missed.isEmpty else { return }
         logger.warning(
-            "nodes did not confirm the removal of saved images, and serve them until they are reached",
+            "nodes did not confirm the removal of saved images, which may be served until they are reached",
             metadata: ["nodes": "\(missed.joined(separator: ", "))"])
     }
 }
@@ -235,7 +204,7 @@ extension SavedImageService: SavedImageIndex {
 extension SavedImageService: SavedImageWriter {
     package func save(_ images: [SavedImage]) async throws -> [String] {
         var images = try images.map(prepared)
-        _ = try await evictions(toSave: images, in: currentTable())
+        _ = try await evictions(toSave: images, in: store.currentTable())
         var warnings: [String] = []
         for index in images.indices {
             let (image, view) = (images[index], holders.view)
@@ -243,7 +212,7 @@ extension SavedImageService: SavedImageWriter {
             if let same = images[..<index].first(where: { $0.root == image.root }) {
                 images[index].holders = same.holders
             }
-            let (placed, failure) = try await holders.place(images[index], at: view.inService)
+            let (placed, failure) = try await holders.place(images[index], at: view.inService, isWaiting: true)
             var confirmed = placed
             // The copy may have failed on a corrupt blob, which its holder has now deleted.
             if failure != nil, placed.count == 1 {
@@ -283,8 +252,8 @@ extension SavedImageService: SavedImageWriter {
             audit(moved == nil ? "saving" : "moving", image, method: "save", by: image, replacing: moved)
         }
         return try await warnings
-            + store.index.publish(entries).map {
-                "node \($0) did not confirm the save, and may not serve the image yet"
+            + store.index.publish(entries, alsoAt: images.flatMap(\.holders)).map {
+                "node \($0) did not confirm the save, so some nodes may not serve the image yet"
             }
     }
 

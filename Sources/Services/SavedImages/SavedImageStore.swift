@@ -14,6 +14,9 @@ struct SavedImageStore: Sendable {
     /// The time for which a new copy is pinned before an entry must name this node as its holder.
     private static let reservationTTL = Duration.seconds(1_800)
 
+    /// Shorter than the timeouts of container runtimes.
+    static let quorumTimeout = Duration.seconds(6)
+
     private typealias Reservations = [SavedImageEntry.Key: (blobs: [Digest], until: ContinuousClock.Instant)]
 
     private final class Pins: Sendable {
@@ -38,12 +41,15 @@ struct SavedImageStore: Sendable {
     private let pins: Pins
     /// Where a root directory kept the index before it became a replicated map.
     private let formerDirectory: String
+    private let logger: Logger
 
     init(maps: ReplicatedMaps, root: String, selfID: PeerID, blobs: ContentStore, logger: Logger) throws {
         formerDirectory = root + "/saved-images"
+        self.logger = logger
         pins = Pins(selfID: selfID, blobs: blobs)
         index = try maps.open(
-            SavedImageEntry.self, named: "saved-images", importing: Self.formerEntries(in: formerDirectory, logger)
+            SavedImageEntry.self, named: "saved-images", isBroadcast: false,
+            importing: Self.formerEntries(in: formerDirectory, logger)
         ) { [pins] added, table in
             pins.update(table) { reservations, _ in
                 for entry in added where entry.image.holders.contains(selfID) { reservations[entry.key] = nil }
@@ -74,7 +80,16 @@ struct SavedImageStore: Sendable {
         try? await BlockingThread.runPooled { try FileManager.default.removeItem(atPath: formerDirectory) }
     }
 
+    /// This node's entries, which may lack the saves and removals of the last minutes.
     var table: SavedImageTable { index.table }
+
+    /// Returns the entries with every save and removal that has returned, unless too few witnesses respond in time.
+    func currentTable(within limit: Duration = quorumTimeout) async -> SavedImageTable {
+        if await !index.catchUp(within: limit), !Task.isCancelled {
+            logger.info("too few nodes respond; using this node's index of saved images")
+        }
+        return table
+    }
 
     /// Pins the blobs of an image of which this node is about to become a holder.
     func reserve(_ image: SavedImage) {

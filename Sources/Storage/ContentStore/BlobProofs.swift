@@ -50,9 +50,10 @@ package final class BlobProofs: Sendable {
     }
 
     /// Adds a proof to the table of the current work's account.
-    package func insert(_ proof: BlobProof) {
-        (DiskWrite.account?.isUntrusted == true ? untrusted : trusted).insert(proof)
-    }
+    package func insert(_ proof: BlobProof) { insert(proof, isUntrusted: DiskWrite.account?.isUntrusted == true) }
+
+    /// Adds a proof that a build on any node has verified.
+    package func insert(_ proof: BlobProof, isUntrusted: Bool) { (isUntrusted ? untrusted : trusted).insert(proof) }
 }
 
 /// A set of proofs, bounded by keeping two generations.

@@ -1,9 +1,10 @@
 package import ClusterModel
 
-/// The calls by which a node makes all its maps equal to those of one peer, in both directions.
+/// The requests by which a node makes all its maps equal to those of one peer, in both directions.
 ///
-/// Equal maps take one call. For the others, it lists the buckets that differ, fetches the entries that it lacks, and
-/// sends those that the peer lacks. It ends even if a table refuses entries.
+/// Equal maps take one request. For the others, it lists the buckets that differ, fetches the entries that it lacks, and
+/// sends those that the peer lacks. It ends even if a table refuses entries. The peer must answer all requests from
+/// its maps as they were at the first, or an entry that is replaced meanwhile could be missed in both versions.
 package struct MapComparison: Sendable {
     /// Keeps a list below the limit of a message for maps of up to 400,000 entries.
     private static let bucketsPerList = 64
@@ -22,12 +23,18 @@ package struct MapComparison: Sendable {
 
     /// The remaining work; the last step is in progress.
     private var steps: [Step] = []
-    /// The next call; nil when the comparison is complete.
+    /// The next request; nil when the comparison is complete.
     package private(set) var request: MapMessage?
     /// Whether the peer had caught up with its cluster.
     package private(set) var isPeerCurrent = false
 
-    package init(_ maps: [String: any ReplicaContents]) { request = .compare(maps.mapValues { $0.checksum }) }
+    private let onlyFetches: Bool
+
+    /// With `onlyFetches`, the peer gets no entries.
+    package init(_ maps: [String: any ReplicaContents], onlyFetches: Bool = false) {
+        self.onlyFetches = onlyFetches
+        request = .compare(maps.mapValues { $0.checksum })
+    }
 
     /// Whether this node has all that a current peer has of a map; larger maps may take longer.
     package func isCurrent(_ map: String) -> Bool { isPeerCurrent && !steps.contains { $0.map == map } }
@@ -50,7 +57,7 @@ package struct MapComparison: Sendable {
             }
         case (.list(let map, let buckets), .listed(let theirs)):
             let (own, listed) = (maps[map]?.fingerprints(in: buckets) ?? [], Set(theirs))
-            steps[steps.count - 1].work = .repair(own.filter { !listed.contains($0) }[...])
+            steps[steps.count - 1].work = .repair(own.filter { !onlyFetches && !listed.contains($0) }[...])
             steps.append(Step(map: map, work: .fetch(listed.subtracting(own).sorted()[...])))
         case (.fetch(_, let asked), .fetched(_, let answered)):
             guard (1...asked.count).contains(answered), case .fetch(let wanted) = steps.last?.work else {

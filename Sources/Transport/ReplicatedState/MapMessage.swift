@@ -49,6 +49,12 @@ package enum MapMessage: Hashable, Sendable {
         }
     }
 
+    /// Returns the maps from which the requests of a comparison that begins with this one are answered.
+    package func differing(among maps: [String: any ReplicaContents]) -> [String: any ReplicaContents] {
+        guard case .compare(let checksums) = self else { return [:] }
+        return maps.filter { name, map in checksums[name].map { $0 != map.checksum } ?? false }
+    }
+
     /// Returns the reply to this request; nil if it is none.
     ///
     /// Maps that this node does not have are ignored.

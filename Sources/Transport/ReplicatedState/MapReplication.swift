@@ -2,13 +2,15 @@ package import ClusterModel
 
 /// Decides when a node calls which peer to replicate its maps (decision 016).
 ///
-/// A writer sends its entries to every live member once. Everything else is repaired by a `MapComparison` with a few
-/// peers. The members form a ring in the order of their IDs:
+/// A writer sends its entries to the witnesses or to every live member, and a reader fetches what it lacks from the
+/// witnesses; `Quorums` decides when they are done. Everything else is repaired by a `MapComparison` with a few peers.
+/// The members form a ring in the order of their IDs:
 ///
 /// | After | A node compares with |
 /// | --- | --- |
-/// | its start, or a comparison that brought it news | its successor and two random members |
-/// | a member joined or returned | that member, if it is one of four neighbours, or if this node has just written |
+/// | its start, or urgent news | its successor and two random members |
+/// | a member joined or returned | that member, if it is one of four neighbours, or after a recent broadcast |
+/// | a change of the witnesses | the new ones, if this node was a witness or has written recently |
 /// | a failed call | that member, while it is live |
 /// | the end of a stall | that member, because no other node may have noticed its absence |
 /// | `antiEntropyInterval` | a random member |
@@ -21,6 +23,8 @@ package struct MapReplication: Sendable {
     static let roundInterval = Duration.seconds(1)
     /// Longer than gossip takes to announce a member, which may have compared its maps just before a broadcast.
     static let recentBroadcastAge = Duration.seconds(10)
+    /// Longer than gossip takes to announce the death of several witnesses at once.
+    private static let recentWriteAge = Duration.seconds(60)
     private static let fanOut = 3
     /// On each side; more than one, because a neighbour may have failed unnoticed.
     private static let neighbours = 2
@@ -29,24 +33,40 @@ package struct MapReplication: Sendable {
     package struct View {
         /// The live members with this node, in ascending order.
         let members: [PeerID]
+        let witnesses: [PeerID]
         /// Whether any map has entries.
         ///
         /// A node without any leaves it to those that have some to call.
         let hasEntries: Bool
 
-        package init(members: [PeerID], hasEntries: Bool) { (self.members, self.hasEntries) = (members, hasEntries) }
+        /// `bootIDs` are those of the members, in the same order.
+        package init(members: [PeerID], bootIDs: [UInt64], hasEntries: Bool) {
+            (self.members, self.hasEntries) = (members, hasEntries)
+            witnesses = Quorums.witnesses(among: members, bootIDs: bootIDs)
+        }
     }
 
     package enum Event: Sendable {
-        /// This node has written entries; the number identifies the broadcast.
-        case published(UInt64, [MapItem])
+        /// This node has written entries, which go to the witnesses, to the `required` members, and perhaps to all.
+        ///
+        /// Each write and each read has a number of its own.
+        case published(UInt64, [MapItem], toAll: Bool, required: [PeerID])
+        /// A reader needs all entries of some maps whose writes have been decided.
+        case readRequested(UInt64, maps: [String])
+        /// The first reply to an `Effect.pull` has arrived.
+        case pullAnswered(UInt64, by: PeerID)
+        case pulled(UInt64, from: PeerID, isComplete: Bool)
+        /// The time of an `Effect.startGrace` has passed.
+        case graceElapsed(UInt64)
         /// An `Effect.send` has ended.
         case sent(to: PeerID, isConfirmed: Bool)
         /// A member has joined, restarted, returned or refuted a suspicion.
         case memberAppeared(PeerID)
+        /// A member has died or left, or this node's transfers with it may have stalled.
+        case memberLost
         /// A member with which this node's transfers stalled is live again.
         case stallEnded(PeerID)
-        /// A comparison, started by either side, has brought this node news.
+        /// A comparison, started by either side, has brought this node news that all members need soon.
         case learned
         case compared(with: PeerID, isPeerCurrent: Bool)
         case comparisonFailed(with: PeerID)
@@ -56,10 +76,16 @@ package struct MapReplication: Sendable {
     }
 
     package enum Effect: Hashable, Sendable {
-        /// Makes one call for each message, in order, until one fails.
+        /// Sends the messages in one call, in order, until one fails.
         case send([MapMessage], to: PeerID)
-        /// Ends a broadcast: every member that was live at its start has stored it, except for these.
+        /// Ends a broadcast: all its recipients have stored it, except for these.
         case finish(UInt64, unconfirmed: [PeerID])
+        /// Fetches the entries of some maps that this node lacks.
+        case pull(UInt64, maps: [String], from: PeerID)
+        /// Sets a timer of `Quorums.gracePeriod`.
+        case startGrace(UInt64)
+        /// Ends the wait of a read or a write. It has its quorum unless it is `lacking` these witnesses.
+        case decide(UInt64, lacking: [PeerID])
         case compare(with: PeerID)
         case wake(after: Duration)
         /// Tells readers that the node has caught up with its cluster since it started.
@@ -87,6 +113,10 @@ package struct MapReplication: Sendable {
     private var broadcasts: [Broadcast] = []
     private var receivers: Set<PeerID> = []
     private var lastBroadcast: MonotonicInstant?
+    private var lastWrite: MonotonicInstant?
+    private var quorums = Quorums()
+    /// As of the last round; a node that starts is alone.
+    private var witnesses: [PeerID]
 
     /// The reasons for comparisons in the next round.
     private var spreads = true
@@ -96,17 +126,27 @@ package struct MapReplication: Sendable {
     private var lastRound: MonotonicInstant?
     private var isWaking = false
 
-    package init(selfID: PeerID, random: SplitMix64) { (self.selfID, self.random) = (selfID, random) }
+    package init(selfID: PeerID, random: SplitMix64) {
+        (self.selfID, self.random, witnesses) = (selfID, random, [selfID])
+    }
 
     /// Handles an event.
     ///
     /// `view` is called only when needed, because it takes a time that grows with the cluster.
     package mutating func handle(_ event: Event, at now: MonotonicInstant, view: () -> View) -> [Effect] {
         switch event {
-        case .published(let number, let items):
-            guard !items.isEmpty else { return [.finish(number, unconfirmed: [])] }
-            lastBroadcast = now
-            return broadcast(number, items, to: view().members.filter { $0 != selfID })
+        case .published(let number, let items, let toAll, let required):
+            guard !items.isEmpty else { return [.finish(number, unconfirmed: []), .decide(number, lacking: [])] }
+            lastWrite = now
+            if toAll { lastBroadcast = now }
+            return publish(number, items, toAll: toAll, required: required, view())
+        case .readRequested(let number, let maps): return read(number, maps, from: view().witnesses)
+        case .pullAnswered(let number, let peer):
+            quorums.responded(number, peer)
+            return []
+        case .pulled(let number, let peer, let isComplete):
+            return quorums.callEnded(number, peer, hasSucceeded: isComplete)
+        case .graceElapsed(let number): return quorums.graceElapsed(number)
         case .sent(let peer, let isConfirmed):
             let effects = sent(to: peer, isConfirmed: isConfirmed)
             guard !isConfirmed else { return effects }
@@ -118,6 +158,7 @@ package struct MapReplication: Sendable {
             } else {
                 appeared.insert(peer)
             }
+        case .memberLost: break
         case .stallEnded(let peer): due.insert(peer)
         case .learned: spreads = true
         case .compared(let peer, let isPeerCurrent):
@@ -130,7 +171,7 @@ package struct MapReplication: Sendable {
             return markCurrent(if: hasCompared && comparing.isEmpty) + wake(at: now)
         case .woke:
             (isWaking, lastRound) = (false, now)
-            return round(view())
+            return round(view(), at: now)
         case .intervalElapsed:
             let view = view()
             guard view.hasEntries || !isCurrent, view.members.count > 1 else { return [] }
@@ -146,6 +187,17 @@ package struct MapReplication: Sendable {
         broadcasts.first { $0.number == number }.map { $0.queued.union($0.sending).union($0.failed).sorted() }
     }
 
+    private mutating func publish(
+        _ number: UInt64, _ items: [MapItem], toAll: Bool, required: [PeerID], _ view: View
+    ) -> [Effect] {
+        let others = view.witnesses.filter { $0 != selfID }
+        let required = Set(required).intersection(view.members).subtracting([selfID])
+        let recipients = toAll ? view.members.filter { $0 != selfID } : required.union(others).sorted()
+        let needed = view.witnesses.count / 2 + 1 - (view.witnesses.count - others.count)
+        return broadcast(number, items, to: recipients)
+            + quorums.begin(number, needing: needed, of: others, required: required)
+    }
+
     private mutating func broadcast(_ number: UInt64, _ items: [MapItem], to peers: [PeerID]) -> [Effect] {
         guard !peers.isEmpty else { return [.finish(number, unconfirmed: [])] }
         let (idle, messages) = (peers.filter { !receivers.contains($0) }, MapMessage.broadcasts(of: items))
@@ -159,7 +211,10 @@ package struct MapReplication: Sendable {
     private mutating func sent(to peer: PeerID, isConfirmed: Bool) -> [Effect] {
         var (effects, items) = ([Effect](), [MapItem]())
         for index in broadcasts.indices {
-            if broadcasts[index].sending.remove(peer) != nil, !isConfirmed { broadcasts[index].failed.append(peer) }
+            if broadcasts[index].sending.remove(peer) != nil {
+                if !isConfirmed { broadcasts[index].failed.append(peer) }
+                effects += quorums.callEnded(broadcasts[index].number, peer, hasSucceeded: isConfirmed)
+            }
             guard broadcasts[index].queued.remove(peer) != nil else { continue }
             broadcasts[index].sending.insert(peer)
             items += broadcasts[index].items
@@ -174,6 +229,16 @@ package struct MapReplication: Sendable {
         return effects
     }
 
+    // MARK: Reads
+
+    private mutating func read(_ number: UInt64, _ maps: [String], from witnesses: [PeerID]) -> [Effect] {
+        let others = witnesses.filter { $0 != selfID }
+        // A node that has just started does not count for itself.
+        let needed = (witnesses.count + 1) / 2 - (isCurrent ? witnesses.count - others.count : 0)
+        return others.map { Effect.pull(number, maps: maps, from: $0) }
+            + quorums.begin(number, needing: needed, of: others)
+    }
+
     // MARK: Comparisons
 
     private mutating func wake(at now: MonotonicInstant) -> [Effect] {
@@ -182,8 +247,13 @@ package struct MapReplication: Sendable {
         return [.wake(after: lastRound.map { max(.zero, Self.roundInterval - (now - $0)) } ?? .zero)]
     }
 
-    private mutating func round(_ view: View) -> [Effect] {
+    private mutating func round(_ view: View, at now: MonotonicInstant) -> [Effect] {
         let members = view.members
+        let hasWritten = lastWrite.map { now - $0 < Self.recentWriteAge } ?? false
+        if view.hasEntries, hasWritten || witnesses.contains(selfID) {
+            due.formUnion(Set(view.witnesses).subtracting(witnesses + [selfID]))
+        }
+        witnesses = view.witnesses
         func position(of peer: PeerID) -> Int { members.partitioningIndex { $0 >= peer } }
         let live = due.filter { position(of: $0) < members.count && members[position(of: $0)] == $0 }
         // Other members take the place of those that have gone.

@@ -7,7 +7,9 @@ import OCI
 import Sodium
 import SwiftProtobuf
 import Testing
+import Wire
 
+@testable import Cluster
 @testable import Coordinator
 @testable import Daemon
 @testable import NodeFixtures
@@ -54,6 +56,47 @@ import Testing
                 #expect(try await Self.build("later\(node)", at: node, cluster, script: script) == fresh[0])
             }
             #expect(await cluster.executed() == 4)
+        }
+    }
+
+    /// Builds at node 2 alone, and then keeps all writes and comparisons of the replicated maps from reaching it.
+    private static func buildAtUnreachedNode(of cluster: TestCluster) async throws -> String {
+        let far = cluster.nodes[2]
+        try await drain([0, 1], of: cluster)
+        let old = try await build("old", at: 2, cluster)
+        await far.peers.links.setHandler { [server = far.server] service, peer, stream in
+            guard service != PeerService.replicatedMaps.name else { return stream.reset() }
+            await server.serve(service, from: peer, stream)
+        }
+        return old
+    }
+
+    /// Leaves the steps to the other nodes.
+    private static func drain(_ drained: [Int], of cluster: TestCluster) async throws {
+        for (index, node) in cluster.nodes.enumerated() {
+            try await node.setDraining(node: node.settings.name, drained.contains(index))
+        }
+        let inService = cluster.nodes.indices.filter { !drained.contains($0) }.map { cluster.nodes[$0].selfID }
+        try await TestCluster.wait("the nodes know which are in service") {
+            cluster.nodes.allSatisfy { Set($0.cluster.peersInService) == Set(inService).subtracting([$0.selfID]) }
+        }
+    }
+
+    @Test func `a coordinator that has missed an invalidation does not serve the replaced result`() async throws {
+        try await TestCluster.with(3) { cluster in
+            let old = try await Self.buildAtUnreachedNode(of: cluster)
+            try await Self.drain([2], of: cluster)
+            let fresh = try await Self.build("fresh", at: 0, cluster, ttl: Self.instant)
+            #expect(fresh != old)
+            #expect(try await Self.build("later", at: 2, cluster) == fresh)
+        }
+    }
+
+    @Test func `an executor that has missed a revocation does not serve the revoked result`() async throws {
+        try await TestCluster.with(3) { cluster in
+            let old = try await Self.buildAtUnreachedNode(of: cluster)
+            _ = await cluster.nodes[0].builds.revoke(ResultSelection(producer: .build("old")))
+            #expect(try await Self.build("later", at: 0, cluster) != old)
         }
     }
 

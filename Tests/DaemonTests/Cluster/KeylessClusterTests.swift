@@ -59,7 +59,8 @@ struct KeylessClusterTests {
         let fetcher = BlobFetcher(
             content: try ContentStore(root: root), proofs: BlobProofs(path: root + "/proofs"), dialer: dialer,
             counters: RuntimeCounters(), hasClusterKey: hasKey, logger: logger)
-        let share = ImageShare(fetcher: fetcher, registry: registry, resolutions: ResolutionCache())
+        let share = ImageShare(
+            fetcher: fetcher, registry: registry, resolutions: ResolutionCache(), jobs: TaskRegistry())
         let registryCredentials = RegistryCredentials(username: "ann", secret: "word")
         let reference = try Reference(parsing: "registry.test/team/base:1")
         let source = SharedSource(

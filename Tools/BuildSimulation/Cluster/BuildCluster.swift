@@ -208,13 +208,11 @@ final class BuildCluster {
         case .join:
             node.isUp = true
             node.disturb(for: .zero)
-            checker.results.broadcastsFail(for: .zero)
             node.refreshView(of: nodes)
             changeMembers([node])
         case .split: split(behind: node)
         case .reset:
             node.disturb(for: .zero)
-            checker.results.broadcastsFail(for: .zero)
             network.breakStreams { $0.opener === node || $0.server === node }
         case .fill: node.store.capacity = Self.filledBytes
         case .slow: (node.slowness, hasSlowLinks) = (10, true)
@@ -238,7 +236,7 @@ final class BuildCluster {
     private func split(behind last: SimulatedNode) {
         let side = nodes.filter { $0.id <= last.id }
         for node in nodes { node.disturb(for: Self.partitionDuration) }
-        checker.results.broadcastsFail(for: Self.partitionDuration)
+        checker.results.partitioned(for: Self.partitionDuration)
         for node in side { node.partition += 1 }
         changeMembers(nodes)
         after(Self.partitionDuration) {

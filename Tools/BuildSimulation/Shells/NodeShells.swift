@@ -45,8 +45,9 @@ final class NodeShells: @unchecked Sendable {
         let logger = Logger(label: "simulation") { _ in SwiftLogNoOpLogHandler() }
         clock = VirtualClock(node.cluster)
         dialer = SimulatedDialer(node, clock: clock)
+        let mapDialer = SimulatedDialer(node, clock: clock, isIsolated: settings.defect == .noReplication)
         maps = ReplicatedMaps(
-            storage: SimulatedMapStorage(), dialer: dialer, seed: settings.seed, jobs: mapJobs, logger: logger)
+            storage: SimulatedMapStorage(), dialer: mapDialer, seed: settings.seed, jobs: mapJobs, logger: logger)
         let users = ResultUsers()
         guard let invalidations = try? Invalidations(maps: maps, users: users, seed: settings.seed ^ node.id.rawValue)
         else {
@@ -83,7 +84,6 @@ final class NodeShells: @unchecked Sendable {
 
         maps.register(in: &services)
         mapJobs.start { [maps] in await maps.run() }
-        if settings.defect == .noReplication { stopReplication() }
     }
 
     /// The steps that have a slot, and those that wait for one.
@@ -163,6 +163,8 @@ final class NodeShells: @unchecked Sendable {
 
     func peerLost(_ peer: PeerID) {
         let hasLeft = node.cluster[peer].drain != nil
+        let change = MemberChange(kind: .died, member: dialer.member(node.cluster[peer].info))
+        mapJobs.start { [maps] in await maps.memberChanged(change) }
         jobs.start { [claimServer, solver] in
             await claimServer.nodeLost(peer, hasLeft: hasLeft)
             await solver.nodeLost(peer, hasLeft: hasLeft)

@@ -10,8 +10,11 @@ final class SimulatedDialer: ClusterMembership, @unchecked Sendable {
     let selfID: PeerID
     let clock: any NodeClock
     private var members: (list: [Member], version: Int) = ([], -1)
+    /// Whether it knows no peers.
+    private let isIsolated: Bool
 
-    init(_ node: SimulatedNode, clock: any NodeClock) {
+    init(_ node: SimulatedNode, clock: any NodeClock, isIsolated: Bool = false) {
+        self.isIsolated = isIsolated
         self.node = node
         self.clock = clock
         selfID = node.id
@@ -22,7 +25,7 @@ final class SimulatedDialer: ClusterMembership, @unchecked Sendable {
     var upPeers: [Member] { livePeers }
 
     var livePeers: [Member] {
-        if members.version != node.viewVersion { members = (node.known.map(member), node.viewVersion) }
+        if !isIsolated, members.version != node.viewVersion { members = (node.known.map(member), node.viewVersion) }
         return members.list
     }
 
@@ -30,7 +33,7 @@ final class SimulatedDialer: ClusterMembership, @unchecked Sendable {
 
     func open(_ service: PeerService, to peer: PeerID, priority: StreamPriority) async throws -> any PeerStream {
         try Task.checkCancellation()
-        guard node.peers.contains(peer) else { throw PeerCallError.unknownPeer(peer) }
+        guard !isIsolated, node.peers.contains(peer) else { throw PeerCallError.unknownPeer(peer) }
         let (network, server) = (node.cluster.network, node.cluster[peer])
         let stream = network.open(from: node, to: server)
         let (near, far) = (SimulatedStream(stream, at: node), SimulatedStream(stream, at: server))

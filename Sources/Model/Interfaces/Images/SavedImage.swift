@@ -72,6 +72,8 @@ package protocol SavedImageIndex: Sendable {
     func images(in repository: String, for reader: CacheScope) async -> [SavedImage]
 
     /// Returns the further images of a repository that the reader may use if it has access to their `privateImages`.
+    ///
+    /// They are as recent as the last other read, which asks other nodes.
     func restrictedImages(in repository: String, for reader: CacheScope) async -> [SavedImage]
 
     /// Returns the images of a scope and of its descendants, newest first.

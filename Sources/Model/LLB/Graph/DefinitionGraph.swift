@@ -23,6 +23,16 @@ package struct DefinitionGraph: Sendable {
     /// Returns the vertex with this digest, or nil if it is not in the graph.
     package func vertex(_ digest: Digest) -> Vertex? { positions[digest].map { vertices[$0] } }
 
+    /// The same graph, in which every vertex but the sources ignores the cache.
+    package var ignoringCache: DefinitionGraph {
+        var graph = self
+        for index in vertices.indices {
+            if case .source? = vertices[index].operation.op { continue }
+            graph.vertices[index].metadata.ignoreCache = true
+        }
+        return graph
+    }
+
     /// Decodes and validates a definition.
     ///
     /// Digests are computed over the received bytes.

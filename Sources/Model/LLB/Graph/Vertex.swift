@@ -7,7 +7,7 @@ package struct Vertex: Sendable {
     package let bytes: [UInt8]
     package var operation: Pb_Op
     package let inputs: [Edge]
-    package let metadata: Pb_OpMetadata
+    package internal(set) var metadata: Pb_OpMetadata
 
     package init(digest: Digest, bytes: [UInt8], operation: Pb_Op, inputs: [Edge], metadata: Pb_OpMetadata) {
         self.digest = digest

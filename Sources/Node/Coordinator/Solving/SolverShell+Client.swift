@@ -44,7 +44,9 @@ extension SolverShell {
         var checkpoints: CheckpointReplicator?
         /// The generation of all results that the build refreshes, so that one of two concurrent builds wins throughout.
         var generation: Int64 = 0
-        /// Whether it has steps that ignore the cache.
+        /// Whether the node knows all invalidations from before the build; if not, its steps ignore the cache.
+        let isCurrent = Promise<Bool>()
+        /// Whether it has steps that replace their cached results.
         var refreshes = false
         /// The nodes that crashed while they ran its steps.
         var crashes = StepCrashes()

@@ -58,8 +58,10 @@ extension SolverShell {
         if case .exec(let exec) = vertex.operation.op {
             work.antiAffinity = client.antiAffinity.nodes(of: exec.meta.args)
         }
-        let refreshes = vertex.metadata.ignoreCache
+        // A build that ignores the cache only because it is not current replaces nothing.
+        let refreshes = vertex.metadata.ignoreCache && sharers.contains(where: \.refreshes)
         work.step.refreshes = refreshes
+        work.step.invalidationsChecksum = records.invalidations.checksum(forStepThatRefreshes: refreshes)
         let known = records.invalidations.table.newest(of: assignment.key, in: build.scope)
         // Only a revocation can be newer than the build and still apply to its own results.
         let generationMin = refreshes && known?.holder != nil ? 0 : known?.generation ?? 0
@@ -75,7 +77,7 @@ extension SolverShell {
         if replacement != nil, case .finished(_, let result, _) = outcome,
             let refresh = result.refresh(of: assignment.key, in: build.scope)
         {
-            await records.invalidations.publish([refresh])
+            await refreshed(id, refresh)
         }
         guard !Task.isCancelled else { return }
         switch outcome {

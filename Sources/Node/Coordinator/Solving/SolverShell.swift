@@ -17,7 +17,7 @@ internal import Telemetry
 /// Drives a coordinator's solver: performs its effects and feeds their results back as events.
 package actor SolverShell: NodeComponent, ResultUser {
     private(set) var solver = Solver()
-    private(set) var clients: [BuildID: Client] = [:]
+    var clients: [BuildID: Client] = [:]
     /// The progress broadcasters of live vertices, created on first use.
     private var broadcasters: [VertexID: ProgressBroadcaster] = [:]
     /// The remote cache hits of live vertices that were compared with running them.
@@ -26,6 +26,8 @@ package actor SolverShell: NodeComponent, ResultUser {
     var remoteSources: [VertexID: [RemoteSource]] = [:]
     /// For each build, the keys whose results had expired, with the generation of their replacements.
     var expiredKeys: [BuildID: [CacheKey: Int64]] = [:]
+    /// The invalidations of refreshed steps, which are published together when a build with such steps ends.
+    var unpublished: [Invalidation] = []
     /// The origins of the live sources that are saved images.
     var imageOrigins: [VertexID: Lineage] = [:]
     /// The downloads that the solver has asked for, but that only a push needs so far.
@@ -73,7 +75,7 @@ package actor SolverShell: NodeComponent, ResultUser {
         let build = client.id
         users?.insert(self)
         clients[build] = client
-        clients[build]?.generation = records.invalidations.nextGeneration()
+        jobs.start("catch up \(build)", for: client.trace) { await self.catchUp(client) }
         if let expiry = client.identity.expiry { handle(.expires(build: build, expiry)) }
         for imports in client.imports { jobs.start(for: client.trace) { await imports.read() } }
         startRenewingLeases()
@@ -88,7 +90,7 @@ package actor SolverShell: NodeComponent, ResultUser {
 
     /// Ends a build: cancels the work that only it needed and releases its leases.
     ///
-    /// If the build has refreshed results, all live nodes have the invalidations when this returns.
+    /// If the build has refreshed results, no later build at any node gets the old ones when this returns.
     ///
     /// `onStop` is called once the build's steps are cancelled, before any wait for other nodes.
     package func end(_ build: BuildID, onStop: @Sendable () -> Void = {}) async {
@@ -100,6 +102,7 @@ package actor SolverShell: NodeComponent, ResultUser {
         if let client = clients.removeValue(forKey: build) {
             for broadcaster in broadcasters.values { broadcaster.leave(client.progress) }
             for imports in client.imports { imports.close() }
+            if client.isCurrent.fail(CancellationError()) { jobs.cancel("catch up \(build)") }
         }
         if clients.isEmpty { users?.remove(self) }
         broadcasters = broadcasters.filter { solver.vertex($0.key) != nil }
@@ -109,7 +112,7 @@ package actor SolverShell: NodeComponent, ResultUser {
         (lazyRequests[build], unpulledResults[build]) = (nil, nil)
         failRequests(of: build, with: CancellationError())
         onStop()
-        if hasRefreshed { await records.invalidations.flush() }
+        if hasRefreshed { await publishRefreshes() }
         if let holders, let reference { await releaseLeases(of: reference, at: holders) }
     }
 
@@ -124,12 +127,13 @@ package actor SolverShell: NodeComponent, ResultUser {
             graph, session: client.session, progress: client.progress)
         clients[build]?.access.add(graph, proofs: proofs)
         let (seconds, unknown) = await dispatcher.scheduler.expected(of: graph)
+        let solved = try await client.isCurrent.value ? graph : graph.ignoringCache
         guard clients[build] != nil else { throw CancellationError() }
         return try await withCheckedThrowingContinuation { continuation in
             waiting[build, default: [:]][edge, default: []].append(continuation)
             handle(
                 .requested(
-                    build: build, session: client.session?.id ?? build.rawValue, graph: graph, edges: [edge],
+                    build: build, session: client.session?.id ?? build.rawValue, graph: solved, edges: [edge],
                     scope: client.identity.scope))
             resumeDownloads(below: edge, for: build)
             handle(.expected(build: build, seconds))

@@ -81,8 +81,9 @@ struct PeerNetwork: Sendable {
         cluster = ClusterShell(own: membership.own, shell: shell, links: links, file: snapshotFile, logger: logger)
         stalls = StallMonitor(cluster: cluster, links: links, jobs: jobs, logger: logger)
         maps = ReplicatedMaps(
-            storage: MapDirectory(root: root.path), dialer: cluster, seed: settings.process.randomSeed, jobs: jobs,
-            logger: logger)
+            storage: MapDirectory(root: root.path), dialer: cluster, bootID: root.bootID,
+            expectsPeers: !remembered.isEmpty || !settings.cluster.join.isEmpty, seed: settings.process.randomSeed,
+            jobs: jobs, logger: logger)
 
         let makeExchange = Self.exchangeMaker(settings, root, membership, period: gossip.period)
         let savedMap = root.path + "/cache-map"

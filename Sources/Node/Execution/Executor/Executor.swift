@@ -323,7 +323,7 @@ package struct Executor: Sendable {
             // target.
             try await records.add(record, key: execution.scopedKey, aliases: [], cost: seconds, name: execution.name)
         }
-        // The coordinator broadcasts it; if that has died, anti-entropy does.
+        // The coordinator publishes it when the build ends; if that node has died, anti-entropy spreads it.
         if execution.refreshes, let refresh = result.refresh(of: key, in: scope) {
             await records.invalidations.apply([refresh])
         }

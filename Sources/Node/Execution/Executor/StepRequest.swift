@@ -33,6 +33,8 @@ package struct StepRequest: Sendable {
     package var refreshes = false
     /// The lowest generation that the result may have (`Invalidation`).
     package var generation: Int64 = 0
+    /// The coordinator's `Invalidations.checksum`; an executor with another one catches up with the coordinator.
+    package var invalidationsChecksum: UInt64 = 0
     /// The executor's `InvalidationTable.revocationGeneration` when the run began.
     var revocationGeneration: Int64 = 0
     /// See `Assignment.lineage`.

@@ -226,7 +226,7 @@ package struct WorkerStepRunner: StepRunner {
 
     /// Makes the steps run again whose writes to a step's cache mounts it depends on, and of which `isLost` is true.
     ///
-    /// The coordinators learn of this before the step's outcome, and so repeat that step too.
+    /// The coordinator learns of this before the step's outcome, and so repeats that step too.
     private func revokeWriters(
         of step: StepRequest, because reason: String, log: OperationContext.Log,
         where isLost: (_ marker: Lineage.Run, _ node: PeerID, _ scope: CacheScope) -> Bool
@@ -242,8 +242,8 @@ package struct WorkerStepRunner: StepRunner {
         log(2, Array("peerbuild: an earlier step wrote to a cache mount \(reason); running both steps again\n".utf8))
         let generation = records.invalidations.nextGeneration()
         await records.invalidations.publish(
-            lost.map { Invalidation(key: $0.marker.key.scoped(own), generation: generation, holder: nil, scope: own) })
-        await records.invalidations.flush()
+            lost.map { Invalidation(key: $0.marker.key.scoped(own), generation: generation, holder: nil, scope: own) },
+            alsoAt: [step.coordinator])
     }
 
     private func repository(

@@ -57,7 +57,7 @@ package struct ExecutionService: NodeComponent {
             let execution = try Self.execution(request, session, link)
             do {
                 return try await serve(stream, StepEventQueue(), link) {
-                    try await executor.executeInSpan(execution, $0)
+                    try await executor.executeInSpan(caughtUp(execution), $0)
                 }
             } catch is StepEvictions.Evicted where request.movable {
                 try await stream.send(Self.event(.requeued(for: dialer.selfID)))
@@ -76,6 +76,17 @@ package struct ExecutionService: NodeComponent {
             guard let outcome = try await run.follow(follower) else { throw PeerCallError.ended }
             return outcome
         }
+    }
+
+    /// Learns what the coordinator knows to be invalid; if that fails, the step takes no cached result.
+    private func caughtUp(_ execution: StepRequest) async -> StepRequest {
+        let invalidations = executor.records.invalidations
+        guard invalidations.checksum(forStepThatRefreshes: execution.refreshes) != execution.invalidationsChecksum,
+            await !invalidations.catchUp(with: execution.coordinator)
+        else { return execution }
+        var uncached = execution
+        uncached.ignoresCache = true
+        return uncached
     }
 
     private func session(for request: Peerbuild_Peer_V1_ExecuteRequest) async throws -> (any StepSession)? {
@@ -146,6 +157,7 @@ package struct ExecutionService: NodeComponent {
             isDebuggable: request.debuggable)
         (execution.link, execution.isFromPeer) = (link, true)
         (execution.refreshes, execution.generation) = (request.refreshes, request.generation)
+        execution.invalidationsChecksum = request.invalidationsChecksum
         execution.lineage = try PeerMessage.lineage(request.lineage)
         execution.reads = try PeerMessage.lineage(request.reads)
         execution.constraints = try PeerMessage.constraints(request.constraints)

@@ -131,6 +131,7 @@ package final class RemoteExecution: NodeComponent {
         if let resources = execution.resources { request.resources = try resources.serializedBytes() }
         request.ignoresCache = execution.ignoresCache
         (request.refreshes, request.generation) = (execution.refreshes, execution.generation)
+        request.invalidationsChecksum = execution.invalidationsChecksum
         (request.lineage, request.reads) = (Data(execution.lineage.encoded), Data(execution.reads.encoded))
         if let key = execution.keyInBuild { request.keyInBuild = Data(key.digest.bytes) }
         if let estimate = execution.estimate { request.estimate = PeerMessage.estimate(estimate) }

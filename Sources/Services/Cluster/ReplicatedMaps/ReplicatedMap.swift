@@ -4,7 +4,7 @@ internal import ReplicatedState
 internal import Synchronization
 internal import Tasks
 
-/// A map of which every node has a durable copy, so that reads are local.
+/// A map of which every node has a durable copy, so that reads are local after a `catchUp`.
 ///
 /// `ReplicatedMaps.open` returns one.
 ///
@@ -24,29 +24,45 @@ package struct ReplicatedMap<Entry: ReplicatedEntry>: Sendable {
     /// Changes with the entries, and is equal at nodes that have the same ones.
     package var checksum: UInt64 { replica.contents.checksum }
 
-    /// Merges entries and makes them durable, here and at all live peers.
+    /// Merges entries and makes them durable, here and at a majority of the witnesses.
     ///
-    /// - Returns: the names of the peers that did not confirm in time; they get the entries when they respond.
+    /// Every later `catchUp` then finds them. It also waits for the `peers`, which need them without one.
+    ///
+    /// - Returns: the names of the witnesses that did not confirm, if the majority was missed; they get the entries
+    ///   when they respond.
     /// - Throws: if this node cannot store them. They are in effect nevertheless.
-    package func publish(_ entries: [Entry]) async throws -> [String] {
-        let broadcast = broadcast(entries)
+    package func publish(_ entries: [Entry], alsoAt peers: [PeerID] = []) async throws -> [String] {
+        let write = maps.write(items(of: entries), toAll: replica.isBroadcast, required: peers)
         await update { _ in entries }
-        try await persist()
-        return await broadcast.unconfirmed()
+        var failure: (any Error)?
+        do { try await persist() } catch { failure = error }
+        let lacking = await write.lackingWitnesses()
+        if let failure { throw failure }
+        return lacking
     }
 
     /// Atomically merges the entries that `change` derives from the table, and returns them.
     ///
-    /// They are durable after `persist`. Without a `broadcast`, peers get them only by anti-entropy.
+    /// They are durable after `persist`. Without a `publish`, peers get them only by anti-entropy.
     @discardableResult
     package func update(_ change: (Entry.Table) throws -> [Entry]) async rethrows -> [Entry] {
         try await replica.update(change).entries
     }
 
-    /// Starts to send entries to all live peers; the caller decides whether to wait for them.
-    package func broadcast(_ entries: [Entry]) -> MapBroadcast {
-        maps.broadcast(entries.map { MapItem(map: replica.name, entry: $0.encoded) })
+    /// Starts to send entries to all live peers, for an administrator who must know which of them lack the entries.
+    package func broadcast(_ entries: [Entry]) -> MapBroadcast { maps.write(items(of: entries), toAll: true) }
+
+    private func items(of entries: [Entry]) -> [MapItem] {
+        entries.map { MapItem(map: replica.name, entry: $0.encoded) }
     }
+
+    /// Gets the entries of every `publish` that has returned at any node, for this map and all that are broadcast.
+    ///
+    /// It takes one round trip if this node has them. Returns false if too few witnesses respond within `limit`.
+    package func catchUp(within limit: Duration) async -> Bool { await maps.catchUp(replica.name, within: limit) }
+
+    /// Gets the entries that one peer has, of the same maps; returns false if the call fails.
+    package func catchUp(with peer: PeerID) async -> Bool { await maps.catchUp(replica.name, with: peer) }
 
     /// Drops entries from this node's copy, unless they were replaced since.
     ///
@@ -70,16 +86,24 @@ package struct ReplicatedMap<Entry: ReplicatedEntry>: Sendable {
 protocol AnyStoredReplica: Sendable {
     var contents: any ReplicaContents { get }
     var current: Promise<Void> { get }
+    var isEssential: Bool { get }
+    var isBroadcast: Bool { get }
 
     /// Merges a peer's encoded entries, and returns whether any is news.
     func receive(_ entries: [[UInt8]]) async -> Bool
     func persist() async throws
+    /// Waits until the observer has got the entries that are in the table.
+    func waitForObserver() async throws
 }
 
 /// A `Replica` with its file and its observer.
 final class StoredReplica<Entry: ReplicatedEntry>: AnyStoredReplica {
     let name: String
+    let isEssential: Bool
+    let isBroadcast: Bool
     let current = Promise<Void>()
+    /// The calls of the observer in progress.
+    private let observations = Mutex<[Promise<Void>]>([])
     private let state: Mutex<Replica<Entry>>
     private let lastWrite = Mutex<Task<Void, any Error>?>(nil)
     private let observer: ReplicatedMap<Entry>.Observer
@@ -87,10 +111,11 @@ final class StoredReplica<Entry: ReplicatedEntry>: AnyStoredReplica {
     private let logger: Logger
 
     init(
-        _ replica: Replica<Entry>, named name: String, observer: @escaping ReplicatedMap<Entry>.Observer,
-        storage: any MapStorage, logger: Logger
+        _ replica: Replica<Entry>, named name: String, isEssential: Bool, isBroadcast: Bool,
+        observer: @escaping ReplicatedMap<Entry>.Observer, storage: any MapStorage, logger: Logger
     ) {
         state = Mutex(replica)
+        (self.isEssential, self.isBroadcast) = (isEssential, isBroadcast)
         (self.name, self.observer, self.storage, self.logger) = (name, observer, storage, logger)
     }
 
@@ -99,12 +124,22 @@ final class StoredReplica<Entry: ReplicatedEntry>: AnyStoredReplica {
     var contents: any ReplicaContents { state.withLock { $0 } }
 
     func update(_ change: (Entry.Table) throws -> [Entry]) async rethrows -> (entries: [Entry], isNews: Bool) {
+        let observed = Promise<Void>()
+        observations.withLock { $0.append(observed) }
+        defer {
+            observations.withLock { $0.removeAll { $0 === observed } }
+            observed.fulfil(())
+        }
         let (entries, merged) = try state.withLock { replica in
             let entries = try change(replica.table)
             return (entries, replica.merge(entries))
         }
         if !merged.added.isEmpty { await observer(merged.added) { self.table } }
         return (entries, merged.isNews)
+    }
+
+    func waitForObserver() async throws {
+        for observed in observations.withLock({ $0 }) { try await observed.value }
     }
 
     func remove(_ entries: [Entry]) { state.withLock { $0.remove(entries) } }

@@ -14,25 +14,48 @@ extension PeerService {
 package final class ReplicatedMaps: NodeComponent {
     private struct State {
         var core: MapReplication
-        var broadcastCount: UInt64 = 0
+        /// The number of the last read or write.
+        var count: UInt64 = 0
         /// Each is fulfilled with the peers that did not confirm.
         var broadcasts: [UInt64: Promise<[PeerID]>] = [:]
+        /// Each is fulfilled with the witnesses that its quorum lacks.
+        var quorums: [UInt64: Promise<[PeerID]>] = [:]
+        /// The lists of maps with a read in progress, and the results for the readers that came after its start.
+        var reading: Set<[String]> = []
+        var nextReads: [[String]: Promise<Bool>] = [:]
+        /// The reading of the clock until which readers wait for `joined`.
+        var joinDeadline: Duration
         /// The members that were suspected and have neither died nor left since.
         var suspected: Set<PeerID> = []
     }
 
+    /// The time after the start for which a node that expects peers does not take itself for the only witness.
+    private static let joinTimeout = Duration.seconds(5)
+    /// The delay before a read or a write without a quorum is repeated, with the witnesses of that time.
+    fileprivate static let retryDelay = Duration.milliseconds(250)
+
     private let state: Mutex<State>
+    /// Fulfilled once a peer has answered, and so the member list is that of the cluster.
+    private let joined = Promise<Void>()
+    private let bootID: UInt64
     private let replicas = Mutex<[String: any AnyStoredReplica]>([:])
     private let storage: any MapStorage
-    private let jobs: TaskRegistry
+    fileprivate let jobs: TaskRegistry
     private let logger: Logger
     fileprivate let dialer: any PeerDialer
 
     /// Creates the shell without any map; `seed` determines its choice of peers.
-    package init(storage: any MapStorage, dialer: any PeerDialer, seed: UInt64, jobs: TaskRegistry, logger: Logger) {
+    ///
+    /// `bootID` is the one that the node announces. It `expectsPeers` if it has seeds or former peers.
+    package init(
+        storage: any MapStorage, dialer: any PeerDialer, bootID: UInt64 = 0, expectsPeers: Bool = false, seed: UInt64,
+        jobs: TaskRegistry, logger: Logger
+    ) {
         let random = SplitMix64(seed: seed ^ dialer.selfID.rawValue)
-        state = Mutex(State(core: MapReplication(selfID: dialer.selfID, random: random)))
-        (self.storage, self.dialer, self.jobs, self.logger) = (storage, dialer, jobs, logger)
+        let core = MapReplication(selfID: dialer.selfID, random: random)
+        state = Mutex(State(core: core, joinDeadline: dialer.clock.elapsed + Self.joinTimeout))
+        (self.storage, self.dialer, self.bootID, self.jobs, self.logger) = (storage, dialer, bootID, jobs, logger)
+        if !expectsPeers { joined.fulfil(()) }
     }
 
     package var clock: any NodeClock { dialer.clock }
@@ -45,13 +68,17 @@ package final class ReplicatedMaps: NodeComponent {
     ///   - type: the type of the entries.
     ///   - name: identifies the map on disk and between nodes; at most 64 bytes.
     ///   - isEssential: whether the node must not start without all entries. Each change then rewrites the file, so
-    ///     the map must be small. Other maps lose their damaged entries until a peer sends them again.
+    ///     the map must be small. Other maps lose their damaged entries until a peer sends them again. Only news
+    ///     of an essential map is passed on at once, because it is read without a `catchUp`.
+    ///   - isBroadcast: whether a writer also sends its entries to the members that are no witnesses, without waiting.
+    ///     Each build catches up with such a map, and then rarely finds a difference.
     ///   - imported: entries from elsewhere, which are durable after `ReplicatedMap.persist`.
     ///   - observer: receives the entries that are added later.
     /// - Returns: the map.
     /// - Throws: `DamagedMapError` for an essential map, or the error of reading the file.
     package func open<Entry: ReplicatedEntry>(
-        _ type: Entry.Type, named name: String, isEssential: Bool = false, importing imported: [Entry] = [],
+        _ type: Entry.Type, named name: String, isEssential: Bool = false, isBroadcast: Bool = true,
+        importing imported: [Entry] = [],
         observer: @escaping ReplicatedMap<Entry>.Observer = { _, _ in }
     ) throws -> ReplicatedMap<Entry> {
         var read = Replica<Entry>(file: try storage.read(name), appends: !isEssential)
@@ -62,7 +89,9 @@ package final class ReplicatedMaps: NodeComponent {
                 "ignoring incomplete or damaged entries; other nodes send them again", metadata: ["path": "\(path)"])
         }
         read.merge(imported)
-        let replica = StoredReplica(read, named: name, observer: observer, storage: storage, logger: logger)
+        let replica = StoredReplica(
+            read, named: name, isEssential: isEssential, isBroadcast: isBroadcast, observer: observer,
+            storage: storage, logger: logger)
         let isNew = replicas.withLock { $0.updateValue(replica, forKey: name) == nil }
         precondition(isNew, "the replicated map \(name) is opened twice")
         return ReplicatedMap(replica: replica, maps: self)
@@ -74,6 +103,7 @@ package final class ReplicatedMaps: NodeComponent {
 
     /// Starts periodic anti-entropy and repeats failed writes, until the task is cancelled.
     package func run() async {
+        state.withLock { $0.joinDeadline = clock.elapsed + Self.joinTimeout }
         while (try? await clock.sleep(for: MapReplication.antiEntropyInterval)) != nil {
             handle(.intervalElapsed)
             for replica in all { try? await replica.value.persist() }
@@ -84,8 +114,12 @@ package final class ReplicatedMaps: NodeComponent {
         let peer = change.member.id
         guard peer != dialer.selfID else { return }
         switch change.kind {
-        case .suspected: state.withLock { _ = $0.suspected.insert(peer) }
-        case .died, .left: state.withLock { _ = $0.suspected.remove(peer) }
+        case .suspected:
+            state.withLock { _ = $0.suspected.insert(peer) }
+            handle(.memberLost)
+        case .died, .left:
+            state.withLock { _ = $0.suspected.remove(peer) }
+            handle(.memberLost)
         // `ClusterShell` reports a stall as a suspicion, and its end as a return without a death.
         case .returned where state.withLock({ $0.suspected.remove(peer) != nil }): handle(.stallEnded(peer))
         case .joined, .restarted, .returned, .refuted: handle(.memberAppeared(peer))
@@ -93,18 +127,73 @@ package final class ReplicatedMaps: NodeComponent {
         }
     }
 
-    func broadcast(_ items: [MapItem]) -> MapBroadcast {
-        let done = Promise<[PeerID]>()
-        let number = state.withLock { state in
-            state.broadcastCount += 1
-            state.broadcasts[state.broadcastCount] = done
-            return state.broadcastCount
-        }
-        handle(.published(number, items))
-        return MapBroadcast(number: number, done: done, maps: self)
+    // MARK: Writes and reads
+
+    func write(_ items: [MapItem], toAll: Bool, required: [PeerID] = []) -> MapBroadcast {
+        let ((number, quorum), done) = (newQuorum(), Promise<[PeerID]>())
+        state.withLock { $0.broadcasts[number] = done }
+        handle(.published(number, items, toAll: toAll, required: required))
+        return MapBroadcast(number: number, items: items, done: done, quorum: quorum, maps: self)
     }
 
     fileprivate func unconfirmed(_ number: UInt64) -> [PeerID]? { state.withLock { $0.core.unconfirmed(number) } }
+
+    func catchUp(_ map: String, within limit: Duration) async -> Bool {
+        let maps = names(readWith: map)
+        let isCurrent = try? await withTimeout(limit, clock: clock) { [self] in
+            let wait = state.withLock { $0.joinDeadline } - clock.elapsed
+            if joined.outcome == nil, wait > .zero {
+                _ = try await withTimeout(wait, clock: clock) { try await self.joined.value }
+            }
+            while try await !nextRead(of: maps).value { try await clock.sleep(for: Self.retryDelay) }
+            for (name, replica) in all where maps.contains(name) { try await replica.waitForObserver() }
+            return true
+        }
+        return isCurrent == true
+    }
+
+    func catchUp(_ map: String, with peer: PeerID) async -> Bool { await pull(names(readWith: map), from: peer) {} }
+
+    private func names(readWith map: String) -> [String] {
+        all.filter { $0.key == map || $0.value.isBroadcast }.map(\.key)
+    }
+
+    /// Returns whether the next read that starts has its quorum.
+    ///
+    /// Readers share it, so that no number of clients can flood the witnesses.
+    private func nextRead(of maps: [String]) -> Promise<Bool> {
+        let (result, isIdle) = state.withLock { state in
+            let result = state.nextReads[maps] ?? Promise()
+            state.nextReads[maps] = result
+            return (result, state.reading.insert(maps).inserted)
+        }
+        guard isIdle else { return result }
+        jobs.start { [self] in
+            while let next = takeNextRead(of: maps) {
+                let (number, quorum) = newQuorum()
+                handle(.readRequested(number, maps: maps))
+                next.fulfil((try? await quorum.value) == [])
+            }
+        }
+        return result
+    }
+
+    private func takeNextRead(of maps: [String]) -> Promise<Bool>? {
+        state.withLock { state in
+            if state.nextReads[maps] == nil { state.reading.remove(maps) }
+            return state.nextReads.removeValue(forKey: maps)
+        }
+    }
+
+    private func newQuorum() -> (number: UInt64, lacking: Promise<[PeerID]>) {
+        let lacking = Promise<[PeerID]>()
+        let number = state.withLock { state in
+            state.count += 1
+            state.quorums[state.count] = lacking
+            return state.count
+        }
+        return (number, lacking)
+    }
 
     // MARK: Effects
 
@@ -116,9 +205,13 @@ package final class ReplicatedMaps: NodeComponent {
     private var contents: [String: any ReplicaContents] { replicas.withLock { $0 }.mapValues { $0.contents } }
 
     private func view() -> MapReplication.View {
-        var members = dialer.livePeers.map(\.id)
-        members.insert(dialer.selfID, at: members.partitioningIndex { $0 > dialer.selfID })
-        return MapReplication.View(members: members, hasEntries: contents.values.contains { $0.count > 0 })
+        let peers = dialer.livePeers
+        var (members, bootIDs) = (peers.map(\.id), peers.map(\.bootID))
+        let own = members.partitioningIndex { $0 > dialer.selfID }
+        members.insert(dialer.selfID, at: own)
+        bootIDs.insert(bootID, at: own)
+        return MapReplication.View(
+            members: members, bootIDs: bootIDs, hasEntries: contents.values.contains { $0.count > 0 })
     }
 
     private func handle(_ event: MapReplication.Event) {
@@ -128,31 +221,48 @@ package final class ReplicatedMaps: NodeComponent {
             case .send(let messages, let peer): jobs.start { await self.send(messages, to: peer) }
             case .finish(let number, let unconfirmed):
                 state.withLock { $0.broadcasts.removeValue(forKey: number) }?.fulfil(unconfirmed)
+            case .pull(let number, let maps, let peer):
+                jobs.start {
+                    let isComplete = await self.pull(maps, from: peer) { self.handle(.pullAnswered(number, by: peer)) }
+                    self.handle(.pulled(number, from: peer, isComplete: isComplete))
+                }
+            case .decide(let number, let lacking):
+                state.withLock { $0.quorums.removeValue(forKey: number) }?.fulfil(lacking)
+            case .startGrace(let number): handle(.graceElapsed(number), after: Quorums.gracePeriod)
             case .compare(let peer): jobs.start { await self.compare(with: peer) }
-            case .wake(let delay):
-                jobs.start { if (try? await self.clock.sleep(for: delay)) != nil { self.handle(.woke) } }
+            case .wake(let delay): handle(.woke, after: delay)
             case .markCurrent: for replica in all { replica.value.current.fulfil(()) }
             }
         }
     }
 
+    private func handle(_ event: MapReplication.Event, after delay: Duration) {
+        jobs.start { if (try? await self.clock.sleep(for: delay)) != nil { self.handle(event) } }
+    }
+
     private func send(_ messages: [MapMessage], to peer: PeerID) async {
-        var isConfirmed = true
-        for message in messages where isConfirmed { isConfirmed = (try? await call(peer, message)) == .stored }
-        handle(.sent(to: peer, isConfirmed: isConfirmed))
+        let isConfirmed = try? await call(peer) { exchange in
+            for message in messages where try await exchange(message) != .stored { return false }
+            return true
+        }
+        handle(.sent(to: peer, isConfirmed: isConfirmed == true))
     }
 
     private func compare(with peer: PeerID) async {
-        var comparison = MapComparison(contents)
         do {
-            while let request = comparison.request {
-                let reply = try await call(peer, request)
-                // A full disk must not keep this node from catching up in memory.
-                for replica in await merge(reply) { try? await replica.persist() }
-                try comparison.receive(reply, contents)
-                for (name, replica) in all where comparison.isCurrent(name) { replica.current.fulfil(()) }
+            let isPeerCurrent = try await call(peer) { exchange in
+                var comparison = MapComparison(contents)
+                while let request = comparison.request {
+                    let reply = try await exchange(request)
+                    joined.fulfil(())
+                    // A full disk must not keep this node from catching up in memory.
+                    for replica in await merge(reply) { try? await replica.persist() }
+                    try comparison.receive(reply, contents)
+                    for (name, replica) in all where comparison.isCurrent(name) { replica.current.fulfil(()) }
+                }
+                return comparison.isPeerCurrent
             }
-            handle(.compared(with: peer, isPeerCurrent: comparison.isPeerCurrent))
+            handle(.compared(with: peer, isPeerCurrent: isPeerCurrent))
         } catch {
             logger.debug(
                 "cannot compare the replicated maps; retrying",
@@ -161,21 +271,55 @@ package final class ReplicatedMaps: NodeComponent {
         }
     }
 
-    private func call(_ peer: PeerID, _ request: MapMessage) async throws -> MapMessage {
-        let reply = try await dialer.withStream(.replicatedMaps, to: peer, timeout: PeerClient.defaultTimeout) {
-            try await $0.exchange(request.encoded)
+    /// Fetches what a peer has of some maps, and returns whether that has succeeded.
+    private func pull(_ maps: [String], from peer: PeerID, answered: () -> Void) async -> Bool {
+        let isComplete = try? await call(peer) { exchange in
+            var comparison = MapComparison(contents.filter { maps.contains($0.key) }, onlyFetches: true)
+            while let request = comparison.request {
+                let reply = try await exchange(request)
+                if case .compare = request { answered() }
+                // No reader waits for the disk.
+                for replica in await merge(reply) { jobs.start { try? await replica.persist() } }
+                try comparison.receive(reply, contents)
+            }
+            return true
         }
-        return try MapMessage(decoding: reply)
+        return isComplete == true
+    }
+
+    /// Makes one call, in which `body` exchanges any number of requests for their replies.
+    private func call(
+        _ peer: PeerID, _ body: (_ exchange: (MapMessage) async throws -> MapMessage) async throws -> Bool
+    ) async throws -> Bool {
+        let timeout = PeerCallError.timedOut(.replicatedMaps, peer)
+        return try await dialer.withStream(.replicatedMaps, to: peer) { stream in
+            try await body { request in
+                try await withTimeout(PeerClient.defaultTimeout, orThrow: timeout, clock: clock) {
+                    // A reset is what ends a wait for the stream.
+                    try await withTaskCancellationHandler {
+                        try await stream.send(request.encoded)
+                        guard let reply = try await stream.receive() else { throw PeerCallError.ended }
+                        return try MapMessage(decoding: reply)
+                    } onCancel: {
+                        stream.reset()
+                    }
+                }
+            }
+        }
     }
 
     private func serve(_ stream: any PeerStream) async throws {
-        guard let bytes = try await stream.receive() else { throw PeerCallError.ended }
-        let request = try MapMessage(decoding: bytes)
-        for replica in await merge(request) { try await replica.persist() }
-        guard let reply = request.reply(from: contents, isCurrent: state.withLock { $0.core.isCurrent }) else {
-            throw PeerCallError.malformed("a reply instead of a request")
+        var compared: [String: any ReplicaContents] = [:]
+        // The caller resets the stream when it has all replies.
+        while let bytes = try? await stream.receive() {
+            let request = try MapMessage(decoding: bytes)
+            for replica in await merge(request) { try await replica.persist() }
+            if case .compare = request { compared = request.differing(among: contents) }
+            guard let reply = request.reply(from: compared, isCurrent: state.withLock { $0.core.isCurrent }) else {
+                throw PeerCallError.malformed("a reply instead of a request")
+            }
+            try await stream.send(reply.encoded)
         }
-        try await stream.send(reply.encoded)
         await stream.finish()
     }
 
@@ -185,7 +329,7 @@ package final class ReplicatedMaps: NodeComponent {
         var (named, isNews) = ([any AnyStoredReplica](), false)
         for (name, replica) in all {
             guard let entries = items[name]?.map(\.entry) else { continue }
-            if await replica.receive(entries) { isNews = true }
+            if await replica.receive(entries), replica.isEssential { isNews = true }
             named.append(replica)
         }
         // The other members get a broadcast from its writer.
@@ -195,15 +339,18 @@ package final class ReplicatedMaps: NodeComponent {
     }
 }
 
-/// Entries on their way to the peers that were live when they were written.
-///
-/// A peer gets a node's broadcasts in order, so waiting for the last one covers the earlier ones.
+/// Entries on their way to peers that were live when they were written.
 package struct MapBroadcast: Sendable {
     /// The time for a peer's call in progress, and for the one with these entries.
     private static let timeout = PeerClient.defaultTimeout * 2
 
+    /// Repetitions outlast a broken link.
+    private static let attemptsMax = 3
+
     fileprivate let number: UInt64
+    fileprivate let items: [MapItem]
     fileprivate let done: Promise<[PeerID]>
+    fileprivate let quorum: Promise<[PeerID]>
     fileprivate let maps: ReplicatedMaps
 
     /// Waits until every peer has stored the entries or has failed to, and returns the names of the latter.
@@ -211,6 +358,24 @@ package struct MapBroadcast: Sendable {
         _ = try? await withTimeout(Self.timeout, clock: maps.clock) { try await done.value }
         let peers = maps.unconfirmed(number) ?? (try? done.outcome?.get()) ?? []
         return peers.map(maps.dialer.name(of:)).sorted()
+    }
+
+    /// Waits for a majority of the witnesses, and returns the names of those that did not confirm if it was missed.
+    func lackingWitnesses() async -> [String] {
+        var (write, attempts) = (self, 1)
+        let deadline = maps.clock.elapsed + Self.timeout
+        while !maps.jobs.isStopped {
+            let left = max(.zero, deadline - maps.clock.elapsed)
+            let decided = try? await withTimeout(left, clock: maps.clock) { [write] in
+                try await write.quorum.value
+            }
+            guard let decided, !decided.isEmpty, attempts < Self.attemptsMax,
+                (try? await maps.clock.sleep(for: ReplicatedMaps.retryDelay)) != nil
+            else { break }
+            (write, attempts) = (maps.write(items, toAll: false), attempts + 1)
+        }
+        let lacking = (try? write.quorum.outcome?.get()) ?? maps.unconfirmed(write.number) ?? []
+        return lacking.map(maps.dialer.name(of:)).sorted()
     }
 }
 

@@ -22,18 +22,24 @@ extension PeerService {
 package final class ImageShare: ImageSharing {
     /// The timeout for asking a node for proofs; without its reply, a blob may be downloaded again.
     private static let proofsTimeout = Duration.seconds(2)
+    /// The further time for the others once half have replied, so that a silent one costs little.
+    private static let proofsGracePeriod = Duration.milliseconds(200)
+    /// The number of peers that keep the proofs about a blob; its owners are among them.
+    private static let proofKeepers = 5
 
     private let fetcher: BlobFetcher
     private let registry: RegistryClient
     private let resolutions: ResolutionCache
+    private let jobs: TaskRegistry
 
     private var dialer: any PeerDialer { fetcher.dialer }
     private var proofs: BlobProofs { fetcher.proofs }
 
-    package init(fetcher: BlobFetcher, registry: RegistryClient, resolutions: ResolutionCache) {
+    package init(fetcher: BlobFetcher, registry: RegistryClient, resolutions: ResolutionCache, jobs: TaskRegistry) {
         self.fetcher = fetcher
         self.registry = registry
         self.resolutions = resolutions
+        self.jobs = jobs
     }
 
     package func fetchBlob(_ blob: Descriptor, from source: SharedSource) async throws {
@@ -62,27 +68,47 @@ package final class ImageShare: ImageSharing {
         }.min { $0.age < $1.age }
     }
 
-    package func fetchProofs(_ wanted: [BlobProof]) async {
-        let wanted = wanted.prefix(ShareMessage.proofsMax)
-        let query = ShareMessage.proofs(.with { $0.digests = wanted.map { Data($0.digest.bytes) } })
-        await withTaskGroup(of: ShareMessage?.self) { group in
-            for member in dialer.livePeers {
+    package func fetchProofs(_ wanted: [BlobProof], about subject: Digest) async {
+        let (query, peers) = (ShareMessage.proofs(Self.message(wanted)), keepers(of: subject))
+        // Nil is the end of the grace period.
+        await withTaskGroup(of: Set<Data>?.self) { group in
+            defer { group.cancelAll() }
+            for peer in peers {
                 group.addTask {
-                    try? await withTimeout(Self.proofsTimeout) {
-                        try await self.dialer.withStream(.image, to: member.id) { stream in
-                            try await stream.send(query.proto)
-                            return try ShareMessage(decoding: await stream.receive())
-                        }
-                    }
+                    let reply = await self.dialer.exchange(query, with: peer, timeout: Self.proofsTimeout)
+                    guard case .proofs(let found) = reply else { return [] }
+                    return Set(found.digests)
                 }
             }
-            for await reply in group {
-                guard case .proofs(let found) = reply else { continue }
-                let digests = Set(found.digests)
-                for proof in wanted where digests.contains(Data(proof.digest.bytes)) { proofs.insert(proof) }
-                if wanted.allSatisfy(proofs.contains) { group.cancelAll() }
+            for count in peers.indices {
+                guard let found = await group.next() ?? nil else { return }
+                for proof in wanted where found.contains(Data(proof.digest.bytes)) { proofs.insert(proof) }
+                if wanted.allSatisfy(proofs.contains) { return }
+                guard count == (peers.count - 1) / 2 else { continue }
+                group.addTask {
+                    try? await Task.sleep(for: Self.proofsGracePeriod)
+                    return nil
+                }
             }
         }
+    }
+
+    package func shareProofs(_ verified: [BlobProof], about subject: Digest) {
+        var message = Self.message(verified)
+        (message.keep, message.untrusted) = (true, DiskWrite.account?.isUntrusted == true)
+        for peer in keepers(of: subject) {
+            jobs.start { [message] in
+                _ = await self.dialer.exchange(.proofs(message), with: peer, timeout: Self.proofsTimeout)
+            }
+        }
+    }
+
+    private static func message(_ proofs: [BlobProof]) -> Peerbuild_Peer_V1_ImageMessage.Proofs {
+        .with { $0.digests = proofs.map { Data($0.digest.bytes) } }
+    }
+
+    private func keepers(of subject: Digest) -> [PeerID] {
+        Array(RendezvousHash.ranked(dialer.livePeerIDs, for: subject).prefix(Self.proofKeepers))
     }
 
     // MARK: Serving peers
@@ -93,6 +119,11 @@ package final class ImageShare: ImageSharing {
         switch try ShareMessage(decoding: first) {
         case .fetch(let fetch): try await blobs.serve(fetch, stream)
         case .resolve(let query): try await resolve(query, stream)
+        case .proofs(let given) where given.keep:
+            for digest in given.digests {
+                proofs.insert(BlobProof(digest: try PeerMessage.digest(digest)), isUntrusted: given.untrusted)
+            }
+            try await stream.send(ShareMessage.proofs(.init()).proto)
         case .proofs(var query):
             query.digests = try query.digests.filter { proofs.contains(BlobProof(digest: try PeerMessage.digest($0))) }
             try await stream.send(ShareMessage.proofs(query).proto)

@@ -6,17 +6,19 @@ internal import Tasks
 
 /// A node's view of the cluster's invalidations and revoked results, which are two replicated maps.
 package final class Invalidations: Sendable {
+    /// The time for which a revocation, and an executor that cannot ask its coordinator, wait for the witnesses.
+    private static let quorumTimeout = Duration.seconds(5)
+
     private let steps: ReplicatedMap<Invalidation>
     private let rules: ReplicatedMap<ResultRevocation>
     private let clock: any NodeClock
     private let random: Mutex<SplitMix64>
-    private let lastBroadcast = Mutex<MapBroadcast?>(nil)
     /// Has an element when the table has changed since the last one was taken; for the `InvalidationSweeper`.
     let changes: AsyncStream<Void>
 
     /// Opens the maps, and adds the `former` entries of `RecordStore.formerInvalidations`.
     ///
-    /// A writer waits at every node until the `users` have applied its entries.
+    /// A `catchUp` waits until the `users` have applied the entries.
     package init(maps: ReplicatedMaps, former: [Invalidation] = [], users: ResultUsers, seed: UInt64) throws {
         let (changes, changed) = AsyncStream.makeStream(of: Void.self, bufferingPolicy: .bufferingNewest(1))
         (self.changes, clock) = (changes, maps.clock)
@@ -60,23 +62,32 @@ package final class Invalidations: Sendable {
         try? await steps.persist()
     }
 
-    /// Applies invalidations to this node and starts their broadcast; `flush` waits for it.
-    package func publish(_ entries: [Invalidation]) async {
+    /// Applies invalidations to this node, and waits until every later `catchUp` finds them and the `peers` have them.
+    ///
+    /// All other members get them in one message, for which nothing waits.
+    package func publish(_ entries: [Invalidation], alsoAt peers: [PeerID] = []) async {
         guard !entries.isEmpty else { return }
-        lastBroadcast.withLock { $0 = steps.broadcast(entries) }
-        await apply(entries)
+        _ = try? await steps.publish(entries, alsoAt: peers)
     }
 
-    /// Waits until every live peer has stored all that was published, or has timed out: 10 s at most.
-    package func flush() async { _ = await lastBroadcast.withLock { $0 }?.unconfirmed() }
+    /// Gets all that was published or revoked before at any node; returns false if that is not certain after `limit`.
+    package func catchUp(within limit: Duration) async -> Bool { await steps.catchUp(within: limit) }
 
-    /// Revokes results, waits for the live peers like `flush`, and returns the generation of the rule.
+    /// Returns a checksum of what a step's executor must know; one that `refreshes` looks up no result.
+    package func checksum(forStepThatRefreshes refreshes: Bool) -> UInt64 {
+        rules.checksum ^ (refreshes ? 0 : steps.checksum)
+    }
+
+    /// Gets all that a step's coordinator knows; returns false if neither that node nor the witnesses respond.
+    package func catchUp(with coordinator: PeerID) async -> Bool {
+        await steps.catchUp(with: coordinator) ? true : await catchUp(within: Self.quorumTimeout)
+    }
+
+    /// Revokes results, waits like `publish`, and returns the generation of the rule.
     package func revoke(_ selection: ResultSelection) async -> Int64 {
+        _ = await catchUp(within: Self.quorumTimeout)
         let rule = ResultRevocation(selection, generation: nextGeneration())
-        let broadcast = rules.broadcast([rule])
-        await rules.update { _ in [rule] }
-        try? await rules.persist()
-        _ = await broadcast.unconfirmed()
+        _ = try? await rules.publish([rule])
         return rule.generation
     }
 

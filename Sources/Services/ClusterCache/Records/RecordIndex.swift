@@ -83,12 +83,11 @@ package final class RecordIndex: RecordProvider {
 
     /// Invalidates, on all nodes, the results of these keys and everything derived from them.
     ///
-    /// Running builds produce the results again. Returns when all live nodes have acknowledged, after at most 10 s.
+    /// Running builds produce the results again. Returns when no later build can get them.
     package func revoke(_ keys: [CacheKey]) async {
         guard !keys.isEmpty else { return }
         let generation = invalidations.nextGeneration()
         await invalidations.publish(keys.map { Invalidation(key: $0, generation: generation, holder: nil) })
-        await invalidations.flush()
     }
 
     /// Returns the size of the layers of this node's own record, for a peer that may fetch them.

@@ -8,7 +8,7 @@ package protocol ResultUser: AnyObject, Sendable {
     var neededLocalLayers: Set<Digest> { get async }
     /// Whether the layer is part of any of its results, even one that no step awaits.
     func hasResult(with layer: Digest) async -> Bool
-    /// Applies new invalidations; their writer waits for it at every node.
+    /// Applies new invalidations; this node's later builds wait for it.
     func invalidated(_ invalidations: [Invalidation]) async
     /// Keeps later builds from sharing its results, which `cache revoke` may have selected.
     func resultsRevoked() async

@@ -47,16 +47,17 @@ package struct BlobAccess: Sendable {
         // What only this build's credentials could fetch counts for its scope alone.
         let scoped = BlobProof.image(root.digest, selection: selection, by: "\(supplier) for scope \(scope)")
         guard !proofs.contains(scoped) else { return false }
-        guard await !has([proof]) else { return true }
+        guard await !has([proof], about: root.digest) else { return true }
         let image = try await loader.load(root, for: platform, from: documents, access: self)
         try await require(layers: image.layers(limit: limit, of: provider.name), progress: progress)
         proofs.insert(provider.hasUsedForeignCredentials ? scoped : proof)
+        share([proof], about: root.digest)
         return !provider.hasUsedForeignCredentials
     }
 
     /// Requires proof of a manifest, config or other document.
     func require(document: Descriptor) async throws {
-        guard await !has([.supplied(document.digest, by: supplier)]) else { return }
+        guard await !has([.supplied(document.digest, by: supplier)], about: document.digest) else { return }
         try await prove(document, progress: { _ in }) {
             let bytes = try await provider.document(document, bytesMax: ImageLoader.documentBytesMax)
             try loader.content.put(bytes, expected: document.digest)
@@ -73,21 +74,28 @@ package struct BlobAccess: Sendable {
         layers: [(Descriptor, Digest)], progress: @escaping OperationContext.Progress
     ) async throws {
         try ImageLoader.checkTypes(of: layers, in: provider.name)
-        let wanted = layers.flatMap { [BlobProof.supplied($0.digest, by: supplier), .diffID($1, of: $0.digest)] }
-        guard await !has(wanted) else { return }
         var seen: Set<BlobProof> = []
         let distinct = layers.filter { seen.insert(.diffID($1, of: $0.digest)).inserted }
         _ = try await distinct.concurrentMap(limit: ImageLoader.parallelMax) { blob, diffID in
+            let wanted = [BlobProof.supplied(blob.digest, by: supplier), .diffID(diffID, of: blob.digest)]
+            guard await !has(wanted, about: blob.digest) else { return }
             try await require(blob: blob, progress: progress)
             try await require(diffID, of: blob, progress: progress)
+            share(wanted, about: blob.digest)
         }
     }
 
     /// Whether this node or its peers have all of the proofs.
-    private func has(_ wanted: [BlobProof]) async -> Bool {
+    private func has(_ wanted: [BlobProof], about subject: Digest) async -> Bool {
         let missing = wanted.filter { !proofs.contains($0) }
-        if !missing.isEmpty { await cluster?.sharing.fetchProofs(missing) }
+        if !missing.isEmpty { await cluster?.sharing.fetchProofs(missing, about: subject) }
         return missing.allSatisfy(proofs.contains)
+    }
+
+    /// Shares those of the proofs that this node has.
+    private func share(_ candidates: [BlobProof], about subject: Digest) {
+        let verified = candidates.filter(proofs.contains)
+        if !verified.isEmpty { cluster?.sharing.shareProofs(verified, about: subject) }
     }
 
     private func prove(
@@ -96,7 +104,7 @@ package struct BlobAccess: Sendable {
         let proof = BlobProof.supplied(blob.digest, by: supplier)
         guard !proofs.contains(proof) else { return }
         // If the blob is new to the cluster, its one pull leaves the proof with the node that made it.
-        if try await fetchThroughCluster(blob, progress: progress), await has([proof]) { return }
+        if try await fetchThroughCluster(blob, progress: progress), await has([proof], about: blob.digest) { return }
         try await download()
         if !provider.hasUsedForeignCredentials { proofs.insert(proof) }
     }

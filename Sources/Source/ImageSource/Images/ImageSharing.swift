@@ -13,8 +13,10 @@ package protocol ImageSharing: Sendable {
     ///
     /// Only resolutions that `reader` may use qualify.
     func resolutionFromPeers(of reference: Reference, to reader: ResolutionCache.Client) async -> CachedResolution?
-    /// Copies those of the proofs that a peer has to this node.
-    func fetchProofs(_ wanted: [BlobProof]) async
+    /// Copies proofs to this node from the few peers that keep those about a blob or an image.
+    func fetchProofs(_ wanted: [BlobProof], about subject: Digest) async
+    /// Starts to send verified proofs to those peers.
+    func shareProofs(_ verified: [BlobProof], about subject: Digest)
 }
 
 /// The registry and credentials from which a blob is pulled if no peer has it.

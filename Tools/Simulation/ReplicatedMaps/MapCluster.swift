@@ -1,9 +1,9 @@
-import ClusterModel
-import ReplicatedState
+internal import ClusterModel
+internal import ReplicatedState
 
 /// A last-writer-wins entry that expires.
 struct Note: ReplicatedEntry, Hashable {
-    let key: UInt8
+    let key: UInt16
     /// The writer's wall clock in seconds, or more if it knew a later version.
     var generation: UInt32
     var writer: UInt16 = 0
@@ -37,6 +37,7 @@ final class MapCluster {
     static let maps = ["a", "b"]
     private static let tick = Duration.milliseconds(10)
     private static let callTimeout = Duration.seconds(5)
+    private static let retryDelay = Duration.milliseconds(250)
 
     final class Node {
         let number: Int
@@ -46,12 +47,18 @@ final class MapCluster {
         var isUp = false
         /// Rises with each crash, which ends the node's calls and timers.
         var boot = 0
+        /// The time of its last start.
+        var bootID: UInt64 = 0
         /// Nodes reach only those on the same side of a partition.
         var side = 0
         var skewSeconds = 0
         /// The members that it considers live, including itself.
         var members: [PeerID] = []
         var finished: [UInt64: ([PeerID]) -> Void] = [:]
+        /// Each gets whether its read or write has a quorum.
+        var decided: [UInt64: (Bool) -> Void] = [:]
+        /// What it has sent and received.
+        var (messages, bytes) = (0, 0)
 
         init(_ number: Int) {
             self.number = number
@@ -62,14 +69,19 @@ final class MapCluster {
         var contents: [String: any ReplicaContents] { replicas.mapValues { $0 } }
         var checksums: [UInt64?] { MapCluster.maps.map { replicas[$0]?.checksum } }
 
-        func note(_ key: UInt8, in map: String = "a") -> Note? { replicas[map]?.table[key] }
+        func note(_ key: UInt16, in map: String = "a") -> Note? { replicas[map]?.table[key] }
     }
 
     struct Counts: Equatable {
         var broadcasts = 0
         var comparisons = 0
-        /// All calls, including those above.
+        /// All requests, including those above.
         var calls = 0
+    }
+
+    /// The maps from which a peer answers the requests of one comparison.
+    private final class Snapshot {
+        var maps: [String: any ReplicaContents] = [:]
     }
 
     let nodes: [Node]
@@ -77,25 +89,35 @@ final class MapCluster {
     /// The shares of messages that are lost, and of writes that fail halfway, in percent.
     var (loss, failedWrites) = (0, 0)
     var runsAntiEntropy = false
+    /// Whether the maps are essential.
+    var spreadsNews = true
     var counts = Counts()
+    /// The writes that had their quorum, and the number of later reads that had one too, but missed such a write.
+    private(set) var decidedWrites: [(map: String, note: Note)] = []
+    private(set) var staleReads = 0
+    /// The longest time until a read or a write was decided.
+    private(set) var longestWait = Duration.zero
     private var ticks = 0
     private var actions: [Int: [() -> Void]] = [:]
-    private var broadcastCount: UInt64 = 0
+    private var lastNumber: UInt64 = 0
 
-    /// Starts all nodes at once.
-    init(_ count: Int, seed: UInt64) {
+    /// Starts all nodes at once, except for the `absent` ones.
+    init(_ count: Int, absent: Set<Int> = [], seed: UInt64) {
         nodes = (0..<count).map(Node.init)
         random = SplitMix64(seed: seed)
-        let members = nodes.map(\.id)
-        for node in nodes {
+        let present = nodes.filter { !absent.contains($0.number) }
+        let members = present.map(\.id)
+        for (index, node) in present.enumerated() {
             start(node)
             node.members = members
             // A node without entries does the same for one new member as for all.
-            handle(.memberAppeared(members[(node.number + 1) % count]), at: node)
+            handle(.memberAppeared(members[(index + 1) % members.count]), at: node)
         }
     }
 
     var hasConverged: Bool { Set(nodes.map(\.checksums)).count == 1 }
+
+    var elapsed: Duration { Self.tick * ticks }
 
     func below(_ limit: Int) -> Int { Int(random.next() % UInt64(limit)) }
 
@@ -118,12 +140,14 @@ final class MapCluster {
 
     // MARK: Faults
 
-    func crash(_ node: Node) { (node.isUp, node.boot, node.finished) = (false, node.boot + 1, [:]) }
+    func crash(_ node: Node) {
+        (node.isUp, node.boot, node.finished, node.decided) = (false, node.boot + 1, [:], [:])
+    }
 
     func start(_ node: Node) {
         node.core = MapReplication(selfID: node.id, random: SplitMix64(seed: random.next()))
         for map in Self.maps { node.replicas[map] = Replica(file: node.files[map]) }
-        (node.isUp, node.members) = (true, [node.id])
+        (node.isUp, node.members, node.bootID) = (true, [node.id], UInt64(ticks))
         antiEntropy(at: node, after: .seconds(1 + below(30)))
     }
 
@@ -142,6 +166,7 @@ final class MapCluster {
             }
             node.members = members
             for peer in appeared ?? [] { handle(.memberAppeared(peer), at: node) }
+            if before.count + (appeared?.count ?? 0) > members.count { handle(.memberLost, at: node) }
         }
     }
 
@@ -150,7 +175,7 @@ final class MapCluster {
     /// Writes a note; `finished` gets the members that have not confirmed it.
     @discardableResult
     func publish(
-        _ key: UInt8, in map: String = "a", at node: Node, ttl: UInt32? = nil, padding: Int = 0,
+        _ key: UInt16, in map: String = "a", at node: Node, toAll: Bool = true, ttl: UInt32? = nil, padding: Int = 0,
         finished: @escaping (Note, [PeerID]) -> Void = { _, _ in }
     ) -> (note: Note, isStored: Bool) {
         let generation = max(seconds(at: node), (node.note(key, in: map)?.generation ?? 0) + 1)
@@ -158,10 +183,35 @@ final class MapCluster {
             key: key, generation: generation, writer: UInt16(node.number),
             expires: ttl.map { seconds(at: node) + $0 } ?? .max, padding: padding)
         node.replicas[map]?.merge([note])
-        broadcastCount += 1
-        node.finished[broadcastCount] = { finished(note, $0) }
-        handle(.published(broadcastCount, [MapItem(map: map, entry: note.encoded)]), at: node)
+        let number = newQuorum(at: node) { cluster, isReached in
+            if isReached { cluster.decidedWrites.append((map, note)) }
+        }
+        node.finished[number] = { finished(note, $0) }
+        handle(.published(number, [MapItem(map: map, entry: note.encoded)], toAll: toAll, required: []), at: node)
         return (note, persist(node))
+    }
+
+    /// Catches up with some maps, and tries again until that has a quorum.
+    func read(_ maps: [String], at node: Node, then: @escaping () -> Void = {}) {
+        let earlier = decidedWrites.filter { maps.contains($0.map) }
+        let number = newQuorum(at: node) { cluster, isReached in
+            guard isReached else {
+                return cluster.after(Self.retryDelay, at: node) { $0.read(maps, at: node, then: then) }
+            }
+            let isCurrent = earlier.allSatisfy { node.note($1.key, in: $0).map($1.supersedes) == false }
+            if !isCurrent { cluster.staleReads += 1 }
+            then()
+        }
+        handle(.readRequested(number, maps: maps), at: node)
+    }
+
+    private func newQuorum(at node: Node, then: @escaping (MapCluster, _ isReached: Bool) -> Void) -> UInt64 {
+        lastNumber += 1
+        node.decided[lastNumber] = { [unowned self, start = elapsed] isReached in
+            longestWait = max(longestWait, elapsed - start)
+            then(self, isReached)
+        }
+        return lastNumber
     }
 
     func removeExpired(at node: Node) {
@@ -172,8 +222,10 @@ final class MapCluster {
     }
 
     func handle(_ event: MapReplication.Event, at node: Node) {
-        let effects = node.core.handle(event, at: .zero + Self.tick * ticks) {
-            .init(members: node.members, hasEntries: node.replicas.values.contains { $0.count > 0 })
+        let effects = node.core.handle(event, at: .zero + elapsed) {
+            .init(
+                members: node.members, bootIDs: node.members.map { nodes[Int($0.rawValue)].bootID },
+                hasEntries: node.replicas.values.contains { $0.count > 0 })
         }
         for effect in effects {
             switch effect {
@@ -181,7 +233,18 @@ final class MapCluster {
             case .finish(let number, let unconfirmed): node.finished.removeValue(forKey: number)?(unconfirmed)
             case .compare(let peer):
                 counts.comparisons += 1
-                advance(MapComparison(node.contents), at: node, with: peer)
+                advance(MapComparison(node.contents), at: node, with: peer, Snapshot()) { complete in
+                    complete.map { .compared(with: peer, isPeerCurrent: $0.isPeerCurrent) }
+                        ?? .comparisonFailed(with: peer)
+                }
+            case .pull(let number, let maps, let peer):
+                let comparison = MapComparison(node.contents.filter { maps.contains($0.key) }, onlyFetches: true)
+                advance(comparison, at: node, with: peer, Snapshot(), answered: .pullAnswered(number, by: peer)) {
+                    .pulled(number, from: peer, isComplete: $0 != nil)
+                }
+            case .startGrace(let number):
+                after(Quorums.gracePeriod, at: node) { $0.handle(.graceElapsed(number), at: node) }
+            case .decide(let number, let lacking): node.decided.removeValue(forKey: number)?(lacking.isEmpty)
             case .wake(let delay): after(delay, at: node) { $0.handle(.woke, at: node) }
             case .markCurrent: break
             }
@@ -191,45 +254,52 @@ final class MapCluster {
     private func send(_ messages: ArraySlice<MapMessage>, from node: Node, to peer: PeerID) {
         guard let message = messages.first else { return handle(.sent(to: peer, isConfirmed: true), at: node) }
         counts.broadcasts += 1
-        call(peer, message, from: node) { cluster, reply in
+        call(peer, message, from: node, Snapshot()) { cluster, reply in
             guard reply == .stored else { return cluster.handle(.sent(to: peer, isConfirmed: false), at: node) }
             cluster.send(messages.dropFirst(), from: node, to: peer)
         }
     }
 
-    private func advance(_ comparison: MapComparison, at node: Node, with peer: PeerID) {
-        guard let request = comparison.request else {
-            return handle(.compared(with: peer, isPeerCurrent: comparison.isPeerCurrent), at: node)
-        }
-        call(peer, request, from: node) { cluster, reply in
+    /// Runs a comparison; `ended` gets it if it is complete, and nil if a request fails.
+    private func advance(
+        _ comparison: MapComparison, at node: Node, with peer: PeerID, _ snapshot: Snapshot,
+        answered: MapReplication.Event? = nil, ended: @escaping (MapComparison?) -> MapReplication.Event
+    ) {
+        guard let request = comparison.request else { return handle(ended(comparison), at: node) }
+        call(peer, request, from: node, snapshot) { cluster, reply in
             var next = comparison
             if let reply { _ = cluster.merge(reply, at: node) }
             guard let reply, (try? next.receive(reply, node.contents)) != nil else {
-                return cluster.handle(.comparisonFailed(with: peer), at: node)
+                return cluster.handle(ended(nil), at: node)
             }
-            cluster.advance(next, at: node, with: peer)
+            if let answered { cluster.handle(answered, at: node) }
+            cluster.advance(next, at: node, with: peer, snapshot, ended: ended)
         }
     }
 
     /// Makes a call, whose reply is nil if it fails.
     private func call(
-        _ peer: PeerID, _ request: MapMessage, from node: Node, then: @escaping (MapCluster, MapMessage?) -> Void
+        _ peer: PeerID, _ request: MapMessage, from node: Node, _ snapshot: Snapshot,
+        then: @escaping (MapCluster, MapMessage?) -> Void
     ) {
         counts.calls += 1
         let server = nodes[Int(peer.rawValue)]
         after(Self.tick * (1 + below(3)), at: node) { cluster in
             var reply: MapMessage?
-            if server.isUp, server.side == node.side, let request = cluster.transmit(request),
+            if server.isUp, server.side == node.side, let request = cluster.transmit(request, [node, server]),
                 cluster.merge(request, at: server)
             {
-                reply = request.reply(from: server.contents, isCurrent: server.core.isCurrent).flatMap(cluster.transmit)
+                if case .compare = request { snapshot.maps = request.differing(among: server.contents) }
+                reply = request.reply(from: snapshot.maps, isCurrent: server.core.isCurrent)
+                    .flatMap { cluster.transmit($0, [node, server]) }
             }
             cluster.after(reply == nil ? Self.callTimeout : Self.tick, at: node) { [reply] in then($0, reply) }
         }
     }
 
-    private func transmit(_ message: MapMessage) -> MapMessage? {
+    private func transmit(_ message: MapMessage, _ ends: [Node]) -> MapMessage? {
         let bytes = message.encoded
+        for node in ends { (node.messages, node.bytes) = (node.messages + 1, node.bytes + bytes.count) }
         return below(100) < loss || bytes.count > PeerStreamLimits.messageBytesMax
             ? nil : try? MapMessage(decoding: bytes)
     }
@@ -243,7 +313,7 @@ final class MapCluster {
             if node.replicas[item.map]?.merge([note]).isNews == true { isNews = true }
         }
         if case .broadcast = message { isNews = false }
-        if isNews { handle(.learned, at: node) }
+        if isNews, spreadsNews { handle(.learned, at: node) }
         return persist(node)
     }
 
