@@ -125,7 +125,7 @@ class Cluster:
 
     def build(self, kind, number, library, node):
         """Returns the seconds that a build takes, and checks its output."""
-        name = f"{self.size}-{kind}{number}"
+        name = f"{self.size}-{kind}-{number}"
         directory = self.work / name
         directory.mkdir()
         fetch = "wget -qO /{0} http://{2}:{3}/{1}".format
@@ -185,9 +185,9 @@ class Cluster:
         self.wait_for_members()
         run(*self.command("cordon", bystander), f"n{bystander}")
         for kind in KINDS:
-            usual = self.build(kind, "-usual", 0, 0)
+            usual = self.build(kind, "usual", 0, 0)
             with self.frozen(bystander):
-                frozen = self.build(kind, "-frozen", 0, 0)
+                frozen = self.build(kind, "frozen", 0, 0)
             self.record(f"seconds of a build: {kind}", usual)
             self.record(f"... beside a frozen node: {kind}", frozen, usual + 1 if is_timed else None)
         for command in ["du"], ["history", "ls"], ["status"]:
