@@ -40,7 +40,9 @@ final class MemoryHistory: BuildHistory {
     func begin(_ entry: HistoryEntry) { put(entry) }
     func reserve(_ reference: String, for scope: CacheScope) -> CacheScope? { entries(of: [reference]).first?.scope }
     func newBlob() -> any HistoryBlobWriter { Writer(self) }
-    func keepImage(_ root: Descriptor) -> [HistoryBlob] { [HistoryBlob(digest: root.digest, size: root.size)] }
+    func keepImage(_ root: Descriptor, holders: [PeerID]) -> [HistoryBlob] {
+        [HistoryBlob(digest: root.digest, size: root.size)]
+    }
     func finish(_ entry: HistoryEntry) { put(entry) }
 
     func finishReplicated(_ entry: HistoryEntry) { put(entry) }

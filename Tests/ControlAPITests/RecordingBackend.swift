@@ -210,6 +210,7 @@ final class RecordingBuild: BuildHandle {
     }
 
     var exportResponses: [Int: [String: String]] { state.withLock { $0.exportResponses } }
+    var exportNodes: [PeerID] { [] }
 
     func untilStopped<Value: Sendable>(
         _ body: @escaping @Sendable () async throws -> Value

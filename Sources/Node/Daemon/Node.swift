@@ -338,11 +338,11 @@ package final class Node: Sendable {
         let store = try HistoryStore(root: stores.root + "/history", limits: limits, logger: logger) {
             stores.corruption.record(.blob, $0)
         }
-        return ClusterHistory(store: store, own: own, dialer: dialer, jobs: jobs, logger: logger) { document in
+        return ClusterHistory(store: store, own: own, dialer: dialer, jobs: jobs, logger: logger) { document, holders in
             let use = stores.blobs.lease()
             defer { use.end() }
             // The image may have been exported on the node that holds its layers.
-            _ = try await blobs.fetchFromPeers(document)
+            _ = try await blobs.fetchFromPeers(document, holders: holders)
             return try stores.blobs.read(document.digest, maximum: document.size)
         }
     }

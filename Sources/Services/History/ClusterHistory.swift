@@ -15,7 +15,7 @@ internal import Tasks
 /// node lists the records of all live nodes.
 package final class ClusterHistory: BuildHistory, NodeComponent {
     /// Reads a manifest or configuration from any node of the cluster.
-    package typealias DocumentReader = @Sendable (Descriptor) async throws -> [UInt8]
+    package typealias DocumentReader = @Sendable (Descriptor, _ holders: [PeerID]) async throws -> [UInt8]
 
     /// The delays before the attempts to replicate a new record; after the last one, `run` takes over.
     static let replicationBackoff: [Duration] = [.zero, .seconds(2), .seconds(20)]
@@ -83,9 +83,10 @@ package final class ClusterHistory: BuildHistory, NodeComponent {
 
     package func newBlob() throws -> any HistoryBlobWriter { HistoryBlobIngest(writer: try store.blobs.ingest()) }
 
-    package func keepImage(_ root: Descriptor) async throws -> [HistoryBlob] {
+    package func keepImage(_ root: Descriptor, holders: [PeerID]) async throws -> [HistoryBlob] {
         var kept: [HistoryBlob] = []
-        try await ImageDocuments.walk(from: root, read: readDocument) { document, bytes in
+        let read = { [readDocument] (document: Descriptor) in try await readDocument(document, holders) }
+        try await ImageDocuments.walk(from: root, read: read) { document, bytes in
             try store.blobs.put(bytes, expected: document.digest)
             kept.append(HistoryBlob(digest: document.digest, size: Int64(bytes.count)))
         }

@@ -10,7 +10,8 @@ package enum ImageDocuments {
 
     /// Passes each document with its bytes to `body`, starting with `root`.
     package static func walk(
-        from root: Descriptor, read: ClusterHistory.DocumentReader, _ body: (Descriptor, [UInt8]) throws -> Void
+        from root: Descriptor, read: (Descriptor) async throws -> [UInt8],
+        _ body: (Descriptor, [UInt8]) throws -> Void
     ) async throws {
         var pending = [root]
         var seen: Set<Digest> = []

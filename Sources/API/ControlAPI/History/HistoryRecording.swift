@@ -232,7 +232,7 @@ final class HistoryRecording: Sendable {
                 continue
             }
             let image = try JSONDecoder().decode(Descriptor.self, from: json)
-            for blob in try await history.keepImage(image) { draft.add(blob) }
+            for blob in try await history.keepImage(image, holders: build.exportNodes) { draft.add(blob) }
             let descriptor = Moby_Buildkit_V1_Descriptor.with {
                 $0.mediaType = image.mediaType
                 $0.digest = image.digest.description

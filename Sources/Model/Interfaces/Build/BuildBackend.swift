@@ -86,6 +86,8 @@ package protocol BuildHandle: AnyObject, Sendable {
     ///
     /// `run` returns them merged.
     var exportResponses: [Int: [String: String]] { get }
+    /// The peers that have run an exporter, and so have the documents of its image.
+    var exportNodes: [PeerID] { get }
     /// Returns each platform's provenance for the history record, by platform id.
     ///
     /// The id of a single-platform result is empty.

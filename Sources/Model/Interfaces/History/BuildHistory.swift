@@ -98,8 +98,8 @@ package protocol BuildHistory: BuildRecords {
     /// - Returns: the scope that has used or reserved the reference first; nil if it is new.
     func reserve(_ reference: String, for scope: CacheScope) async -> CacheScope?
     func newBlob() throws -> any HistoryBlobWriter
-    /// Stores the manifests and configs of an exported image, without its layers.
-    func keepImage(_ root: Descriptor) async throws -> [HistoryBlob]
+    /// Stores the manifests and configs of an exported image, without its layers; `holders` are asked first.
+    func keepImage(_ root: Descriptor, holders: [PeerID]) async throws -> [HistoryBlob]
     /// Stores the record of a finished build; it is replicated in the background.
     func finish(_ entry: HistoryEntry) async throws
     /// Like `finish`, but waits briefly for a replica, so that the record outlives this node.

@@ -47,6 +47,7 @@ final class Build: BuildHandle {
     private let onEnd: @Sendable (Build) async -> Void
     private let isOver = Atomic(false)
     private let exports = Mutex<[Int: [String: String]]>([:])
+    private let exporters = Mutex<[PeerID]>([])
     /// Nil until writing has started.
     private let provenance = Mutex<Promise<[String: RecordedStatement]>?>(nil)
     /// Captured at the end of the build, for the history record.
@@ -412,6 +413,10 @@ final class Build: BuildHandle {
     var exportResponses: [Int: [String: String]] { exports.withLock(\.self) }
 
     func recordExport(_ index: Int, _ response: [String: String]) { exports.withLock { $0[index] = response } }
+
+    var exportNodes: [PeerID] { exporters.withLock(\.self) }
+
+    func recordExport(at node: PeerID) { exporters.withLock { $0.append(node) } }
 
     func abandon(reason: String) async { await end(failure: reason) }
 

@@ -200,6 +200,7 @@ struct Export: Sendable {
             do {
                 let outcome = try await node.exports.export(request, at: holder, progress: progress)
                 build.progress.addExport(outcome.moved)
+                build.recordExport(at: holder)
                 return outcome.response
             } catch let error as BuildError {
                 throw error
