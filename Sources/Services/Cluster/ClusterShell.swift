@@ -349,8 +349,7 @@ extension ClusterShell {
             }
         } catch {
             switch error {
-            case PeerCallError.silent, PeerCallError.timedOut, WireError.unreachable, WireError.handshakeFailed,
-                WireError.linkBroken:
+            case PeerCallError.timedOut, WireError.unreachable, WireError.handshakeFailed, WireError.linkBroken:
                 await recordMiss(of: peer)
             default: break
             }
@@ -372,6 +371,7 @@ extension ClusterShell {
     private func waitUntilSilent(_ peer: PeerID, for timeout: Duration) async throws {
         if !isDoubted(peer) { try await Task.sleep(for: Self.pingDelay) }
         while try await answersPing(peer, within: timeout) { try await Task.sleep(for: Self.pingDelay) }
+        recordMiss(of: peer)
     }
 
     /// A handshake that completes in time counts as an answer.
