@@ -49,7 +49,7 @@ import Testing
                 await cold.digests.holders(of: keys).allSatisfy { !$0.isEmpty }
             }
             // With a link, the record is requested together with the query, and must not be requested again.
-            let link = try await cold.cluster.open(.times, to: holder.cluster.selfID)
+            let link = try await cold.cluster.open(.profiles, to: holder.cluster.selfID)
             link.reset()
             let peers = [cold.cluster.selfID, holder.cluster.selfID]
             #expect(await cold.cluster.linked(among: peers) == [holder.cluster.selfID])

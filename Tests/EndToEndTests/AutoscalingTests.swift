@@ -70,6 +70,27 @@ extension EndToEnd {
             }
         }
 
+        @Test func `a step that is too large for all nodes waits for a larger one, and autoscalers see its memory`()
+            async throws
+        {
+            try await withWorkspace { workspace in
+                let cluster = try await TestCluster.start(
+                    ["a"], in: workspace,
+                    more: ["--http", "127.0.0.1:0", "--placement-timeout", "5m", "--step-memory-total", "32MiB"])
+                let a = try cluster["a"]
+                let context = try workspace.context("FROM base\nRUN dd if=/dev/zero of=/dev/null bs=100M count=1")
+                let build = try a.startBuild(context, base: cluster.base)
+                try await Self.expect(Load(queued: 1, slots: 2, demand: 1), "?memory-above=32MiB", at: a, in: workspace)
+                try await Self.expect(Load(), "?memory-above=1GiB", at: a, in: workspace)
+                let large = try TestNode(
+                    "large", in: workspace, join: [try await a.peerAddress()], keyFile: workspace.path + "/key",
+                    more: ["--step-memory-total", "512MiB"])
+                try await large.start()
+                let result = try await build.end()
+                #expect(result.status == 0 && result.errors.contains("MiB of memory"), "\(result.errors)")
+            }
+        }
+
         @Test(arguments: ["0s", "1s"]) func `without a node the build fails after the placement timeout`(
             timeout: String
         )

@@ -71,4 +71,14 @@ struct SeedBalancerTests {
         #expect(payload.load.unplaced.counts == ["arm64": 3, "loong64": 96])
         #expect(payload.load.differsSignificantly(after: GossipCodecTests.load))
     }
+
+    @Test func `a node's memory and the needs of its steps are gossiped, rounded up to MiB`() throws {
+        var payload = GossipCodecTests.payload
+        payload.load.memory = NodeMemory(totalBytes: (7 << 30) + 1, untrustedBytes: 1 << 30)
+        payload.load.demand.add(bytes: 200 << 20, cpus: 0.25, isRunning: false)
+        payload.load = payload.load.rounded
+        #expect(try GossipCodec.decode(GossipCodec.encode([GossipRecord.ping(payload)])) == [.ping(payload)])
+        #expect(payload.load.memory?.totalBytes == 7_169 << 20 && payload.load.demand.queuedCPUs == 0.25)
+        #expect(payload.load.differsSignificantly(after: GossipCodecTests.load))
+    }
 }

@@ -1,3 +1,4 @@
+import Admission
 import CacheMap
 import ClusterModel
 import OCI
@@ -251,12 +252,12 @@ import Testing
     @Test func `a remote cache hit gets the measured run time and download rate`() {
         var queue = PlacementQueue(coordinator: Self.coordinator)
         let offer = RemoteCacheHit(place: "cache", bytes: 40_000_000)
-        #expect(queue.withEstimates(offer, step: "RUN make 1") == offer)
-        _ = queue.handle(.ran("RUN make 2", seconds: 3))
+        #expect(queue.withEstimates(offer, step: "RUN make 1", in: .root) == offer)
+        queue.profiles.update(StepName("RUN make 2"), in: .root, of: .root, at: 1) { $0.add(seconds: 3) }
         _ = queue.handle(.downloaded(bytes: 10_000_000, seconds: 1))
         // Too small to measure a rate.
         _ = queue.handle(.downloaded(bytes: 1_000, seconds: 1))
-        let withEstimates = queue.withEstimates(offer, step: "RUN make 1")
+        let withEstimates = queue.withEstimates(offer, step: "RUN make 1", in: .root)
         #expect(withEstimates.runSeconds == 3 && withEstimates.fetchSeconds == 4 && !withEstimates.isRunFaster)
     }
 }

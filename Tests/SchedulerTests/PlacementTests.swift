@@ -84,18 +84,4 @@ import Testing
         }
         #expect(Set(winners).count == 3)
     }
-
-    @Test func `run times are estimated by normalized name`() {
-        var estimates = RunTimeEstimates()
-        #expect(RunTimeEstimates.normalize("RUN make -j8  all") == RunTimeEstimates.normalize("RUN make -j16 all"))
-        #expect(estimates.expected("x") == DurationEstimate.defaultSeconds)
-        estimates.record("x", seconds: 10)
-        estimates.record("x", seconds: 20)
-        #expect(abs(estimates.expected("x") - 13) < 0.001)
-        // Invalid run times that a peer might send.
-        for seconds in [Double.nan, .infinity, -1] { estimates.record("x", seconds: seconds) }
-        estimates.record("y", seconds: .nan)
-        #expect(abs(estimates.expected("x") - 13) < 0.001)
-        #expect(estimates.expected("y") == DurationEstimate.defaultSeconds)
-    }
 }

@@ -45,7 +45,7 @@ import Testing
 
     /// Returns whether a step of 10 s moves to the only peer, which has its inputs.
     private func moves(wait: Double, isBusy: Bool, slowdown: Double = 1, resultBytes: Int64 = 0) -> Bool {
-        var estimate = DurationEstimate(seconds: 10, chainSeconds: 10)
+        var estimate = StepEstimate(seconds: 10, chainSeconds: 10)
         (estimate.segmentSeconds, estimate.resultBytes) = (10, resultBytes)
         let step = RebalancePolicy.Step(number: 1, since: .zero, inputs: [], estimate: estimate)
         var own = Candidate(peer: peer(1), slots: 1, running: 1, queued: 1, bytesToPull: 0)

@@ -1,3 +1,4 @@
+import Admission
 import ClusterModel
 import Scheduler
 import Testing
@@ -14,10 +15,9 @@ struct SlotQueueTests {
         var started: [Int] = []
         var refused: [Int] = []
 
-        init(slots: Int, spare: Int = 0, waitingMax: Int = 100, memory: Int64? = nil, peaks: [String: Int64] = [:]) {
+        init(slots: Int, spare: Int = 0, waitingMax: Int = 100, memory: Int64? = nil) {
             queue = SlotQueue(slots: slots, spareSlots: spare, waitingMax: waitingMax)
             send(.memoryChanged(bytes: memory))
-            for (name, peak) in peaks { send(.measured(name: name, peakBytes: peak)) }
         }
 
         mutating func send(_ event: SlotQueue.Event) {
@@ -46,6 +46,57 @@ struct SlotQueueTests {
             }
             now = end
         }
+    }
+
+    private static func step(
+        _ build: BuildID, bytes: Int64 = 0, cpus: Double? = nil, seconds: Double = 0, of account: Account = .root
+    ) -> SlotRequest {
+        var request = SlotRequest(build: build, estimate: StepEstimate(seconds: seconds, chainSeconds: 0))
+        request.estimate?.memoryBytes = bytes
+        request.estimate?.cpus = cpus
+        request.account = account
+        return request
+    }
+
+    @Test func `another team's small steps overtake a large step only for a while`() {
+        var bench = Bench(slots: 8, memory: 100)
+        let small = Self.step("small", bytes: 20, seconds: 10, of: Account(team: "shop"))
+        bench.ask(small)
+        bench.ask(Self.step("large", bytes: 90, of: Account(team: "bank")))
+        // Each small step arrives before the previous one ends.
+        var previous = 1
+        for _ in 0..<8 where !bench.started.contains(2) {
+            bench.pass(seconds: 5)
+            bench.ask(small)
+            bench.end(previous)
+            previous = bench.tickets
+        }
+        #expect(bench.started.starts(with: [1, 3, 4, 5, 6, 7, 2]))
+    }
+
+    @Test func `a step that ends in time overtakes a large step however long that has waited`() {
+        var bench = Bench(slots: 8, memory: 100)
+        bench.ask(Self.step("long", bytes: 50, seconds: 3_600))
+        bench.ask(Self.step("large", bytes: 90))
+        bench.pass(seconds: 60)
+        bench.ask(Self.step("short", bytes: 20, seconds: 10))
+        bench.ask(Self.step("longer", bytes: 20, seconds: 7_200))
+        #expect(bench.started == [1, 3])
+        let estimate = Self.step("", bytes: 40).estimate ?? StepEstimate(seconds: 0, chainSeconds: 0)
+        #expect(bench.queue.lacksMemory(for: 40, behind: []))
+        #expect(bench.queue.expectedWait(of: estimate, behind: [], at: bench.now) >= 10)
+        #expect(bench.queue.demand.queuedBytes == 110 && bench.queue.demand.largestBytes == 90)
+    }
+
+    @Test func `trusted steps with little CPU use lend their slots, unless the slots were set`() {
+        func started(cpus: Double?, lends: Bool = true, of account: Account = .root) -> Int {
+            var bench = Bench(slots: 4)
+            bench.queue = SlotQueue(slots: 4, lendsSlots: lends)
+            bench.ask(Self.step("a", cpus: cpus, of: account), times: 40)
+            return bench.started.count
+        }
+        #expect([nil, 8, 0.5, 0].map { started(cpus: $0) } == [4, 4, 8, 15])
+        #expect(started(cpus: 0, lends: false) == 4 && started(cpus: 0, of: Account(untrusted: ["shop", "pr-1"])) == 4)
     }
 
     @Test func `one high-priority build at a time gets the priority slot of a full node`() {
@@ -108,22 +159,22 @@ struct SlotQueueTests {
     }
 
     @Test func `a step waits until its memory fits, and is overtaken only by steps that leave room for it`() {
-        var bench = Bench(slots: 8, memory: 100, peaks: ["link": 70, "test": 20, "huge": 500])
-        bench.ask(SlotRequest(build: "a", name: "link"))
-        bench.ask(SlotRequest(build: "b", name: "link"))
-        bench.ask(SlotRequest(build: "c", name: "test"), times: 2)
-        bench.ask(SlotRequest(build: "d", name: "huge", memoryBytesMax: 5))
-        bench.ask(SlotRequest(build: "e", name: "huge"))
+        var bench = Bench(slots: 8, memory: 100)
+        bench.ask(Self.step("a", bytes: 70))
+        bench.ask(Self.step("b", bytes: 70))
+        bench.ask(Self.step("c", bytes: 20), times: 2)
+        bench.ask(Self.step("d", bytes: 5))
+        bench.ask(Self.step("e", bytes: 500))
         #expect(bench.queue.wait(of: 2) == .memory(bytes: 70))
         bench.end(1, 2, 3, 5, 4)
         #expect(bench.started == [1, 3, 5, 2, 4, 6])
     }
 
     @Test func `actual memory use counts when it exceeds the estimates`() {
-        var bench = Bench(slots: 2, memory: 100, peaks: ["link": 70])
-        bench.ask(SlotRequest(build: "a", name: "new"))
+        var bench = Bench(slots: 2, memory: 100)
+        bench.ask(SlotRequest(build: "a"))
         bench.send(.memoryHeld(bytes: 40))
-        bench.ask(SlotRequest(build: "b", name: "link"))
+        bench.ask(Self.step("b", bytes: 70))
         #expect(bench.queue.wait(of: 2) == .memory(bytes: 70))
     }
 
@@ -141,15 +192,15 @@ struct SlotQueueTests {
         var random = SplitMix64(seed: seed)
         func pick(_ count: Int) -> Int { Int(random.next() % UInt64(count)) }
         let (slots, spare) = (1 + pick(4), pick(3))
-        let peaks: [String: Int64] = ["0": 0, "1": 10, "2": 45, "3": 150]
-        var bench = Bench(slots: slots, spare: spare, waitingMax: 1_000, memory: 100, peaks: peaks)
+        let peaks: [Int64] = [0, 10, 45, 150]
+        var bench = Bench(slots: slots, spare: spare, waitingMax: 1_000, memory: 100)
         var requests: [Int: SlotRequest] = [:]
         var gone: Set<Int> = []
         var faults: [String] = []
         while bench.tickets < 100 || gone.count < bench.tickets {
             let running = bench.started.map(abs).filter { !gone.contains($0) }
             let steps = running.compactMap { requests[$0] }
-            let bytes = steps.reduce(0) { $0 + (peaks[$1.name] ?? 0) }
+            let bytes = steps.reduce(0) { $0 + $1.memoryBytes }
             if steps.count > slots + spare { faults.append("\(steps.count) run") }
             if steps.count > 1, bytes > 100 || steps.contains(where: \.isExclusive) { faults.append("\(steps)") }
             if steps.count(where: { $0.stepsMax != nil }) > 1 { faults.append("beyond the limit") }
@@ -160,7 +211,8 @@ struct SlotQueueTests {
                 let build = pick(6)
                 let request = SlotRequest(
                     build: "\(build)", isFromPeer: build < 3, priority: BuildPriority.allCases[pick(3)],
-                    stepsMax: build == 0 ? 1 : nil, name: "\(pick(4))", isExclusive: pick(20) == 0)
+                    stepsMax: build == 0 ? 1 : nil, isExclusive: pick(20) == 0,
+                    estimate: Self.step("", bytes: peaks[pick(4)]).estimate)
                 bench.ask(request)
                 requests[bench.tickets] = request
             } else if !running.isEmpty {

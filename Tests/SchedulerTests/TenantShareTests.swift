@@ -1,6 +1,7 @@
 import Admission
 import ClusterModel
 import Scheduler
+import Solver
 import Testing
 
 struct TenantShareTests {
@@ -27,16 +28,14 @@ struct TenantShareTests {
 
         /// Queues the only step of a new build, and returns whether it starts at once.
         @discardableResult
-        mutating func ask(_ account: Account, _ name: String = "", priority: BuildPriority = .normal) -> Bool {
+        mutating func ask(_ account: Account, bytes: Int64 = 0, priority: BuildPriority = .normal) -> Bool {
             accounts.append(account)
-            var request = SlotRequest(build: "\(accounts.count)", priority: priority, name: name)
+            var request = SlotRequest(build: "\(accounts.count)", priority: priority)
+            if bytes > 0 { request.estimate = StepEstimate(seconds: 0, chainSeconds: 0) }
+            request.estimate?.memoryBytes = bytes
             request.account = account
             send(.requested(accounts.count, request))
             return running[accounts.count] != nil
-        }
-
-        mutating func measure(_ name: String, _ bytes: Int64, of account: Account) {
-            send(.measured(name: name, peakBytes: bytes, tenant: account.tenant))
         }
 
         func count(of account: Account) -> Int { running.values.count { $0.tenant == account.tenant } }
@@ -81,10 +80,8 @@ struct TenantShareTests {
     @Test(arguments: [guest(), shop])
     func `the estimate of a sleeping step does not keep another team from its share of memory`(sleeper: Account) {
         var bench = Bench(slots: 4, memory: 200)
-        bench.measure("small", 30, of: Self.bank)
-        for name in ["small", "sleep"] { bench.measure(name, 200, of: sleeper) }
-        #expect([bench.ask(sleeper, "sleep"), bench.ask(sleeper, "sleep")] == [true, false])
-        #expect((0..<3).map { _ in bench.ask(Self.bank, "small") } == [true, true, true])
+        #expect([bench.ask(sleeper, bytes: 200), bench.ask(sleeper, bytes: 200)] == [true, false])
+        #expect((0..<3).map { _ in bench.ask(Self.bank, bytes: 30) } == [true, true, true])
     }
 
     @Test func `guests cannot fill the queue`() {

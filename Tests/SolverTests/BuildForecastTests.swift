@@ -15,9 +15,9 @@ import Testing
         let id = VertexID(digest: first.vertex)
         #expect(
             world.solver.estimate(of: id)
-                == DurationEstimate(seconds: 1, chainSeconds: 51, buildSeconds: 6, isSmall: true))
+                == StepEstimate(seconds: 1, chainSeconds: 51, buildSeconds: 6, isSmall: true))
         // The estimate's owner replies.
         world.send(.expected(build: "b", [new.vertex: 8]))
-        #expect(world.solver.estimate(of: id) == DurationEstimate(seconds: 1, chainSeconds: 9, buildSeconds: 14))
+        #expect(world.solver.estimate(of: id) == StepEstimate(seconds: 1, chainSeconds: 9, buildSeconds: 14))
     }
 }

@@ -1,3 +1,4 @@
+import Glibc
 import Testing
 
 @testable import Worker
@@ -28,6 +29,34 @@ struct MemoryMonitorTests {
             isUnified: false,
             after: ["memory.stat": "total_cache 100\ntotal_rss 0\n", "memory.max_usage_in_bytes": "700\n"])
         #expect([written, brief] == [MemoryUsage(peakBytes: 40), MemoryUsage(peakBytes: 600)])
+    }
+
+    @Test func `a peak between two samples counts only as far as page faults explain it`() {
+        func peak(_ isUnified: Bool, _ stat: String) -> Int64 {
+            let file = isUnified ? "memory.peak" : "memory.max_usage_in_bytes"
+            return use(isUnified: isUnified, after: ["memory.stat": stat, file: "\(200 << 20)\n"]).peakBytes >> 20
+        }
+        // A file that was written and deleted.
+        #expect(peak(false, "total_pgfault 10\n") == 0 && peak(true, "pgfault 10\nthp_fault_alloc 0\n") == 0)
+        #expect(peak(false, "total_pgfault 52000\n") == 200 && peak(true, "pgfault 110\nthp_fault_alloc 100\n") == 200)
+    }
+
+    @Test func `the wait for a CPU comes from the cgroup's pressure, or else from the machine's runnable threads`() {
+        let files = [
+            "/sys/fs/cgroup/node/step-1/cpu.pressure": "some avg10=1.00 total=2500000\nfull avg10=0.00 total=1\n",
+            "/proc/loadavg": "1.00 1.00 1.00 5/300 77\n",
+        ]
+        let waits = [true, false].map { isUnified in
+            var monitor = CPUWaitMonitor(Self.cgroup, isUnified: isUnified, cpus: 2) { files[$0] }
+            monitor.sample(elapsed: 1, cpuSeconds: 0.5)
+            return monitor.seconds
+        }
+        #expect(waits == [2.5, 0.5])
+    }
+
+    @Test func `usage is read from the processes if there is no cgroup`() {
+        let own = ProcessTreeUsage(of: getpid())
+        #expect(own.bytes > 1 << 20 && own.cpuSeconds > 0)
     }
 
     @Test func `an OOM kill is attributed to the step's own limit or to the node`() {

@@ -44,6 +44,8 @@ final class BuildChecker {
 
     func violate(_ text: @autoclosure () -> String) {
         guard cluster.outcome.violations.count < Self.violationsMax else { return }
+        // The other invariants assume that steps need nothing but a slot.
+        guard cluster.settings.mixed == nil || text().hasPrefix("ends") else { return }
         cluster.outcome.violations.append("\(text()), after \((cluster.now - .zero).nanoseconds / 1_000_000) ms")
     }
 
@@ -85,6 +87,9 @@ final class BuildChecker {
         switch result {
         case .success(let tree):
             cluster.outcome.images += 1
+            if cluster.isMeasuring {
+                cluster.outcome.usefulSeconds += cluster.workload[build].recorded.map(\.seconds).reduce(0, +)
+            }
             results.buildSucceeded(build, at: coordinator, with: tree)
         case .failure(let failure):
             cluster.outcome.failures.append(failure.message)

@@ -29,6 +29,10 @@ package struct BuildOutcome: Hashable, Sendable {
     package var seconds = 0.0
     /// The lower bound for any schedule: the longest critical path, or all work divided by the available slots.
     package var boundSeconds = 0.0
+    /// The steps of the measured builds of a `MixedWorkload` that were killed for lack of memory.
+    package var oomKills = 0
+    /// The time that the steps of those of its measured builds take that succeeded, each alone on a node.
+    var usefulSeconds = 0.0
     /// Each violation starts with the name of its invariant and a colon.
     package var violations: [String] = []
 
@@ -37,13 +41,16 @@ package struct BuildOutcome: Hashable, Sendable {
     /// The time as a multiple of the lower bound.
     package var ratio: Double { boundSeconds > 0 ? seconds / boundSeconds : 1 }
 
+    /// The seconds of steps of successful builds that the cluster completes per second.
+    package var throughput: Double { seconds > 0 ? usefulSeconds / seconds : 0 }
+
     /// Adds the results of another run.
     package mutating func add(_ other: BuildOutcome) {
         let counts = [
-            \Self.images, \.drains, \.smallBuilds, \.executions, \.repeats, \.moves, \.layersCollected,
+            \Self.images, \.drains, \.smallBuilds, \.executions, \.repeats, \.moves, \.layersCollected, \.oomKills,
         ]
         for count in counts { self[keyPath: count] += other[keyPath: count] }
-        for time in [\Self.waitSeconds, \.buildSeconds, \.smallSeconds, \.seconds, \.boundSeconds] {
+        for time in [\Self.waitSeconds, \.buildSeconds, \.smallSeconds, \.seconds, \.boundSeconds, \.usefulSeconds] {
             self[keyPath: time] += other[keyPath: time]
         }
         bytesMoved += other.bytesMoved

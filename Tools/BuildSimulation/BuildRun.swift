@@ -1,3 +1,4 @@
+internal import ClusterModel
 internal import Simulation
 
 /// Runs scripts of builds and faults on a simulated cluster; equal settings and scripts give equal outcomes.
@@ -41,11 +42,22 @@ package struct BuildRun: Sendable {
     package var speedPercents: [Int] = []
     /// If set, it replaces the random stages of each build.
     package var branches: Branches?
+    /// If set, it replaces the builds, and the nodes' slots.
+    var mixed: MixedWorkload?
 
     package init(seed: UInt64, nodes: Int, slots: Int = 2) {
         self.seed = seed
         self.nodes = nodes
         self.slots = slots
+    }
+
+    /// Returns the number of a node's slots, which is that of its CPUs.
+    func slots(of node: Int) -> Int { mixed?.nodes[node].cpus ?? slots }
+
+    /// Returns the memory that a node announces; nil if the scheduler ignores memory.
+    func announcedMemory(of node: Int) -> NodeMemory? {
+        guard let mixed, mixed.policy == .resources else { return nil }
+        return NodeMemory(totalBytes: mixed.nodes[node].memoryBytes, untrustedBytes: 0)
     }
 
     /// Returns the rate of a node's link in bytes per second.
@@ -64,7 +76,7 @@ package struct BuildRun: Sendable {
     ///
     /// - Throws: an error if the workload generates an invalid graph.
     package func run(_ script: BuildScript) throws -> BuildOutcome {
-        let workload = try BuildWorkload(seed: seed, requests: script.requests, branches: branches)
+        let workload = try BuildWorkload(seed: seed, requests: script.requests, branches: branches, mixed: mixed)
         let bound = max(workload.chainSeconds, seconds(for: workload.workSeconds, script))
         let tasks = DeterministicExecutor(seed: seed)
         var outcome = tasks.intercept {

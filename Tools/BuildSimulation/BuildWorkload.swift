@@ -21,6 +21,9 @@ struct BuildWorkload {
         /// False for image pulls.
         var takesSlot = true
         var isOfSmallBuild = false
+        /// The CPUs that it keeps busy.
+        var cpus = 1.0
+        var memoryBytes: Int64 = 0
     }
 
     struct Build {
@@ -33,6 +36,8 @@ struct BuildWorkload {
         /// Nil if it arrives when the previous build has returned.
         var arrivalSeconds: Double?
         var isSmall: Bool
+        /// The steps of a build of a `MixedWorkload`.
+        var recorded: [MixedWorkload.Step] = []
 
         var id: BuildID { BuildID("\(index)") }
     }
@@ -61,10 +66,12 @@ struct BuildWorkload {
     private var definition = Pb_Definition()
 
     /// Generates the builds of these requests; each graph is independent of which others are included.
-    init(seed: UInt64, requests: [BuildScript.Request], branches: BuildRun.Branches?) throws {
+    init(seed: UInt64, requests: [BuildScript.Request], branches: BuildRun.Branches?, mixed: MixedWorkload?) throws {
         self.branches = branches
         self.seed = seed
-        for request in requests { try addBuild(request) }
+        for request in requests {
+            if let mixed { try addBuild(request.number, of: mixed) } else { try addBuild(request) }
+        }
     }
 
     subscript(id: BuildID) -> Build {
@@ -150,6 +157,27 @@ struct BuildWorkload {
         builds.append(build)
     }
 
+    private mutating func addBuild(_ number: Int, of mixed: MixedWorkload) throws {
+        definition = Pb_Definition()
+        let steps = mixed.kinds[number % mixed.kinds.count]
+        var last = try add(
+            .with { $0.source.identifier = "docker-image://base" },
+            Cost(seconds: 0.1, bytes: 1_000_000, takesSlot: false))
+        for step in steps {
+            let cost = Cost(
+                seconds: step.seconds, bytes: 1_000_000, cpus: step.cpuSeconds / step.seconds,
+                memoryBytes: step.peakMemoryBytes)
+            last = try run("\(step.build): \(step.name)", on: [last], cost, environment: ["BUILD=\(number)"])
+        }
+        definition.def.append(try Pb_Op.with { $0.inputs = [Self.input(last)] }.serializedData())
+        builds.append(
+            Build(
+                index: builds.count, scope: .root, graph: try DefinitionGraph(definition),
+                target: Edge(vertex: last, output: 0),
+                arrivalSeconds: number < mixed.kinds.count ? 0 : mixed.startSeconds,
+                isSmall: false, recorded: steps))
+    }
+
     private mutating func addStages(of number: Int, on base: Digest, _ random: inout SplitMix64) throws -> Digest {
         if let branches {
             let cost = Cost(seconds: branches.seconds, bytes: branches.resultBytes)
@@ -175,8 +203,11 @@ struct BuildWorkload {
     }
 
     /// Adds a step that builds on the first input and reads the others.
-    private mutating func run(_ command: String, on inputs: [Digest], _ cost: Cost) throws -> Digest {
+    private mutating func run(
+        _ command: String, on inputs: [Digest], _ cost: Cost, environment: [String] = []
+    ) throws -> Digest {
         var operation = Pb_Op()
+        operation.exec.meta.env = environment
         operation.inputs = inputs.map(Self.input)
         operation.exec.meta.args = [Self.spelled(command)]
         operation.exec.mounts = inputs.indices.map { index in

@@ -2,8 +2,9 @@ package import ClusterModel
 
 /// A member's load, which each of its pings and acks carries.
 ///
-/// It takes 12 bytes, and 8 more while it has unplaced steps. Counts and sizes are rounded down to `LogScale`, locally
-/// too, so that all nodes see the same record.
+/// It takes 12 bytes, 6 to 24 more for `memory` and `demand`, and 8 more while it has unplaced steps. Those two are
+/// rounded to MiB and hundredths of CPUs, and other counts and sizes down to `LogScale`. That happens locally too, so
+/// that all nodes see the same record.
 package struct LoadRecord: Hashable, Sendable {
     /// The number of steps that may run at once.
     package var slots: UInt16 = 0
@@ -17,8 +18,12 @@ package struct LoadRecord: Hashable, Sendable {
     package var diskFree: UInt64 = 0
     /// Steps of the member's builds that wait for a node.
     package var unplaced = UnplacedSteps()
+    /// The memory that it allows steps; nil if unknown.
+    package var memory: NodeMemory?
+    /// The needs of its steps and of its unplaced ones.
+    package var demand = StepDemand()
     package var flags: Flags = []
-    /// The index of the native platform in the member's metadata; below 32.
+    /// The index of the native platform in the member's metadata; below 16.
     package var platform: UInt8 = 0
     /// Whether the member has recently found corrupt data in its store; the top bit of the platform's byte.
     package var hasFoundCorruption = false
@@ -86,7 +91,7 @@ package struct LoadRecord: Hashable, Sendable {
         loadClass != other.loadClass || slots != other.slots || running != other.running || queued != other.queued
             || flags != other.flags || platform != other.platform || keySet != other.keySet
             || hasFoundCorruption != other.hasFoundCorruption || hasActivities != other.hasActivities
-            || unplaced != other.unplaced
+            || unplaced != other.unplaced || memory != other.memory
     }
 
     /// Whether this record is newer than `other` of the same boot (serial numbers, RFC 1982).
@@ -103,9 +108,33 @@ package struct LoadRecord: Hashable, Sendable {
         return UInt16(LogScale.decode(LogScale.encode(value)))
     }
 
+    /// The largest encoded value of `memory` and `demand`, which takes four bytes.
+    private static let resourceMax = 1 << 26
+
+    /// `memory` and `demand` as they are encoded.
+    private var resources: [Int] {
+        get {
+            let sizes = [
+                memory?.totalBytes ?? 0, memory?.untrustedBytes ?? 0, demand.queuedBytes, demand.runningBytes,
+                demand.largestBytes,
+            ]
+            let cpus = Int(min(Double(Self.resourceMax), (demand.queuedCPUs * 100).rounded()))
+            return sizes.map { Int((StepUsage.clamped(bytes: $0) + (1 << 20) - 1) >> 20) } + [cpus]
+        }
+        set {
+            let bytes = newValue.map { Int64($0) << 20 }
+            memory = bytes[0] + bytes[1] > 0 ? NodeMemory(totalBytes: bytes[0], untrustedBytes: bytes[1]) : nil
+            (demand.queuedBytes, demand.runningBytes, demand.largestBytes) = (bytes[2], bytes[3], bytes[4])
+            demand.queuedCPUs = Double(newValue[5]) / 100
+        }
+    }
+
+    private var hasResources: Bool { memory != nil || demand != StepDemand() }
+
     /// The record as peers decode it.
     var rounded: LoadRecord {
         var record = self
+        if hasResources { record.resources = resources }
         record.slots = Self.count(LogScale.encode(UInt64(slots)))
         record.running = Self.count(LogScale.encode(UInt64(running)))
         record.queued = Self.count(LogScale.encode(UInt64(queued)))
@@ -124,8 +153,10 @@ package struct LoadRecord: Hashable, Sendable {
         writer.append(LogScale.encode(diskFree / Self.sizeUnit))
         writer.append(flags.rawValue)
         let states: UInt8 = (hasActivities ? 0x20 : 0) | (hasFoundCorruption ? 0x80 : 0)
-        writer.append(min(platform, 0x1F) | (unplaced.isEmpty ? 0 : 0x40) | states)
+        let parts: UInt8 = (hasResources ? 0x10 : 0) | (unplaced.isEmpty ? 0 : 0x40)
+        writer.append(min(platform, 0x0F) | parts | states)
         writer.append(keySet)
+        if hasResources { for value in resources { writer.appendVarint(value) } }
         if !unplaced.isEmpty { writer.append(unplaced.bytes) }
     }
 
@@ -139,10 +170,16 @@ package struct LoadRecord: Hashable, Sendable {
         diskFree = LogScale.decode(try reader.read()) * Self.sizeUnit
         flags = Flags(rawValue: try reader.read())
         let byte: UInt8 = try reader.read()
-        platform = byte & 0x1F
+        platform = byte & 0x0F
         hasActivities = byte & 0x20 != 0
         hasFoundCorruption = byte & 0x80 != 0
         keySet = try reader.read()
+        if byte & 0x10 != 0 {
+            var values = resources
+            for index in values.indices { values[index] = try reader.readVarint("resources", limit: Self.resourceMax) }
+            resources = values
+            guard hasResources else { throw .invalid(field: "resources") }
+        }
         guard byte & 0x40 != 0 else { return }
         unplaced.bytes = try reader.read()
         guard !unplaced.isEmpty else { throw .invalid(field: "unplaced steps") }

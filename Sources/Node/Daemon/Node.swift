@@ -150,7 +150,8 @@ package final class Node: Sendable {
         // Steps, for any coordinator.
         let stepSettings = settings.stepConfiguration(registry: registry, logger: logger)
         let slots = Slots.ofSteps(
-            count: settings.worker.slots, spare: settings.worker.spareSlots, in: stepSettings, clock: cluster.clock)
+            count: settings.worker.slots, spare: settings.worker.spareSlots, lendsSlots: settings.worker.lendsSlots,
+            in: stepSettings, clock: cluster.clock)
         var mountSettings = settings.mounts
         mountSettings.scopes = scopes
         let mountStore = try CacheMountStore(root: stores.root)
@@ -278,7 +279,7 @@ package final class Node: Sendable {
             SessionServer(session: { await solver.session(of: $0) }, hasClusterKey: hasClusterKey),
             contents,
             scheduler,
-            BackgroundTask { await scheduler.persistRunTimes(at: stores.root + "/step-times.json", logger: logger) },
+            BackgroundTask { await scheduler.persistProfiles(in: stores.root, logger: logger) },
             solver,
             history,
             dashboard,

@@ -49,6 +49,7 @@ struct LoadedConfiguration {
             let origin = value.origin ?? setting.flag.map { "--" + $0 } ?? setting.key
             problems += setting.apply(value.texts, to: &configuration, origin: origin)
         }
+        configuration.worker.lendsSlots = given[\.worker.slots] == nil
         configuration.registries = values.registries
         configuration.scopes.tables = values.scopes
         configuration.disk.policies = values.gcPolicies

@@ -68,7 +68,7 @@ struct EmbeddedNode {
             (configuration.name, configuration.root) = (name, root(environment))
             configuration.api.addresses = [.unix(path: socket)]
             configuration.cluster.bind.port = 0
-            configuration.worker.slots = CPULimit.count
+            (configuration.worker.slots, configuration.worker.lendsSlots) = (CPULimit.count, true)
             let running = try await RunningNode.start(
                 configuration.prepared(), logger: LogSetup.logger(level: .error, format: .text))
             return EmbeddedNode(address: .unix(path: socket), running: running, directory: directory)

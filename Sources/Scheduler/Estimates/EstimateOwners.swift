@@ -1,42 +1,34 @@
 package import ClusterModel
 internal import OCI
 
-/// Assigns each step's run time estimate to an owner node, through which all coordinators share their measurements.
+/// Assigns each step's profile to an owner node, through which all coordinators share their measurements.
 ///
-/// The owner of a normalized step name is found by rendezvous hashing. A coordinator reports each run to the owner, and
-/// queries it once for each unknown name. Nothing waits for an owner, and losing one only loses its estimates.
-package struct EstimateOwners: Sendable {
-    /// The maximum number of names in one round of queries.
-    ///
-    /// A graph with more new steps fills all slots in any order.
+/// A coordinator reports each run to the owner, and asks it about the steps that it does not know. Losing an owner
+/// loses only its copies.
+package enum EstimateOwners {
+    /// The maximum number of steps in one round of queries.
     package static let namesMax = 256
-    /// The maximum number of owners in one round of queries.
-    private static let ownersMax = 32
+    /// Names are divided into this many parts, so that the calls of a build do not grow with the cluster.
+    package static let shardCount: UInt64 = 8
 
-    private var queried: Set<String> = []
-
-    package init() {}
-
-    /// Returns the owner of a normalized name among all live members.
-    package static func owner(of name: String, among members: [PeerID]) -> PeerID? {
-        let digest = Digest.of(name.utf8)
+    /// Returns the owner of a step and of all similar ones, by rendezvous hashing among all live members.
+    package static func owner(of name: StepName, among members: [PeerID]) -> PeerID? {
+        let digest = Digest.of("estimates \(shard(of: name))".utf8)
         return members.lazy.map { (RendezvousHash.weight(of: $0, for: digest), $0) }.max { $0 < $1 }?.1
     }
 
-    /// Groups the normalized names that have not been queried before by the peer that owns them.
-    package mutating func queries(
-        for names: [String], coordinator: PeerID, peers: [PeerID]
-    ) -> [(owner: PeerID, names: [String])] {
-        guard !peers.isEmpty else { return [] }
-        if queried.count >= RunTimeEstimates.namesMax { queried = [] }
+    /// Groups names by the peer that owns them.
+    package static func queries(
+        for names: [StepName], coordinator: PeerID, peers: [PeerID]
+    ) -> [(owner: PeerID, names: [StepName])] {
         let members = peers + [coordinator]
-        var queries: [PeerID: [String]] = [:]
-        for name in names.filter({ !queried.contains($0) }).prefix(Self.namesMax) {
-            guard let owner = Self.owner(of: name, among: members), owner != coordinator,
-                queries[owner] != nil || queries.count < Self.ownersMax, queried.insert(name).inserted
-            else { continue }
-            queries[owner, default: []].append(name)
+        var queries: [PeerID: [StepName]] = [:]
+        for (_, part) in Dictionary(grouping: names.prefix(namesMax), by: shard).sorted(by: { $0.key < $1.key }) {
+            guard let owner = owner(of: part[0], among: members), owner != coordinator else { continue }
+            queries[owner, default: []] += part
         }
         return queries.sorted { $0.key < $1.key }.map { ($0.key, $0.value) }
     }
+
+    private static func shard(of name: StepName) -> UInt64 { SplitMix64.mix(name.similar) % shardCount }
 }

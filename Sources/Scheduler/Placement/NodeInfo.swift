@@ -17,6 +17,8 @@ package struct NodeInfo: Hashable, Sendable {
     package var labels: [String: String] = [:]
     /// The entitlements, emulators, devices and step network that the node offers.
     package var capabilities: NodeCapabilities = []
+    /// Nil if the node has not announced it yet.
+    package var memory: NodeMemory?
     package var slots: Int
     package var running: Int
     /// The number of steps waiting for a slot.

@@ -17,6 +17,10 @@ package struct Candidate: Hashable, Sendable {
     package var isRebalancing: Bool
     /// Whether the segment would start at once in a spare slot, regardless of the queue.
     package var offersSpareSlot = false
+    /// Whether the step's memory does not fit beside that of the node's steps, so that it would wait even for a free slot.
+    package var lacksMemory = false
+    /// The share of the node's CPUs that its running steps are expected to use; it can exceed 1.
+    package var cpuLoad = 0.0
     /// The expected wait for a slot, from the estimates of the steps on the node; nil if the node reported none.
     package var waitSeconds: Double?
     /// The bytes of input that the node has to fetch for an earlier step anyway.
@@ -40,7 +44,7 @@ package struct Candidate: Hashable, Sendable {
     }
 
     /// The slots that are available at once.
-    var freeSlots: Int { queued > 0 ? 0 : max(0, slots - running) }
+    var freeSlots: Int { queued > 0 || lacksMemory ? 0 : max(0, slots - running) }
 
     /// At most the assumed rate, which also applies to the asking node: a fast link must not make a peer seem closer.
     var pullRate: Double { min(linkRate ?? .infinity, Placement.assumedLinkRate) }
@@ -145,9 +149,9 @@ package enum Placement {
         let slots = Double(max(1, candidate.slots))
         let ahead = Double(candidate.running + candidate.queued) - slots + 1
         // With a free slot there is no wait. Otherwise the k-th queued step waits for k running steps to finish.
-        let wait = candidate.waitSeconds ?? ahead / slots * runSeconds
-        let delay = ahead > 0 && !candidate.offersSpareSlot ? wait : 0
-        let share = min(1, Double(candidate.running) / slots)
+        let wait = candidate.waitSeconds ?? max(1, ahead) / slots * runSeconds
+        let delay = candidate.lacksMemory || (ahead > 0 && !candidate.offersSpareSlot) ? wait : 0
+        let share = min(1, max(Double(candidate.running) / slots, candidate.cpuLoad))
         let penalizedBytes = candidate.freeSlots == 0 ? max(0, candidate.bytesToPull - candidate.sharedBytes) : 0
         return RankedCandidate(
             candidate: candidate, queueDelaySeconds: delay,

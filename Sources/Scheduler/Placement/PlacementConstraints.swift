@@ -25,6 +25,10 @@ package struct PlacementConstraints: Hashable, Sendable {
     package var needsEgressControl = false
     /// Whether the node has to give steps a network and processes of their own.
     package var needsIsolation = false
+    /// The memory that the node has to allow the step; `resolved` lowers it to that of the largest nodes.
+    package var memoryBytes: Int64 = 0
+    /// Whether the step has only the memory for untrusted steps.
+    package var isUntrusted = false
     /// The coordinator, if no other node may run the vertex.
     package var coordinator: PeerID?
     /// Whether a node without slots may run the vertex: only for operations that run no program, at their coordinator.
@@ -38,7 +42,24 @@ package struct PlacementConstraints: Hashable, Sendable {
     ///
     /// Its load and health are not considered.
     package func isSatisfied(by node: NodeInfo) -> Bool {
-        !excludedNodes.contains(node.peer) && unmet(by: node).isEmpty
+        !excludedNodes.contains(node.peer) && unmet(by: node).isEmpty && memory(of: node) ?? .max >= memoryBytes
+    }
+
+    private func memory(of node: NodeInfo) -> Int64? { node.memory?.bytes(isUntrusted: isUntrusted) }
+
+    /// Returns the node with the most memory for the step among those that meet the other constraints and take it.
+    ///
+    /// The first node is the coordinator, which takes its own steps also while it drains.
+    package func largestNode(among nodes: [NodeInfo]) -> (name: String, bytes: Int64)? {
+        let others = resolvedWithoutMemory(among: nodes)
+        var largest: (name: String, bytes: Int64)?
+        for (index, node) in nodes.enumerated() {
+            guard let bytes = memory(of: node), bytes > largest?.bytes ?? 0,
+                node.condition <= (index == 0 ? .draining : .degraded), others.isSatisfied(by: node)
+            else { continue }
+            largest = (node.name, bytes)
+        }
+        return largest
     }
 
     /// Returns the constraints to enforce in a cluster of these nodes.
@@ -46,13 +67,23 @@ package struct PlacementConstraints: Hashable, Sendable {
     /// A platform or a network that no suitable node has is not required: a single builder would try the step too, and
     /// many such steps succeed. A missing level of amd64 leaves the architecture required.
     /// Emulation is ruled out while a node can take the step natively.
+    /// Memory is an estimate, so a step that fits no node is tried on the largest ones.
     package func resolved(among nodes: [NodeInfo]) -> PlacementConstraints {
-        guard platform != nil || needsNetwork else { return self }
+        var resolved = resolvedWithoutMemory(among: nodes)
+        guard memoryBytes > 0, let largest = largestNode(among: nodes)?.bytes else { return resolved }
+        // Machines of one type differ a little.
+        resolved.memoryBytes = memoryBytes <= largest ? memoryBytes : largest - largest / 32
+        return resolved
+    }
+
+    private func resolvedWithoutMemory(among nodes: [NodeInfo]) -> PlacementConstraints {
+        var resolved = self
+        resolved.memoryBytes = 0
+        guard platform != nil || needsNetwork else { return resolved }
         // Draining and excluded nodes count: a step must not lose its network because a node is cordoned.
         func isOffered(_ constraints: PlacementConstraints) -> Bool {
             nodes.contains { $0.condition != .notReady && constraints.unmet(by: $0).isEmpty }
         }
-        var resolved = self
         resolved.needsNetwork = false
         if !isOffered(resolved), platform?.amd64Level != 1 { resolved.platform?.variant = nil }
         if !isOffered(resolved) { resolved.platform = nil }
@@ -73,7 +104,10 @@ package struct PlacementConstraints: Hashable, Sendable {
     package func canBePlaced(among nodes: [NodeInfo]) -> Bool {
         var required = self
         required.needsNetwork = false
-        return nodes.enumerated().contains { ($0 == 0 || $1.condition != .draining) && required.isSatisfied(by: $1) }
+        return nodes.enumerated().contains {
+            ($0 == 0 || $1.condition != .draining) && required.isSatisfied(by: $1)
+                && (memoryBytes == 0 || $1.memory != nil)
+        }
     }
 
     /// The architecture of the nodes that run the vertex natively; nil if any node does.
@@ -87,7 +121,8 @@ package struct PlacementConstraints: Hashable, Sendable {
     package var summary: String {
         let all =
             entitlements.map(Requirement.entitlement) + labels.map(Requirement.label) + devices.map(Requirement.device)
-        return ([(platform ?? .host).description] + all.map(\.name)).joined(separator: ", ")
+        let memory = memoryBytes >> 20 > 0 ? ["\(memoryBytes >> 20) MiB of memory"] : []
+        return ([(platform ?? .host).description] + all.map(\.name) + memory).joined(separator: ", ")
     }
 
     /// Names the requirements that nodes do not meet and, for each node, why it cannot run the vertex.

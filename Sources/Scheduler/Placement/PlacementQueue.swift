@@ -17,7 +17,7 @@ package struct PlacementRequest: Hashable, Sendable {
     package var assignment: Assignment
     /// The requirements for its node, including the nodes that the assignment excludes.
     package var constraints: PlacementConstraints
-    /// The names of the segment's remaining vertices, for estimating their run time.
+    /// The names of the segment's remaining vertices, for their estimates.
     package var segment: [String]
     /// The build and priority, by which a node may offer a spare slot.
     package var step: SlotRequest?
@@ -47,9 +47,9 @@ package struct PlacementDecision: Hashable, Sendable {
     package var constraints = PlacementConstraints()
     /// Whether the step shares a cache mount with another step on the node, and so must not be rebalanced.
     package var isPinned = false
-    /// See `DurationEstimate.segmentSeconds`.
+    /// See `StepEstimate.segmentSeconds`.
     package var segmentSeconds: Double?
-    /// See `DurationEstimate.resultBytes`.
+    /// See `StepEstimate.resultBytes`.
     package var resultBytes: Int64 = 0
 }
 
@@ -65,7 +65,9 @@ package struct OfferQuery: Hashable, Sendable {
     /// See `PlacementRequest.step`; nil for a rebalancer's query, which is not offered a spare slot.
     package var step: SlotRequest?
     /// If set, offers include the expected wait for a slot.
-    package var estimate: DurationEstimate?
+    package var estimate: StepEstimate?
+    /// The step's estimated memory, for `Candidate.lacksMemory`.
+    package var memoryBytes: Int64 = 0
 }
 
 /// Chooses nodes for a coordinator's segments.
@@ -85,10 +87,6 @@ package struct PlacementQueue: Sendable {
         case offered(PlacementID, [Candidate])
         /// A vertex that was placed on this node has ended or was requeued.
         case ended(on: PeerID)
-        /// A step with this name ran for `seconds`.
-        case ran(String, seconds: Double)
-        /// A step with this name wrote layers of this size.
-        case wrote(String, bytes: Int64)
         /// A download from a registry or a remote cache has finished.
         case downloaded(bytes: Int64, seconds: Double)
     }
@@ -110,9 +108,7 @@ package struct PlacementQueue: Sendable {
     }
 
     private let coordinator: PeerID
-    private var estimates = RunTimeEstimates()
-    /// The sizes of the steps' results, which are averaged like their run times.
-    private var resultMegabytes = RunTimeEstimates()
+    package var profiles = StepProfiles()
     /// The estimates for the segment of the first placement, once the nodes are listed.
     private var segment: (seconds: Double?, resultBytes: Int64) = (nil, 0)
     /// The download rate from registries and remote caches.
@@ -153,12 +149,6 @@ package struct PlacementQueue: Sendable {
             precondition(count > 0, "a vertex ended on \(node), which has \(count)")
             outstanding[node] = count > 1 ? count - 1 : nil
             return []
-        case .ran(let name, let seconds):
-            estimates.record(RunTimeEstimates.normalize(name), seconds: seconds)
-            return []
-        case .wrote(let name, let bytes):
-            resultMegabytes.record(RunTimeEstimates.normalize(name), seconds: Double(bytes) / 1e6)
-            return []
         case .downloaded(let bytes, let seconds):
             downloads.record(bytes: bytes, seconds: seconds)
             return []
@@ -168,35 +158,27 @@ package struct PlacementQueue: Sendable {
     /// Records that a step has left its node, so that it no longer attracts steps that share its cache mounts.
     package mutating func releaseMounts(of vertex: VertexID) { affinity.remove(vertex) }
 
-    /// Returns the known run times of the graph's steps, and the normalized names of the steps without one.
-    package func expected(of graph: DefinitionGraph) -> (seconds: [Digest: Double], unknown: [String]) {
-        var (seconds, unknown) = ([Digest: Double](), [String]())
+    /// Returns the known run times of the graph's steps, and the steps that have no profile in this very scope.
+    package func expected(
+        of graph: DefinitionGraph, in scope: CacheScope
+    ) -> (seconds: [Digest: Double], unknown: [StepName]) {
+        var (seconds, unknown) = ([Digest: Double](), [StepName]())
         for vertex in graph.vertices {
             guard case .exec = vertex.operation.op else { continue }
-            let name = RunTimeEstimates.normalize(vertex.name)
-            if let known = estimates.known(name) { seconds[vertex.digest] = known } else { unknown.append(name) }
+            let name = StepName(vertex.name)
+            seconds[vertex.digest] = profiles.profile(of: name, in: scope)?.seconds
+            if !profiles.contains(name, in: scope) { unknown.append(name) }
         }
         return (seconds, unknown)
     }
 
-    /// All known run times, by normalized name.
-    package var runTimes: [String: Double] { estimates.seconds }
-
-    /// Returns the known run times of these normalized names.
-    package func known(_ names: [String]) -> [String: Double] {
-        names.reduce(into: [:]) { $0[$1] = estimates.known($1) }
-    }
-
     /// Adds this coordinator's estimates of the step's run time and of the download rate to a remote cache hit.
-    package func withEstimates(_ offer: RemoteCacheHit, step name: String) -> RemoteCacheHit {
+    package func withEstimates(_ offer: RemoteCacheHit, step name: String, in scope: CacheScope) -> RemoteCacheHit {
         var offer = offer
         offer.bytesPerSecond = downloads.bytesPerSecond
-        offer.runSeconds = knownSeconds(of: name)
+        offer.runSeconds = profiles.profile(of: StepName(name), in: scope)?.seconds
         return offer
     }
-
-    /// Returns the expected run time of a step with this name; nil if none has run.
-    package func knownSeconds(of name: String) -> Double? { estimates.known(RunTimeEstimates.normalize(name)) }
 
     private func turn(of id: PlacementID) -> PlacementRequest {
         guard let first = pending.first, first.id == id else {
@@ -213,10 +195,16 @@ package struct PlacementQueue: Sendable {
         var request = turn(of: id)
         request.assignment.node = affinity.node(for: request) ?? request.assignment.node
         precondition(search == nil, "placement \(id.number) received its list of nodes twice")
-        let names = request.segment.map(RunTimeEstimates.normalize)
-        let seconds = names.reduce(0) { $0 + estimates.expected($1) }
-        let isKnown = !names.isEmpty && names.allSatisfy { estimates.known($0) != nil }
-        segment = (isKnown ? seconds : nil, Int64(names.compactMap(resultMegabytes.known).reduce(0, +) * 1e6))
+        let known = request.segment.compactMap { profiles.profile(of: StepName($0), in: request.step?.scope ?? .root) }
+        let times = known.compactMap(\.seconds)
+        let seconds = times.reduce(0, +) + Double(request.segment.count - times.count) * StepEstimate.defaultSeconds
+        let isKnown = !times.isEmpty && times.count == request.segment.count
+        segment = (isKnown ? seconds : nil, known.reduce(0) { StepUsage.clamped(bytes: $0 + $1.resultBytes) })
+        // A segment starts where all its steps fit, so that its layers need not follow a later one.
+        if request.assignment.node == nil {
+            let largest = known.map { MemoryNeed($0).preferredBytes }.max() ?? 0
+            request.constraints.memoryBytes = max(request.constraints.memoryBytes, largest)
+        }
         let near = receivers.nodes(for: request.assignment).filter { outstanding[$0] != nil }
         var choice = PlacementSearch(
             request, coordinator: coordinator, peers: peers, receivers: near, runSeconds: seconds,
@@ -232,6 +220,9 @@ package struct PlacementQueue: Sendable {
         let request = pending.removeFirst().request
         if let node = decision?.node {
             decision?.isPinned = affinity.add(request, on: node)
+            // Rebalancing may move the step to any node where the step itself fits.
+            let memoryBytes = min(decision?.constraints.memoryBytes ?? 0, request.constraints.memoryBytes)
+            decision?.constraints.memoryBytes = memoryBytes
             decision?.segmentSeconds = segment.seconds
             decision?.resultBytes = segment.resultBytes
             if decision?.candidates.isEmpty == false { receivers.record(request.assignment, at: node) }

@@ -140,7 +140,8 @@ struct PlacementSearch: Sendable {
         }
         let query = OfferQuery(
             includesCoordinator: group.contains(coordinator), peers: best, layers: layers,
-            primary: assignment.inputs.first?.chain.layers.count ?? 0, step: step, estimate: step?.estimate)
+            primary: assignment.inputs.first?.chain.layers.count ?? 0, step: step, estimate: step?.estimate,
+            memoryBytes: step?.memoryBytes ?? 0)
         fallbackNode = fallbackNode ?? query.peers.first
         queried = Set(query.peers + (query.includesCoordinator ? [coordinator] : []))
         return .ask(query)
@@ -183,7 +184,7 @@ extension Candidate {
         candidate.queued = max(queued, assigned - slots)
         let unseen = candidate.running + candidate.queued - running - queued
         candidate.waitSeconds = waitSeconds.map {
-            $0 + Double(unseen) * DurationEstimate.defaultSeconds / Double(max(1, slots))
+            $0 + Double(unseen) * StepEstimate.defaultSeconds / Double(max(1, slots))
         }
         return candidate
     }

@@ -33,7 +33,7 @@ package struct RebalancePolicy: Sendable {
         /// The input layers, without duplicates.
         package var layers: [LayerDescriptor]
         /// The coordinator's estimate, if it sent one.
-        package var estimate: DurationEstimate?
+        package var estimate: StepEstimate?
         /// Whether the step can keep its place while another node prefetches its inputs.
         package var canPrefetch = false
         /// The time from which the step has waited long enough to move to any free node.
@@ -41,7 +41,7 @@ package struct RebalancePolicy: Sendable {
 
         package init(
             number: Int, since: MonotonicInstant, constraints: PlacementConstraints = PlacementConstraints(),
-            inputs: [Assignment.Input], excludedNodes: [PeerID] = [], estimate: DurationEstimate? = nil
+            inputs: [Assignment.Input], excludedNodes: [PeerID] = [], estimate: StepEstimate? = nil
         ) {
             self.number = number
             self.since = since
@@ -50,7 +50,7 @@ package struct RebalancePolicy: Sendable {
             var seen: Set<Digest> = []
             layers = inputs.flatMap(\.chain.layers).filter { seen.insert($0.id).inserted }
             self.estimate = estimate
-            let pullSeconds = DurationEstimate.clamped(Double(layers.totalBytes) / Placement.assumedLinkRate)
+            let pullSeconds = StepEstimate.clamped(Double(layers.totalBytes) / Placement.assumedLinkRate)
             canMoveAnywhereFrom = MonotonicInstant(nanoseconds: since.nanoseconds &+ Int64(pullSeconds * 1e9))
         }
 
@@ -170,7 +170,7 @@ package struct RebalancePolicy: Sendable {
             if isEligible(peers[cursor]), !changed.contains(peers[cursor].peer) { nodes.append(peers[cursor]) }
         }
         if !changed.isEmpty { nodes += peers.filter { changed.contains($0.peer) && isEligible($0) } }
-        return nodes.isEmpty ? [] : [query(nodes, [])]
+        return nodes.isEmpty ? [] : [query(nodes)]
     }
 
     /// Records the free slots and adapts the fan-out.
@@ -198,7 +198,7 @@ package struct RebalancePolicy: Sendable {
             offered = (step, Set(fit.map(\.peer)))
             offersLeft -= fit.count
             let mayLose = loads.contains { step.lossSeconds(on: $0, at: now) > 0 }
-            return [query(fit, step.layers, waitOf: mayLose ? step.estimate : nil)]
+            return [query(fit, for: step, comparesWaits: mayLose)]
         }
         return []
     }
@@ -215,8 +215,8 @@ package struct RebalancePolicy: Sendable {
         let prefetches = step.canPrefetch && (best?.bytesToPull ?? 0) > Placement.smallInputBytesMax
         let target = best.flatMap { prefetches || $0.pullSeconds <= (now - step.since).inSeconds ? $0.peer : nil }
         if let target { remainingSlots[target, default: 0] -= 1 }
-        // A node that did not answer is not queried again in this round.
-        let free = Set(offers.filter { $0.freeSlots > 0 }.map(\.peer))
+        // A node that did not answer is not queried again in this round. One without memory may take a smaller step.
+        let free = Set(offers.filter { $0.freeSlots > 0 || $0.lacksMemory }.map(\.peer))
         nodes.removeAll { queried.contains($0.peer) && !free.contains($0.peer) || remainingSlots[$0.peer] == 0 }
         return target.map { [prefetches ? .prefetch(step.number, at: $0) : .requeue(step.number, to: $0)] } ?? []
     }
@@ -225,14 +225,15 @@ package struct RebalancePolicy: Sendable {
     private mutating func compareWaits(at now: MonotonicInstant) -> [Effect] {
         compared = balancer.next(of: steps, beside: nodes, at: now)
         guard let (step, queried) = compared else { return [] }
-        return [query(queried, step.layers, waitOf: step.estimate)]
+        return [query(queried, for: step, comparesWaits: true)]
     }
 
-    /// With an estimate, the offers include this node's, and the expected waits of that step.
-    private func query(_ nodes: [NodeInfo], _ layers: [LayerDescriptor], waitOf step: DurationEstimate? = nil) -> Effect
-    {
-        .ask(
+    /// With `comparesWaits`, the offers include this node's, and the expected waits of the step.
+    private func query(_ nodes: [NodeInfo], for step: Step? = nil, comparesWaits: Bool = false) -> Effect {
+        let estimate = comparesWaits ? step?.estimate : nil
+        return .ask(
             OfferQuery(
-                includesCoordinator: step != nil, peers: nodes.map(\.peer), layers: layers, primary: 0, estimate: step))
+                includesCoordinator: estimate != nil, peers: nodes.map(\.peer), layers: step?.layers ?? [], primary: 0,
+                estimate: estimate, memoryBytes: step?.estimate?.memoryBytes ?? 0))
     }
 }

@@ -8,7 +8,7 @@ struct QueuedEstimates: Sendable {
     struct Step: Sendable {
         var ticket: SlotQueue.Ticket
         var priority: BuildPriority
-        var estimate: DurationEstimate?
+        var estimate: StepEstimate?
     }
 
     private(set) var steps: [Step] = []
@@ -29,10 +29,10 @@ struct QueuedEstimates: Sendable {
     /// All steps that are at least as urgent start first, including the `arriving` ones. `isWaiting` means that `step`
     /// is in this list.
     func wait(
-        of step: DurationEstimate, behind arriving: [DurationEstimate?], isWaiting: Bool, remaining: [Double]
+        of step: StepEstimate, behind arriving: [StepEstimate?], isWaiting: Bool, remaining: [Double]
     ) -> Double {
         var (remaining, own) = (remaining, isWaiting ? step : nil)
-        func schedule(_ other: DurationEstimate?) {
+        func schedule(_ other: StepEstimate?) {
             guard other?.urgency ?? .infinity >= step.urgency else { return }
             guard own == nil || other != own else { return own = nil }
             remaining[0] += Self.seconds(other)
@@ -45,7 +45,7 @@ struct QueuedEstimates: Sendable {
         return remaining[0]
     }
 
-    private static func seconds(_ estimate: DurationEstimate?) -> Double {
-        estimate?.seconds ?? DurationEstimate.defaultSeconds
+    static func seconds(_ estimate: StepEstimate?) -> Double {
+        estimate?.seconds ?? StepEstimate.defaultSeconds
     }
 }

@@ -12,7 +12,7 @@ struct SlotHolder {
     var yieldsToSecondsMax: Double
 
     /// Whether it may yield to such a step, regardless of the slot time that the step's build has used here.
-    func mayYield(to other: BuildPriority, _ estimate: DurationEstimate?) -> Bool {
+    func mayYield(to other: BuildPriority, _ estimate: StepEstimate?) -> Bool {
         guard other == priority else { return other > priority }
         return big != nil && estimate?.buildSeconds ?? 0 <= yieldsToSecondsMax
     }

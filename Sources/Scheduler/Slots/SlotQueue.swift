@@ -1,11 +1,11 @@
 internal import Admission
 package import ClusterModel
-package import Solver
+internal import Solver
 
 /// Decides which of a node's waiting steps starts next.
 ///
 /// - **Order.** Higher priority goes first, then a small build, then the build with fewer running steps. Equal builds
-///   take turns; a long critical path gives a bounded lead (`DurationEstimate`), and within a round steps from peers go
+///   take turns; a long critical path gives a bounded lead (`StepEstimate`), and within a round steps from peers go
 ///   first. One build's steps start by the length of their critical path, then in arrival order.
 /// - **Fair share.** Between priority and those rules, the tenant (`Account.tenant`) with fewer running steps goes
 ///   first, and equal tenants take turns. So more builds or child scopes gain a tenant nothing.
@@ -20,7 +20,9 @@ package import Solver
 /// - **Memory.** A step starts only if its estimated memory fits beside that of the running steps. Other steps may
 ///   overtake it only if they leave room for it. No step overtakes an exclusive step. Against a tenant within an equal
 ///   part of the memory, the estimates of another count only up to that part. Untrusted steps count only within their
-///   tenant, because the worker ends them when others need their memory.
+///   tenant, because the worker ends them when others need their memory. A trusted step that has waited `overtakingMax`
+///   for memory goes before all of its priority, except those that leave room for it or end before it could start.
+/// - **CPU.** With `lendsSlots`, trusted steps that use less than one CPU lend the rest of their slots to further steps.
 ///
 /// If no step is running, a waiting step always starts. The rules for builds apply to every other `SlotGroup` too.
 package struct SlotQueue: Sendable {
@@ -33,8 +35,6 @@ package struct SlotQueue: Sendable {
         ///
         /// An unknown ticket is ignored.
         case left(Ticket)
-        /// A step with this normalized name had this peak memory.
-        case measured(name: String, peakBytes: Int64, tenant: String = "")
         /// The memory available to all steps, or to all untrusted ones, has changed; nil, the initial value, is unknown.
         case memoryChanged(bytes: Int64?, untrustedBytes: Int64? = nil)
         /// The current memory use of all running steps of trusted scopes.
@@ -76,11 +76,15 @@ package struct SlotQueue: Sendable {
     package static let smallStreakMax = 4
     /// With this many builds on a node, builds that are known to be large leave the spare slots to small ones.
     private static let crowdedBuildsMin = 3
+    /// The time for which small builds and other tenants may take the memory that a step waits for.
+    package static let overtakingMax = Duration.seconds(30)
+    /// A step keeps at least this part of its slot, because it also uses the disk and the network.
+    private static let slotShareMin = 0.25
 
     /// Within a priority and a tenant, the lowest rank starts first.
     private typealias Rank = (size: Int, running: Int, turn: Double, origin: Int, arrival: Int)
 
-    private struct Running: Sendable {
+    struct Running: Sendable {
         var request: SlotRequest
         var since: MonotonicInstant
         var isSpare: Bool
@@ -101,12 +105,13 @@ package struct SlotQueue: Sendable {
     package let spareSlots: Int
     private let extraSlots: Int
     private let hasPrioritySlot: Bool
+    private let lendsSlots: Bool
     /// The time at which a step may start without any other event; the caller sends `woke` then.
     package private(set) var wakeAt: MonotonicInstant?
 
-    private var waiting: [Ticket: (request: SlotRequest, arrival: Int)] = [:]
-    private var queuedEstimates = QueuedEstimates()
-    private var running: [Ticket: Running] = [:]
+    private(set) var waiting: [Ticket: (request: SlotRequest, arrival: Int)] = [:]
+    private(set) var queuedEstimates = QueuedEstimates()
+    private(set) var running: [Ticket: Running] = [:]
     private var usageByGroup: [SlotGroup: BuildSlotUsage] = [:]
     private var tenants: [String: Tenant] = [:]
     private var waitingShares: FairShares
@@ -123,22 +128,24 @@ package struct SlotQueue: Sendable {
     private var arrivals = 0
     private var round = 0
     private var sweptAt: MonotonicInstant?
-    private var memoryBytes: Int64?
+    private(set) var memoryBytes: Int64?
     private var untrustedMemoryBytes: Int64?
-    private var heldBytes: Int64 = 0
-    private var memoryEstimates = MemoryEstimates()
+    private(set) var heldBytes: Int64 = 0
+    /// The first trusted step that had a slot but not its memory, while it waits.
+    private var firstBlocked: (ticket: Ticket, since: MonotonicInstant)?
 
     /// At most `slots + spareSlots` steps run at once, and one more with `hasPrioritySlot`; at most `waitingMax` wait.
     ///
     /// With several tenants, up to `extraSlots` trusted steps and half as many untrusted ones run in addition.
     package init(
-        slots: Int, spareSlots: Int = 0, extraSlots: Int = 0, hasPrioritySlot: Bool = false,
+        slots: Int, spareSlots: Int = 0, extraSlots: Int = 0, hasPrioritySlot: Bool = false, lendsSlots: Bool = false,
         waitingMax: Int = waitingMaxDefault
     ) {
         precondition(slots > 0 && spareSlots >= 0, "a queue with \(slots) slots and \(spareSlots) spare ones")
         self.slots = slots
         self.spareSlots = spareSlots
         self.hasPrioritySlot = hasPrioritySlot
+        self.lendsSlots = lendsSlots
         self.extraSlots = extraSlots
         waitingShares = FairShares(capacity: waitingMax)
     }
@@ -149,6 +156,19 @@ package struct SlotQueue: Sendable {
     /// The number of running steps, including those in spare slots.
     package var runningCount: Int { running.count }
     package var waitingCount: Int { waiting.count }
+
+    /// The regular slots, including those that the running steps lend.
+    package var effectiveSlots: Int {
+        guard lendsSlots else { return slots }
+        // In hundredths, so that the order of the sum does not matter.
+        let lent = running.reduce(0) { sum, step in
+            guard let cpus = step.value.request.estimate?.cpus, !step.value.request.account.isUntrusted,
+                !step.value.isSpare, !extraTickets.contains(step.key)
+            else { return sum }
+            return sum + Int(100 * (1 - min(1, max(Self.slotShareMin, cpus))))
+        }
+        return slots + (lent + 50) / 100
+    }
 
     /// The builds of the root scope that have running steps, each once, ordered by the start of their oldest step.
     package var holders: [BuildID] { holders(in: .root) }
@@ -172,7 +192,6 @@ package struct SlotQueue: Sendable {
             }
             enqueue(ticket, request, at: now)
         case .left(let ticket): remove(ticket, at: now)
-        case .measured(let name, let peak, let tenant): memoryEstimates.record(name, of: tenant, peak: peak)
         case .memoryChanged(let bytes, let untrusted): (memoryBytes, untrustedMemoryBytes) = (bytes, untrusted)
         case .memoryHeld(let bytes): heldBytes = bytes
         case .woke: break
@@ -191,12 +210,9 @@ package struct SlotQueue: Sendable {
         if isAtLimit(request), let steps = request.stepsMax { return .limit(steps: steps) }
         if request.isExclusive { return .emptyNode }
         if running.values.contains(where: \.request.isExclusive) { return .otherStep }
-        if !fits(request) { return .memory(bytes: memoryEstimates.expected(request)) }
+        if !fits(request) { return .memory(bytes: request.memoryBytes) }
         return hasFreeSlot ? .otherStep : .slot
     }
-
-    /// Returns a step's estimated peak memory; 0 if it has never run.
-    package func expectedBytes(of request: SlotRequest) -> Int64 { memoryEstimates.expected(request) }
 
     /// Whether a new step would start at once in a spare or extra slot.
     package func wouldGrantSpareSlot(to request: SlotRequest, at now: MonotonicInstant) -> Bool {
@@ -207,25 +223,6 @@ package struct SlotQueue: Sendable {
         if hasExtraSlot(for: request.account, request.priority) { return true }
         guard sparesTaken < spareSlots, !request.account.isUntrusted else { return false }
         return slotHolders(at: now).contains { $0.yields(to: request, of: usage, at: now) }
-    }
-
-    /// Returns the seconds until a step would get a slot, if all steps take as long as estimated.
-    ///
-    /// The `arriving` steps will be queued before it. `isWaiting` means that the step is already in this queue.
-    /// Priorities, turns and memory are ignored.
-    package func expectedWait(
-        of step: DurationEstimate, behind arriving: [DurationEstimate?], isWaiting: Bool = false,
-        at now: MonotonicInstant
-    ) -> Double {
-        var remaining = running.values.map { other in
-            let (expected, run) = (other.request.estimate?.seconds ?? 0, (now - other.since).inSeconds)
-            // A step that has exceeded its estimate may run much longer.
-            return expected > run ? expected - run : max(run / 2, expected > 0 ? 0 : DurationEstimate.defaultSeconds)
-        }
-        remaining += repeatElement(0, count: max(0, slots - remaining.count))
-        remaining.sort()
-        remaining.removeFirst(remaining.count - slots)
-        return queuedEstimates.wait(of: step, behind: arriving, isWaiting: isWaiting, remaining: remaining)
     }
 
     // MARK: Adding and removing steps
@@ -256,6 +253,7 @@ package struct SlotQueue: Sendable {
             waitingShares.add(-1, to: request.account)
             tenants[request.account.tenant]?.waiting -= 1
             queuedEstimates.remove(ticket)
+            if firstBlocked?.ticket == ticket { firstBlocked = nil }
             if let index = usageByGroup[group]?.waiting.firstIndex(of: ticket) {
                 usageByGroup[group]?.waiting.remove(at: index)
             }
@@ -292,7 +290,7 @@ package struct SlotQueue: Sendable {
     // MARK: Starting steps
 
     private var hasFreeSlot: Bool {
-        running.count - extraTickets.count - sparesTaken - (priorityTicket == nil ? 0 : 1) < slots
+        running.count - extraTickets.count - sparesTaken - (priorityTicket == nil ? 0 : 1) < effectiveSlots
     }
 
     private func qualifiesForPrioritySlot(_ request: SlotRequest) -> Bool {
@@ -317,24 +315,41 @@ package struct SlotQueue: Sendable {
     private mutating func startNext(at now: MonotonicInstant) -> Effect? {
         guard !waitingGroups.isEmpty, hasFreeSlot || sparesTaken < spareSlots || tenants.count > 1 else { return nil }
         guard !running.values.contains(where: \.request.isExclusive) else { return nil }
+        var tickets = candidates(at: now)
+        var starving: SlotRequest?
+        if let (ticket, since) = firstBlocked, now - since >= Self.overtakingMax,
+            let index = tickets.firstIndex(of: ticket), let request = waiting[ticket]?.request
+        {
+            tickets.remove(at: index)
+            tickets.insert(ticket, at: tickets.count { waiting[$0]?.request.priority ?? .low > request.priority })
+            starving = request
+        }
         // The first step of each tenant that waits for memory.
         var blocked: [SlotRequest] = []
-        for ticket in candidates(at: now) {
+        for ticket in tickets {
             guard let request = waiting[ticket]?.request else { continue }
             guard isAlone(request.account) || (!request.isExclusive && fits(request)) else {
                 if request.isExclusive { return nil }
+                if firstBlocked == nil, !request.account.isUntrusted { firstBlocked = (ticket, now) }
                 if !blocked.contains(where: { $0.account.tenant == request.account.tenant }) { blocked.append(request) }
                 continue
             }
-            let ahead = blocked.first {
+            var ahead = blocked.first {
                 $0.account.tenant == request.account.tenant
                     || (!$0.account.isUntrusted && memoryShare(for: request) == nil)
             }
+            if let starving, ticket != firstBlocked?.ticket, request.priority <= starving.priority,
+                !request.account.isUntrusted
+            {
+                let endsInTime =
+                    QueuedEstimates.seconds(request.estimate) < wait(forBytes: starving.memoryBytes, at: now)
+                // A step of unknown size may not leave room.
+                guard endsInTime || request.memoryBytes > 0 else { continue }
+                ahead = endsInTime ? nil : starving
+            }
             if let ahead, let memoryBytes {
                 let passing = running.values.filter(\.hasOvertaken).map(\.request)
-                guard ([ahead, request] + passing).map(memoryEstimates.expected).reduce(0, +) <= memoryBytes else {
-                    continue
-                }
+                guard ([ahead, request] + passing).map(\.memoryBytes).reduce(0, +) <= memoryBytes else { continue }
             }
             return start(ticket, request, hasOvertaken: ahead != nil, at: now)
         }
@@ -441,7 +456,7 @@ package struct SlotQueue: Sendable {
     /// The estimated memory of the running steps, by tenant.
     private var reservedBytes: [String: Int64] {
         running.values.reduce(into: [:]) {
-            $0[$1.request.account.tenant, default: 0] += memoryEstimates.expected($1.request)
+            $0[$1.request.account.tenant, default: 0] += $1.request.memoryBytes
         }
     }
 
@@ -452,14 +467,13 @@ package struct SlotQueue: Sendable {
             $0.running + $0.waiting > 0 && !$0.account.isUntrusted && $0.account.tenant != request.account.tenant
         }
         let share = memoryBytes / Int64(others + 1)
-        return reservedBytes[request.account.tenant, default: 0] + memoryEstimates.expected(request) <= share
-            ? share : nil
+        return reservedBytes[request.account.tenant, default: 0] + request.memoryBytes <= share ? share : nil
     }
 
     /// Whether the request's estimated memory is available now.
     private func fits(_ request: SlotRequest) -> Bool {
         guard let memoryBytes else { return true }
-        let (expected, reserved) = (memoryEstimates.expected(request), reservedBytes)
+        let (expected, reserved) = (request.memoryBytes, reservedBytes)
         let (own, share) = (reserved[request.account.tenant] ?? 0, memoryShare(for: request) ?? .max)
         let others = rivals(of: request.account).filter { !$0.account.isUntrusted }.map {
             min(reserved[$0.account.tenant] ?? 0, share)
@@ -486,7 +500,7 @@ package struct SlotQueue: Sendable {
             return SlotHolder(
                 priority: step.request.priority, big: isBig ? (usage.running, used) : nil,
                 yieldsToSecondsMax: isCrowded
-                    ? max(DurationEstimate.smallSecondsMax, size / Double(Self.bigFactor)) : .infinity)
+                    ? max(StepEstimate.smallSecondsMax, size / Double(Self.bigFactor)) : .infinity)
         }
     }
 }

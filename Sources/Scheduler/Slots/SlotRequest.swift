@@ -15,25 +15,19 @@ package struct SlotRequest: Hashable, Sendable {
     package var priority: BuildPriority
     /// The step waits while this many steps of its group are running; nil for no limit.
     package var stepsMax: Int?
-    /// The step's normalized name (`RunTimeEstimates.normalize`), which keys its memory estimate.
-    package var name = ""
-    /// The step's own memory limit; nil for none.
-    package var memoryBytesMax: Int64?
     /// Whether no other step may run beside it.
     package var isExclusive = false
     /// The coordinator's estimate; nil for operations other than exec.
-    package var estimate: DurationEstimate?
+    package var estimate: StepEstimate?
 
     package init(
         build: BuildID, isFromPeer: Bool = false, priority: BuildPriority = .normal, stepsMax: Int? = nil,
-        name: String = "", memoryBytesMax: Int64? = nil, isExclusive: Bool = false, estimate: DurationEstimate? = nil
+        isExclusive: Bool = false, estimate: StepEstimate? = nil
     ) {
         group = .build(build)
         self.isFromPeer = isFromPeer
         self.priority = priority
         self.stepsMax = stepsMax
-        self.name = name
-        self.memoryBytesMax = memoryBytesMax
         self.isExclusive = isExclusive
         self.estimate = estimate
     }
@@ -43,6 +37,9 @@ package struct SlotRequest: Hashable, Sendable {
         self.priority = priority
         self.stepsMax = stepsMax
     }
+
+    /// The step's estimated peak memory; 0 if unknown.
+    package var memoryBytes: Int64 { estimate?.memoryBytes ?? 0 }
 }
 
 /// The steps that take their turns together in a `SlotQueue`, and that `SlotRequest.stepsMax` limits.

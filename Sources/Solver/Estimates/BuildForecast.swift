@@ -29,7 +29,7 @@ struct BuildForecast: Sendable {
             if case .exec = vertex.vertex.operation.op, steps[vertex.id] == nil {
                 set(vertex.id, Step(seconds: seconds[vertex.id.digest], isSkipped: vertex.isReported))
             }
-            let own = steps[vertex.id].map { $0.seconds ?? DurationEstimate.unknownStepSeconds } ?? 0
+            let own = steps[vertex.id].map { $0.seconds ?? StepEstimate.unknownStepSeconds } ?? 0
             chains[vertex.id] = own + vertex.consumers.reduce(0) { max($0, chains[$1] ?? 0) }
         }
     }
@@ -39,17 +39,17 @@ struct BuildForecast: Sendable {
 
     /// Records the step's actual run time.
     mutating func ran(_ id: VertexID, seconds: Double) {
-        if steps[id] != nil { set(id, Step(seconds: DurationEstimate.clamped(seconds))) }
+        if steps[id] != nil { set(id, Step(seconds: StepEstimate.clamped(seconds))) }
     }
 
-    func estimate(of id: VertexID) -> DurationEstimate? {
+    func estimate(of id: VertexID) -> StepEstimate? {
         guard let step = steps[id] else { return nil }
         // Few unknown steps are as long as the critical path assumes, so queues expect a fifth of that.
-        return DurationEstimate(
-            seconds: step.seconds ?? DurationEstimate.unknownStepSeconds / 5, chainSeconds: chains[id] ?? 0,
+        return StepEstimate(
+            seconds: step.seconds ?? StepEstimate.unknownStepSeconds / 5, chainSeconds: chains[id] ?? 0,
             buildSeconds: knownSeconds,
-            isSmall: knownSeconds + Double(unknownCount) * DurationEstimate.defaultSeconds
-                <= DurationEstimate.smallSecondsMax)
+            isSmall: knownSeconds + Double(unknownCount) * StepEstimate.defaultSeconds
+                <= StepEstimate.smallSecondsMax)
     }
 
     private mutating func set(_ id: VertexID, _ step: Step) {
@@ -63,7 +63,7 @@ struct BuildForecast: Sendable {
 extension Solver {
     /// Returns a step's estimate for the build that needs it most urgently; nil for other operations, and before
     /// `.expected`.
-    package func estimate(of id: VertexID) -> DurationEstimate? {
+    package func estimate(of id: VertexID) -> StepEstimate? {
         builds(of: id).compactMap { forecasts[$0]?.estimate(of: id) }.max { $0.urgency < $1.urgency }
     }
 }

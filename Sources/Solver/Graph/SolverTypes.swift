@@ -183,6 +183,8 @@ package struct VertexFailure: Error, Hashable, Sendable, CustomStringConvertible
     package var left: [Assignment.Input?] = []
     /// The file action that failed.
     package var action: Int?
+    /// Set if the node had too little memory, so that a larger one may succeed.
+    package var oomKill: OOMKill?
 
     package init(_ message: String, exitCode: Int32? = nil, isCancelled: Bool = false, cause: FailureCause = .work) {
         self.message = message

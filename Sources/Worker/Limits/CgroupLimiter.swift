@@ -1,4 +1,5 @@
 internal import Admission
+internal import ClusterModel
 internal import Files
 internal import Processes
 internal import Synchronization
@@ -15,6 +16,7 @@ final class CgroupLimiter: Sendable {
     /// The cgroup of all untrusted steps.
     let untrusted: Cgroup
     private let parent: Cgroup
+    private let configured: StepLimits
     private let warn: @Sendable (String) -> Void
     private let isParentLimited = Mutex(false)
     /// Whether the cgroup of `limitGit` has been used.
@@ -26,9 +28,21 @@ final class CgroupLimiter: Sendable {
     init(_ configuration: ContainerExecutorConfiguration) {
         parent = Cgroup(path: configuration.cgroupParent)
         untrusted = Cgroup(path: configuration.cgroup.untrusted)
-        warn = configuration.warn
+        (configured, warn) = (configuration.limits, configuration.warn)
         limits = CgroupLimits(
             configuration.limits, parent: parent, isUnified: Cgroup.isUnified, content: FileDescriptor.text(at:))
+    }
+
+    /// Reads the memory that steps can have now: the operator may have set too much, or a limit may have been lowered.
+    func readMemory() -> NodeMemory? {
+        let now = CgroupLimits(
+            configured, parent: parent, isUnified: Cgroup.isUnified, content: FileDescriptor.text(at:))
+        let own = FileDescriptor.text(at: parent.memoryLimitFile).flatMap { Int64($0.prefix(while: \.isNumber)) }
+        guard
+            let total = [limits.totalMemoryBytes, now.totalMemoryBytes, now.machineBytes, own].compactMap(\.self).min()
+        else { return nil }
+        let bytes = StepUsage.clamped(bytes: total)
+        return NodeMemory(totalBytes: bytes, untrustedBytes: min(bytes, limits.untrustedMemoryBytes ?? bytes))
     }
 
     /// Returns the parent of an account's steps, so that the kernel divides the CPUs by team and not by step.

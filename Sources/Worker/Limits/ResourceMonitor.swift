@@ -1,4 +1,5 @@
 internal import Admission
+internal import ClusterModel
 internal import Files
 internal import Interfaces
 internal import Snapshots
@@ -38,6 +39,8 @@ final class ResourceMonitor {
     private(set) var violation: LimitViolation?
     /// The container's use of memory so far.
     private(set) var memory = MemoryUsage(peakBytes: 0)
+    /// The process of the container's runtime, from which the usage is read if the container has no cgroup.
+    var runtime: Int32?
 
     private var subject: Subject
     private let memoryMonitor: MemoryMonitor
@@ -45,19 +48,34 @@ final class ResourceMonitor {
     private let start = SuspendingClock.now
     private var memoryDue: SuspendingClock.Instant
     private var diskDue: SuspendingClock.Instant
-    private var reportedCPUTime = Duration.zero
+    private var cpuTime = Duration.zero
+    private var cpuWait: CPUWaitMonitor
+    private var cpuReadAt: SuspendingClock.Instant
+    private var processBytesMax: Int64 = 0
 
     init(_ subject: Subject) {
         self.subject = subject
         memoryMonitor = MemoryMonitor(
             subject.cgroup, isUnified: Cgroup.isUnified, isNested: subject.isNested,
             limitBytes: subject.ownMemoryBytes, content: FileDescriptor.text(at:))
+        cpuWait = CPUWaitMonitor(subject.cgroup, isUnified: Cgroup.isUnified, content: FileDescriptor.text(at:))
+        cpuReadAt = start
         memoryDue = start + Self.memoryInterval
         diskDue = start + subject.diskInterval
     }
 
     /// The free space of the node's disk while the container has run.
     var freeSpace: FreeSpaceMonitor { subject.freeSpace }
+
+    /// The container's usage until the last measurement.
+    var usage: StepUsage {
+        var usage = StepUsage(
+            seconds: start.duration(to: cpuReadAt).inSeconds, cpuSeconds: cpuTime.inSeconds,
+            peakBytes: max(memory.peakBytes, processBytesMax))
+        usage.cpuWaitSeconds = cpuWait.seconds
+        usage.availableBytes = subject.limiter.limits.memoryBytes(of: subject.account)
+        return usage
+    }
 
     /// The longest time that the caller may wait before it calls `check`.
     var waitMilliseconds: Int32 {
@@ -70,10 +88,10 @@ final class ResourceMonitor {
         let now = SuspendingClock.now
         if now >= memoryDue {
             memoryDue = now + Self.memoryInterval
-            let before = reportedCPUTime
-            reportCPUTime()
+            let before = cpuTime
+            measureCPU()
             // The memory of a container that has not run is unchanged, and frontends are idle most of the time.
-            if reportedCPUTime > before || before == .zero { checkMemory(code: 0) }
+            if cpuTime > before || before == .zero { checkMemory(code: 0) }
             subject.limiter.update(
                 subject.cgroup, unreclaimableBytes: memoryMonitor.unreclaimableBytes,
                 hasOwnMemoryLimit: subject.ownMemoryBytes != nil)
@@ -96,7 +114,7 @@ final class ResourceMonitor {
     /// Makes the last measurements after the container has exited by itself, while its cgroup exists.
     func finish(code: Int32, hasFailed: Bool) {
         subject.freeSpace.sample()
-        reportCPUTime()
+        measureCPU()
         guard violation == nil else { return }
         if hasFailed { subject.endsAtOOMKill = true }
         checkMemory(code: code)
@@ -109,13 +127,24 @@ final class ResourceMonitor {
         if case .disk? = violation { subject.disk?.evictFromCacheMounts() }
     }
 
+    /// Makes the last measurement that needs the runtime's process, which has exited and was not waited for yet.
+    func runtimeExited() {
+        if UserNamespace.current != nil { measureCPU() }
+        runtime = nil
+    }
+
     /// Reports while the container runs, so that a step that is cancelled or killed counts too.
-    private func reportCPUTime() {
-        guard let report = subject.reportCPUTime, let used = subject.cgroup.cpuTime, used > reportedCPUTime else {
-            return
+    private func measureCPU() {
+        let elapsed = exchange(&cpuReadAt, with: .now).duration(to: cpuReadAt)
+        var measured = subject.cgroup.cpuTime
+        if measured == nil, let processes = runtime.map(ProcessTreeUsage.init) {
+            measured = .seconds(processes.cpuSeconds)
+            processBytesMax = max(processBytesMax, processes.bytes)
         }
-        report(used - reportedCPUTime)
-        reportedCPUTime = used
+        guard let used = measured, used > cpuTime else { return }
+        cpuWait.sample(elapsed: elapsed.inSeconds, cpuSeconds: (used - cpuTime).inSeconds)
+        subject.reportCPUTime?(used - cpuTime)
+        cpuTime = used
     }
 
     private func checkMemory(code: Int32) {

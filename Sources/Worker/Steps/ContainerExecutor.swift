@@ -94,6 +94,9 @@ package final class ContainerExecutor: Sendable {
         limiter.limitGit(of: configuration.account(scope))
     }
 
+    /// Reads the memory that steps can have now; nil if it is unknown.
+    package func readMemory() -> NodeMemory? { limiter.readMemory() }
+
     /// Whether cgroups for steps can currently be created.
     var canCreateCgroups: Bool {
         // A rootless node can run steps without cgroups.
@@ -319,7 +322,7 @@ package final class ContainerExecutor: Sendable {
         return (try mounts.commit(), capture)
     }
 
-    /// Reports the memory that a step used, after its container has exited.
+    /// Reports what a step used, after its container has exited.
     ///
     /// - Throws: `OperationError.limitExceeded`. What the step wrote is then discarded, even for a debugger.
     private func checkLimits(
@@ -327,7 +330,7 @@ package final class ContainerExecutor: Sendable {
     ) throws(OperationError) {
         let hasFailed = !request.op.meta.accepts(exitCode: code)
         monitor.finish(code: code, hasFailed: hasFailed)
-        request.share.reportMemoryUsage(monitor.memory)
+        request.share.reportUsage(monitor.usage, monitor.memory.kill)
         // The kernel may have killed the runtime instead of the container.
         if monitor.violation != nil || monitor.memory.kill != nil { container.cleanUp() }
         guard let violation = monitor.violation else { return }

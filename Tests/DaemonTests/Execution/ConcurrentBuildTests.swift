@@ -1,7 +1,10 @@
+import Cluster
 import ClusterModel
 import Foundation
+import Gossip
 import Interfaces
 import LLB
+import Scheduler
 import SwiftProtobuf
 import Testing
 
@@ -138,6 +141,48 @@ struct ConcurrentBuildTests {
             let hopeless = try await Run(["echo begun; \(Self.hungry) || exit 2"], of: cluster).logOfFailure()
             #expect(hopeless.contains("although no other step was running"))
             #expect([limited, hopeless].map { $0.ranges(of: "begun").count } == [1, 2])
+        }
+    }
+
+    /// Gives the nodes these MiB for their steps, and waits until all know them.
+    private func withNodes(_ sizes: [Int64], _ body: @Sendable (TestCluster) async throws -> Void) async throws {
+        var rest = sizes[...]
+        func change(_ node: inout NodeConfiguration) { node.stepLimits.totalMemoryBytes = rest.removeFirst() << 20 }
+        try await TestCluster.with(sizes.count, change: change) { cluster in
+            try await TestCluster.wait("the nodes know each other's memory") {
+                cluster.nodes.allSatisfy { $0.cluster.livePeers.allSatisfy { $0.load.memory != nil } }
+            }
+            try await body(cluster)
+        }
+    }
+
+    @Test func `a killed step moves to a larger node, where other coordinators then start it`() async throws {
+        try await withNodes([40, 40, 400]) { cluster in
+            let first = try await Run(["echo begun; \(Self.hungry) && true 1"], of: cluster)
+            try await first.task.value
+            #expect(first.screen.log.contains("running it again on a node with 400 MiB"))
+            let name = try #require(cluster.nodes[0].builds.report(of: nil)?.vertices.first { $0.attempts == 2 }).name
+            try await TestCluster.wait("the second node finds the profile") {
+                var graph = TestGraph()
+                let root = graph.directory()
+                let step = graph.run("echo begun; \(Self.hungry) && true 1", on: root)
+                _ = await cluster.nodes[1].scheduler.prepare(
+                    for: try DefinitionGraph(graph.definition(for: step)), in: .root)
+                return await cluster.nodes[1].scheduler.profile(of: name, in: .root)?.isMemoryGuessed == false
+            }
+            let second = try await Run(["echo begun; \(Self.hungry) && true 2"], at: 1, of: cluster)
+            try await second.task.value
+            #expect(second.screen.log.ranges(of: "begun").count == 1)
+        }
+    }
+
+    @Test func `a step that fits no node visits two, and names its need and the largest node`() async throws {
+        try await withNodes([24, 40, 64]) { cluster in
+            let run = try await Run([Self.hungry], of: cluster)
+            let error = await #expect(throws: BuildError.self) { try await run.task.value }
+            #expect(error?.message.contains("the step needs more than") == true)
+            #expect(error?.message.hasSuffix("the largest node that can run it, n2, has 64 MiB") == true)
+            #expect(!run.screen.log.contains("node n1 ran out"))
         }
     }
 }

@@ -1,6 +1,7 @@
 import Cluster
 import ClusterCache
 import ClusterModel
+import Foundation
 import Interfaces
 import LLB
 import Scheduler
@@ -94,18 +95,22 @@ struct RebalancerTests {
         }
     }
 
-    @Test func `the durations of steps are saved at shutdown and loaded by the next scheduler`() async throws {
+    @Test func `the profiles of steps, and durations in the former file, are loaded by the next scheduler`()
+        async throws
+    {
         try await TestCluster.with(2, slots: 1) { cluster in
             let (before, after) = (cluster.nodes[0].scheduler, cluster.nodes[1].scheduler)
-            let (path, logger) = (cluster.nodes[0].stores.root + "/times.json", cluster.nodes[0].logger)
-            _ = try await before.serveTimes(.with { $0.observed = ["RUN make": 7] })
+            try #"{"RUN make -j#":7}"#.write(
+                toFile: cluster.root + "/step-times.json", atomically: true, encoding: .utf8)
+            await before.learn("RUN ld", in: .root, isShared: false) { $0.memoryBytes = 9 }
             for scheduler in [before, after] {
                 await withTaskGroup(of: Void.self) { group in
-                    group.addTask { await scheduler.persistRunTimes(at: path, logger: logger) }
+                    group.addTask { await scheduler.persistProfiles(in: cluster.root, logger: cluster.nodes[0].logger) }
                     group.cancelAll()
                 }
             }
-            #expect(try await after.serveTimes(.with { $0.wanted = ["RUN make"] }).known == ["RUN make": 7])
+            #expect(await after.profile(of: "RUN make -j8", in: .root)?.seconds == 7)
+            #expect(await after.profile(of: "RUN ld", in: .root)?.memoryBytes == 9)
         }
     }
 }

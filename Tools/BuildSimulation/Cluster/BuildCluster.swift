@@ -70,6 +70,7 @@ final class BuildCluster {
             if fault == .join { nodes[node].isUp = false }
             after(.seconds(second)) { self.apply(fault, to: self.nodes[node]) }
         }
+        if settings.mixed?.policy == .oneBuildPerNode { for node in nodes { node.partition = node.number } }
         for node in nodes where node.isUp { node.refreshView(of: nodes) }
         if settings.hasHistory { recallEarlierBuilds() }
         for build in workload.builds {
@@ -83,6 +84,9 @@ final class BuildCluster {
     ///
     /// A single fault, or lost nodes alone, never excuse a failure.
     var excusesFailures: Bool { hasFault(of: [.split, .reset, .fill, .refuse]) && faults.count > 1 }
+
+    /// Whether the measured builds of a `MixedWorkload` have arrived.
+    var isMeasuring: Bool { settings.mixed.map { now >= .zero + .seconds($0.startSeconds) } ?? false }
 
     func hasFault(of kinds: [BuildScript.Fault]) -> Bool { faults.contains { kinds.contains($0.fault) } }
 
@@ -161,7 +165,7 @@ final class BuildCluster {
     private func recordRunTime(of name: String, seconds: Double, at coordinator: SimulatedNode) {
         coordinator.shells.recordRunTime(of: name, seconds: seconds)
         let owner = EstimateOwners.owner(
-            of: RunTimeEstimates.normalize(name), among: coordinator.peers + [coordinator.id])
+            of: StepName(name), among: coordinator.peers + [coordinator.id])
         if let owner, owner != coordinator.id, coordinator.reaches(self[owner]) {
             self[owner].shells.recordRunTime(of: name, seconds: seconds)
         }
@@ -170,8 +174,14 @@ final class BuildCluster {
     /// Submits a build to a random node in service.
     private func submit(_ build: BuildWorkload.Build) {
         arrivals[build.id] = arrivals[build.id] ?? now
-        let living = nodes.filter { $0.isUp && $0.drain == nil }
-        guard !living.isEmpty else { return after(.seconds(1)) { self.submit(build) } }
+        var living = nodes.filter { $0.isUp && $0.drain == nil }
+        var retryDelay = Duration.seconds(1)
+        if let mixed = settings.mixed, mixed.policy == .oneBuildPerNode {
+            let bytes = build.recorded.map(\.peakMemoryBytes).max() ?? 0
+            living.removeAll { !$0.builds.isEmpty || mixed.nodes[$0.number].memoryBytes < bytes }
+            retryDelay = .milliseconds(100)
+        }
+        guard !living.isEmpty else { return after(retryDelay) { self.submit(build) } }
         let coordinator = living[random.below(living.count)]
         coordinator.builds.append(build)
         coordinator.buildStarts[build.id] = now

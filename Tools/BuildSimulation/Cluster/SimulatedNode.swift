@@ -47,9 +47,11 @@ final class SimulatedNode {
     /// The node's own description, as it would gossip it.
     var info: NodeInfo {
         let load = shells.load
-        return NodeInfo(
+        var info = NodeInfo(
             peer: id, condition: drain != nil ? .draining : refusesSteps ? .notReady : .healthy,
-            slots: cluster.settings.slots, running: load.running, queued: load.queued)
+            slots: cluster.settings.slots(of: number), running: load.running, queued: load.queued)
+        info.memory = cluster.settings.announcedMemory(of: number)
+        return info
     }
 
     /// The runs that wait for a slot, oldest first.

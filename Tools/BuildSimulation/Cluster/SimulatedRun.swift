@@ -18,7 +18,7 @@ final class SimulatedRun {
     let build: BuildID
     let coordinator: PeerID
     let since: MonotonicInstant
-    var estimate: DurationEstimate?
+    var estimate: StepEstimate?
     var ignoresCache = false
     /// The nodes to which it must not be rebalanced; nil if it is rightly pinned to its queue.
     var excludedNodes: [PeerID]?
@@ -27,6 +27,8 @@ final class SimulatedRun {
     /// The steps that got a slot while it was queued: of builds estimated to be small, and of others.
     var overtakers = (small: 0, others: 0)
     var hasResult = false
+    /// The memory that it had when its node killed it for lack of more.
+    var killedAtBytes: Int64?
     var phase = Phase.fetching {
         didSet {
             if case .queued(let since) = oldValue {
@@ -57,9 +59,10 @@ final class SimulatedRun {
     var queuedSince: MonotonicInstant? { if case .queued(let since) = phase { since } else { nil } }
 }
 
-/// A node's CPUs, one per regular slot.
+/// A node's CPUs, one per regular slot, and its memory.
 ///
-/// Steps in spare slots add no CPU, so all steps slow down equally while they run.
+/// All steps slow down equally while they want more CPUs than there are. A step takes all its memory when it starts, and
+/// the largest ones are killed if that is too much.
 final class SimulatedCPU {
     private unowned let node: SimulatedNode
     /// The running steps, with the work that each had left at `countedAt`.
@@ -73,13 +76,27 @@ final class SimulatedCPU {
     /// Starts a run's work.
     ///
     /// The caller must `remove` the run, also after `done`.
-    func add(_ run: SimulatedRun, done: @escaping () -> Void) { change { $0.append((run, run.cost.seconds, done)) } }
+    func add(_ run: SimulatedRun, done: @escaping () -> Void) {
+        run.killedAtBytes = nil
+        change { $0.append((run, run.cost.seconds, done)) }
+        guard let capacity = node.cluster.settings.mixed?.nodes[node.number].memoryBytes else { return }
+        while heldBytes > capacity, let victim = working.max(by: { $0.run.cost.memoryBytes < $1.run.cost.memoryBytes })
+        {
+            remove(victim.run)
+            victim.run.killedAtBytes = max(1, capacity - heldBytes)
+            if node.cluster.isMeasuring { node.cluster.outcome.oomKills += 1 }
+            victim.done()
+        }
+    }
+
+    var heldBytes: Int64 { working.reduce(0) { $0 + $1.run.cost.memoryBytes } }
 
     func remove(_ run: SimulatedRun) { change { $0.removeAll { $0.run === run } } }
 
     private var speed: Double {
         let settings = node.cluster.settings
-        return settings.speed(of: node.number) * min(1, Double(settings.slots) / Double(max(1, working.count)))
+        let wanted = working.reduce(0) { $0 + $1.run.cost.cpus }
+        return settings.speed(of: node.number) * min(1, Double(settings.slots(of: node.number)) / max(1, wanted))
     }
 
     private func change(_ body: (inout [(run: SimulatedRun, seconds: Double, done: () -> Void)]) -> Void) {

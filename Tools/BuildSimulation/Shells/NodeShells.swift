@@ -55,9 +55,12 @@ final class NodeShells: @unchecked Sendable {
         }
         let cache = SimulatedCache(node, invalidations: invalidations)
         runner = SimulatedRunner(node, clock: clock)
+        let (slots, memory) = (settings.slots(of: node.number), settings.announcedMemory(of: node.number))
         executor = Executor(
             runner: runner, layers: cache, records: cache,
-            slots: Slots(count: settings.slots, spare: SlotQueue.spareSlots(beside: settings.slots), clock: clock),
+            slots: Slots(
+                count: slots, spare: SlotQueue.spareSlots(beside: slots), lendsSlots: memory != nil, clock: clock,
+                memory: { memory.map { StepMemory(heldBytes: 0, totalBytes: $0.totalBytes) } }),
             claimServer: claimServer, dialer: dialer, clock: clock, counters: RuntimeCounters(), jobs: jobs,
             logger: logger)
         scheduler = SchedulerShell(executor: executor, dialer: dialer, clock: clock)
@@ -73,7 +76,7 @@ final class NodeShells: @unchecked Sendable {
         services.register(unary: .offer) { [scheduler] request, peer in
             try await scheduler.serve(request, from: peer)
         }
-        services.register(unary: .times) { [scheduler] request, _ in try await scheduler.serveTimes(request) }
+        services.register(unary: .profiles) { [scheduler] request, _ in try await scheduler.serveProfiles(request) }
         services.register(unary: .lease) { (request: Peerbuild_Peer_V1_LeaseRequest, _) in
             _ = cache.lease(layers: try request.layers.map(PeerMessage.digest), to: request.owner, releasing: [])
             return Peerbuild_Peer_V1_LeaseResponse()
@@ -143,7 +146,8 @@ final class NodeShells: @unchecked Sendable {
 
     /// Adds the run time of a step from an earlier build to the estimates.
     func recordRunTime(of name: String, seconds: Double) {
-        jobs.start { [scheduler] in _ = try? await scheduler.serveTimes(.with { $0.observed = [name: seconds] }) }
+        jobs.start { [scheduler] in await scheduler.learn(name, in: .root, isShared: false) { $0.add(seconds: seconds) }
+        }
     }
 
     private func refreshNeededLayers() async {

@@ -47,6 +47,7 @@ final class SimulatedDialer: ClusterMembership, @unchecked Sendable {
     func member(_ peer: NodeInfo) -> Member {
         var load = LoadRecord()
         (load.slots, load.running, load.queued) = (UInt16(peer.slots), UInt16(peer.running), UInt16(peer.queued))
+        load.memory = peer.memory
         if peer.condition == .draining { load.flags = .draining }
         if peer.condition == .notReady { load.fault = .runtime }
         let name = name(of: peer.peer)

@@ -30,7 +30,13 @@ final class SimulatedRunner: StepRunner, @unchecked Sendable {
         self.clock = clock
     }
 
-    var node: NodeInfo { NodeInfo(peer: machine.id, slots: cluster.settings.slots) }
+    var node: NodeInfo {
+        var node = NodeInfo(peer: machine.id, slots: cpuCount)
+        node.memory = cluster.settings.announcedMemory(of: machine.number)
+        return node
+    }
+
+    var cpuCount: Int { cluster.settings.slots(of: machine.number) }
 
     var condition: NodeCondition { machine.refusesSteps ? .notReady : .healthy }
 
@@ -138,11 +144,29 @@ final class SimulatedRunner: StepRunner, @unchecked Sendable {
         if run.cost.takesSlot {
             defer { machine.cpu.remove(run) }
             try await callback { done in machine.cpu.add(run) { done(()) } }
+            try report(run, to: share)
         } else {
             try await clock.sleep(for: .seconds(run.cost.seconds))
         }
         try await reclaimSpace(for: run)
         return [machine.store.addOutput(of: run)]
+    }
+
+    /// Reports the usage of a run of a `MixedWorkload`, and throws if it was killed.
+    private func report(_ run: SimulatedRun, to share: StepResourceOptions) throws {
+        guard let mixed = cluster.settings.mixed else { return }
+        let (cost, capacity) = (run.cost, mixed.nodes[machine.number].memoryBytes)
+        var usage = StepUsage(
+            seconds: cost.seconds, cpuSeconds: cost.seconds * cost.cpus,
+            peakBytes: run.killedAtBytes ?? cost.memoryBytes)
+        usage.availableBytes = capacity
+        guard run.killedAtBytes != nil else {
+            if mixed.policy == .resources { share.reportUsage(usage, nil) }
+            return
+        }
+        // Every policy retries a killed step alone on its node.
+        share.reportUsage(usage, .nodeOutOfMemory)
+        throw OperationError.limitExceeded(.memory(totalBytes: capacity), arguments: [], code: 137)
     }
 
     private func reclaimSpace(for run: SimulatedRun) async throws {

@@ -1,9 +1,9 @@
 internal import Authorization
 internal import Cluster
 internal import ClusterCache
-internal import ClusterModel
+package import ClusterModel
 internal import Execution
-internal import Gossip
+package import Gossip
 internal import Interfaces
 internal import LLB
 internal import OCI
@@ -32,6 +32,23 @@ extension Dispatcher {
         case nodeAppeared
         /// Also after cancellation.
         case timedOut
+    }
+
+    /// What a step that waits for a node needs.
+    struct UnplacedStep: Hashable, Sendable {
+        var architecture: String
+        var memoryBytes: Int64
+        var cpus: Double?
+    }
+
+    /// The steps that wait for a node, for autoscalers.
+    package var unplaced: (steps: UnplacedSteps, demand: StepDemand) {
+        var (counts, demand) = ([String: Int](), StepDemand())
+        for (step, count) in unplacedSteps.withLock({ $0 }) {
+            counts[step.architecture, default: 0] += count
+            for _ in 0..<count { demand.add(bytes: step.memoryBytes, cpus: step.cpus, isRunning: false) }
+        }
+        return (UnplacedSteps(counts), demand)
     }
 
     /// Runs `body` once a `RUN` step has the slots of its cache scope.
@@ -71,9 +88,11 @@ extension Dispatcher {
         return try await admission.withSlot(request, notice: notice) { _ in await body() }
     }
 
-    /// Returns when some node satisfies one of the `choices`, or after the timeout.
+    /// Returns when some node satisfies one of the `choices` and has the step's required memory, or after the timeout.
     func waitForNode(_ work: Work, _ choices: [PlacementConstraints]) async -> NodeWait {
         let timeout = placementTimeout
+        var choices = choices
+        for index in choices.indices { choices[index].memoryBytes = work.memory.requiredBytes }
         // A step does not wait for optional devices, or if it must stay at its coordinator.
         guard timeout > .zero, case .exec = work.vertex.operation.op, !work.assignment.requiresOptionalDevices,
             let first = choices.first, first.coordinator == nil, (first.platform ?? .host).os == "linux"
@@ -85,9 +104,11 @@ extension Dispatcher {
 
         let line = "waiting up to \(timeout.components.seconds) s for a node with a slot for \(first.summary)"
         work.broadcaster.status(.started(line))
-        unplacedSteps.withLock { $0[architecture, default: 0] += 1 }
+        let step = UnplacedStep(
+            architecture: architecture, memoryBytes: work.memory.expectedBytes, cpus: work.step.estimate?.cpus)
+        unplacedSteps.withLock { $0[step, default: 0] += 1 }
         defer {
-            unplacedSteps.withLock { $0[architecture, default: 0] -= 1 }
+            unplacedSteps.withLock { $0[step] = $0[step].flatMap { $0 > 1 ? $0 - 1 : nil } }
             work.broadcaster.status(.done(line))
         }
         let start = clock.elapsed

@@ -52,6 +52,11 @@ package final class Dispatcher: Sendable {
         /// Receives each node on which it is placed.
         var placed: @Sendable (PeerID) async -> Void = { _ in }
 
+        /// The memory that an exec step asks for.
+        var memory = MemoryNeed()
+        /// The usage of its runs so far, the last one last.
+        let runs = MeasuredRuns()
+
         var id: VertexID { assignment.vertex }
 
         /// Returns the size of the layers that an exec step has added to its inputs; nil for other operations.
@@ -82,9 +87,8 @@ package final class Dispatcher: Sendable {
     let placementTimeout: Duration
     /// Has no queue limit, because the builds and their graphs bound the waiting vertices.
     let admission: Slots
-    /// The steps that wait for a node, by the architecture that they need, for autoscalers.
-    let unplacedSteps = Mutex<[String: Int]>([:])
-    package var unplacedStepCounts: [String: Int] { unplacedSteps.withLock { $0 } }
+    /// The steps that wait for a node, with the architecture that they need.
+    let unplacedSteps = Mutex<[UnplacedStep: Int]>([:])
 
     /// A step waits up to `placementTimeout` for a node that can run it.
     package init(
@@ -108,17 +112,20 @@ package final class Dispatcher: Sendable {
 
     /// Returns the event that tells the solver how the work has ended.
     func run(_ work: Work) async -> SolverEvent {
-        var activity = StepActivity()
+        var (work, activity) = (work, StepActivity())
         (activity.build, activity.key, activity.queued) = (
             work.step.build.id.rawValue, work.assignment.key.digest, clock.unixNanoseconds
         )
-        activity.expectedSeconds = await scheduler.expectedSeconds(of: work.vertex.name)
+        let profile = await scheduler.profile(of: work.vertex.name, in: work.step.build.scope)
+        work.memory = MemoryNeed(profile, limitBytes: work.step.memoryLimitBytes)
+        work.step.estimate?.cpus = profile?.cpus
+        activity.expectedSeconds = profile?.seconds
         work.broadcaster.updateActivity { $0 = activity }
         do {
             let charge = try await executor.shares.share(of: .vertices, for: work.step.build)
                 .waitForOne(showing: { work.broadcaster.status($0) })
             defer { charge.end() }
-            return try await inScopeSlots(work) { try await admitting(work) { await self.dispatch(work) } }
+            return try await inScopeSlots(work) { try await admitting(work) { [work] in await self.dispatch(work) } }
         } catch {
             return .failed(work.id, VertexFailure("\(error)"))
         }
@@ -128,10 +135,18 @@ package final class Dispatcher: Sendable {
         let hasSecrets = hasClusterKey ? false : await usesSecrets(work)
         let choices: [PlacementConstraints]
         do { choices = try constraints(of: work, hasSecrets: hasSecrets) } catch { return .failed(work.id, error) }
-        var outcome = SolverEvent.unplaceable(work.id)
-        var wait = await waitForNode(work, choices)
+        let outcome = await runWithEnoughMemory(work, among: choices)
+        guard hasSecrets, !dialer.livePeers.isEmpty, case .refused(_, let refusal) = outcome else { return outcome }
+        return .failed(work.id, refusal.failure.pinnedToCoordinator)
+    }
+
+    /// Runs the vertex under the first of the `choices` that a node satisfies, after the `firstWait` for such a node.
+    func run(_ work: Work, among choices: [PlacementConstraints], after firstWait: NodeWait) async -> SolverEvent {
+        var (work, wait, outcome) = (work, firstWait, SolverEvent.unplaceable(work.id))
+        work.step.estimate?.memoryBytes = work.memory.expectedBytes
         repeat {
-            for constraints in choices {
+            for var constraints in choices {
+                constraints.memoryBytes = work.memory.preferredBytes
                 outcome = await run(work, within: constraints)
                 guard case .unplaceable = outcome else { break }
             }
@@ -139,8 +154,7 @@ package final class Dispatcher: Sendable {
             guard case .unplaceable = outcome, wait != .timedOut else { break }
             wait = await waitForNode(work, choices)
         } while wait == .nodeAppeared
-        guard hasSecrets, !dialer.livePeers.isEmpty, case .refused(_, let refusal) = outcome else { return outcome }
-        return .failed(work.id, refusal.failure.pinnedToCoordinator)
+        return outcome
     }
 
     /// Places the vertex, and places it again whenever a node requeues or rejects it.
@@ -291,16 +305,14 @@ package final class Dispatcher: Sendable {
         case .requeued(let free): return .requeued(for: free)
         case .rejected(let capabilities): return .rejected(capabilities)
         case .finished(let record, let merged, let moved, let seconds):
-            if !merged { await work.timed(seconds) }
-            // All scopes use the estimates, so untrusted ones must neither distort nor displace them.
-            let isLearned = !merged && !executor.shares.account(of: work.step.build.scope).isUntrusted
-            if isLearned {
-                await scheduler.ran(work.vertex.name, seconds: seconds, resultBytes: work.writtenBytes(record.result))
-                if case .exec = work.vertex.operation.op {
-                    jobs.start { [name = work.vertex.name] in await self.scheduler.publish(name, seconds: seconds) }
-                }
+            if !merged {
+                await work.timed(seconds)
+                await learn(from: work, seconds: seconds, result: record.result)
             }
-            if isLearned, moved.registry > 0, case .source = work.vertex.operation.op {
+            // All scopes use the download rate, so untrusted ones must not distort it.
+            if !merged, moved.registry > 0, case .source = work.vertex.operation.op,
+                !executor.shares.account(of: work.step.build.scope).isUntrusted
+            {
                 await scheduler.downloaded(bytes: moved.registry, seconds: seconds)
             }
             work.broadcaster.updateReport {
@@ -323,7 +335,7 @@ package final class Dispatcher: Sendable {
             progress: { broadcaster.status($0) },
             attemptBegan: { [crashes = work.crashes, key = work.assignment.key] node, name in
                 for build in crashes { build.began(key, on: node, named: name) }
-            })
+            }, measured: { [runs = work.runs] in runs.add($0) })
     }
 }
 
@@ -370,6 +382,7 @@ extension Dispatcher {
         var own = try PlacementConstraints(
             of: operation, granted: work.step.build.entitlements, requiresOptionalDevices: requiresOptionalDevices)
         let scopeLabels = work.scopeLimits.constraints.compactMap { LabelConstraint(flag: $0) }
+        own.isUntrusted = executor.shares.account(of: work.step.build.scope).isUntrusted
         own.needsEgressControl = operation.needsEgressControl(in: work.step.build)
         // Builds that share a vertex share its result, so the constraints of any one of them will do.
         func withBuildLabels(_ base: PlacementConstraints) -> [PlacementConstraints] {

@@ -46,7 +46,7 @@ final class LoadWatch: Sendable {
     /// Notifies the peers that are due; returns whether others remain.
     private func notify(at now: Duration) -> Bool {
         let (load, isRebalancing) = (steps.load(of: slots), steps.isRebalancing)
-        let free = load.queued > 0 ? 0 : max(0, slots.count - load.running)
+        let free = load.queued > 0 ? 0 : max(0, slots.effectiveCount - load.running)
         let (due, isEmpty) = watchers.withLock {
             ($0.check(freeSlots: free, isRebalancing: isRebalancing, at: now), $0.isEmpty)
         }

@@ -14,23 +14,25 @@ package import Tasks
 extension PeerService {
     /// Reports a node's load and the bytes that it would have to fetch for a step.
     package static let offer = Self("offer")
-    /// Stores and returns the run times of steps.
-    package static let times = Self("times")
+    /// Stores and returns the profiles of steps.
+    package static let profiles = Self("profiles")
 }
 
 /// Chooses nodes for segments; the shell of `PlacementQueue` and `EstimateOwners`.
 package actor SchedulerShell: NodeComponent {
-    private let dialer: any ClusterMembership
-    private let clock: any NodeClock
+    let dialer: any ClusterMembership
+    let clock: any NodeClock
     private let runner: any StepRunner
     private let layers: any LayerStore
     private let slots: Slots
-    private let shares: NodeShares
+    let shares: NodeShares
+    let jobs: TaskRegistry
     private let steps: WaitingSteps
     private let peerLoads: PeerLoads
     private let loadWatch: LoadWatch
-    private var queue: PlacementQueue
-    private var owners = EstimateOwners()
+    var queue: PlacementQueue
+    /// The recent queries for profiles, by the steps that they ask about.
+    var queries: [ProfileQuery.Key: ProfileQuery] = [:]
     private var count = 0
     /// The live peers at the last placement, each with its description.
     private var listed: (members: [Member], nodes: [NodeInfo]) = ([], [])
@@ -45,7 +47,7 @@ package actor SchedulerShell: NodeComponent {
         self.dialer = dialer
         self.clock = clock
         (runner, layers, slots, steps) = (executor.runner, executor.layers, executor.slots, executor.waiting)
-        shares = executor.shares
+        (shares, jobs) = (executor.shares, executor.jobs)
         peerLoads = PeerLoads(dialer: dialer, jobs: executor.jobs)
         loadWatch = LoadWatch(executor: executor, clock: clock)
         queue = PlacementQueue(coordinator: dialer.selfID)
@@ -88,6 +90,17 @@ package actor SchedulerShell: NodeComponent {
         return false
     }
 
+    /// Returns the node with the most memory for a step among those that satisfy one of the `choices`.
+    func largestNode(for choices: [PlacementConstraints], excluding excluded: [PeerID]) -> (name: String, bytes: Int64)?
+    {
+        let nodes = [coordinator] + peers([:])
+        return choices.compactMap { choice in
+            var constraints = choice
+            constraints.excludedNodes += excluded
+            return constraints.largestNode(among: nodes)
+        }.max { $0.bytes < $1.bytes }
+    }
+
     /// Whether some node that is up allows the entitlement.
     nonisolated func isAllowed(_ entitlement: Entitlement) -> Bool {
         runner.node.capabilities.entitlements.contains(entitlement)
@@ -126,29 +139,12 @@ package actor SchedulerShell: NodeComponent {
     /// Records that a step no longer uses its cache mounts on its node.
     func releaseMounts(of vertex: VertexID) { queue.releaseMounts(of: vertex) }
 
-    /// Records a step's duration, and the size of its result.
-    func ran(_ name: String, seconds: Double, resultBytes: Int64? = nil) {
-        _ = queue.handle(.ran(name, seconds: seconds))
-        if let resultBytes { _ = queue.handle(.wrote(name, bytes: resultBytes)) }
-    }
-
-    /// The known durations of a graph's steps, and the coarse names of the other steps.
-    func expected(of graph: DefinitionGraph) -> (seconds: [Digest: Double], unknown: [String]) {
-        queue.expected(of: graph)
-    }
-
-    /// The estimated duration of a step with this name; nil if it is unknown.
-    func expectedSeconds(of name: String) -> Double? { queue.knownSeconds(of: name) }
-
-    /// All known durations, by coarse name.
-    var runTimes: [String: Double] { queue.runTimes }
-
     /// Records the download rate from outside the cluster.
     func downloaded(bytes: Int64, seconds: Double) { _ = queue.handle(.downloaded(bytes: bytes, seconds: seconds)) }
 
     /// Adds this node's fetch and run time estimates to a remote cache hit.
-    func withEstimates(_ offer: RemoteCacheHit, step name: String) -> RemoteCacheHit {
-        queue.withEstimates(offer, step: name)
+    func withEstimates(_ offer: RemoteCacheHit, step name: String, in scope: CacheScope) -> RemoteCacheHit {
+        queue.withEstimates(offer, step: name, in: scope)
     }
 
     /// Handles an event, resumes other placements, and returns this placement's next order once it is its turn.
@@ -184,14 +180,19 @@ package actor SchedulerShell: NodeComponent {
             isSuspect: member.state != .alive, platforms: platforms.isEmpty ? nil : platforms,
             slots: member.slots, running: Int(member.load.running), queued: Int(member.load.queued))
         (node.name, node.labels, node.capabilities) = (member.name, member.labels, member.metadata.capabilities)
+        node.memory = member.load.memory
         return node
     }
 
     /// Collects the offers that arrive in time, this node's first.
     private func offers(_ query: OfferQuery) async -> [Candidate] {
-        let here =
-            query.includesCoordinator
-            ? [await ownOffer(query.layers, primary: query.primary, step: query.step, estimate: query.estimate)] : []
+        var here: [Candidate] = []
+        if query.includesCoordinator {
+            here.append(
+                await ownOffer(
+                    query.layers, primary: query.primary, step: query.step, estimate: query.estimate,
+                    memoryBytes: query.memoryBytes))
+        }
         return here + (await peerOffers(query, within: PeerClient.offerTimeout))
     }
 
@@ -217,7 +218,8 @@ package actor SchedulerShell: NodeComponent {
                 bytesToPull: max(0, offer.missingBytes), holdsPrimaryInput: offer.holdsPrimary,
                 isRebalancing: offer.isRebalancing)
             candidate.offersSpareSlot = offer.offersSpareSlot
-            if offer.hasWaitSeconds { candidate.waitSeconds = DurationEstimate.clamped(offer.waitSeconds) }
+            (candidate.lacksMemory, candidate.cpuLoad) = (offer.lacksMemory, PeerMessage.cpus(offer.cpuLoad))
+            if offer.hasWaitSeconds { candidate.waitSeconds = StepEstimate.clamped(offer.waitSeconds) }
             // The comparisons also reject NaN.
             if offer.cpuSpeed >= 1 { candidate.slowdown = self.runner.cpuSpeed / offer.cpuSpeed }
             candidate.linkRate = [offer.linkRate, self.runner.linkRate(from: peer) ?? 0].filter { $0 >= 1 }.min()
@@ -227,15 +229,17 @@ package actor SchedulerShell: NodeComponent {
 
     /// Returns this node's offer for a step whose first `primary` layers are its primary input.
     private nonisolated func ownOffer(
-        _ wanted: [LayerDescriptor], primary: Int, step: SlotRequest?, estimate: DurationEstimate?
+        _ wanted: [LayerDescriptor], primary: Int, step: SlotRequest?, estimate: StepEstimate?, memoryBytes: Int64
     ) async -> Candidate {
         let load = steps.load(of: slots)
         let missing = wanted.indices.filter { !layers.contains(wanted[$0].id) }
         var offer = Candidate(
-            peer: dialer.selfID, slots: slots.count, running: load.running, queued: load.queued,
+            peer: dialer.selfID, slots: slots.effectiveCount, running: load.running, queued: load.queued,
             bytesToPull: missing.map { wanted[$0] }.totalBytes,
             holdsPrimaryInput: primary > 0 && missing.first ?? primary >= primary, isRebalancing: steps.isRebalancing)
+        offer.lacksMemory = await steps.lacksMemory(for: memoryBytes, in: slots)
         if var step {
+            offer.cpuLoad = await slots.busyCPUs / Double(runner.cpuCount)
             step.account = shares.account(of: step.scope)
             offer.offersSpareSlot = await slots.wouldGrantSpareSlot(to: step)
         }
@@ -245,7 +249,7 @@ package actor SchedulerShell: NodeComponent {
 
     package nonisolated func register(in services: inout PeerServiceRegistry) {
         services.register(.offer) { try await self.serveOffer($0, from: $1) }
-        services.register(unary: .times) { request, _ in try await self.serveTimes(request) }
+        services.register(unary: .profiles) { request, _ in try await self.serveProfiles(request) }
     }
 
     /// Serves the peer service `offer`.
@@ -272,7 +276,8 @@ package actor SchedulerShell: NodeComponent {
         step.scope = try PeerMessage.scope(request.scope)
         let offer = await ownOffer(
             try request.layers.map(PeerMessage.layer), primary: Int(request.primary),
-            step: request.hasBuild ? step : nil, estimate: estimate)
+            step: request.hasBuild ? step : nil, estimate: estimate,
+            memoryBytes: StepUsage.clamped(bytes: request.memoryBytes))
         var response = Peerbuild_Peer_V1_OfferResponse()
         response.slots = UInt32(offer.slots)
         response.running = UInt32(offer.running)
@@ -282,38 +287,10 @@ package actor SchedulerShell: NodeComponent {
         response.holdsPrimary = offer.holdsPrimaryInput
         response.isRebalancing = offer.isRebalancing
         response.offersSpareSlot = offer.offersSpareSlot
+        (response.lacksMemory, response.cpuLoad) = (offer.lacksMemory, offer.cpuLoad)
         (response.cpuSpeed, response.linkRate) = (runner.cpuSpeed, runner.linkRate(from: peer) ?? 0)
         if let wait = offer.waitSeconds { response.waitSeconds = wait }
         return response
-    }
-}
-
-/// Shares step durations with the nodes that own their estimates.
-extension SchedulerShell {
-    /// Sends a step's duration to its owner, without retries.
-    nonisolated func publish(_ name: String, seconds: Double) async {
-        let (name, members) = (RunTimeEstimates.normalize(name), dialer.livePeers.map(\.id) + [dialer.selfID])
-        guard let owner = EstimateOwners.owner(of: name, among: members), owner != dialer.selfID else { return }
-        _ = try? await PeerClient(dialer: dialer).times(observed: [name: seconds], wanted: [], at: owner)
-    }
-
-    /// Fetches the estimates of these coarse names from their owners; false if none responds with one in time.
-    func learn(_ names: [String]) async -> Bool {
-        let calls = PeerClient(dialer: dialer)
-        let queries = owners.queries(for: names, coordinator: dialer.selfID, peers: dialer.livePeers.map(\.id))
-        return await queries.concurrentMap { query in
-            let known = (try? await calls.times(observed: [:], wanted: query.names, at: query.owner)) ?? [:]
-            for name in query.names { if let seconds = known[name] { await self.ran(name, seconds: seconds) } }
-            return !known.isEmpty
-        }.contains(true)
-    }
-
-    /// Serves the peer service `times`.
-    package func serveTimes(_ request: Peerbuild_Peer_V1_TimesRequest) throws -> Peerbuild_Peer_V1_TimesResponse {
-        let count = request.observed.count + request.wanted.count
-        guard count <= EstimateOwners.namesMax else { throw PeerCallError.malformed("\(count) names of steps") }
-        for (name, seconds) in request.observed { ran(name, seconds: seconds) }
-        return .with { $0.known = queue.known(request.wanted) }
     }
 }
 
@@ -344,7 +321,7 @@ extension SchedulerShell {
             case .ask(let query):
                 let others = await peerOffers(
                     query, within: RebalancePolicy.queryTimeout,
-                    onlyFreeSlots: query.layers.isEmpty && query.estimate == nil)
+                    onlyFreeSlots: query.layers.isEmpty && query.estimate == nil && query.memoryBytes == 0)
                 return .offered(await waitOffer(query) + others)
             }
         }
@@ -356,7 +333,8 @@ extension SchedulerShell {
         guard query.includesCoordinator, let step = query.estimate else { return [] }
         let load = slots.current
         var offer = Candidate(
-            peer: dialer.selfID, slots: slots.count, running: load.running, queued: load.queued, bytesToPull: 0)
+            peer: dialer.selfID, slots: slots.effectiveCount, running: load.running, queued: load.queued, bytesToPull: 0
+        )
         offer.waitSeconds = await steps.expectedWait(of: step, for: slots, isWaiting: true)
         return [offer]
     }
@@ -369,7 +347,7 @@ extension PeerClient {
     ) async throws -> Peerbuild_Peer_V1_OfferResponse {
         let request = Peerbuild_Peer_V1_OfferRequest.with {
             $0.layers = query.layers.map(PeerMessage.layer)
-            $0.primary = UInt32(query.primary)
+            ($0.primary, $0.memoryBytes) = (UInt32(query.primary), query.memoryBytes)
             if let step = query.step, let build = step.group.build {
                 ($0.build, $0.priority) = (build.rawValue, Int32(step.priority.rawValue))
             }
@@ -377,15 +355,5 @@ extension PeerClient {
             if let estimate = query.estimate { $0.estimate = PeerMessage.estimate(estimate) }
         }
         return try await dialer.call(.offer, at: peer, request, timeout: limit)
-    }
-
-    /// Reports run times in seconds to the node that stores them, and returns its times for `wanted`; all by coarse
-    /// name.
-    func times(observed: [String: Double], wanted: [String], at peer: PeerID) async throws -> [String: Double] {
-        var request = Peerbuild_Peer_V1_TimesRequest()
-        (request.observed, request.wanted) = (observed, wanted)
-        return try await dialer.call(
-            .times, at: peer, request, timeout: Self.offerTimeout, returning: Peerbuild_Peer_V1_TimesResponse.self
-        ).known
     }
 }

@@ -64,7 +64,8 @@ extension SolverShell {
             }
             guard var offer else { continue }
             if let host = offer.registryHost, lazyRequest(for: id, at: host) != nil { offer.bytes = 0 }
-            let withEstimates = await dispatcher.scheduler.withEstimates(offer, step: solver.vertex(id)?.name ?? "")
+            let withEstimates = await dispatcher.scheduler.withEstimates(
+                offer, step: solver.vertex(id)?.name ?? "", in: owners.first?.1.identity.scope ?? .root)
             return handle(.remoteCacheHit(id, key: key, withEstimates))
         }
         // Only a vertex that no cache has can be skipped; an offer stays available until it is needed.

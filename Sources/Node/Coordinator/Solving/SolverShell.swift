@@ -126,7 +126,8 @@ package actor SolverShell: NodeComponent, ResultUser {
         let proofs = try await sources.serving(client.identity).authorize(
             graph, session: client.session, progress: client.progress)
         clients[build]?.access.add(graph, proofs: proofs)
-        let (seconds, unknown) = await dispatcher.scheduler.expected(of: graph)
+        let scope = client.identity.scope
+        let (seconds, asked) = await dispatcher.scheduler.prepare(for: graph, in: scope)
         let solved = try await client.isCurrent.value ? graph : graph.ignoringCache
         guard clients[build] != nil else { throw CancellationError() }
         return try await withCheckedThrowingContinuation { continuation in
@@ -138,10 +139,10 @@ package actor SolverShell: NodeComponent, ResultUser {
             resumeDownloads(below: edge, for: build)
             handle(.expected(build: build, seconds))
             refuseRequestsIfIdle()
-            guard !unknown.isEmpty else { return }
+            guard !asked.isEmpty else { return }
             jobs.start { [dispatcher] in
-                guard await dispatcher.scheduler.learn(unknown) else { return }
-                await self.handle(.expected(build: build, dispatcher.scheduler.expected(of: graph).seconds))
+                guard await asked.concurrentMap({ (try? await $0.answer.value) == true }).contains(true) else { return }
+                await self.handle(.expected(build: build, dispatcher.scheduler.expected(of: graph, in: scope)))
             }
         }
     }

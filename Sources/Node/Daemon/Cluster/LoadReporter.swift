@@ -1,6 +1,6 @@
 internal import Cluster
 internal import ClusterCache
-internal import ClusterModel
+package import ClusterModel
 internal import Coordinator
 internal import Execution
 internal import Gossip
@@ -33,8 +33,8 @@ struct LoadReporter: NodeComponent {
     }
 
     func report() async {
-        let current = capabilities.node.capabilities
-        await peers.cluster.announce { $0.capabilities = current }
+        let node = capabilities.node
+        await peers.cluster.announce { $0.capabilities = node.capabilities }
         let sample = await machine.sample()
         let load = slots.current
         let position = await peers.digests.position
@@ -42,7 +42,9 @@ struct LoadReporter: NodeComponent {
         record.slots = UInt16(clamping: slots.count)
         record.running = UInt16(clamping: load.running)
         record.queued = UInt16(clamping: load.queued)
-        record.unplaced = UnplacedSteps(dispatcher.unplacedStepCounts)
+        (record.unplaced, record.demand) = dispatcher.unplaced
+        record.demand.add(await slots.demand)
+        record.memory = node.memory
         record.cpuBusy = sample.cpuBusy
         record.memoryFree = sample.memoryFree
         record.diskFree = sample.diskFree
@@ -71,6 +73,8 @@ package struct ClusterLoad: Hashable, Sendable {
         package var running = 0
         /// The slots of the nodes that accept new steps.
         package var slots = 0
+        /// The estimated needs of the queued and running steps.
+        package var needs = StepDemand()
     }
 
     /// By `os/architecture`: the native platform of the node that has a step, or that an unplaced step needs.
@@ -82,11 +86,13 @@ package struct ClusterLoad: Hashable, Sendable {
             total.queued += counts.queued
             total.running += counts.running
             total.slots += counts.slots
+            total.needs.add(counts.needs)
         }
     }
 
-    init(members: [Member]) {
-        for member in members where member.isUp {
+    /// With `memoryAboveBytes`, only the nodes count that have a larger step, or an unplaced one that is larger.
+    init(members: [Member], memoryAboveBytes: Int64? = nil) {
+        for member in members where member.isUp && member.load.demand.largestBytes > memoryAboveBytes ?? -1 {
             let load = member.load
             let native = member.platforms.dropFirst(Int(load.platform)).first.flatMap { Platform($0) } ?? .host
             let name = "\(native.os)/\(native.architecture)"
@@ -95,10 +101,13 @@ package struct ClusterLoad: Hashable, Sendable {
             counts.running += Int(load.running)
             if member.takesWork, load.fault == nil { counts.slots += member.slots }
             platforms[name] = counts
-            guard !load.unplaced.isEmpty else { continue }
-            for (architecture, count) in load.unplaced.counts {
+            let unplaced = load.unplaced.counts
+            for (architecture, count) in unplaced {
                 platforms["linux/" + architecture, default: Counts()].queued += count
             }
+            // A record has one sum for all its steps.
+            let commonest = unplaced.max { ($0.value, $0.key) < ($1.value, $1.key) }.map { "linux/" + $0.key }
+            platforms[commonest ?? name, default: Counts()].needs.add(load.demand)
         }
     }
 }

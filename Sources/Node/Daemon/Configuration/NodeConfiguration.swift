@@ -242,6 +242,8 @@ package struct NodeConfiguration: Sendable {
 
     package struct Worker: Sendable {
         package var slots = 1
+        /// Whether `slots` only stands for the CPUs, so that more steps run if they use little CPU time.
+        package var lendsSlots = false
         package var spareSlots: Int?
         package var labels: [String: String] = [:]
         package var platforms = [Platform.host]

@@ -1,5 +1,15 @@
+internal import ClusterModel
 internal import GoFormats
 internal import HTTPServing
+
+extension Node {
+    /// Answers a request for `/api/v1/load`.
+    func loadResponse(query: [String: String]) async -> HTTPServerResponse {
+        let bytes = query["memory-above"].map { ByteSize.parse($0) }
+        if case .some(nil) = bytes { return .text("memory-above must be a size, such as 4GiB", status: 400) }
+        return await clusterLoad(memoryAboveBytes: bytes ?? nil).response(platform: query["platform"])
+    }
+}
 
 extension ClusterLoad {
     /// The JSON document of `/api/v1/load`, for autoscalers: the totals and all platforms, or one `platform`.
@@ -16,9 +26,12 @@ extension ClusterLoad {
 
     /// The demand is the number of slots that the cluster could use now.
     private static func json(_ counts: Counts, platforms: JSONValue? = nil) -> JSONValue {
-        JSONValue([
-            "demand": counts.queued + counts.running, "platforms": platforms, "queued": counts.queued,
-            "running": counts.running, "slots": counts.slots,
+        let needs = counts.needs
+        return JSONValue([
+            "demand": counts.queued + counts.running, "largestStepMemoryBytes": Int(needs.largestBytes),
+            "memoryDemandBytes": Int(needs.queuedBytes + needs.runningBytes), "platforms": platforms,
+            "queued": counts.queued, "queuedCpus": Int(needs.queuedCPUs.rounded(.up)),
+            "queuedMemoryBytes": Int(needs.queuedBytes), "running": counts.running, "slots": counts.slots,
         ])
     }
 }

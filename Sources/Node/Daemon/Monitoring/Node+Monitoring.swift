@@ -31,5 +31,7 @@ extension Node {
     package var dashboardURL: String? { settings.httpURL(advertising: peers.address) }
 
     /// Returns the load of the cluster as this node sees it.
-    package func clusterLoad() async -> ClusterLoad { ClusterLoad(members: await peers.cluster.allMembers) }
+    package func clusterLoad(memoryAboveBytes: Int64? = nil) async -> ClusterLoad {
+        ClusterLoad(members: await peers.cluster.allMembers, memoryAboveBytes: memoryAboveBytes)
+    }
 }

@@ -101,6 +101,19 @@ struct NodeMetrics: Sendable {
         text.add(
             "peerbuild_cluster_slots", "Slots of the nodes that accept new steps.", by: "platform",
             load.platforms.mapValues { UInt64($0.slots) })
+        let needs = load.platforms.mapValues(\.needs)
+        text.add(
+            "peerbuild_cluster_queued_cpus", "Estimated CPUs of the queued steps.", by: "platform",
+            needs.mapValues { UInt64($0.queuedCPUs.rounded(.up)) })
+        text.add(
+            "peerbuild_cluster_queued_memory_bytes", "Estimated memory of the queued steps.", by: "platform",
+            needs.mapValues { UInt64($0.queuedBytes) })
+        text.add(
+            "peerbuild_cluster_memory_demand_bytes", "Estimated memory of the queued and running steps.",
+            by: "platform", needs.mapValues { UInt64($0.queuedBytes + $0.runningBytes) })
+        text.add(
+            "peerbuild_cluster_largest_step_memory_bytes", "Estimated memory of the largest queued or running step.",
+            by: "platform", needs.mapValues { UInt64($0.largestBytes) })
     }
 
     private static func addSavings(

@@ -49,7 +49,7 @@ package struct Routes: Sendable {
         case "/livez": return .text("ok")
         case "/readyz" where node.admissionGate.refusal != nil: return .text("draining", status: 503)
         case "/readyz": return node.isJoining ? .text("joining", status: 503) : .text("ok")
-        case "/api/v1/load": return await node.clusterLoad().response(platform: request.query["platform"])
+        case "/api/v1/load": return await node.loadResponse(query: request.query)
         case AccessRules.loginPath where node.settings.process.httpHasTLS:
             return await node.logins.respond(request)
         case AccessRules.loginPath:

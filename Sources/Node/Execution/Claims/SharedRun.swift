@@ -72,7 +72,8 @@ final class SharedRun: Sendable {
             },
             attemptBegan: { [self] node, name in
                 broadcast({ $0.attempts[node] = name }) { $0.attemptBegan(node, name) }
-            })
+            },
+            measured: { [self] usage in broadcast({ _ in }) { $0.measured(usage) } })
     }
 
     private func broadcast(_ update: (inout State) -> Void, _ body: (StepRequest.Observer) -> Void) {

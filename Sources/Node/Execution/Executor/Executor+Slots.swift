@@ -6,6 +6,7 @@ internal import Interfaces
 internal import LLB
 internal import Logging
 internal import Scheduler
+internal import Solver
 internal import Synchronization
 internal import Tasks
 internal import Telemetry
@@ -21,7 +22,8 @@ extension Executor {
     ///
     /// Exec steps and file operations have separate slots. Image pulls need none, because the network bounds them. An
     /// OOM-killed step is retried once on an otherwise empty node, unless it already had most of the memory. An
-    /// untrusted step is retried beside the others, or it could keep the node empty.
+    /// untrusted step is retried beside the others, or it could keep the node empty. If it is not retried here, its
+    /// failure has an `OOMKill`, by which the coordinator looks for a larger node.
     func inSlot<T: Sendable>(
         _ execution: StepRequest, _ observer: StepRequest.Observer,
         _ body: @Sendable (StepResourceOptions) async throws -> T
@@ -32,9 +34,11 @@ extension Executor {
         request.account = shares.account(of: request.scope)
         switch execution.operation.op {
         case .exec:
-            request.name = RunTimeEstimates.normalize(execution.name)
             request.estimate = execution.estimate
-            request.memoryBytesMax = execution.resources.flatMap { $0.memory > 0 ? $0.memory : nil }
+            // With a larger estimate, an untrusted step would wait for an empty node, and its tenant behind it.
+            if request.account.isUntrusted, let bytes = runner.node.memory?.untrustedBytes {
+                request.estimate?.memoryBytes = min(execution.estimate?.memoryBytes ?? 0, bytes - bytes / 16)
+            }
             if let value = try await attempt(request, isRetry: false, execution, observer, body) { return value }
             request.isExclusive = !request.account.isUntrusted
             guard let value = try await attempt(request, isRetry: true, execution, observer, body) else {
@@ -48,7 +52,7 @@ extension Executor {
         }
     }
 
-    /// Runs a step in a slot and records its memory usage; returns nil if it must be retried.
+    /// Runs a step in a slot and reports its usage; returns nil if it must be retried.
     private func attempt<T: Sendable>(
         _ request: SlotRequest, isRetry: Bool, _ execution: StepRequest, _ observer: StepRequest.Observer,
         _ body: @Sendable (StepResourceOptions) async throws -> T
@@ -57,31 +61,34 @@ extension Executor {
         return try await slots.withSlot(request, notice: notice("\(slots.count) slots", observer)) { isSpare in
             wait?.end()
             counters.meters.update { $0.queueWaits.add(clock.elapsed - requestedAt) }
-            let report = Mutex<MemoryUsage?>(nil)
-            let expectedBytes = request.isExclusive ? nil : await slots.expectedBytes(of: request)
+            let report = Mutex<(usage: StepUsage, kill: MemoryUsage.OOMKill?)?>(nil)
             // A step in a spare slot gets more CPU weight than all regular slots together.
-            let share = StepResourceOptions(cpuWeight: isSpare ? slots.count + 1 : 1, expectedBytes: expectedBytes) {
-                use in
-                report.withLock { $0 = use }
+            let share = StepResourceOptions(
+                cpuWeight: isSpare ? slots.count + 1 : 1, expectedBytes: request.isExclusive ? nil : request.memoryBytes
+            ) { usage, kill in
+                report.withLock { $0 = (usage, kill) }
+                observer.measured(usage)
             }
-            let result: Result<T, any Error>
-            do { result = .success(try await body(share)) } catch { result = .failure(error) }
-            let use = report.withLock(\.self)
-            // Record this before the slot is released, because the next step may have the same name.
-            if let use { await slots.measured(request, peakBytes: use.peakBytes) }
-            guard case .failure(let error as OperationError) = result, error.exitCode != nil, let use,
-                let kill = use.kill
-            else { return try result.get() }
-            let runsAgain = !isRetry && Self.mayFitAlone(use, error)
-            let line = oomMessage(kill, use, request, runsAgain: runsAgain)
-            observer.log(2, Array("peerbuild: \(line)\n".utf8))
-            logger.warning("\(line)", metadata: ["step": "\(execution.name)"])
-            return runsAgain ? nil : try result.get()
+            do { return try await body(share) } catch let error as OperationError where error.exitCode != nil {
+                guard case (let use, let kill?)? = report.withLock({ $0 }) else { throw error }
+                let runsAgain = !isRetry && Self.mayFitAlone(use, error)
+                let line = oomMessage(kill, use, request, limitBytes: execution.memoryLimitBytes, runsAgain: runsAgain)
+                observer.log(2, Array("peerbuild: \(line)\n".utf8))
+                logger.warning("\(line)", metadata: ["step": "\(execution.name)"])
+                if runsAgain { return nil }
+                switch error {
+                case .limitExceeded(.memory, _, _), .limitExceeded(.untrustedMemory, _, _):
+                    var failure = VertexFailure("\(error)", exitCode: error.exitCode)
+                    failure.oomKill = OOMKill(node: dialer.selfID, usage: use)
+                    throw failure
+                default: throw error
+                }
+            }
         }
     }
 
     /// Whether a step ran out of memory while other steps held a substantial part of it.
-    private static func mayFitAlone(_ use: MemoryUsage, _ error: OperationError) -> Bool {
+    private static func mayFitAlone(_ use: StepUsage, _ error: OperationError) -> Bool {
         switch error {
         case .limitExceeded(.memory(let bytes), _, _): bytes.map { use.peakBytes < $0 / 4 * 3 } ?? true
         case .limitExceeded(.untrustedMemory(let bytes), _, _): use.peakBytes < bytes / 4 * 3
@@ -90,11 +97,11 @@ extension Executor {
     }
 
     private func oomMessage(
-        _ kill: MemoryUsage.OOMKill, _ use: MemoryUsage, _ request: SlotRequest, runsAgain: Bool
+        _ kill: MemoryUsage.OOMKill, _ use: StepUsage, _ request: SlotRequest, limitBytes: Int64?, runsAgain: Bool
     ) -> String {
         let start = "a process of this step was OOM-killed"
         guard kill == .nodeOutOfMemory else {
-            let limit = request.memoryBytesMax.map { " of " + Self.size($0) } ?? ""
+            let limit = limitBytes.map { " of " + Self.size($0) } ?? ""
             return "\(start) because the step exceeded its memory limit\(limit); raise --memory"
         }
         let cause =
@@ -112,7 +119,7 @@ extension Executor {
             let line =
                 switch wait {
                 case .slot, .limit: "waiting for one of the \(slotsDescription) of \(node)"
-                case .memory(let bytes): "waiting for memory on \(node): a similar step used \(Self.size(bytes))"
+                case .memory(let bytes): "waiting for memory on \(node): the step needs about \(Self.size(bytes))"
                 case .emptyNode: "waiting for the other steps on \(node) to finish before running alone"
                 case .otherStep: "waiting for another step that needs the memory of \(node)"
                 }

@@ -11,7 +11,7 @@ package import Worker
 
 /// This node's current capabilities, and the executor's check of a step against them.
 package final class LocalCapabilities: NodeComponent {
-    /// The time for which detected emulators and devices are cached.
+    /// The time for which detected emulators, devices and memory are cached.
     private static let detectionInterval = Duration.seconds(3)
     private static let networkRetryInterval = Duration.seconds(10)
 
@@ -21,7 +21,8 @@ package final class LocalCapabilities: NodeComponent {
     private let steps: ContainerExecutor
     /// The node's own `[scope]` tables.
     package let scopes: ScopePolicies
-    private let detected = Mutex<(capabilities: NodeCapabilities, at: ContinuousClock.Instant)?>(nil)
+    private let detected = Mutex<(capabilities: NodeCapabilities, memory: NodeMemory?, at: ContinuousClock.Instant)?>(
+        nil)
 
     /// `configured` has the node's id, name, labels, platforms and the entitlements that it allows.
     package init(_ configured: NodeInfo, devices: CDIDeviceCache, steps: ContainerExecutor, scopes: ScopePolicies) {
@@ -48,13 +49,14 @@ package final class LocalCapabilities: NodeComponent {
     /// The description of this node, without its load.
     package var node: NodeInfo {
         var node = configured
-        node.capabilities.formUnion(
-            detected.withLock { last in
-                if let last, ContinuousClock.now - last.at < Self.detectionInterval { return last.capabilities }
-                let capabilities = Self.detect(devices)
-                last = (capabilities, .now)
-                return capabilities
-            })
+        let current = detected.withLock { last in
+            if let last, ContinuousClock.now - last.at < Self.detectionInterval { return last }
+            let fresh = (capabilities: Self.detect(devices), memory: steps.readMemory(), at: ContinuousClock.now)
+            last = fresh
+            return fresh
+        }
+        node.capabilities.formUnion(current.capabilities)
+        node.memory = current.memory
         if steps.networkProblem != nil { node.capabilities.insert(.noStepNetwork) }
         return node
     }
@@ -80,7 +82,8 @@ package final class LocalCapabilities: NodeComponent {
     /// step.
     func admits(_ execution: StepRequest, awaitsProbe: Bool) async -> Bool {
         var constraints = execution.constraints
-        constraints.excludedNodes = []
+        // Memory is only an estimate, which must not keep a step from running.
+        (constraints.excludedNodes, constraints.memoryBytes) = ([], 0)
         // A CPU's level never changes, so the coordinator's check of it is enough.
         constraints.platform?.variant = nil
         if case .exec(let exec) = execution.operation.op {

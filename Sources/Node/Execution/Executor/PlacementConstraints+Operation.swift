@@ -79,6 +79,7 @@ extension PeerMessage {
         message.needsNetwork = constraints.needsNetwork
         message.needsEgressControl = constraints.needsEgressControl
         message.needsIsolation = constraints.needsIsolation
+        (message.memoryBytes, message.untrusted) = (constraints.memoryBytes, constraints.isUntrusted)
         return message
     }
 
@@ -97,6 +98,7 @@ extension PeerMessage {
         constraints.needsNetwork = message.needsNetwork
         constraints.needsEgressControl = message.needsEgressControl
         constraints.needsIsolation = message.needsIsolation
+        (constraints.memoryBytes, constraints.isUntrusted) = (message.memoryBytes, message.untrusted)
         return constraints
     }
 }

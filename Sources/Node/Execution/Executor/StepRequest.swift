@@ -55,8 +55,8 @@ package struct StepRequest: Sendable {
     package var resetMounts: Set<String> = []
     /// Whether another node sent the request.
     var isFromPeer = false
-    /// The coordinator's estimate of the step's duration; nil if it sent none.
-    package var estimate: DurationEstimate?
+    /// The coordinator's estimates for the step; nil if it sent none.
+    package var estimate: StepEstimate?
     /// Existing inputs of the segment's later vertices, which may be fetched while this one runs.
     var prefetch: [SnapshotSelection] = []
     /// Receives the mounts of a failed step; nil if no client will debug it.
@@ -67,6 +67,9 @@ package struct StepRequest: Sendable {
     package var constraints = PlacementConstraints()
     /// See `OperationContext.secretUse`; each run has its own.
     var secretUse = SecretUse()
+
+    /// The build's `--memory`; nil for none.
+    package var memoryLimitBytes: Int64? { resources.flatMap { $0.memory > 0 ? $0.memory : nil } }
 
     /// The key under which the step is claimed, shared and recorded.
     var scopedKey: CacheKey { key.scoped(build.scope) }
@@ -109,17 +112,21 @@ package struct StepRequest: Sendable {
         var progress: OperationContext.Progress
         /// Called each time the step's process starts on a node (`StepAttempt`).
         var attemptBegan: @Sendable (_ node: PeerID, _ name: String) -> Void
+        /// Called after each run of the step's container, before the outcome.
+        var measured: @Sendable (StepUsage) -> Void
 
         package init(
             started: @escaping @Sendable () -> Void,
             log: @escaping @Sendable (_ stream: Int, _ bytes: [UInt8]) -> Void,
             progress: @escaping OperationContext.Progress,
-            attemptBegan: @escaping @Sendable (_ node: PeerID, _ name: String) -> Void = { _, _ in }
+            attemptBegan: @escaping @Sendable (_ node: PeerID, _ name: String) -> Void = { _, _ in },
+            measured: @escaping @Sendable (StepUsage) -> Void = { _ in }
         ) {
             self.started = started
             self.log = log
             self.progress = progress
             self.attemptBegan = attemptBegan
+            self.measured = measured
         }
     }
 

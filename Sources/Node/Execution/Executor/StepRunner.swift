@@ -17,6 +17,8 @@ package protocol StepRunner: Sendable {
     var condition: NodeCondition { get }
     /// The measured speed of one CPU, in a unit that all nodes share.
     var cpuSpeed: Double { get }
+    /// The number of CPUs that steps can use.
+    var cpuCount: Int { get }
 
     /// Returns the measured rate of pulls from a peer, in bytes per second; nil before the first large one.
     func linkRate(from peer: PeerID) -> Double?

@@ -34,6 +34,7 @@ package struct WorkerStepRunner: StepRunner {
     let logger: Logger
     let usage: ScopeUsageCounters
     package let cpuSpeed = CPUSpeed.measure()
+    package let cpuCount = CPULimit.count
 
     package init(
         steps: ContainerExecutor, images: RegistryImageSource, repositories: GitSource, records: RecordIndex,
@@ -114,8 +115,9 @@ package struct WorkerStepRunner: StepRunner {
 
     /// Builds a failure with its cause, and probes the runtime if the error leaves the cause open.
     private func failure(_ error: any Error, of execution: StepRequest) async -> VertexFailure {
-        var failure = VertexFailure(
-            "\(error)", exitCode: (error as? OperationError)?.exitCode, cause: FailureCause(of: error))
+        var failure =
+            error as? VertexFailure
+            ?? VertexFailure("\(error)", exitCode: (error as? OperationError)?.exitCode, cause: FailureCause(of: error))
         execution.failedMounts?.add(to: &failure, holder: dialer.selfID)
         if await disk.isOutOfSpace(error) {
             failure.message += "; after removing its output, \(await disk.diskUsageSummary)"

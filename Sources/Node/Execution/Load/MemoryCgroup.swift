@@ -82,11 +82,18 @@ package struct StepMemory: Sendable {
     /// The limit for all untrusted steps; nil if it is not set yet.
     let untrustedBytes: Int64?
 
+    package init(heldBytes: Int64, totalBytes: Int64) {
+        (self.heldBytes, self.totalBytes, untrustedBytes) = (heldBytes, totalBytes, nil)
+    }
+
     /// Reads the values from the kernel; fails if they are unavailable.
     ///
     /// `parent` is the cgroup of the node's steps, and `untrusted` its child for untrusted steps; they need not exist
-    /// yet. `content` returns the text of a file.
-    init?(below parent: String, untrusted: String? = nil, isUnified: Bool, _ content: (String) -> String?) {
+    /// yet. `limitBytes` is the limit that `parent` will get, or 0. `content` returns the text of a file.
+    init?(
+        below parent: String, untrusted: String? = nil, isUnified: Bool, limitBytes: Int64? = nil,
+        _ content: (String) -> String?
+    ) {
         let groups = MemoryCgroup.enclosing(path: parent, isUnified: isUnified)
         let ours = groups.first?.held(content) ?? 0
         let machine = content("/proc/meminfo").flatMap { KernelFile.memoryAvailable(meminfo: $0) }
@@ -95,6 +102,6 @@ package struct StepMemory: Sendable {
         let child = untrusted.flatMap { MemoryCgroup.enclosing(path: $0, isUnified: isUnified).first }
         heldBytes = Int64(clamping: ours - min(ours, child?.held(content) ?? 0))
         untrustedBytes = child?.limit(content).map { Int64(clamping: $0) }
-        totalBytes = Int64(clamping: free + ours)
+        totalBytes = min(Int64(clamping: free + ours), limitBytes.flatMap { $0 > 0 ? $0 : nil } ?? .max)
     }
 }

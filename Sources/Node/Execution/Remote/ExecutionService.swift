@@ -239,7 +239,8 @@ final class StepEventQueue: Sendable {
             progress: { [self] status in add(.with { $0.progress = PeerMessage.progress(status) }) },
             attemptBegan: { [self] node, name in
                 add(.with { ($0.attemptBegan.node, $0.attemptBegan.nodeName) = (node.rawValue, name) })
-            })
+            },
+            measured: { [self] usage in add(.with { $0.usage = PeerMessage.usage(usage) }) })
     }
 
     func add(_ event: Event) {

@@ -71,6 +71,7 @@ package final class RemoteExecution: NodeComponent {
                 case .log(let log): observer.log(Int(log.stream), [UInt8](log.bytes))
                 case .progress(let progress): observer.progress(PeerMessage.progress(progress))
                 case .attemptBegan(let attempt): observer.attemptBegan(PeerID(rawValue: attempt.node), attempt.nodeName)
+                case .usage(let usage): observer.measured(PeerMessage.usage(usage))
                 case .finished(let finished):
                     return .finished(
                         try PeerMessage.record(finished.record), merged: finished.merged,

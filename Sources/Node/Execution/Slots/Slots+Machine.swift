@@ -7,14 +7,15 @@ extension Slots {
     ///
     /// `spare` slots are for small or high-priority builds; nil selects the default.
     package static func ofSteps(
-        count: Int, spare: Int?, in steps: ContainerExecutorConfiguration, clock: any NodeClock
+        count: Int, spare: Int?, lendsSlots: Bool, in steps: ContainerExecutorConfiguration, clock: any NodeClock
     ) -> Slots {
         Slots(
-            count: count, spare: spare ?? SlotQueue.spareSlots(beside: count), clock: clock,
+            count: count, spare: spare ?? SlotQueue.spareSlots(beside: count), lendsSlots: lendsSlots, clock: clock,
             memory: {
                 let group = steps.cgroup
                 return StepMemory(
-                    below: group.path, untrusted: group.untrusted, isUnified: group.isUnified, KernelFile.content(of:))
+                    below: group.path, untrusted: group.untrusted, isUnified: group.isUnified,
+                    limitBytes: steps.limits.totalMemoryBytes, KernelFile.content(of:))
             })
     }
 }

@@ -22,7 +22,7 @@ package actor Slots {
     /// The minimum time between progress lines of one wait that differ only in the builds that they list.
     private static let holdersUpdateInterval = Duration.seconds(30)
 
-    /// The number of slots, excluding spare ones.
+    /// The number of slots, excluding spare and lent ones.
     package nonisolated let count: Int
     private var queue: SlotQueue
     /// The grant of each waiting request, whose value says whether the slot is a spare one.
@@ -33,14 +33,14 @@ package actor Slots {
     private let clock: any NodeClock
     private let memory: (@Sendable () -> StepMemory?)?
     private var memoryReadAt: MonotonicInstant?
-    private let load = Mutex((running: 0, queued: 0))
+    private let load = Mutex((running: 0, queued: 0, lent: 0))
 
     /// `memory` returns how much memory all the work uses and may use; without it, memory is ignored.
     ///
-    /// `extra` is the number of extra slots, by default `count`.
+    /// `extra` is the number of extra slots, by default `count`. See `SlotQueue` for `lendsSlots`.
     package init(
-        count: Int, spare: Int = 0, extra: Int? = nil, waitingMax: Int = SlotQueue.waitingMaxDefault,
-        clock: any NodeClock,
+        count: Int, spare: Int = 0, extra: Int? = nil, lendsSlots: Bool = false,
+        waitingMax: Int = SlotQueue.waitingMaxDefault, clock: any NodeClock,
         memory: (@Sendable () -> StepMemory?)? = nil
     ) {
         self.count = count
@@ -49,11 +49,20 @@ package actor Slots {
         // The scheduler places no steps on a node without slots.
         queue = SlotQueue(
             slots: max(1, count), spareSlots: spare, extraSlots: extra ?? count, hasPrioritySlot: true,
-            waitingMax: waitingMax)
+            lendsSlots: lendsSlots, waitingMax: waitingMax)
     }
 
     /// The numbers of running and queued steps, readable without entering the actor.
-    package nonisolated var current: (running: Int, queued: Int) { load.withLock { $0 } }
+    package nonisolated var current: (running: Int, queued: Int) { load.withLock { ($0.running, $0.queued) } }
+
+    /// The number of slots including those that steps with little CPU use lend.
+    package nonisolated var effectiveCount: Int { count + load.withLock { $0.lent } }
+
+    /// The estimated needs of the running and queued steps.
+    package var demand: StepDemand { queue.demand }
+
+    /// The CPUs that the running steps are known to use.
+    package var busyCPUs: Double { queue.busyCPUs }
 
     /// Runs `body` in a slot; `notice` receives the reason for each long wait.
     ///
@@ -80,17 +89,15 @@ package actor Slots {
     }
 
     /// Returns the wait that `SlotQueue` expects, in seconds.
-    func expectedWait(of step: DurationEstimate, behind arriving: [DurationEstimate?], isWaiting: Bool) -> Double {
+    func expectedWait(of step: StepEstimate, behind arriving: [StepEstimate?], isWaiting: Bool) -> Double {
         queue.expectedWait(of: step, behind: arriving, isWaiting: isWaiting, at: now)
     }
 
-    /// Records the peak memory usage of a step.
-    func measured(_ request: SlotRequest, peakBytes: Int64) {
-        handle(.measured(name: request.name, peakBytes: peakBytes, tenant: request.account.tenant))
+    /// Whether a step of this size would wait for memory.
+    func lacksMemory(for bytes: Int64, behind arriving: [StepEstimate?]) -> Bool {
+        if queue.runningCount > 0 || !arriving.isEmpty { readMemory() }
+        return queue.lacksMemory(for: bytes, behind: arriving)
     }
-
-    /// Returns the estimated peak memory of a step; 0 if it has never run.
-    func expectedBytes(of request: SlotRequest) -> Int64 { queue.expectedBytes(of: request) }
 
     private nonisolated func wait(
         for grant: Promise<Bool>, _ ticket: SlotQueue.Ticket, _ scope: CacheScope, _ notice: @escaping Notice
@@ -160,7 +167,7 @@ package actor Slots {
     private func handle(_ event: SlotQueue.Event) {
         let effects = queue.handle(event, at: now)
         knownHolders = nil
-        let counts = (running: queue.runningCount, queued: queue.waitingCount)
+        let counts = (running: queue.runningCount, queued: queue.waitingCount, lent: queue.effectiveSlots - queue.slots)
         load.withLock { $0 = counts }
         for effect in effects {
             switch effect {

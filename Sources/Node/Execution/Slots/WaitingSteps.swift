@@ -24,8 +24,8 @@ package final class WaitingSteps: Sendable {
     }
 
     private struct State {
-        /// The duration estimate of each step that is fetching its inputs.
-        var arriving: [DurationEstimate?] = []
+        /// The estimate of each step that is fetching its inputs.
+        var arriving: [StepEstimate?] = []
         var count = 0
         /// Oldest first.
         ///
@@ -72,12 +72,18 @@ package final class WaitingSteps: Sendable {
     /// It includes steps that are fetching inputs, because they will need a slot first.
     package func load(of slots: Slots) -> (running: Int, queued: Int) {
         let load = slots.current
-        return Candidate.load(load, arriving: state.withLock { $0.arriving.count }, slots: slots.count)
+        return Candidate.load(load, arriving: state.withLock { $0.arriving.count }, slots: slots.effectiveCount)
     }
 
     /// Returns the expected wait for a slot in seconds; `isWaiting` means that the step is already queued.
-    package func expectedWait(of step: DurationEstimate, for slots: Slots, isWaiting: Bool = false) async -> Double {
+    package func expectedWait(of step: StepEstimate, for slots: Slots, isWaiting: Bool = false) async -> Double {
         await slots.expectedWait(of: step, behind: state.withLock { $0.arriving }, isWaiting: isWaiting)
+    }
+
+    /// Whether a step of this size would wait for memory; false for 0, which is an unknown size.
+    package func lacksMemory(for bytes: Int64, in slots: Slots) async -> Bool {
+        guard bytes > 0 else { return false }
+        return await slots.lacksMemory(for: bytes, behind: state.withLock { $0.arriving })
     }
 
     /// Requeues a step in favour of `node`; does nothing if the step has started or is gone.
@@ -110,7 +116,7 @@ package final class WaitingSteps: Sendable {
     }
 
     /// Counts a step with this estimate as load while `body` fetches its inputs.
-    func arriving<Value>(estimate: DurationEstimate?, _ body: () async throws -> Value) async rethrows -> Value {
+    func arriving<Value>(estimate: StepEstimate?, _ body: () async throws -> Value) async rethrows -> Value {
         state.withLock { $0.arriving.append(estimate) }
         defer {
             state.withLock { state in _ = state.arriving.firstIndex(of: estimate).map { state.arriving.remove(at: $0) }

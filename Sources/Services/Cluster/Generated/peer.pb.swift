@@ -249,9 +249,23 @@ package nonisolated struct Peerbuild_Peer_V1_Failure: Sendable {
   /// The file action that failed, counted from 1.
   package var action: UInt32 = 0
 
+  /// The node that killed the step for lack of memory, and the memory that the step could have there.
+  package var oomNode: UInt64 {
+    get {_oomNode ?? 0}
+    set {_oomNode = newValue}
+  }
+  /// Returns true if `oomNode` has been explicitly set.
+  package var hasOomNode: Bool {self._oomNode != nil}
+  /// Clears the value of `oomNode`. Subsequent reads from it will return its default value.
+  package mutating func clearOomNode() {self._oomNode = nil}
+
+  package var oomAvailableBytes: Int64 = 0
+
   package var unknownFields = SwiftProtobuf.UnknownStorage()
 
   package init() {}
+
+  fileprivate var _oomNode: UInt64? = nil
 }
 
 /// Service "login": exchanges a client's OIDC token for a certificate, at a node that has the CA's key.
@@ -694,8 +708,8 @@ package nonisolated struct Peerbuild_Peer_V1_OfferRequest: Sendable {
   package var priority: Int32 = 0
 
   /// If absent, the response has no `wait_seconds`.
-  package var estimate: Peerbuild_Peer_V1_DurationEstimate {
-    get {_estimate ?? Peerbuild_Peer_V1_DurationEstimate()}
+  package var estimate: Peerbuild_Peer_V1_StepEstimate {
+    get {_estimate ?? Peerbuild_Peer_V1_StepEstimate()}
     set {_estimate = newValue}
   }
   /// Returns true if `estimate` has been explicitly set.
@@ -709,12 +723,15 @@ package nonisolated struct Peerbuild_Peer_V1_OfferRequest: Sendable {
   /// The build's cache scope, by which the peer may offer an extra slot.
   package var scope: String = String()
 
+  /// The step's estimated memory, for `lacks_memory`.
+  package var memoryBytes: Int64 = 0
+
   package var unknownFields = SwiftProtobuf.UnknownStorage()
 
   package init() {}
 
   fileprivate var _build: String? = nil
-  fileprivate var _estimate: Peerbuild_Peer_V1_DurationEstimate? = nil
+  fileprivate var _estimate: Peerbuild_Peer_V1_StepEstimate? = nil
 }
 
 package nonisolated struct Peerbuild_Peer_V1_OfferResponse: Sendable {
@@ -759,6 +776,12 @@ package nonisolated struct Peerbuild_Peer_V1_OfferResponse: Sendable {
   /// The measured rate of the peer's pulls from the caller, in bytes per second; 0 if unknown.
   package var linkRate: Double = 0
 
+  /// The step's memory does not fit beside that of the peer's steps.
+  package var lacksMemory: Bool = false
+
+  /// The share of the peer's CPUs that its running steps are expected to use.
+  package var cpuLoad: Double = 0
+
   package var unknownFields = SwiftProtobuf.UnknownStorage()
 
   package init() {}
@@ -775,8 +798,8 @@ package nonisolated struct Peerbuild_Peer_V1_InputsRequest: Sendable {
 
   package var inputs: [Peerbuild_Peer_V1_Prefetch] = []
 
-  package var estimate: Peerbuild_Peer_V1_DurationEstimate {
-    get {_estimate ?? Peerbuild_Peer_V1_DurationEstimate()}
+  package var estimate: Peerbuild_Peer_V1_StepEstimate {
+    get {_estimate ?? Peerbuild_Peer_V1_StepEstimate()}
     set {_estimate = newValue}
   }
   /// Returns true if `estimate` has been explicitly set.
@@ -794,38 +817,94 @@ package nonisolated struct Peerbuild_Peer_V1_InputsRequest: Sendable {
 
   package init() {}
 
-  fileprivate var _estimate: Peerbuild_Peer_V1_DurationEstimate? = nil
+  fileprivate var _estimate: Peerbuild_Peer_V1_StepEstimate? = nil
 }
 
-/// Service "times": stores and returns the run times of steps, in seconds, by their coarse names.
-package nonisolated struct Peerbuild_Peer_V1_TimesRequest: Sendable {
+/// Service "profiles": stores what a coordinator has learned about steps, and returns what the peer knows of others.
+package nonisolated struct Peerbuild_Peer_V1_ProfilesRequest: Sendable {
   // SwiftProtobuf.Message conformance is added in an extension below. See the
   // `Message` and `Message+*Additions` files in the SwiftProtobuf library for
   // methods supported on all messages.
 
-  package var observed: Dictionary<String,Double> = [:]
+  package var learned: Peerbuild_Peer_V1_StepProfiles {
+    get {_learned ?? Peerbuild_Peer_V1_StepProfiles()}
+    set {_learned = newValue}
+  }
+  /// Returns true if `learned` has been explicitly set.
+  package var hasLearned: Bool {self._learned != nil}
+  /// Clears the value of `learned`. Subsequent reads from it will return its default value.
+  package mutating func clearLearned() {self._learned = nil}
 
-  package var wanted: [String] = []
+  /// Hashes of names, and the cache scope that reads their profiles.
+  package var wanted: [UInt64] = []
+
+  package var scope: String = String()
 
   package var unknownFields = SwiftProtobuf.UnknownStorage()
 
   package init() {}
+
+  fileprivate var _learned: Peerbuild_Peer_V1_StepProfiles? = nil
 }
 
-package nonisolated struct Peerbuild_Peer_V1_TimesResponse: Sendable {
+/// The response, and the content of the file `step-profiles`. See `StepProfile` in Scheduler.
+package nonisolated struct Peerbuild_Peer_V1_StepProfiles: Sendable {
   // SwiftProtobuf.Message conformance is added in an extension below. See the
   // `Message` and `Message+*Additions` files in the SwiftProtobuf library for
   // methods supported on all messages.
 
-  package var known: Dictionary<String,Double> = [:]
+  package var entries: [Peerbuild_Peer_V1_StepProfiles.Entry] = []
 
   package var unknownFields = SwiftProtobuf.UnknownStorage()
+
+  package nonisolated struct Entry: Sendable {
+    // SwiftProtobuf.Message conformance is added in an extension below. See the
+    // `Message` and `Message+*Additions` files in the SwiftProtobuf library for
+    // methods supported on all messages.
+
+    package var scope: String = String()
+
+    package var name: UInt64 = 0
+
+    package var seconds: Double {
+      get {_seconds ?? 0}
+      set {_seconds = newValue}
+    }
+    /// Returns true if `seconds` has been explicitly set.
+    package var hasSeconds: Bool {self._seconds != nil}
+    /// Clears the value of `seconds`. Subsequent reads from it will return its default value.
+    package mutating func clearSeconds() {self._seconds = nil}
+
+    package var resultBytes: Int64 = 0
+
+    package var memoryBytes: Int64 = 0
+
+    package var memoryGuessed: Bool = false
+
+    package var cpus: Double {
+      get {_cpus ?? 0}
+      set {_cpus = newValue}
+    }
+    /// Returns true if `cpus` has been explicitly set.
+    package var hasCpus: Bool {self._cpus != nil}
+    /// Clears the value of `cpus`. Subsequent reads from it will return its default value.
+    package mutating func clearCpus() {self._cpus = nil}
+
+    package var updated: Int64 = 0
+
+    package var unknownFields = SwiftProtobuf.UnknownStorage()
+
+    package init() {}
+
+    fileprivate var _seconds: Double? = nil
+    fileprivate var _cpus: Double? = nil
+  }
 
   package init() {}
 }
 
-/// The coordinator's duration estimate for a step, in seconds.
-package nonisolated struct Peerbuild_Peer_V1_DurationEstimate: Sendable {
+/// The coordinator's estimates for a step. Times are in seconds.
+package nonisolated struct Peerbuild_Peer_V1_StepEstimate: Sendable {
   // SwiftProtobuf.Message conformance is added in an extension below. See the
   // `Message` and `Message+*Additions` files in the SwiftProtobuf library for
   // methods supported on all messages.
@@ -850,11 +929,24 @@ package nonisolated struct Peerbuild_Peer_V1_DurationEstimate: Sendable {
   /// Clears the value of `segmentSeconds`. Subsequent reads from it will return its default value.
   package mutating func clearSegmentSeconds() {self._segmentSeconds = nil}
 
+  /// 0 if unknown.
+  package var memoryBytes: Int64 = 0
+
+  package var cpus: Double {
+    get {_cpus ?? 0}
+    set {_cpus = newValue}
+  }
+  /// Returns true if `cpus` has been explicitly set.
+  package var hasCpus: Bool {self._cpus != nil}
+  /// Clears the value of `cpus`. Subsequent reads from it will return its default value.
+  package mutating func clearCpus() {self._cpus = nil}
+
   package var unknownFields = SwiftProtobuf.UnknownStorage()
 
   package init() {}
 
   fileprivate var _segmentSeconds: Double? = nil
+  fileprivate var _cpus: Double? = nil
 }
 
 package nonisolated struct Peerbuild_Peer_V1_Input: Sendable {
@@ -902,6 +994,11 @@ package nonisolated struct Peerbuild_Peer_V1_Constraints: Sendable {
   package var devices: [String] = []
 
   package var needsNetwork: Bool = false
+
+  /// The memory that the node has to allow the step, out of that for untrusted steps if `untrusted`.
+  package var memoryBytes: Int64 = 0
+
+  package var untrusted: Bool = false
 
   package var unknownFields = SwiftProtobuf.UnknownStorage()
 
@@ -1141,8 +1238,8 @@ package nonisolated struct Peerbuild_Peer_V1_ExecuteRequest: @unchecked Sendable
   /// Clears the value of `constraints`. Subsequent reads from it will return its default value.
   package mutating func clearConstraints() {_uniqueStorage()._constraints = nil}
 
-  package var estimate: Peerbuild_Peer_V1_DurationEstimate {
-    get {_storage._estimate ?? Peerbuild_Peer_V1_DurationEstimate()}
+  package var estimate: Peerbuild_Peer_V1_StepEstimate {
+    get {_storage._estimate ?? Peerbuild_Peer_V1_StepEstimate()}
     set {_uniqueStorage()._estimate = newValue}
   }
   /// Returns true if `estimate` has been explicitly set.
@@ -1298,6 +1395,14 @@ package nonisolated struct Peerbuild_Peer_V1_ExecuteEvent: Sendable {
     set {event = .rejected(newValue)}
   }
 
+  package var usage: Peerbuild_Peer_V1_ExecuteEvent.Usage {
+    get {
+      if case .usage(let v)? = event {return v}
+      return Peerbuild_Peer_V1_ExecuteEvent.Usage()
+    }
+    set {event = .usage(newValue)}
+  }
+
   package var unknownFields = SwiftProtobuf.UnknownStorage()
 
   package nonisolated enum OneOf_Event: Equatable, Sendable {
@@ -1316,6 +1421,7 @@ package nonisolated struct Peerbuild_Peer_V1_ExecuteEvent: Sendable {
     case requeuedFor(UInt64)
     /// The node does not satisfy the constraints; the value is its current capabilities, as gossip encodes them.
     case rejected(UInt32)
+    case usage(Peerbuild_Peer_V1_ExecuteEvent.Usage)
 
   }
 
@@ -1408,6 +1514,36 @@ package nonisolated struct Peerbuild_Peer_V1_ExecuteEvent: Sendable {
     package var unknownFields = SwiftProtobuf.UnknownStorage()
 
     package init() {}
+  }
+
+  /// What one run of the step's container has used; see `StepUsage` in ClusterModel.
+  package nonisolated struct Usage: Sendable {
+    // SwiftProtobuf.Message conformance is added in an extension below. See the
+    // `Message` and `Message+*Additions` files in the SwiftProtobuf library for
+    // methods supported on all messages.
+
+    package var seconds: Double = 0
+
+    package var cpuSeconds: Double = 0
+
+    package var cpuWaitSeconds: Double = 0
+
+    package var peakBytes: Int64 = 0
+
+    package var availableBytes: Int64 {
+      get {_availableBytes ?? 0}
+      set {_availableBytes = newValue}
+    }
+    /// Returns true if `availableBytes` has been explicitly set.
+    package var hasAvailableBytes: Bool {self._availableBytes != nil}
+    /// Clears the value of `availableBytes`. Subsequent reads from it will return its default value.
+    package mutating func clearAvailableBytes() {self._availableBytes = nil}
+
+    package var unknownFields = SwiftProtobuf.UnknownStorage()
+
+    package init() {}
+
+    fileprivate var _availableBytes: Int64? = nil
   }
 
   package init() {}
@@ -3580,7 +3716,7 @@ nonisolated extension Peerbuild_Peer_V1_Record: SwiftProtobuf.Message, SwiftProt
 
 nonisolated extension Peerbuild_Peer_V1_Failure: SwiftProtobuf.Message, SwiftProtobuf._MessageImplementationBase, SwiftProtobuf._ProtoNameProviding {
   package static let protoMessageName: String = _protobuf_package + ".Failure"
-  package static let _protobuf_nameMap = SwiftProtobuf._NameMap(bytecode: "\0\u{1}message\0\u{3}has_exit_code\0\u{3}exit_code\0\u{1}cancelled\0\u{1}cause\0\u{1}left\0\u{1}action\0")
+  package static let _protobuf_nameMap = SwiftProtobuf._NameMap(bytecode: "\0\u{1}message\0\u{3}has_exit_code\0\u{3}exit_code\0\u{1}cancelled\0\u{1}cause\0\u{1}left\0\u{1}action\0\u{3}oom_node\0\u{3}oom_available_bytes\0")
 
   package mutating func decodeMessage<D: SwiftProtobuf.Decoder>(decoder: inout D) throws {
     while let fieldNumber = try decoder.nextFieldNumber() {
@@ -3595,12 +3731,18 @@ nonisolated extension Peerbuild_Peer_V1_Failure: SwiftProtobuf.Message, SwiftPro
       case 5: try { try decoder.decodeSingularUInt32Field(value: &self.cause) }()
       case 6: try { try decoder.decodeRepeatedMessageField(value: &self.left) }()
       case 7: try { try decoder.decodeSingularUInt32Field(value: &self.action) }()
+      case 8: try { try decoder.decodeSingularFixed64Field(value: &self._oomNode) }()
+      case 9: try { try decoder.decodeSingularInt64Field(value: &self.oomAvailableBytes) }()
       default: break
       }
     }
   }
 
   package func traverse<V: SwiftProtobuf.Visitor>(visitor: inout V) throws {
+    // The use of inline closures is to circumvent an issue where the compiler
+    // allocates stack space for every if/case branch local when no optimizations
+    // are enabled. https://github.com/apple/swift-protobuf/issues/1034 and
+    // https://github.com/apple/swift-protobuf/issues/1182
     if !self.message.isEmpty {
       try visitor.visitSingularStringField(value: self.message, fieldNumber: 1)
     }
@@ -3622,6 +3764,12 @@ nonisolated extension Peerbuild_Peer_V1_Failure: SwiftProtobuf.Message, SwiftPro
     if self.action != 0 {
       try visitor.visitSingularUInt32Field(value: self.action, fieldNumber: 7)
     }
+    try { if let v = self._oomNode {
+      try visitor.visitSingularFixed64Field(value: v, fieldNumber: 8)
+    } }()
+    if self.oomAvailableBytes != 0 {
+      try visitor.visitSingularInt64Field(value: self.oomAvailableBytes, fieldNumber: 9)
+    }
     try unknownFields.traverse(visitor: &visitor)
   }
 
@@ -3633,6 +3781,8 @@ nonisolated extension Peerbuild_Peer_V1_Failure: SwiftProtobuf.Message, SwiftPro
     if lhs.cause != rhs.cause {return false}
     if lhs.left != rhs.left {return false}
     if lhs.action != rhs.action {return false}
+    if lhs._oomNode != rhs._oomNode {return false}
+    if lhs.oomAvailableBytes != rhs.oomAvailableBytes {return false}
     if lhs.unknownFields != rhs.unknownFields {return false}
     return true
   }
@@ -4403,7 +4553,7 @@ nonisolated extension Peerbuild_Peer_V1_ScopeSlotRequest: SwiftProtobuf.Message,
 
 nonisolated extension Peerbuild_Peer_V1_OfferRequest: SwiftProtobuf.Message, SwiftProtobuf._MessageImplementationBase, SwiftProtobuf._ProtoNameProviding {
   package static let protoMessageName: String = _protobuf_package + ".OfferRequest"
-  package static let _protobuf_nameMap = SwiftProtobuf._NameMap(bytecode: "\0\u{1}layers\0\u{1}primary\0\u{1}build\0\u{1}priority\0\u{1}estimate\0\u{1}watch\0\u{1}scope\0")
+  package static let _protobuf_nameMap = SwiftProtobuf._NameMap(bytecode: "\0\u{1}layers\0\u{1}primary\0\u{1}build\0\u{1}priority\0\u{1}estimate\0\u{1}watch\0\u{1}scope\0\u{3}memory_bytes\0")
 
   package mutating func decodeMessage<D: SwiftProtobuf.Decoder>(decoder: inout D) throws {
     while let fieldNumber = try decoder.nextFieldNumber() {
@@ -4418,6 +4568,7 @@ nonisolated extension Peerbuild_Peer_V1_OfferRequest: SwiftProtobuf.Message, Swi
       case 5: try { try decoder.decodeSingularMessageField(value: &self._estimate) }()
       case 6: try { try decoder.decodeSingularBoolField(value: &self.watch) }()
       case 7: try { try decoder.decodeSingularStringField(value: &self.scope) }()
+      case 8: try { try decoder.decodeSingularInt64Field(value: &self.memoryBytes) }()
       default: break
       }
     }
@@ -4449,6 +4600,9 @@ nonisolated extension Peerbuild_Peer_V1_OfferRequest: SwiftProtobuf.Message, Swi
     if !self.scope.isEmpty {
       try visitor.visitSingularStringField(value: self.scope, fieldNumber: 7)
     }
+    if self.memoryBytes != 0 {
+      try visitor.visitSingularInt64Field(value: self.memoryBytes, fieldNumber: 8)
+    }
     try unknownFields.traverse(visitor: &visitor)
   }
 
@@ -4460,6 +4614,7 @@ nonisolated extension Peerbuild_Peer_V1_OfferRequest: SwiftProtobuf.Message, Swi
     if lhs._estimate != rhs._estimate {return false}
     if lhs.watch != rhs.watch {return false}
     if lhs.scope != rhs.scope {return false}
+    if lhs.memoryBytes != rhs.memoryBytes {return false}
     if lhs.unknownFields != rhs.unknownFields {return false}
     return true
   }
@@ -4467,7 +4622,7 @@ nonisolated extension Peerbuild_Peer_V1_OfferRequest: SwiftProtobuf.Message, Swi
 
 nonisolated extension Peerbuild_Peer_V1_OfferResponse: SwiftProtobuf.Message, SwiftProtobuf._MessageImplementationBase, SwiftProtobuf._ProtoNameProviding {
   package static let protoMessageName: String = _protobuf_package + ".OfferResponse"
-  package static let _protobuf_nameMap = SwiftProtobuf._NameMap(bytecode: "\0\u{1}slots\0\u{1}running\0\u{1}queued\0\u{1}draining\0\u{3}missing_bytes\0\u{3}holds_primary\0\u{3}is_rebalancing\0\u{3}offers_spare_slot\0\u{3}wait_seconds\0\u{3}is_watched\0\u{3}cpu_speed\0\u{3}link_rate\0")
+  package static let _protobuf_nameMap = SwiftProtobuf._NameMap(bytecode: "\0\u{1}slots\0\u{1}running\0\u{1}queued\0\u{1}draining\0\u{3}missing_bytes\0\u{3}holds_primary\0\u{3}is_rebalancing\0\u{3}offers_spare_slot\0\u{3}wait_seconds\0\u{3}is_watched\0\u{3}cpu_speed\0\u{3}link_rate\0\u{3}lacks_memory\0\u{3}cpu_load\0")
 
   package mutating func decodeMessage<D: SwiftProtobuf.Decoder>(decoder: inout D) throws {
     while let fieldNumber = try decoder.nextFieldNumber() {
@@ -4487,6 +4642,8 @@ nonisolated extension Peerbuild_Peer_V1_OfferResponse: SwiftProtobuf.Message, Sw
       case 10: try { try decoder.decodeSingularBoolField(value: &self.isWatched) }()
       case 11: try { try decoder.decodeSingularDoubleField(value: &self.cpuSpeed) }()
       case 12: try { try decoder.decodeSingularDoubleField(value: &self.linkRate) }()
+      case 13: try { try decoder.decodeSingularBoolField(value: &self.lacksMemory) }()
+      case 14: try { try decoder.decodeSingularDoubleField(value: &self.cpuLoad) }()
       default: break
       }
     }
@@ -4533,6 +4690,12 @@ nonisolated extension Peerbuild_Peer_V1_OfferResponse: SwiftProtobuf.Message, Sw
     if self.linkRate.bitPattern != 0 {
       try visitor.visitSingularDoubleField(value: self.linkRate, fieldNumber: 12)
     }
+    if self.lacksMemory != false {
+      try visitor.visitSingularBoolField(value: self.lacksMemory, fieldNumber: 13)
+    }
+    if self.cpuLoad.bitPattern != 0 {
+      try visitor.visitSingularDoubleField(value: self.cpuLoad, fieldNumber: 14)
+    }
     try unknownFields.traverse(visitor: &visitor)
   }
 
@@ -4549,6 +4712,8 @@ nonisolated extension Peerbuild_Peer_V1_OfferResponse: SwiftProtobuf.Message, Sw
     if lhs.isWatched != rhs.isWatched {return false}
     if lhs.cpuSpeed != rhs.cpuSpeed {return false}
     if lhs.linkRate != rhs.linkRate {return false}
+    if lhs.lacksMemory != rhs.lacksMemory {return false}
+    if lhs.cpuLoad != rhs.cpuLoad {return false}
     if lhs.unknownFields != rhs.unknownFields {return false}
     return true
   }
@@ -4603,9 +4768,9 @@ nonisolated extension Peerbuild_Peer_V1_InputsRequest: SwiftProtobuf.Message, Sw
   }
 }
 
-nonisolated extension Peerbuild_Peer_V1_TimesRequest: SwiftProtobuf.Message, SwiftProtobuf._MessageImplementationBase, SwiftProtobuf._ProtoNameProviding {
-  package static let protoMessageName: String = _protobuf_package + ".TimesRequest"
-  package static let _protobuf_nameMap = SwiftProtobuf._NameMap(bytecode: "\0\u{1}observed\0\u{1}wanted\0")
+nonisolated extension Peerbuild_Peer_V1_ProfilesRequest: SwiftProtobuf.Message, SwiftProtobuf._MessageImplementationBase, SwiftProtobuf._ProtoNameProviding {
+  package static let protoMessageName: String = _protobuf_package + ".ProfilesRequest"
+  package static let _protobuf_nameMap = SwiftProtobuf._NameMap(bytecode: "\0\u{1}learned\0\u{1}wanted\0\u{1}scope\0")
 
   package mutating func decodeMessage<D: SwiftProtobuf.Decoder>(decoder: inout D) throws {
     while let fieldNumber = try decoder.nextFieldNumber() {
@@ -4613,34 +4778,43 @@ nonisolated extension Peerbuild_Peer_V1_TimesRequest: SwiftProtobuf.Message, Swi
       // allocates stack space for every case branch when no optimizations are
       // enabled. https://github.com/apple/swift-protobuf/issues/1034
       switch fieldNumber {
-      case 1: try { try decoder.decodeMapField(fieldType: SwiftProtobuf._ProtobufMap<SwiftProtobuf.ProtobufString,SwiftProtobuf.ProtobufDouble>.self, value: &self.observed) }()
-      case 2: try { try decoder.decodeRepeatedStringField(value: &self.wanted) }()
+      case 1: try { try decoder.decodeSingularMessageField(value: &self._learned) }()
+      case 2: try { try decoder.decodeRepeatedFixed64Field(value: &self.wanted) }()
+      case 3: try { try decoder.decodeSingularStringField(value: &self.scope) }()
       default: break
       }
     }
   }
 
   package func traverse<V: SwiftProtobuf.Visitor>(visitor: inout V) throws {
-    if !self.observed.isEmpty {
-      try visitor.visitMapField(fieldType: SwiftProtobuf._ProtobufMap<SwiftProtobuf.ProtobufString,SwiftProtobuf.ProtobufDouble>.self, value: self.observed, fieldNumber: 1)
-    }
+    // The use of inline closures is to circumvent an issue where the compiler
+    // allocates stack space for every if/case branch local when no optimizations
+    // are enabled. https://github.com/apple/swift-protobuf/issues/1034 and
+    // https://github.com/apple/swift-protobuf/issues/1182
+    try { if let v = self._learned {
+      try visitor.visitSingularMessageField(value: v, fieldNumber: 1)
+    } }()
     if !self.wanted.isEmpty {
-      try visitor.visitRepeatedStringField(value: self.wanted, fieldNumber: 2)
+      try visitor.visitPackedFixed64Field(value: self.wanted, fieldNumber: 2)
+    }
+    if !self.scope.isEmpty {
+      try visitor.visitSingularStringField(value: self.scope, fieldNumber: 3)
     }
     try unknownFields.traverse(visitor: &visitor)
   }
 
-  package static func ==(lhs: Peerbuild_Peer_V1_TimesRequest, rhs: Peerbuild_Peer_V1_TimesRequest) -> Bool {
-    if lhs.observed != rhs.observed {return false}
+  package static func ==(lhs: Peerbuild_Peer_V1_ProfilesRequest, rhs: Peerbuild_Peer_V1_ProfilesRequest) -> Bool {
+    if lhs._learned != rhs._learned {return false}
     if lhs.wanted != rhs.wanted {return false}
+    if lhs.scope != rhs.scope {return false}
     if lhs.unknownFields != rhs.unknownFields {return false}
     return true
   }
 }
 
-nonisolated extension Peerbuild_Peer_V1_TimesResponse: SwiftProtobuf.Message, SwiftProtobuf._MessageImplementationBase, SwiftProtobuf._ProtoNameProviding {
-  package static let protoMessageName: String = _protobuf_package + ".TimesResponse"
-  package static let _protobuf_nameMap = SwiftProtobuf._NameMap(bytecode: "\0\u{1}known\0")
+nonisolated extension Peerbuild_Peer_V1_StepProfiles: SwiftProtobuf.Message, SwiftProtobuf._MessageImplementationBase, SwiftProtobuf._ProtoNameProviding {
+  package static let protoMessageName: String = _protobuf_package + ".StepProfiles"
+  package static let _protobuf_nameMap = SwiftProtobuf._NameMap(bytecode: "\0\u{1}entries\0")
 
   package mutating func decodeMessage<D: SwiftProtobuf.Decoder>(decoder: inout D) throws {
     while let fieldNumber = try decoder.nextFieldNumber() {
@@ -4648,29 +4822,98 @@ nonisolated extension Peerbuild_Peer_V1_TimesResponse: SwiftProtobuf.Message, Sw
       // allocates stack space for every case branch when no optimizations are
       // enabled. https://github.com/apple/swift-protobuf/issues/1034
       switch fieldNumber {
-      case 1: try { try decoder.decodeMapField(fieldType: SwiftProtobuf._ProtobufMap<SwiftProtobuf.ProtobufString,SwiftProtobuf.ProtobufDouble>.self, value: &self.known) }()
+      case 1: try { try decoder.decodeRepeatedMessageField(value: &self.entries) }()
       default: break
       }
     }
   }
 
   package func traverse<V: SwiftProtobuf.Visitor>(visitor: inout V) throws {
-    if !self.known.isEmpty {
-      try visitor.visitMapField(fieldType: SwiftProtobuf._ProtobufMap<SwiftProtobuf.ProtobufString,SwiftProtobuf.ProtobufDouble>.self, value: self.known, fieldNumber: 1)
+    if !self.entries.isEmpty {
+      try visitor.visitRepeatedMessageField(value: self.entries, fieldNumber: 1)
     }
     try unknownFields.traverse(visitor: &visitor)
   }
 
-  package static func ==(lhs: Peerbuild_Peer_V1_TimesResponse, rhs: Peerbuild_Peer_V1_TimesResponse) -> Bool {
-    if lhs.known != rhs.known {return false}
+  package static func ==(lhs: Peerbuild_Peer_V1_StepProfiles, rhs: Peerbuild_Peer_V1_StepProfiles) -> Bool {
+    if lhs.entries != rhs.entries {return false}
     if lhs.unknownFields != rhs.unknownFields {return false}
     return true
   }
 }
 
-nonisolated extension Peerbuild_Peer_V1_DurationEstimate: SwiftProtobuf.Message, SwiftProtobuf._MessageImplementationBase, SwiftProtobuf._ProtoNameProviding {
-  package static let protoMessageName: String = _protobuf_package + ".DurationEstimate"
-  package static let _protobuf_nameMap = SwiftProtobuf._NameMap(bytecode: "\0\u{1}seconds\0\u{3}chain_seconds\0\u{3}build_seconds\0\u{1}small\0\u{3}segment_seconds\0")
+nonisolated extension Peerbuild_Peer_V1_StepProfiles.Entry: SwiftProtobuf.Message, SwiftProtobuf._MessageImplementationBase, SwiftProtobuf._ProtoNameProviding {
+  package static let protoMessageName: String = Peerbuild_Peer_V1_StepProfiles.protoMessageName + ".Entry"
+  package static let _protobuf_nameMap = SwiftProtobuf._NameMap(bytecode: "\0\u{1}scope\0\u{1}name\0\u{1}seconds\0\u{3}result_bytes\0\u{3}memory_bytes\0\u{3}memory_guessed\0\u{1}cpus\0\u{1}updated\0")
+
+  package mutating func decodeMessage<D: SwiftProtobuf.Decoder>(decoder: inout D) throws {
+    while let fieldNumber = try decoder.nextFieldNumber() {
+      // The use of inline closures is to circumvent an issue where the compiler
+      // allocates stack space for every case branch when no optimizations are
+      // enabled. https://github.com/apple/swift-protobuf/issues/1034
+      switch fieldNumber {
+      case 1: try { try decoder.decodeSingularStringField(value: &self.scope) }()
+      case 2: try { try decoder.decodeSingularFixed64Field(value: &self.name) }()
+      case 3: try { try decoder.decodeSingularDoubleField(value: &self._seconds) }()
+      case 4: try { try decoder.decodeSingularInt64Field(value: &self.resultBytes) }()
+      case 5: try { try decoder.decodeSingularInt64Field(value: &self.memoryBytes) }()
+      case 6: try { try decoder.decodeSingularBoolField(value: &self.memoryGuessed) }()
+      case 7: try { try decoder.decodeSingularDoubleField(value: &self._cpus) }()
+      case 8: try { try decoder.decodeSingularInt64Field(value: &self.updated) }()
+      default: break
+      }
+    }
+  }
+
+  package func traverse<V: SwiftProtobuf.Visitor>(visitor: inout V) throws {
+    // The use of inline closures is to circumvent an issue where the compiler
+    // allocates stack space for every if/case branch local when no optimizations
+    // are enabled. https://github.com/apple/swift-protobuf/issues/1034 and
+    // https://github.com/apple/swift-protobuf/issues/1182
+    if !self.scope.isEmpty {
+      try visitor.visitSingularStringField(value: self.scope, fieldNumber: 1)
+    }
+    if self.name != 0 {
+      try visitor.visitSingularFixed64Field(value: self.name, fieldNumber: 2)
+    }
+    try { if let v = self._seconds {
+      try visitor.visitSingularDoubleField(value: v, fieldNumber: 3)
+    } }()
+    if self.resultBytes != 0 {
+      try visitor.visitSingularInt64Field(value: self.resultBytes, fieldNumber: 4)
+    }
+    if self.memoryBytes != 0 {
+      try visitor.visitSingularInt64Field(value: self.memoryBytes, fieldNumber: 5)
+    }
+    if self.memoryGuessed != false {
+      try visitor.visitSingularBoolField(value: self.memoryGuessed, fieldNumber: 6)
+    }
+    try { if let v = self._cpus {
+      try visitor.visitSingularDoubleField(value: v, fieldNumber: 7)
+    } }()
+    if self.updated != 0 {
+      try visitor.visitSingularInt64Field(value: self.updated, fieldNumber: 8)
+    }
+    try unknownFields.traverse(visitor: &visitor)
+  }
+
+  package static func ==(lhs: Peerbuild_Peer_V1_StepProfiles.Entry, rhs: Peerbuild_Peer_V1_StepProfiles.Entry) -> Bool {
+    if lhs.scope != rhs.scope {return false}
+    if lhs.name != rhs.name {return false}
+    if lhs._seconds != rhs._seconds {return false}
+    if lhs.resultBytes != rhs.resultBytes {return false}
+    if lhs.memoryBytes != rhs.memoryBytes {return false}
+    if lhs.memoryGuessed != rhs.memoryGuessed {return false}
+    if lhs._cpus != rhs._cpus {return false}
+    if lhs.updated != rhs.updated {return false}
+    if lhs.unknownFields != rhs.unknownFields {return false}
+    return true
+  }
+}
+
+nonisolated extension Peerbuild_Peer_V1_StepEstimate: SwiftProtobuf.Message, SwiftProtobuf._MessageImplementationBase, SwiftProtobuf._ProtoNameProviding {
+  package static let protoMessageName: String = _protobuf_package + ".StepEstimate"
+  package static let _protobuf_nameMap = SwiftProtobuf._NameMap(bytecode: "\0\u{1}seconds\0\u{3}chain_seconds\0\u{3}build_seconds\0\u{1}small\0\u{3}segment_seconds\0\u{3}memory_bytes\0\u{1}cpus\0")
 
   package mutating func decodeMessage<D: SwiftProtobuf.Decoder>(decoder: inout D) throws {
     while let fieldNumber = try decoder.nextFieldNumber() {
@@ -4683,6 +4926,8 @@ nonisolated extension Peerbuild_Peer_V1_DurationEstimate: SwiftProtobuf.Message,
       case 3: try { try decoder.decodeSingularDoubleField(value: &self.buildSeconds) }()
       case 4: try { try decoder.decodeSingularBoolField(value: &self.small) }()
       case 5: try { try decoder.decodeSingularDoubleField(value: &self._segmentSeconds) }()
+      case 6: try { try decoder.decodeSingularInt64Field(value: &self.memoryBytes) }()
+      case 7: try { try decoder.decodeSingularDoubleField(value: &self._cpus) }()
       default: break
       }
     }
@@ -4708,15 +4953,23 @@ nonisolated extension Peerbuild_Peer_V1_DurationEstimate: SwiftProtobuf.Message,
     try { if let v = self._segmentSeconds {
       try visitor.visitSingularDoubleField(value: v, fieldNumber: 5)
     } }()
+    if self.memoryBytes != 0 {
+      try visitor.visitSingularInt64Field(value: self.memoryBytes, fieldNumber: 6)
+    }
+    try { if let v = self._cpus {
+      try visitor.visitSingularDoubleField(value: v, fieldNumber: 7)
+    } }()
     try unknownFields.traverse(visitor: &visitor)
   }
 
-  package static func ==(lhs: Peerbuild_Peer_V1_DurationEstimate, rhs: Peerbuild_Peer_V1_DurationEstimate) -> Bool {
+  package static func ==(lhs: Peerbuild_Peer_V1_StepEstimate, rhs: Peerbuild_Peer_V1_StepEstimate) -> Bool {
     if lhs.seconds != rhs.seconds {return false}
     if lhs.chainSeconds != rhs.chainSeconds {return false}
     if lhs.buildSeconds != rhs.buildSeconds {return false}
     if lhs.small != rhs.small {return false}
     if lhs._segmentSeconds != rhs._segmentSeconds {return false}
+    if lhs.memoryBytes != rhs.memoryBytes {return false}
+    if lhs._cpus != rhs._cpus {return false}
     if lhs.unknownFields != rhs.unknownFields {return false}
     return true
   }
@@ -4763,7 +5016,7 @@ nonisolated extension Peerbuild_Peer_V1_Input: SwiftProtobuf.Message, SwiftProto
 
 nonisolated extension Peerbuild_Peer_V1_Constraints: SwiftProtobuf.Message, SwiftProtobuf._MessageImplementationBase, SwiftProtobuf._ProtoNameProviding {
   package static let protoMessageName: String = _protobuf_package + ".Constraints"
-  package static let _protobuf_nameMap = SwiftProtobuf._NameMap(bytecode: "\0\u{1}platform\0\u{3}native_only\0\u{3}needs_egress_control\0\u{3}needs_isolation\0\u{1}entitlements\0\u{1}labels\0\u{1}devices\0\u{3}needs_network\0")
+  package static let _protobuf_nameMap = SwiftProtobuf._NameMap(bytecode: "\0\u{1}platform\0\u{3}native_only\0\u{3}needs_egress_control\0\u{3}needs_isolation\0\u{1}entitlements\0\u{1}labels\0\u{1}devices\0\u{3}needs_network\0\u{3}memory_bytes\0\u{1}untrusted\0")
 
   package mutating func decodeMessage<D: SwiftProtobuf.Decoder>(decoder: inout D) throws {
     while let fieldNumber = try decoder.nextFieldNumber() {
@@ -4779,6 +5032,8 @@ nonisolated extension Peerbuild_Peer_V1_Constraints: SwiftProtobuf.Message, Swif
       case 6: try { try decoder.decodeRepeatedMessageField(value: &self.labels) }()
       case 7: try { try decoder.decodeRepeatedStringField(value: &self.devices) }()
       case 8: try { try decoder.decodeSingularBoolField(value: &self.needsNetwork) }()
+      case 9: try { try decoder.decodeSingularInt64Field(value: &self.memoryBytes) }()
+      case 10: try { try decoder.decodeSingularBoolField(value: &self.untrusted) }()
       default: break
       }
     }
@@ -4809,6 +5064,12 @@ nonisolated extension Peerbuild_Peer_V1_Constraints: SwiftProtobuf.Message, Swif
     if self.needsNetwork != false {
       try visitor.visitSingularBoolField(value: self.needsNetwork, fieldNumber: 8)
     }
+    if self.memoryBytes != 0 {
+      try visitor.visitSingularInt64Field(value: self.memoryBytes, fieldNumber: 9)
+    }
+    if self.untrusted != false {
+      try visitor.visitSingularBoolField(value: self.untrusted, fieldNumber: 10)
+    }
     try unknownFields.traverse(visitor: &visitor)
   }
 
@@ -4821,6 +5082,8 @@ nonisolated extension Peerbuild_Peer_V1_Constraints: SwiftProtobuf.Message, Swif
     if lhs.labels != rhs.labels {return false}
     if lhs.devices != rhs.devices {return false}
     if lhs.needsNetwork != rhs.needsNetwork {return false}
+    if lhs.memoryBytes != rhs.memoryBytes {return false}
+    if lhs.untrusted != rhs.untrusted {return false}
     if lhs.unknownFields != rhs.unknownFields {return false}
     return true
   }
@@ -5054,7 +5317,7 @@ nonisolated extension Peerbuild_Peer_V1_ExecuteRequest: SwiftProtobuf.Message, S
     var _movable: Bool = false
     var _excludedNodes: [UInt64] = []
     var _constraints: Peerbuild_Peer_V1_Constraints? = nil
-    var _estimate: Peerbuild_Peer_V1_DurationEstimate? = nil
+    var _estimate: Peerbuild_Peer_V1_StepEstimate? = nil
     var _keyInBuild: Data = Data()
     var _gitRef: String = String()
     var _gitObject: String = String()
@@ -5319,7 +5582,7 @@ nonisolated extension Peerbuild_Peer_V1_Prefetch: SwiftProtobuf.Message, SwiftPr
 
 nonisolated extension Peerbuild_Peer_V1_ExecuteEvent: SwiftProtobuf.Message, SwiftProtobuf._MessageImplementationBase, SwiftProtobuf._ProtoNameProviding {
   package static let protoMessageName: String = _protobuf_package + ".ExecuteEvent"
-  package static let _protobuf_nameMap = SwiftProtobuf._NameMap(bytecode: "\0\u{1}started\0\u{1}log\0\u{1}progress\0\u{1}finished\0\u{1}failed\0\u{3}input_lost\0\u{1}joined\0\u{3}not_running\0\u{3}attempt_began\0\u{3}requeued_for\0\u{1}rejected\0")
+  package static let _protobuf_nameMap = SwiftProtobuf._NameMap(bytecode: "\0\u{1}started\0\u{1}log\0\u{1}progress\0\u{1}finished\0\u{1}failed\0\u{3}input_lost\0\u{1}joined\0\u{3}not_running\0\u{3}attempt_began\0\u{3}requeued_for\0\u{1}rejected\0\u{1}usage\0")
 
   package mutating func decodeMessage<D: SwiftProtobuf.Decoder>(decoder: inout D) throws {
     while let fieldNumber = try decoder.nextFieldNumber() {
@@ -5440,6 +5703,19 @@ nonisolated extension Peerbuild_Peer_V1_ExecuteEvent: SwiftProtobuf.Message, Swi
           self.event = .rejected(v)
         }
       }()
+      case 12: try {
+        var v: Peerbuild_Peer_V1_ExecuteEvent.Usage?
+        var hadOneofValue = false
+        if let current = self.event {
+          hadOneofValue = true
+          if case .usage(let m) = current {v = m}
+        }
+        try decoder.decodeSingularMessageField(value: &v)
+        if let v = v {
+          if hadOneofValue {try decoder.handleConflictingOneOf()}
+          self.event = .usage(v)
+        }
+      }()
       default: break
       }
     }
@@ -5494,6 +5770,10 @@ nonisolated extension Peerbuild_Peer_V1_ExecuteEvent: SwiftProtobuf.Message, Swi
     case .rejected?: try {
       guard case .rejected(let v)? = self.event else { preconditionFailure() }
       try visitor.visitSingularFixed32Field(value: v, fieldNumber: 11)
+    }()
+    case .usage?: try {
+      guard case .usage(let v)? = self.event else { preconditionFailure() }
+      try visitor.visitSingularMessageField(value: v, fieldNumber: 12)
     }()
     case nil: break
     }
@@ -5701,6 +5981,60 @@ nonisolated extension Peerbuild_Peer_V1_ExecuteEvent.Attempt: SwiftProtobuf.Mess
   package static func ==(lhs: Peerbuild_Peer_V1_ExecuteEvent.Attempt, rhs: Peerbuild_Peer_V1_ExecuteEvent.Attempt) -> Bool {
     if lhs.node != rhs.node {return false}
     if lhs.nodeName != rhs.nodeName {return false}
+    if lhs.unknownFields != rhs.unknownFields {return false}
+    return true
+  }
+}
+
+nonisolated extension Peerbuild_Peer_V1_ExecuteEvent.Usage: SwiftProtobuf.Message, SwiftProtobuf._MessageImplementationBase, SwiftProtobuf._ProtoNameProviding {
+  package static let protoMessageName: String = Peerbuild_Peer_V1_ExecuteEvent.protoMessageName + ".Usage"
+  package static let _protobuf_nameMap = SwiftProtobuf._NameMap(bytecode: "\0\u{1}seconds\0\u{3}cpu_seconds\0\u{3}cpu_wait_seconds\0\u{3}peak_bytes\0\u{3}available_bytes\0")
+
+  package mutating func decodeMessage<D: SwiftProtobuf.Decoder>(decoder: inout D) throws {
+    while let fieldNumber = try decoder.nextFieldNumber() {
+      // The use of inline closures is to circumvent an issue where the compiler
+      // allocates stack space for every case branch when no optimizations are
+      // enabled. https://github.com/apple/swift-protobuf/issues/1034
+      switch fieldNumber {
+      case 1: try { try decoder.decodeSingularDoubleField(value: &self.seconds) }()
+      case 2: try { try decoder.decodeSingularDoubleField(value: &self.cpuSeconds) }()
+      case 3: try { try decoder.decodeSingularDoubleField(value: &self.cpuWaitSeconds) }()
+      case 4: try { try decoder.decodeSingularInt64Field(value: &self.peakBytes) }()
+      case 5: try { try decoder.decodeSingularInt64Field(value: &self._availableBytes) }()
+      default: break
+      }
+    }
+  }
+
+  package func traverse<V: SwiftProtobuf.Visitor>(visitor: inout V) throws {
+    // The use of inline closures is to circumvent an issue where the compiler
+    // allocates stack space for every if/case branch local when no optimizations
+    // are enabled. https://github.com/apple/swift-protobuf/issues/1034 and
+    // https://github.com/apple/swift-protobuf/issues/1182
+    if self.seconds.bitPattern != 0 {
+      try visitor.visitSingularDoubleField(value: self.seconds, fieldNumber: 1)
+    }
+    if self.cpuSeconds.bitPattern != 0 {
+      try visitor.visitSingularDoubleField(value: self.cpuSeconds, fieldNumber: 2)
+    }
+    if self.cpuWaitSeconds.bitPattern != 0 {
+      try visitor.visitSingularDoubleField(value: self.cpuWaitSeconds, fieldNumber: 3)
+    }
+    if self.peakBytes != 0 {
+      try visitor.visitSingularInt64Field(value: self.peakBytes, fieldNumber: 4)
+    }
+    try { if let v = self._availableBytes {
+      try visitor.visitSingularInt64Field(value: v, fieldNumber: 5)
+    } }()
+    try unknownFields.traverse(visitor: &visitor)
+  }
+
+  package static func ==(lhs: Peerbuild_Peer_V1_ExecuteEvent.Usage, rhs: Peerbuild_Peer_V1_ExecuteEvent.Usage) -> Bool {
+    if lhs.seconds != rhs.seconds {return false}
+    if lhs.cpuSeconds != rhs.cpuSeconds {return false}
+    if lhs.cpuWaitSeconds != rhs.cpuWaitSeconds {return false}
+    if lhs.peakBytes != rhs.peakBytes {return false}
+    if lhs._availableBytes != rhs._availableBytes {return false}
     if lhs.unknownFields != rhs.unknownFields {return false}
     return true
   }

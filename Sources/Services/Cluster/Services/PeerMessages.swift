@@ -244,6 +244,9 @@ package enum PeerMessage {
             $0.cause = failure.cause.code
             $0.left = leftBytes <= leftBytesMax ? left : []
             $0.action = failure.action.map { UInt32($0 + 1) } ?? 0
+            if let kill = failure.oomKill {
+                ($0.oomNode, $0.oomAvailableBytes) = (kill.node.rawValue, kill.availableBytes)
+            }
         }
     }
 
@@ -262,6 +265,11 @@ package enum PeerMessage {
             failure.left = message.left.map { $0.holders.isEmpty ? nil : try? input($0) }
         }
         if message.action > 0, message.action <= leftMax { failure.action = Int(message.action) - 1 }
+        if message.hasOomNode {
+            failure.oomKill = OOMKill(
+                node: PeerID(rawValue: message.oomNode),
+                availableBytes: StepUsage.clamped(bytes: message.oomAvailableBytes))
+        }
         return failure
     }
 
@@ -371,24 +379,52 @@ package enum PeerMessage {
             message.id, action: message.name, current: message.current, total: message.total, isDone: message.done)
     }
 
-    /// Encodes a step's duration estimate.
-    package static func estimate(_ estimate: DurationEstimate) -> Peerbuild_Peer_V1_DurationEstimate {
-        var message = Peerbuild_Peer_V1_DurationEstimate()
+    /// Encodes a step's estimate.
+    package static func estimate(_ estimate: StepEstimate) -> Peerbuild_Peer_V1_StepEstimate {
+        var message = Peerbuild_Peer_V1_StepEstimate()
         message.seconds = estimate.seconds
         message.chainSeconds = estimate.chainSeconds
         message.buildSeconds = estimate.buildSeconds
         message.small = estimate.isSmall
         if let seconds = estimate.segmentSeconds { message.segmentSeconds = seconds }
+        message.memoryBytes = estimate.memoryBytes
+        if let cpus = estimate.cpus { message.cpus = cpus }
         return message
     }
 
     /// Decodes an estimate and clamps its values to the valid range.
-    package static func estimate(_ message: Peerbuild_Peer_V1_DurationEstimate) -> DurationEstimate {
-        var estimate = DurationEstimate(
+    package static func estimate(_ message: Peerbuild_Peer_V1_StepEstimate) -> StepEstimate {
+        var estimate = StepEstimate(
             seconds: message.seconds, chainSeconds: message.chainSeconds,
             buildSeconds: message.buildSeconds, isSmall: message.small)
-        if message.hasSegmentSeconds { estimate.segmentSeconds = DurationEstimate.clamped(message.segmentSeconds) }
+        if message.hasSegmentSeconds { estimate.segmentSeconds = StepEstimate.clamped(message.segmentSeconds) }
+        estimate.memoryBytes = StepUsage.clamped(bytes: message.memoryBytes)
+        if message.hasCpus { estimate.cpus = cpus(message.cpus) }
         return estimate
+    }
+
+    /// Clamps a number of CPUs to more than any machine has; NaN becomes 0.
+    package static func cpus(_ count: Double) -> Double { count > 0 ? min(count, 65_536) : 0 }
+
+    /// Encodes the usage of a step's run.
+    package static func usage(_ usage: StepUsage) -> Peerbuild_Peer_V1_ExecuteEvent.Usage {
+        var message = Peerbuild_Peer_V1_ExecuteEvent.Usage()
+        (message.seconds, message.peakBytes) = (usage.seconds, usage.peakBytes)
+        (message.cpuSeconds, message.cpuWaitSeconds) = (usage.cpuSeconds, usage.cpuWaitSeconds)
+        if let bytes = usage.availableBytes { message.availableBytes = bytes }
+        return message
+    }
+
+    /// Decodes a usage and clamps its values.
+    package static func usage(_ message: Peerbuild_Peer_V1_ExecuteEvent.Usage) -> StepUsage {
+        // More than a thousand CPUs use in a month, and still a number of nanoseconds that fits 63 bits.
+        let seconds = { (value: Double) in value > 0 ? min(value, 4e9) : 0 }
+        var usage = StepUsage(
+            seconds: max(0.001, seconds(message.seconds)), cpuSeconds: seconds(message.cpuSeconds),
+            peakBytes: StepUsage.clamped(bytes: message.peakBytes))
+        usage.cpuWaitSeconds = seconds(message.cpuWaitSeconds)
+        if message.hasAvailableBytes { usage.availableBytes = StepUsage.clamped(bytes: message.availableBytes) }
+        return usage
     }
 }
 

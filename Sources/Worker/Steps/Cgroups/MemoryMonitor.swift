@@ -1,11 +1,17 @@
+internal import Glibc
+
 /// Measures the memory usage of a step from its v1 or v2 cgroup.
 ///
 /// The kernel's peak includes the page cache, so a step that only writes a lot would appear to need much memory. The
-/// monitor therefore samples the running step and reports the larger of two values: the highest unreclaimable memory it
-/// saw, and the kernel's peak minus the largest page cache it saw.
+/// monitor therefore samples the unreclaimable memory of the running step. If the kernel's peak rises between two samples,
+/// it counts without the largest page cache seen, and only as far as page faults explain it: a file that is written and
+/// deleted between two samples causes none.
 final class MemoryMonitor {
     /// A cgroup's peak stays below its limit by the size of the refused charge, at most a huge page or two.
     private static let limitSlackBytes: Int64 = 4 << 20
+    private static let pageBytes = Int64(getpagesize())
+    /// A transparent huge page replaces one page of page table entries.
+    private static let hugePageBytes = pageBytes * pageBytes / 8
 
     private let directory: String
     private let isUnified: Bool
@@ -16,6 +22,11 @@ final class MemoryMonitor {
     private(set) var unreclaimableBytes: Int64 = 0
     private var unreclaimableBytesMax: Int64 = 0
     private var filesMax: Int64 = 0
+    /// The memory that page faults have allocated until the last sample; nil if they are not counted.
+    private var faultBytes: Int64?
+    private var kernelPeakBytes: Int64 = 0
+    /// The host's count of huge pages before the step, which stands in for the cgroup's under cgroup v1.
+    private var initialHostHugePages: Int64 = 0
     /// The number of OOM kills in the step's cgroup; nil if unknown.
     private var kills: Int64?
     /// The host's OOM kill count before the step; set if the step's own count may be unavailable at its end.
@@ -35,6 +46,7 @@ final class MemoryMonitor {
         self.content = content
         // cgroup v1 counts an OOM kill only in the process's own cgroup; v2 also counts it in the ancestors.
         if (isNested && !isUnified) || countedKills == nil { initialHostKills = hostKills }
+        if !isUnified { initialHostHugePages = hostHugePages }
     }
 
     /// Records the step's current usage.
@@ -45,22 +57,35 @@ final class MemoryMonitor {
         let inMemory = counts[shared] ?? 0
         unreclaimableBytes = (counts[own] ?? 0) + inMemory
         unreclaimableBytesMax = max(unreclaimableBytesMax, unreclaimableBytes)
-        filesMax = max(filesMax, (counts[files] ?? 0) - inMemory)
+        // Most of the kernel's memory is its cache of directory entries and inodes.
+        let kernel = isUnified ? counts["slab_reclaimable"] : number("memory.kmem.usage_in_bytes")
+        filesMax = max(filesMax, (counts[files] ?? 0) - inMemory + (kernel ?? 0))
+        faultBytes = counts[isUnified ? "pgfault" : "total_pgfault"].map { faults in
+            let hugePages = isUnified ? counts["thp_fault_alloc"] ?? 0 : hostHugePages - initialHostHugePages
+            return faults * Self.pageBytes + hugePages * Self.hugePageBytes
+        }
         kills = countedKills ?? kills
     }
 
     /// Samples and returns the usage so far, before the cgroup is removed; `code` is the exit code, or 0 while running.
     func finish(code: Int32) -> MemoryUsage {
+        let before = (bytes: unreclaimableBytes, faultBytes: faultBytes ?? 0)
         sample()
-        let file = directory + (isUnified ? "/memory.peak" : "/memory.max_usage_in_bytes")
         // cgroup v2 has this file since Linux 5.19.
-        let peak = content(file)?.split(separator: "\n").first.flatMap { Int64($0) } ?? 0
+        let peak = number(isUnified ? "memory.peak" : "memory.max_usage_in_bytes") ?? 0
+        if peak > kernelPeakBytes {
+            let explained = faultBytes.map { before.bytes + $0 - before.faultBytes } ?? .max
+            unreclaimableBytesMax = max(unreclaimableBytesMax, min(peak - filesMax, explained))
+            kernelPeakBytes = peak
+        }
+        // This also covers a tmpfs, which fills without page faults. Before a kill, the kernel drops the page cache.
         var use = MemoryUsage(peakBytes: max(unreclaimableBytesMax, peak - filesMax))
         // Without a per-cgroup count, an OOM kill on the host is attributed to a step that was killed or was at its
         // limit.
         let isExposed = code == ResourceMonitor.killedCode || countedKills == nil && wasAtOwnLimit(peak: use.peakBytes)
         let isSuspect = isExposed && initialHostKills.map { hostKills ?? 0 > $0 } ?? false
         if kills ?? 0 > 0 || isSuspect { use.kill = wasAtOwnLimit(peak: peak) ? .ownLimit : .nodeOutOfMemory }
+        if use.kill == nil { use.peakBytes = unreclaimableBytesMax }
         return use
     }
 
@@ -74,6 +99,13 @@ final class MemoryMonitor {
     private var countedKills: Int64? {
         let inner = isNested ? "/" + Cgroup.innerName : ""
         return numbers(directory + (isUnified ? "/memory.events" : inner + "/memory.oom_control"))["oom_kill"]
+    }
+
+    private var hostHugePages: Int64 { numbers("/proc/vmstat")["thp_fault_alloc"] ?? 0 }
+
+    /// Parses a file of the cgroup that has one number.
+    private func number(_ name: String) -> Int64? {
+        content("\(directory)/\(name)")?.split(separator: "\n").first.flatMap { Int64($0) }
     }
 
     private var hostKills: Int64? { numbers("/proc/vmstat")["oom_kill"] }

@@ -1,19 +1,21 @@
-/// A step's CPU weight, and the callback that receives its memory usage.
+package import ClusterModel
+
+/// A step's CPU weight, and the callback that receives its usage.
 package struct StepResourceOptions: Sendable {
     /// The step's CPU share under contention, as a multiple of the default.
     var cpuWeight: Int
     /// The memory for which untrusted steps of other tenants are ended before it starts; nil for all memory.
     var expectedBytes: Int64?
     /// Called once after the step's container has exited, unless it was cancelled.
-    var reportMemoryUsage: @Sendable (MemoryUsage) -> Void
+    package let reportUsage: @Sendable (StepUsage, MemoryUsage.OOMKill?) -> Void
 
     package init(
         cpuWeight: Int = 1, expectedBytes: Int64? = 0,
-        reportMemoryUsage: @escaping @Sendable (MemoryUsage) -> Void = { _ in }
+        reportUsage: @escaping @Sendable (StepUsage, MemoryUsage.OOMKill?) -> Void = { _, _ in }
     ) {
         self.cpuWeight = cpuWeight
         self.expectedBytes = expectedBytes
-        self.reportMemoryUsage = reportMemoryUsage
+        self.reportUsage = reportUsage
     }
 }
 

@@ -137,6 +137,7 @@ struct ContainerRun {
         let processIndex = streams.count
         let cancelIndex = streams.count + 1
         var attempts = 0
+        monitor.runtime = process.pid
         var background = sharesPIDNamespace ? BackgroundProcesses(pidPath: pidPath) : nil
         while true {
             let isCancelled = requests[cancelIndex].fd < 0
@@ -171,6 +172,7 @@ struct ContainerRun {
             var rest = Self.restReadsMax
             while rest > 0, streams[index].isReadable(), forward(streams[index], index + 1, &piece, &log) { rest -= 1 }
         }
+        monitor.runtimeExited()
         return (process.wait(), unavailableReason)
     }
 

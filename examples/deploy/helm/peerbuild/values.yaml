@@ -20,7 +20,7 @@ replicas: 3
 resources:
   requests: {cpu: 200m, memory: 1Gi}
   limits: {cpu: "2", memory: 4Gi}
-# Steps that a pod runs at once. Empty follows the CPU limit.
+# Steps that a pod runs at once. Empty follows the CPU limit, and allows more while steps use little CPU time.
 slots: ""
 # How long a terminating pod may take to finish its builds and replicate its cache to other pods.
 drainSeconds: 300
@@ -75,6 +75,11 @@ autoscaling:
   metricName: peerbuild_cluster_demand
   # keda: counts only the steps of this platform, such as linux/arm64.
   platform: ""
+  # For a pool of large machines: scales by the memory of steps instead of their number. This is the memory that one of
+  # its pods has for steps, in MiB. See two-sizes.yaml beside the chart.
+  memoryPerPodMiB: 0
+  # keda, with memoryPerPodMiB: counts only steps that need more than this, which is what the smaller pods have for steps.
+  memoryAboveMiB: 0
 
 # Pods that accept builds and run no steps (`--slots 0`). If there are any, the Service routes only to them.
 # They inherit the values above, and can override them like a pool.

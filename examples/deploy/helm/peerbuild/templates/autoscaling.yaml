@@ -1,4 +1,5 @@
 {{- range include "peerbuild.pools" . | fromJson }}
+{{- $memory := mul (int64 .autoscaling.memoryPerPodMiB) 1048576 }}
 {{- if eq .autoscaling.type "hpa" }}
 ---
 apiVersion: autoscaling/v2
@@ -17,10 +18,13 @@ spec:
           name: {{ .autoscaling.metricName }}
           selector:
             matchLabels: {service: {{ $.Release.Name }}-peers}
-        target: {type: AverageValue, averageValue: {{ include "peerbuild.stepsPerPod" . | quote }}}
+        target: {type: AverageValue, averageValue: {{ or $memory (include "peerbuild.stepsPerPod" .) | quote }}}
   behavior:
     scaleDown: {stabilizationWindowSeconds: {{ .autoscaling.scaleDownSeconds }}}
 {{- else if eq .autoscaling.type "keda" }}
+{{- $query := list }}
+{{- with .autoscaling.platform }}{{ $query = append $query (print "platform=" .) }}{{ end }}
+{{- with int64 .autoscaling.memoryAboveMiB }}{{ $query = append $query (printf "memory-above=%dMiB" .) }}{{ end }}
 ---
 apiVersion: keda.sh/v1alpha1
 kind: TriggerAuthentication
@@ -52,9 +56,9 @@ spec:
     - type: metrics-api
       authenticationRef: {name: {{ .name }}}
       metadata:
-        url: https://{{ $.Release.Name }}-http.{{ $.Release.Namespace }}.svc:7980/api/v1/load{{ with .autoscaling.platform }}?platform={{ . }}{{ end }}
-        valueLocation: demand
-        targetValue: {{ include "peerbuild.stepsPerPod" . | quote }}
+        url: https://{{ $.Release.Name }}-http.{{ $.Release.Namespace }}.svc:7980/api/v1/load{{ with $query }}?{{ join "&" . }}{{ end }}
+        valueLocation: {{ if $memory }}memoryDemandBytes{{ else }}demand{{ end }}
+        targetValue: {{ or $memory (include "peerbuild.stepsPerPod" .) | quote }}
         authMode: tls
 {{- end }}
 {{- end }}

@@ -1,8 +1,7 @@
 /// A coordinator's estimates for a step and its build, by which nodes order their queues.
 ///
-/// All times are seconds from 0 to `secondsMax`. They come from earlier steps with the same normalized name
-/// (`RunTimeEstimates`).
-package struct DurationEstimate: Hashable, Sendable {
+/// All times are seconds from 0 to `secondsMax`. The values come from earlier runs (`StepProfiles`).
+package struct StepEstimate: Hashable, Sendable {
     /// One week.
     ///
     /// Longer times change no decision, and sums stay finite whatever a peer sends.
@@ -27,6 +26,10 @@ package struct DurationEstimate: Hashable, Sendable {
     package var segmentSeconds: Double?
     /// The size of the segment's result, which may have to return to the coordinator; 0 if unknown, and on other nodes.
     package var resultBytes: Int64 = 0
+    /// The step's peak memory; 0 if unknown.
+    package var memoryBytes: Int64 = 0
+    /// The CPUs that it keeps busy on average; nil if unknown.
+    package var cpus: Double?
 
     /// Creates an estimate.
     ///

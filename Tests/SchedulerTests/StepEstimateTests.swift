@@ -5,11 +5,11 @@ import Scheduler
 import Solver
 import Testing
 
-@Suite struct DurationEstimateTests {
+@Suite struct StepEstimateTests {
     private func step(_ build: BuildID, chain: Double, isSmall: Bool = false) -> SlotRequest {
         SlotRequest(
             build: build,
-            estimate: DurationEstimate(seconds: 10, chainSeconds: chain, buildSeconds: chain, isSmall: isSmall))
+            estimate: StepEstimate(seconds: 10, chainSeconds: chain, buildSeconds: chain, isSmall: isSmall))
     }
 
     /// Returns the start order of steps that are queued behind a running one for the only slot.
@@ -37,7 +37,7 @@ import Testing
             _ = queue.handle(.requested(ticket, step("\(ticket)", chain: chain)), at: .zero)
         }
         let waits = [5.0, 50, .nan].map {
-            queue.expectedWait(of: DurationEstimate(seconds: 1, chainSeconds: $0), behind: [], at: .zero + .seconds(4))
+            queue.expectedWait(of: StepEstimate(seconds: 1, chainSeconds: $0), behind: [], at: .zero + .seconds(4))
         }
         #expect(waits == [26, 16, 26])
     }
@@ -46,7 +46,7 @@ import Testing
         let steps = (0..<40).map {
             RebalancePolicy.Step(
                 number: $0, since: .zero, inputs: [],
-                estimate: DurationEstimate(seconds: 10, chainSeconds: Double(99 - $0)))
+                estimate: StepEstimate(seconds: 10, chainSeconds: Double(99 - $0)))
         }
         let peers = (2...200).map { NodeInfo(peer: PeerID(rawValue: $0), slots: 1) }
         let own = PeerID(rawValue: 1)
@@ -73,7 +73,7 @@ import Testing
     @Test func `a queue is compared with fewer nodes while no step moves`() {
         let steps = [
             RebalancePolicy.Step(
-                number: 1, since: .zero, inputs: [], estimate: DurationEstimate(seconds: 10, chainSeconds: 10))
+                number: 1, since: .zero, inputs: [], estimate: StepEstimate(seconds: 10, chainSeconds: 10))
         ]
         let peers = (2...30).map { NodeInfo(peer: PeerID(rawValue: $0), slots: 1) }
         let own = PeerID(rawValue: 1)
@@ -95,13 +95,13 @@ import Testing
         #expect(queried == [8, 4, 2, 2, 8])
     }
 
-    @Test func `all coordinators query the same estimate owner, and only once per name`() throws {
-        let peers = (1...9).map { PeerID(rawValue: $0) }
-        var owners = EstimateOwners()
-        let asked = (0..<2).map { _ in
-            owners.queries(for: ["make"], coordinator: PeerID(rawValue: 77), peers: peers).map(\.owner)
+    @Test func `all coordinators query the same estimate owner, and few of them in a large cluster`() throws {
+        let (peers, coordinator) = ((1...500).map { PeerID(rawValue: $0) }, PeerID(rawValue: 777))
+        let names = (1...100).map { StepName(String(repeating: "x", count: $0)) }
+        let asked = EstimateOwners.queries(for: names, coordinator: coordinator, peers: peers)
+        #expect((2...8).contains(asked.count))
+        for (owner, names) in asked {
+            #expect(EstimateOwners.owner(of: try #require(names.last), among: peers.reversed()) == owner)
         }
-        let owner = try #require(EstimateOwners.owner(of: "make", among: peers.reversed()))
-        #expect(asked == [[owner], []])
     }
 }

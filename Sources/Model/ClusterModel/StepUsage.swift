@@ -1,0 +1,93 @@
+/// What one run of a step's container has used.
+package struct StepUsage: Hashable, Sendable {
+    /// More than any machine has, but small enough that the sum over all steps of a node cannot overflow.
+    package static let bytesMax: Int64 = 1 << 46
+
+    /// The time for which the container ran.
+    package var seconds = 0.0
+    package var cpuSeconds = 0.0
+    /// The time for which its processes could have run, but got no CPU.
+    package var cpuWaitSeconds = 0.0
+    /// The peak memory without the page cache; 0 if it was not measured.
+    package var peakBytes: Int64 = 0
+    /// The memory that its node allowed such steps; nil if unknown.
+    package var availableBytes: Int64?
+
+    package init(seconds: Double = 0, cpuSeconds: Double = 0, peakBytes: Int64 = 0) {
+        self.seconds = seconds
+        self.cpuSeconds = cpuSeconds
+        self.peakBytes = peakBytes
+    }
+
+    /// The CPUs that it would have kept busy on average; nil if its CPU time was not measured.
+    ///
+    /// Waiting counts, or a step on a crowded node would seem to need little, and be crowded further.
+    package var cpus: Double? { cpuSeconds > 0 && seconds > 0 ? (cpuSeconds + cpuWaitSeconds) / seconds : nil }
+
+    /// Clamps a size, such as one from a peer, to the range from 0 to `bytesMax`.
+    package static func clamped(bytes: Int64) -> Int64 { min(max(0, bytes), bytesMax) }
+}
+
+/// The memory that a node allows its steps.
+package struct NodeMemory: Hashable, Sendable {
+    package var totalBytes: Int64
+    /// The part for the steps of all untrusted scopes.
+    package var untrustedBytes: Int64
+
+    package init(totalBytes: Int64, untrustedBytes: Int64) {
+        self.totalBytes = totalBytes
+        self.untrustedBytes = untrustedBytes
+    }
+
+    /// Returns the most that one step can use.
+    package func bytes(isUntrusted: Bool) -> Int64 { isUntrusted ? untrustedBytes : totalBytes }
+}
+
+/// The estimated needs of a node's steps, for autoscalers.
+package struct StepDemand: Hashable, Sendable {
+    /// The memory of the steps that wait for a slot or for a node.
+    package var queuedBytes: Int64 = 0
+    /// The CPUs of the same steps; an unknown step counts as one.
+    package var queuedCPUs = 0.0
+    package var runningBytes: Int64 = 0
+    /// The memory of the largest step, whether it waits or runs.
+    package var largestBytes: Int64 = 0
+
+    package init() {}
+
+    /// Adds one step.
+    package mutating func add(bytes: Int64, cpus: Double?, isRunning: Bool) {
+        largestBytes = max(largestBytes, bytes)
+        guard !isRunning else { return runningBytes += bytes }
+        queuedBytes += bytes
+        queuedCPUs += cpus ?? 1
+    }
+
+    /// Adds other steps.
+    package mutating func add(_ other: StepDemand) {
+        queuedBytes += other.queuedBytes
+        queuedCPUs += other.queuedCPUs
+        runningBytes += other.runningBytes
+        largestBytes = max(largestBytes, other.largestBytes)
+    }
+}
+
+/// A node has killed a step for lack of memory, and will not run it again.
+package struct OOMKill: Hashable, Sendable {
+    package var node: PeerID
+    /// The memory that the step could really have there.
+    package var availableBytes: Int64
+
+    package init(node: PeerID, availableBytes: Int64) {
+        self.node = node
+        self.availableBytes = availableBytes
+    }
+
+    /// Derives the available memory from the killed run.
+    ///
+    /// A step that was killed far below the node's limit shows that the node has less than it claims.
+    package init(node: PeerID, usage: StepUsage) {
+        let reached = usage.peakBytes > 0 ? usage.peakBytes / 3 * 4 : nil
+        self.init(node: node, availableBytes: [reached, usage.availableBytes].compactMap(\.self).min() ?? 0)
+    }
+}

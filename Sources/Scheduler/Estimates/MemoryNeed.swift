@@ -1,0 +1,58 @@
+package import ClusterModel
+
+/// Decides how much memory a step asks for, and whether it runs again after an OOM kill.
+///
+/// See docs/dev/decisions/020-placement-by-resources.md.
+package struct MemoryNeed: Hashable, Sendable {
+    /// What follows an OOM kill.
+    package enum Verdict: Hashable, Sendable {
+        /// The step runs once more if a node has `requiredBytes`.
+        case move
+        /// The step only got the outcome of the first run again, from a claim that had not ended yet.
+        case repeatMove
+        case fail
+    }
+
+    /// The most times that the first kill is reported again before the step fails.
+    private static let repeatsMax = 3
+
+    /// What the step's node reserves for it; 0 if unknown.
+    package private(set) var expectedBytes: Int64 = 0
+    /// The memory of the nodes that it goes to; if no node has that much, it goes to the largest ones.
+    package private(set) var preferredBytes: Int64 = 0
+    /// The memory that it is known to need, for which it waits up to the placement timeout; 0 if there is only a guess.
+    package private(set) var requiredBytes: Int64 = 0
+    /// The first kill.
+    package private(set) var kill: OOMKill?
+    private let limitBytes: Int64
+    private var repeats = 0
+
+    /// `limitBytes` is the build's `--memory`, which stands in for a measurement in the choice of a node.
+    ///
+    /// It is not reserved, because it applies to all steps of the build, and most of them need far less.
+    package init(_ profile: StepProfile? = nil, limitBytes: Int64? = nil) {
+        self.limitBytes = StepUsage.clamped(bytes: limitBytes ?? .max)
+        expectedBytes = min(profile?.memoryBytes ?? 0, self.limitBytes)
+        let isMeasured = expectedBytes > 0 && profile?.isMemoryGuessed == false
+        // An eighth more, because the peak varies between runs.
+        let padded = min(expectedBytes + expectedBytes / 8, self.limitBytes)
+        preferredBytes = isMeasured || limitBytes == nil ? padded : self.limitBytes
+        requiredBytes = isMeasured ? expectedBytes : 0
+    }
+
+    /// Records that a node has given up on the step.
+    ///
+    /// The step moves only once (G8), so it then prefers the largest nodes.
+    package mutating func killed(_ kill: OOMKill) -> Verdict {
+        if let first = self.kill {
+            repeats += 1
+            return kill.node == first.node && repeats <= Self.repeatsMax ? .repeatMove : .fail
+        }
+        self.kill = kill
+        expectedBytes = min(max(expectedBytes, 2 * kill.availableBytes), limitBytes)
+        preferredBytes = StepUsage.bytesMax
+        // Machines of one type differ a little.
+        requiredBytes = kill.availableBytes + kill.availableBytes / 16 + 1
+        return .move
+    }
+}

@@ -1,0 +1,198 @@
+package import Admission
+package import ClusterModel
+internal import Solver
+
+/// What is known of a step from its earlier runs.
+package struct StepProfile: Hashable, Sendable {
+    /// The weight of the newest run in the averages.
+    private static let newestWeight = 0.3
+    /// A lower use of memory or CPU reduces the estimate by the difference divided by this number.
+    private static let decayDivisor: Int64 = 8
+
+    /// The run time, as an exponentially weighted moving average; nil if no run has succeeded.
+    package var seconds: Double?
+    /// The size of the layers that it writes, averaged in the same way.
+    package var resultBytes: Int64 = 0
+    /// Its peak memory; 0 if unknown.
+    package var memoryBytes: Int64 = 0
+    /// Whether `memoryBytes` comes from an OOM kill or from a similar step, and not from a complete run of this one.
+    package var isMemoryGuessed = false
+    /// The CPUs that it keeps busy on average; nil if unknown.
+    package var cpus: Double?
+    /// The time of the last change in nanoseconds since 1970; of two versions, the later one wins.
+    package var updated: Int64 = 0
+
+    package init() {}
+
+    /// Adds a successful run.
+    ///
+    /// Memory and CPUs rise at once and decay slowly: too low an estimate causes OOM kills, too high a one only waiting.
+    package mutating func add(seconds run: Double, resultBytes written: Int64 = 0, usage: StepUsage? = nil) {
+        let (run, weight) = (StepEstimate.clamped(run), seconds == nil ? 1 : Self.newestWeight)
+        seconds = (seconds ?? 0) * (1 - weight) + run * weight
+        resultBytes += Int64(Double(StepUsage.clamped(bytes: written) - resultBytes) * weight)
+        guard let usage else { return }
+        if let used = usage.cpus { cpus = max(used, cpus.map { $0 - ($0 - used) / Double(Self.decayDivisor) } ?? 0) }
+        guard usage.peakBytes > 0 else { return }
+        let earlier = isMemoryGuessed ? 0 : memoryBytes - (memoryBytes - usage.peakBytes) / Self.decayDivisor
+        (memoryBytes, isMemoryGuessed) = (max(usage.peakBytes, min(earlier, usage.availableBytes ?? .max)), false)
+    }
+
+    /// Adds a run that was killed, which shows only a lower bound.
+    package mutating func add(_ kill: OOMKill) {
+        guard memoryBytes <= kill.availableBytes else { return }
+        (memoryBytes, isMemoryGuessed) = (StepUsage.clamped(bytes: 2 * kill.availableBytes), true)
+    }
+}
+
+/// Identifies a step across builds, by hashes of its name.
+package struct StepName: Hashable, Sendable {
+    /// The length of the part of a name that `similar` covers.
+    private static let charactersMax = 200
+
+    package let exact: UInt64
+    /// Equal for names that differ only in numbers, such as versions.
+    package let similar: UInt64
+
+    package init(_ name: String) { (exact, similar) = (Self.hash(name), Self.hash(Self.normalize(name))) }
+
+    /// The distinct hashes.
+    package var hashes: [UInt64] { exact == similar ? [exact] : [exact, similar] }
+
+    /// FNV-1a.
+    ///
+    /// A client that makes names collide confuses only the steps of its own scope.
+    private static func hash(_ name: String) -> UInt64 {
+        var hash: UInt64 = 0xcbf2_9ce4_8422_2325
+        for byte in name.utf8 { hash = (hash ^ UInt64(byte)) &* 0x100_0000_01b3 }
+        return hash
+    }
+
+    /// Removes the parts of a step's name that vary between builds: each run of digits becomes `#`, and each run of
+    /// whitespace one space.
+    private static func normalize(_ name: String) -> String {
+        // Fast path for printable ASCII, which needs no Unicode tables.
+        guard name.utf8.contains(where: { $0 < 0x20 || $0 > 0x7e }) else {
+            var bytes: [UInt8] = []
+            bytes.reserveCapacity(min(charactersMax, name.utf8.count))
+            let (blank, mark) = (UInt8(ascii: " "), UInt8(ascii: "#"))
+            for byte in name.utf8.prefix(charactersMax) {
+                let normal = (UInt8(ascii: "0")...UInt8(ascii: "9")).contains(byte) ? mark : byte
+                if normal != bytes.last ?? blank || normal != blank && normal != mark { bytes.append(normal) }
+            }
+            return String(decoding: bytes, as: UTF8.self)
+        }
+        var result = ""
+        var last: Character = " "
+        for character in name.prefix(charactersMax) {
+            let normal: Character = character.isNumber ? "#" : character.isWhitespace ? " " : character
+            if normal == last, normal == " " || normal == "#" { continue }
+            result.append(normal)
+            last = normal
+        }
+        return result
+    }
+}
+
+/// The profiles of steps by cache scope and name.
+///
+/// Like the cache, a build writes only those of its own scope, and reads those of its ancestors too.
+package struct StepProfiles: Sendable {
+    /// A profile with its key, as nodes exchange and store it.
+    package struct Entry: Hashable, Sendable {
+        package var scope: CacheScope
+        /// One of `StepName.hashes`.
+        package var name: UInt64
+        package var profile: StepProfile
+
+        package init(scope: CacheScope, name: UInt64, profile: StepProfile) {
+            self.scope = scope
+            self.name = name
+            self.profile = profile
+        }
+    }
+
+    private struct Table: Sendable {
+        /// The team, or nil for all untrusted scopes together.
+        var tenant: String?
+        var profiles: [UInt64: StepProfile] = [:]
+    }
+
+    /// The maximum number of entries; most steps have two.
+    package static let entriesMax = 20_000
+
+    private var tables: [CacheScope: Table] = [:]
+    private var count = 0
+    /// Increases with each change.
+    package private(set) var version = 0
+
+    package init() {}
+
+    /// Returns the profile of a step, or else of a similar one, from the nearest scope that has it.
+    package func profile(of name: StepName, in scope: CacheScope) -> StepProfile? {
+        let readable = scope.readable.compactMap { tables[$0] }
+        if let own = readable.compactMap({ $0.profiles[name.exact] }).first { return own }
+        guard var similar = readable.compactMap({ $0.profiles[name.similar] }).first else { return nil }
+        (similar.isMemoryGuessed, similar.cpus) = (true, nil)
+        return similar
+    }
+
+    /// Whether this step has a profile in this very scope.
+    package func contains(_ name: StepName, in scope: CacheScope) -> Bool { tables[scope]?.profiles[name.exact] != nil }
+
+    /// Returns the entries with these hashes that a scope may read.
+    package func entries(named names: [UInt64], for scope: CacheScope) -> [Entry] {
+        scope.readable.flatMap { scope in
+            names.compactMap { name in
+                tables[scope]?.profiles[name].map { Entry(scope: scope, name: name, profile: $0) }
+            }
+        }
+    }
+
+    /// All entries, in no particular order.
+    package var entries: [Entry] {
+        tables.flatMap { scope, table in table.profiles.map { Entry(scope: scope, name: $0.key, profile: $0.value) } }
+    }
+
+    /// Changes the profiles of a step and of similar ones, and returns them; `now` is in nanoseconds since 1970.
+    @discardableResult
+    package mutating func update(
+        _ name: StepName, in scope: CacheScope, of account: Account, at now: Int64,
+        _ change: (inout StepProfile) -> Void
+    ) -> [Entry] {
+        let changed = name.hashes.map { hash in
+            var profile = tables[scope]?.profiles[hash] ?? StepProfile()
+            let updated = max(now, profile.updated + 1)
+            change(&profile)
+            profile.updated = updated
+            return Entry(scope: scope, name: hash, profile: profile)
+        }
+        for entry in changed { merge(entry, of: account) }
+        return changed
+    }
+
+    /// Stores an entry unless a later version is known; `account` is that of its scope.
+    package mutating func merge(_ entry: Entry, of account: Account) {
+        let known = tables[entry.scope]?.profiles[entry.name]
+        guard known?.updated ?? .min < entry.profile.updated else { return }
+        tables[entry.scope, default: Table(tenant: account.isUntrusted ? nil : account.tenant)].profiles[entry.name] =
+            entry.profile
+        version += 1
+        if known == nil { count += 1 }
+        if count > Self.entriesMax { evict() }
+    }
+
+    /// Removes the oldest tenth of the tenant with the most entries, so that no tenant displaces a smaller one.
+    private mutating func evict() {
+        let counts = Dictionary(tables.values.map { ($0.tenant, $0.profiles.count) }, uniquingKeysWith: +)
+        guard let largest = counts.max(by: { ($0.value, $0.key ?? "/") < ($1.value, $1.key ?? "/") }) else { return }
+        let oldest = entries.filter { tables[$0.scope]?.tenant == largest.key }.sorted {
+            ($0.profile.updated, $0.name, $0.scope) < ($1.profile.updated, $1.name, $1.scope)
+        }
+        for entry in oldest.prefix(largest.value / 10 + 1) {
+            tables[entry.scope]?.profiles[entry.name] = nil
+            if tables[entry.scope]?.profiles.isEmpty == true { tables[entry.scope] = nil }
+            count -= 1
+        }
+    }
+}

@@ -1,0 +1,17 @@
+# Values for the chart: small workers for most steps, and large ones that start only for steps that need their memory.
+# See docs/how-to/autoscaling.md.
+coordinators:
+  replicas: 2
+  resources:
+    requests: {cpu: 200m, memory: 1Gi}
+resources:
+  requests: {cpu: "4", memory: 4Gi}
+  limits: {cpu: "4", memory: 4Gi}
+autoscaling: {type: keda, minReplicas: 0, maxReplicas: 20}
+pools:
+  large:
+    resources:
+      requests: {cpu: "16", memory: 64Gi}
+      limits: {cpu: "16", memory: 64Gi}
+    # A node keeps a tenth of its memory for itself, from 512 MiB to 4 GiB.
+    autoscaling: {maxReplicas: 4, memoryAboveMiB: 3584, memoryPerPodMiB: 61440}
