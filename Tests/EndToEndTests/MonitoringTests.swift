@@ -32,6 +32,8 @@ extension EndToEnd {
                 let end = try #require(lines.first { $0["msg"] == "build failed" })
                 #expect(lines.contains { $0["msg"] == "build began" && $0["build"] == end["build"] })
                 #expect(end["home"] == "a" && end["node"] == "b" && end["step"]?.hasSuffix("RUN exit 3") == true)
+                #expect(end["event"] == "build.finished" && end["executed"] == "1" && end["oom_kills"] == "0")
+                #expect(try #require(end["cpu_seconds"].flatMap { Double($0) }) > 0)
                 let metrics = try await get("/metrics")
                 #expect(metrics.contains("\nbuildkit_builds_total{error_code=\"Unknown\",status=\"failure\"} 1\n"))
 

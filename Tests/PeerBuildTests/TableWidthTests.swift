@@ -32,6 +32,7 @@ struct TableWidthTests {
         (status.gossip.warnings, status.counters.layerBytesPulled) = ([step], 999_000_000)
         var (vertex, explained) = (Peerbuild_V1_VertexReport(), Peerbuild_V1_ExplainResponse())
         (vertex.node, vertex.name, vertex.outcome, vertex.attempts) = (node, step, "executed", 2)
+        (vertex.cpuSeconds, vertex.peakMemoryBytes, vertex.shortOf) = (12_345, 999_000_000, ["cpu", "memory"])
         vertex.candidates = [.with { $0.node = node }, .with { $0.node = node }]
         (explained.ref, explained.coordinator, explained.vertices, explained.bytesServed) = (
             id, node, [vertex], [node: 1]

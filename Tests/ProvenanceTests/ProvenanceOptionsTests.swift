@@ -26,13 +26,13 @@ import Testing
     @Test func `all options are parsed, and quoted ones may contain commas`() throws {
         let text = """
             version=v0.2,mode=min,"builder-id=https://ci/1,2",filename=p.json,reproducible=true,inline-only=1,\
-            complete-materials=t,capture-usage=true
+            complete-materials=t,capture-usage=true,other=1
             """
         let options = try #require(try options(text))
         #expect(options.version.predicateType == "https://slsa.dev/provenance/v0.2")
         #expect(options.mode == .min && options.builderID == "https://ci/1,2" && options.filename == "p.json")
         #expect(options.isReproducible && options.isInlineOnly && options.requiresCompleteMaterials)
-        #expect(options.unknown == ["capture-usage"])
+        #expect(options.capturesUsage && options.unknown == ["other"])
         #expect(try self.options("mode=full")?.mode == .max)
     }
 

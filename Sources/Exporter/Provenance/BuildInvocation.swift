@@ -32,6 +32,8 @@ package struct BuildInvocation: Sendable {
     package var compatibilityVersion: Int?
     /// The known placements by vertex digest.
     package var placements: [Digest: StepPlacement] = [:]
+    /// The usage of the steps that ran, by vertex digest, with the time of their end in nanoseconds since 1970.
+    package var usages: [Digest: (usage: StepUsage, ended: Int64)] = [:]
     /// The outputs of each vertex; nil for an output that does not exist.
     package var outputs: [Digest: [LayerChain?]] = [:]
 

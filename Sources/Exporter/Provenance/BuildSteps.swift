@@ -16,6 +16,7 @@ struct BuildSteps: Sendable, Encodable {
         /// Like `outcome`, this is a PeerBuild extension that other readers ignore.
         var node: String?
         var outcome: String?
+        var resourceUsage: ResourceUsage?
     }
 
     var llbDefinition: [Step] = []
@@ -28,7 +29,8 @@ struct BuildSteps: Sendable, Encodable {
     ///
     /// Throws `ProvenanceError.unreadable` for an invalid graph.
     init(
-        _ definition: Pb_Definition, placements: [Digest: BuildInvocation.StepPlacement] = [:]
+        _ definition: Pb_Definition, placements: [Digest: BuildInvocation.StepPlacement] = [:],
+        usages: [Digest: ResourceUsage] = [:]
     ) throws(ProvenanceError) {
         guard let last = definition.def.last else { return }
         let graph: DefinitionGraph
@@ -36,7 +38,10 @@ struct BuildSteps: Sendable, Encodable {
         guard let target = graph.target else { return }
         let order = Self.order(from: target.vertex, in: graph)
         for (index, vertex) in order.enumerated() { digestMapping[vertex.digest.description] = "step\(index)" }
-        for vertex in order { try add(vertex.operation, vertex.inputs, placements[vertex.digest]) }
+        for (index, vertex) in order.enumerated() {
+            try add(vertex.operation, vertex.inputs, placements[vertex.digest])
+            llbDefinition[index].resourceUsage = usages[vertex.digest]
+        }
         // The terminal op, which only points to the result.
         digestMapping[Digest.of(last).description] = "step\(order.count)"
         try add(Pb_Op(), [target], nil)

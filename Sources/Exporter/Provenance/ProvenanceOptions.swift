@@ -30,6 +30,8 @@ package struct ProvenanceOptions: Sendable, Hashable {
     package var isInlineOnly = false
     /// Whether the build fails if a source cannot be identified.
     package var requiresCompleteMaterials = false
+    /// Whether the steps have their `resourceUsage`, with `mode=max`.
+    package var capturesUsage = false
     /// The names of unrecognized options.
     package var unknown: [String] = []
 
@@ -72,6 +74,8 @@ package struct ProvenanceOptions: Sendable, Hashable {
         case "reproducible": isReproducible = try Self.flag(key, value)
         case "inline-only": isInlineOnly = try Self.flag(key, value)
         case "complete-materials": requiresCompleteMaterials = try Self.flag(key, value)
+        // BuildKit ignores an invalid value.
+        case "capture-usage": capturesUsage = GoBool.parse(value) == true
         case "type": break  // Clients repeat the type.
         default: unknown.append(key)
         }

@@ -71,7 +71,8 @@ package struct ProvenancePredicate: Sendable {
         switch options.mode {
         case .min: if parameters.reduce() { isRequestComplete = false }
         case .max:
-            let all = try BuildSteps(definition, placements: run.placements)
+            let usages = options.capturesUsage ? run.usages.mapValues { ResourceUsage($0.usage, ended: $0.ended) } : [:]
+            let all = try BuildSteps(definition, placements: run.placements, usages: usages)
             steps = all.llbDefinition.isEmpty ? nil : all
             details.source = try SourceMap(definition, steps: all)
             addLayers(of: all)

@@ -12,6 +12,11 @@ package struct StepUsage: Hashable, Sendable {
     package var peakBytes: Int64 = 0
     /// The memory that its node allowed such steps; nil if unknown.
     package var availableBytes: Int64?
+    /// The reference of the build that it ran for, which is not that of the builds that only shared it.
+    package var build = ""
+    package var oomKills = 0
+    package var isShortOfMemory = false
+    package var isShortOfCPU = false
 
     package init(seconds: Double = 0, cpuSeconds: Double = 0, peakBytes: Int64 = 0) {
         self.seconds = seconds
@@ -23,6 +28,33 @@ package struct StepUsage: Hashable, Sendable {
     ///
     /// Waiting counts, or a step on a crowded node would seem to need little, and be crowded further.
     package var cpus: Double? { cpuSeconds > 0 && seconds > 0 ? (cpuSeconds + cpuWaitSeconds) / seconds : nil }
+
+    /// The resources that it was short of: `cpu` and `memory`.
+    package var shortages: [String] { (isShortOfCPU ? ["cpu"] : []) + (isShortOfMemory ? ["memory"] : []) }
+
+    /// Marks the shortages of a run on a node with `cpus`; `limitBytes` is the build's own limit.
+    ///
+    /// A step is short of a resource if it used nine tenths of it, was OOM-killed, or waited for a CPU a quarter of its time.
+    package mutating func markShortages(cpus: Int, limitBytes: Int64?, wasKilled: Bool) {
+        let limit = min(limitBytes ?? .max, availableBytes ?? .max)
+        (oomKills, isShortOfMemory) = (wasKilled ? 1 : 0, wasKilled || peakBytes > limit / 10 * 9)
+        // More CPUs would save a shorter step nothing that matters.
+        isShortOfCPU = seconds >= 1 && (cpuWaitSeconds >= seconds / 4 || cpuSeconds >= 0.9 * Double(cpus) * seconds)
+    }
+
+    /// Returns this usage together with that of earlier runs, or of other steps.
+    package func adding(_ other: StepUsage?) -> StepUsage {
+        guard let other else { return self }
+        var sum = self
+        sum.seconds += other.seconds
+        sum.cpuSeconds += other.cpuSeconds
+        sum.cpuWaitSeconds += other.cpuWaitSeconds
+        sum.oomKills += other.oomKills
+        sum.peakBytes = max(peakBytes, other.peakBytes)
+        sum.isShortOfMemory = isShortOfMemory || other.isShortOfMemory
+        sum.isShortOfCPU = isShortOfCPU || other.isShortOfCPU
+        return sum
+    }
 
     /// Clamps a size, such as one from a peer, to the range from 0 to `bytesMax`.
     package static func clamped(bytes: Int64) -> Int64 { min(max(0, bytes), bytesMax) }

@@ -27,8 +27,10 @@ struct ExplainCommand: AsyncParsableCommand {
         let rows = response.vertices.map { vertex in
             [
                 vertex.node, vertex.outcome, String(format: "%.1fs", vertex.seconds),
+                vertex.cpuSeconds > 0 ? String(format: "%.1fs", vertex.cpuSeconds) : "",
+                vertex.peakMemoryBytes > 0 ? ByteSize.format(Int64(clamping: vertex.peakMemoryBytes)) : "",
                 ByteSize.format(Int64(clamping: vertex.bytesPulled)), "\(vertex.attempts)",
-                ScreenText.cut(vertex.name, to: columns),
+                ScreenText.cut(vertex.name, to: columns), vertex.shortOf.joined(separator: ", "),
                 vertex.candidates.sorted { $0.scoreSeconds < $1.scoreSeconds }.map(candidate).joined(separator: " "),
             ]
         }
@@ -53,8 +55,9 @@ struct ExplainCommand: AsyncParsableCommand {
             """
         let attemptsOverflow: TextTable.Overflow = attempts > executed.count ? .below("ATTEMPTS") : .hidden("ATTEMPTS")
         let table = TextTable.format(
-            ["NODE", "OUTCOME", "TIME", "PULLED", "ATTEMPTS", "STEP", "CANDIDATES"], rows,
-            overflowing: [.below("CANDIDATES"), attemptsOverflow], columns: columns)
+            ["NODE", "OUTCOME", "TIME", "CPU", "MEMORY", "PULLED", "ATTEMPTS", "STEP", "SHORT OF", "CANDIDATES"], rows,
+            overflowing: [.below("CANDIDATES"), .below("SHORT OF"), attemptsOverflow, .hidden("PULLED")],
+            columns: columns)
         return ["build \(response.ref), coordinator \(response.coordinator)", sums]
             .map { TextTable.paragraph($0, columns: columns) + "\n" }.joined() + table
     }

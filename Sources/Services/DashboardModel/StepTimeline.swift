@@ -1,3 +1,4 @@
+internal import ClusterModel
 package import Interfaces
 internal import OCI
 
@@ -96,6 +97,9 @@ package struct StepTimeline: Sendable, Hashable {
         line.add("attempts", count: report.attempts > 1 ? report.attempts : 0)
         line.add("pulled", count: Int(clamping: report.moved.pulled))
         line.add("registry", count: Int(clamping: report.moved.registry))
+        line.add("cpu", seconds: report.usage?.cpuSeconds)
+        line.add("memory", count: Int(report.usage?.peakBytes ?? 0))
+        line.add("short", texts: report.usage?.shortages ?? [])
         line.add("candidates", objects: report.candidates.prefix(Self.listMax).map(Self.object))
         return line
     }

@@ -185,4 +185,20 @@ struct ConcurrentBuildTests {
             #expect(!run.screen.log.contains("node n1 ran out"))
         }
     }
+
+    @Test func `the history has a step's usage without the page cache, also if the client's provenance lacks it`()
+        async throws
+    {
+        try await TestCluster.with(1) { cluster in
+            let script =
+                "busybox dd if=/dev/zero of=/dev/null bs=20M count=1; busybox dd if=/dev/zero of=/f bs=1M count=90; busybox rm /f"
+            let run = try await Run([script], of: cluster, options: ["attest:provenance": "mode=min"])
+            try await run.task.value
+            let usage = try #require(cluster.nodes[0].builds.report(of: nil)?.vertices.compactMap(\.usage).first)
+            #expect(usage.cpuSeconds > 0 && (15 << 20..<70 << 20).contains(usage.peakBytes), "\(usage)")
+            let recorded = try await run.handle.recordProvenance(of: BuildResult(references: .none))
+            let text = String(decoding: recorded[""]?.predicate ?? [], as: UTF8.self)
+            #expect(text.contains("usageNanos"))
+        }
+    }
 }

@@ -209,6 +209,9 @@ struct ClusterService: Peerbuild_V1_Cluster.SimpleServiceProtocol {
             $0.bytesPrefetched = UInt64(clamping: vertex.moved.prefetched)
             $0.bytesServed = served(vertex.moved, of: report)
             $0.attempts = UInt32(clamping: vertex.attempts)
+            $0.cpuSeconds = vertex.usage?.cpuSeconds ?? 0
+            $0.peakMemoryBytes = UInt64(clamping: vertex.usage?.peakBytes ?? 0)
+            $0.shortOf = vertex.usage?.shortages ?? []
             $0.candidates = vertex.candidates.map { candidate in
                 .with {
                     $0.node = candidate.node

@@ -85,7 +85,9 @@ struct BuildTelemetry: Sendable {
             fields.merge(Self.fields(failure, steps, duration)) { $1 }
             if let steps, let report = await cluster.report(ofBuild: request.message.ref, for: .unrestricted) {
                 fields.merge(Self.places(in: report, failed: failure == nil ? nil : steps.failed)) { $1 }
+                fields.merge(Self.usage(in: report)) { $1 }
             }
+            if !isProbe { fields["event"] = "build.finished" }
             let verb = failure.map { $0.code == .cancelled ? "was cancelled" : "failed" } ?? "succeeded"
             log("build \(verb)", fields, isProbe: isProbe)
             return try result.get()
@@ -135,6 +137,21 @@ struct BuildTelemetry: Sendable {
         fields["step"] = SecretRedaction.redactingCredentials(failed.name)
         fields["node"] = report.vertices.first { $0.digest == failed.digest.description }?.node
         return fields
+    }
+
+    /// The log fields for what a build has used; a step that it only shared counts for the build that ran it.
+    private static func usage(in report: BuildReport) -> [String: String] {
+        let own = report.vertices.filter { $0.usage?.build == report.reference }
+        let usages = own.compactMap(\.usage)
+        let sum = usages.reduce(StepUsage()) { $1.adding($0) }
+        let text = { (seconds: Double) in "\((seconds * 1_000).rounded() / 1_000)" }
+        return [
+            "executed": "\(own.count)", "step_seconds": text(sum.seconds), "cpu_seconds": text(sum.cpuSeconds),
+            "queued_seconds": text(own.compactMap(\.queuedSeconds).reduce(0, +)),
+            "peak_memory_bytes": "\(sum.peakBytes)", "oom_kills": "\(sum.oomKills)",
+            "memory_byte_seconds": "\(Int64(min(9e18, usages.reduce(0) { $0 + Double($1.peakBytes) * $1.seconds })))",
+            "short_of": sum.shortages.joined(separator: ","),
+        ]
     }
 
     private static func fields(of request: Request) -> [String: String] {

@@ -357,48 +357,109 @@ package nonisolated struct Peerbuild_V1_Candidate: Sendable {
   package init() {}
 }
 
-package nonisolated struct Peerbuild_V1_VertexReport: Sendable {
+package nonisolated struct Peerbuild_V1_VertexReport: @unchecked Sendable {
   // SwiftProtobuf.Message conformance is added in an extension below. See the
   // `Message` and `Message+*Additions` files in the SwiftProtobuf library for
   // methods supported on all messages.
 
-  package var digest: String = String()
+  package var digest: String {
+    get {_storage._digest}
+    set {_uniqueStorage()._digest = newValue}
+  }
 
-  package var name: String = String()
+  package var name: String {
+    get {_storage._name}
+    set {_uniqueStorage()._name = newValue}
+  }
 
   /// The node that ran it or had it cached.
-  package var node: String = String()
+  package var node: String {
+    get {_storage._node}
+    set {_uniqueStorage()._node = newValue}
+  }
 
   /// executed, cached-local, cached-peer or merged.
-  package var outcome: String = String()
+  package var outcome: String {
+    get {_storage._outcome}
+    set {_uniqueStorage()._outcome = newValue}
+  }
 
-  package var seconds: Double = 0
+  package var seconds: Double {
+    get {_storage._seconds}
+    set {_uniqueStorage()._seconds = newValue}
+  }
 
-  package var bytesPulled: UInt64 = 0
+  package var bytesPulled: UInt64 {
+    get {_storage._bytesPulled}
+    set {_uniqueStorage()._bytesPulled = newValue}
+  }
 
-  package var candidates: [Peerbuild_V1_Candidate] = []
+  package var candidates: [Peerbuild_V1_Candidate] {
+    get {_storage._candidates}
+    set {_uniqueStorage()._candidates = newValue}
+  }
 
-  package var attempts: UInt32 = 0
+  package var attempts: UInt32 {
+    get {_storage._attempts}
+    set {_uniqueStorage()._attempts = newValue}
+  }
+
+  /// The usage of all runs of a step's container. The memory excludes the page cache; both are 0 if they were not measured.
+  package var cpuSeconds: Double {
+    get {_storage._cpuSeconds}
+    set {_uniqueStorage()._cpuSeconds = newValue}
+  }
+
+  package var peakMemoryBytes: UInt64 {
+    get {_storage._peakMemoryBytes}
+    set {_uniqueStorage()._peakMemoryBytes = newValue}
+  }
+
+  /// "cpu" and "memory".
+  package var shortOf: [String] {
+    get {_storage._shortOf}
+    set {_uniqueStorage()._shortOf = newValue}
+  }
 
   /// Bytes that were not pulled because, respectively, other local layers had them, an interrupted pull had fetched them,
   /// or the step does not read them.
-  package var bytesDeduplicated: UInt64 = 0
+  package var bytesDeduplicated: UInt64 {
+    get {_storage._bytesDeduplicated}
+    set {_uniqueStorage()._bytesDeduplicated = newValue}
+  }
 
-  package var bytesResumed: UInt64 = 0
+  package var bytesResumed: UInt64 {
+    get {_storage._bytesResumed}
+    set {_uniqueStorage()._bytesResumed = newValue}
+  }
 
-  package var bytesLeftOut: UInt64 = 0
+  package var bytesLeftOut: UInt64 {
+    get {_storage._bytesLeftOut}
+    set {_uniqueStorage()._bytesLeftOut = newValue}
+  }
 
   /// From registries.
-  package var registryBytes: UInt64 = 0
+  package var registryBytes: UInt64 {
+    get {_storage._registryBytes}
+    set {_uniqueStorage()._registryBytes = newValue}
+  }
 
   /// The pulled bytes that arrived before the step waited for them, and the bytes served by each node, by name.
-  package var bytesPrefetched: UInt64 = 0
+  package var bytesPrefetched: UInt64 {
+    get {_storage._bytesPrefetched}
+    set {_uniqueStorage()._bytesPrefetched = newValue}
+  }
 
-  package var bytesServed: Dictionary<String,UInt64> = [:]
+  package var bytesServed: Dictionary<String,UInt64> {
+    get {_storage._bytesServed}
+    set {_uniqueStorage()._bytesServed = newValue}
+  }
 
   package var unknownFields = SwiftProtobuf.UnknownStorage()
 
   package init() {}
+
+  fileprivate var _storage = _StorageClass.defaultInstance
 }
 
 package nonisolated struct Peerbuild_V1_ExplainResponse: Sendable {
@@ -1278,94 +1339,177 @@ nonisolated extension Peerbuild_V1_Candidate: SwiftProtobuf.Message, SwiftProtob
 
 nonisolated extension Peerbuild_V1_VertexReport: SwiftProtobuf.Message, SwiftProtobuf._MessageImplementationBase, SwiftProtobuf._ProtoNameProviding {
   package static let protoMessageName: String = _protobuf_package + ".VertexReport"
-  package static let _protobuf_nameMap = SwiftProtobuf._NameMap(bytecode: "\0\u{1}digest\0\u{1}name\0\u{1}node\0\u{1}outcome\0\u{1}seconds\0\u{3}bytes_pulled\0\u{1}candidates\0\u{1}attempts\0\u{4}4bytes_deduplicated\0\u{3}bytes_resumed\0\u{3}bytes_left_out\0\u{3}registry_bytes\0\u{3}bytes_prefetched\0\u{3}bytes_served\0")
+  package static let _protobuf_nameMap = SwiftProtobuf._NameMap(bytecode: "\0\u{1}digest\0\u{1}name\0\u{1}node\0\u{1}outcome\0\u{1}seconds\0\u{3}bytes_pulled\0\u{1}candidates\0\u{1}attempts\0\u{3}cpu_seconds\0\u{3}peak_memory_bytes\0\u{3}short_of\0\u{4}1bytes_deduplicated\0\u{3}bytes_resumed\0\u{3}bytes_left_out\0\u{3}registry_bytes\0\u{3}bytes_prefetched\0\u{3}bytes_served\0")
+
+  fileprivate class _StorageClass {
+    var _digest: String = String()
+    var _name: String = String()
+    var _node: String = String()
+    var _outcome: String = String()
+    var _seconds: Double = 0
+    var _bytesPulled: UInt64 = 0
+    var _candidates: [Peerbuild_V1_Candidate] = []
+    var _attempts: UInt32 = 0
+    var _cpuSeconds: Double = 0
+    var _peakMemoryBytes: UInt64 = 0
+    var _shortOf: [String] = []
+    var _bytesDeduplicated: UInt64 = 0
+    var _bytesResumed: UInt64 = 0
+    var _bytesLeftOut: UInt64 = 0
+    var _registryBytes: UInt64 = 0
+    var _bytesPrefetched: UInt64 = 0
+    var _bytesServed: Dictionary<String,UInt64> = [:]
+
+      // This property is used as the initial default value for new instances of the type.
+      // The type itself is protecting the reference to its storage via CoW semantics.
+      // This will force a copy to be made of this reference when the first mutation occurs;
+      // hence, it is safe to mark this as `nonisolated(unsafe)`.
+      static nonisolated(unsafe) let defaultInstance = _StorageClass()
+
+    private init() {}
+
+    init(copying source: _StorageClass) {
+      _digest = source._digest
+      _name = source._name
+      _node = source._node
+      _outcome = source._outcome
+      _seconds = source._seconds
+      _bytesPulled = source._bytesPulled
+      _candidates = source._candidates
+      _attempts = source._attempts
+      _cpuSeconds = source._cpuSeconds
+      _peakMemoryBytes = source._peakMemoryBytes
+      _shortOf = source._shortOf
+      _bytesDeduplicated = source._bytesDeduplicated
+      _bytesResumed = source._bytesResumed
+      _bytesLeftOut = source._bytesLeftOut
+      _registryBytes = source._registryBytes
+      _bytesPrefetched = source._bytesPrefetched
+      _bytesServed = source._bytesServed
+    }
+  }
+
+  fileprivate mutating func _uniqueStorage() -> _StorageClass {
+    if !isKnownUniquelyReferenced(&_storage) {
+      _storage = _StorageClass(copying: _storage)
+    }
+    return _storage
+  }
 
   package mutating func decodeMessage<D: SwiftProtobuf.Decoder>(decoder: inout D) throws {
-    while let fieldNumber = try decoder.nextFieldNumber() {
-      // The use of inline closures is to circumvent an issue where the compiler
-      // allocates stack space for every case branch when no optimizations are
-      // enabled. https://github.com/apple/swift-protobuf/issues/1034
-      switch fieldNumber {
-      case 1: try { try decoder.decodeSingularStringField(value: &self.digest) }()
-      case 2: try { try decoder.decodeSingularStringField(value: &self.name) }()
-      case 3: try { try decoder.decodeSingularStringField(value: &self.node) }()
-      case 4: try { try decoder.decodeSingularStringField(value: &self.outcome) }()
-      case 5: try { try decoder.decodeSingularDoubleField(value: &self.seconds) }()
-      case 6: try { try decoder.decodeSingularUInt64Field(value: &self.bytesPulled) }()
-      case 7: try { try decoder.decodeRepeatedMessageField(value: &self.candidates) }()
-      case 8: try { try decoder.decodeSingularUInt32Field(value: &self.attempts) }()
-      case 60: try { try decoder.decodeSingularUInt64Field(value: &self.bytesDeduplicated) }()
-      case 61: try { try decoder.decodeSingularUInt64Field(value: &self.bytesResumed) }()
-      case 62: try { try decoder.decodeSingularUInt64Field(value: &self.bytesLeftOut) }()
-      case 63: try { try decoder.decodeSingularUInt64Field(value: &self.registryBytes) }()
-      case 64: try { try decoder.decodeSingularUInt64Field(value: &self.bytesPrefetched) }()
-      case 65: try { try decoder.decodeMapField(fieldType: SwiftProtobuf._ProtobufMap<SwiftProtobuf.ProtobufString,SwiftProtobuf.ProtobufUInt64>.self, value: &self.bytesServed) }()
-      default: break
+    _ = _uniqueStorage()
+    try withExtendedLifetime(_storage) { (_storage: _StorageClass) in
+      while let fieldNumber = try decoder.nextFieldNumber() {
+        // The use of inline closures is to circumvent an issue where the compiler
+        // allocates stack space for every case branch when no optimizations are
+        // enabled. https://github.com/apple/swift-protobuf/issues/1034
+        switch fieldNumber {
+        case 1: try { try decoder.decodeSingularStringField(value: &_storage._digest) }()
+        case 2: try { try decoder.decodeSingularStringField(value: &_storage._name) }()
+        case 3: try { try decoder.decodeSingularStringField(value: &_storage._node) }()
+        case 4: try { try decoder.decodeSingularStringField(value: &_storage._outcome) }()
+        case 5: try { try decoder.decodeSingularDoubleField(value: &_storage._seconds) }()
+        case 6: try { try decoder.decodeSingularUInt64Field(value: &_storage._bytesPulled) }()
+        case 7: try { try decoder.decodeRepeatedMessageField(value: &_storage._candidates) }()
+        case 8: try { try decoder.decodeSingularUInt32Field(value: &_storage._attempts) }()
+        case 9: try { try decoder.decodeSingularDoubleField(value: &_storage._cpuSeconds) }()
+        case 10: try { try decoder.decodeSingularUInt64Field(value: &_storage._peakMemoryBytes) }()
+        case 11: try { try decoder.decodeRepeatedStringField(value: &_storage._shortOf) }()
+        case 60: try { try decoder.decodeSingularUInt64Field(value: &_storage._bytesDeduplicated) }()
+        case 61: try { try decoder.decodeSingularUInt64Field(value: &_storage._bytesResumed) }()
+        case 62: try { try decoder.decodeSingularUInt64Field(value: &_storage._bytesLeftOut) }()
+        case 63: try { try decoder.decodeSingularUInt64Field(value: &_storage._registryBytes) }()
+        case 64: try { try decoder.decodeSingularUInt64Field(value: &_storage._bytesPrefetched) }()
+        case 65: try { try decoder.decodeMapField(fieldType: SwiftProtobuf._ProtobufMap<SwiftProtobuf.ProtobufString,SwiftProtobuf.ProtobufUInt64>.self, value: &_storage._bytesServed) }()
+        default: break
+        }
       }
     }
   }
 
   package func traverse<V: SwiftProtobuf.Visitor>(visitor: inout V) throws {
-    if !self.digest.isEmpty {
-      try visitor.visitSingularStringField(value: self.digest, fieldNumber: 1)
-    }
-    if !self.name.isEmpty {
-      try visitor.visitSingularStringField(value: self.name, fieldNumber: 2)
-    }
-    if !self.node.isEmpty {
-      try visitor.visitSingularStringField(value: self.node, fieldNumber: 3)
-    }
-    if !self.outcome.isEmpty {
-      try visitor.visitSingularStringField(value: self.outcome, fieldNumber: 4)
-    }
-    if self.seconds.bitPattern != 0 {
-      try visitor.visitSingularDoubleField(value: self.seconds, fieldNumber: 5)
-    }
-    if self.bytesPulled != 0 {
-      try visitor.visitSingularUInt64Field(value: self.bytesPulled, fieldNumber: 6)
-    }
-    if !self.candidates.isEmpty {
-      try visitor.visitRepeatedMessageField(value: self.candidates, fieldNumber: 7)
-    }
-    if self.attempts != 0 {
-      try visitor.visitSingularUInt32Field(value: self.attempts, fieldNumber: 8)
-    }
-    if self.bytesDeduplicated != 0 {
-      try visitor.visitSingularUInt64Field(value: self.bytesDeduplicated, fieldNumber: 60)
-    }
-    if self.bytesResumed != 0 {
-      try visitor.visitSingularUInt64Field(value: self.bytesResumed, fieldNumber: 61)
-    }
-    if self.bytesLeftOut != 0 {
-      try visitor.visitSingularUInt64Field(value: self.bytesLeftOut, fieldNumber: 62)
-    }
-    if self.registryBytes != 0 {
-      try visitor.visitSingularUInt64Field(value: self.registryBytes, fieldNumber: 63)
-    }
-    if self.bytesPrefetched != 0 {
-      try visitor.visitSingularUInt64Field(value: self.bytesPrefetched, fieldNumber: 64)
-    }
-    if !self.bytesServed.isEmpty {
-      try visitor.visitMapField(fieldType: SwiftProtobuf._ProtobufMap<SwiftProtobuf.ProtobufString,SwiftProtobuf.ProtobufUInt64>.self, value: self.bytesServed, fieldNumber: 65)
+    try withExtendedLifetime(_storage) { (_storage: _StorageClass) in
+      if !_storage._digest.isEmpty {
+        try visitor.visitSingularStringField(value: _storage._digest, fieldNumber: 1)
+      }
+      if !_storage._name.isEmpty {
+        try visitor.visitSingularStringField(value: _storage._name, fieldNumber: 2)
+      }
+      if !_storage._node.isEmpty {
+        try visitor.visitSingularStringField(value: _storage._node, fieldNumber: 3)
+      }
+      if !_storage._outcome.isEmpty {
+        try visitor.visitSingularStringField(value: _storage._outcome, fieldNumber: 4)
+      }
+      if _storage._seconds.bitPattern != 0 {
+        try visitor.visitSingularDoubleField(value: _storage._seconds, fieldNumber: 5)
+      }
+      if _storage._bytesPulled != 0 {
+        try visitor.visitSingularUInt64Field(value: _storage._bytesPulled, fieldNumber: 6)
+      }
+      if !_storage._candidates.isEmpty {
+        try visitor.visitRepeatedMessageField(value: _storage._candidates, fieldNumber: 7)
+      }
+      if _storage._attempts != 0 {
+        try visitor.visitSingularUInt32Field(value: _storage._attempts, fieldNumber: 8)
+      }
+      if _storage._cpuSeconds.bitPattern != 0 {
+        try visitor.visitSingularDoubleField(value: _storage._cpuSeconds, fieldNumber: 9)
+      }
+      if _storage._peakMemoryBytes != 0 {
+        try visitor.visitSingularUInt64Field(value: _storage._peakMemoryBytes, fieldNumber: 10)
+      }
+      if !_storage._shortOf.isEmpty {
+        try visitor.visitRepeatedStringField(value: _storage._shortOf, fieldNumber: 11)
+      }
+      if _storage._bytesDeduplicated != 0 {
+        try visitor.visitSingularUInt64Field(value: _storage._bytesDeduplicated, fieldNumber: 60)
+      }
+      if _storage._bytesResumed != 0 {
+        try visitor.visitSingularUInt64Field(value: _storage._bytesResumed, fieldNumber: 61)
+      }
+      if _storage._bytesLeftOut != 0 {
+        try visitor.visitSingularUInt64Field(value: _storage._bytesLeftOut, fieldNumber: 62)
+      }
+      if _storage._registryBytes != 0 {
+        try visitor.visitSingularUInt64Field(value: _storage._registryBytes, fieldNumber: 63)
+      }
+      if _storage._bytesPrefetched != 0 {
+        try visitor.visitSingularUInt64Field(value: _storage._bytesPrefetched, fieldNumber: 64)
+      }
+      if !_storage._bytesServed.isEmpty {
+        try visitor.visitMapField(fieldType: SwiftProtobuf._ProtobufMap<SwiftProtobuf.ProtobufString,SwiftProtobuf.ProtobufUInt64>.self, value: _storage._bytesServed, fieldNumber: 65)
+      }
     }
     try unknownFields.traverse(visitor: &visitor)
   }
 
   package static func ==(lhs: Peerbuild_V1_VertexReport, rhs: Peerbuild_V1_VertexReport) -> Bool {
-    if lhs.digest != rhs.digest {return false}
-    if lhs.name != rhs.name {return false}
-    if lhs.node != rhs.node {return false}
-    if lhs.outcome != rhs.outcome {return false}
-    if lhs.seconds != rhs.seconds {return false}
-    if lhs.bytesPulled != rhs.bytesPulled {return false}
-    if lhs.candidates != rhs.candidates {return false}
-    if lhs.attempts != rhs.attempts {return false}
-    if lhs.bytesDeduplicated != rhs.bytesDeduplicated {return false}
-    if lhs.bytesResumed != rhs.bytesResumed {return false}
-    if lhs.bytesLeftOut != rhs.bytesLeftOut {return false}
-    if lhs.registryBytes != rhs.registryBytes {return false}
-    if lhs.bytesPrefetched != rhs.bytesPrefetched {return false}
-    if lhs.bytesServed != rhs.bytesServed {return false}
+    if lhs._storage !== rhs._storage {
+      let storagesAreEqual: Bool = withExtendedLifetime((lhs._storage, rhs._storage)) { (_args: (_StorageClass, _StorageClass)) in
+        let _storage = _args.0
+        let rhs_storage = _args.1
+        if _storage._digest != rhs_storage._digest {return false}
+        if _storage._name != rhs_storage._name {return false}
+        if _storage._node != rhs_storage._node {return false}
+        if _storage._outcome != rhs_storage._outcome {return false}
+        if _storage._seconds != rhs_storage._seconds {return false}
+        if _storage._bytesPulled != rhs_storage._bytesPulled {return false}
+        if _storage._candidates != rhs_storage._candidates {return false}
+        if _storage._attempts != rhs_storage._attempts {return false}
+        if _storage._cpuSeconds != rhs_storage._cpuSeconds {return false}
+        if _storage._peakMemoryBytes != rhs_storage._peakMemoryBytes {return false}
+        if _storage._shortOf != rhs_storage._shortOf {return false}
+        if _storage._bytesDeduplicated != rhs_storage._bytesDeduplicated {return false}
+        if _storage._bytesResumed != rhs_storage._bytesResumed {return false}
+        if _storage._bytesLeftOut != rhs_storage._bytesLeftOut {return false}
+        if _storage._registryBytes != rhs_storage._registryBytes {return false}
+        if _storage._bytesPrefetched != rhs_storage._bytesPrefetched {return false}
+        if _storage._bytesServed != rhs_storage._bytesServed {return false}
+        return true
+      }
+      if !storagesAreEqual {return false}
+    }
     if lhs.unknownFields != rhs.unknownFields {return false}
     return true
   }

@@ -327,7 +327,7 @@ final class Build: BuildHandle {
         }
     }
 
-    /// Starts writing provenance for the history record if the client requested none.
+    /// Starts writing provenance for the history record, unless the one that the client requested serves.
     ///
     /// A failure is ignored.
     private func startHistoryProvenance(of result: BuildResult) async {

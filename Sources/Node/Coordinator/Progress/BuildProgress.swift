@@ -166,6 +166,16 @@ package final class BuildProgress: Sendable {
         return (report?.outcome == .loaded ? .read : report?.outcome == .merged ? .shared : .ran, node)
     }
 
+    /// The usage of the steps that ran, with the time of their end.
+    var usages: [Digest: (usage: StepUsage, ended: Int64)] {
+        state.withLock { state in
+            state.reports.reduce(into: [:]) { usages, report in
+                guard let usage = report.value.usage, let ended = state.vertices[report.key]?.completed else { return }
+                usages[report.key] = (usage, ended)
+            }
+        }
+    }
+
     func addExport(_ moved: TransferredBytes) { state.withLock { $0.exportMoved = $0.exportMoved + moved } }
 
     /// `name` maps node ids to names.

@@ -47,7 +47,10 @@ struct ProvenanceWriter: Sendable {
                 "\(options.unknown.joined(separator: ", ")): unknown provenance option; it is ignored")
         }
         let texts = try await writing(of: result, as: options)()
-        build.keep(provenance: texts, options.version.predicateType, of: result)
+        // The history record has the usage of steps, so it needs provenance of its own if this lacks it.
+        if (options.capturesUsage && options.mode == .max) || build.progress.usages.isEmpty {
+            build.keep(provenance: texts, options.version.predicateType, of: result)
+        }
         var result = result
         for (platform, text) in texts {
             result.attestations[platform, default: []].append(
@@ -71,7 +74,7 @@ struct ProvenanceWriter: Sendable {
     /// Prepares the provenance for the history record, regardless of the client's options.
     func recorded(of result: BuildResult) async throws -> Writing {
         var (writer, options) = (self, ProvenanceOptions())
-        writer.isRequested = false
+        (writer.isRequested, options.capturesUsage) = (false, true)
         options.builderID = (try? ProvenanceOptions.of(build.request.attributes))?.builderID ?? ""
         return try await writer.writing(of: result, as: options)
     }
@@ -174,6 +177,7 @@ struct ProvenanceWriter: Sendable {
             guard let digest = Digest(vertex.digest) else { continue }
             run.placements[digest] = BuildInvocation.StepPlacement(node: vertex.node, outcome: vertex.outcome.rawValue)
         }
+        run.usages = build.progress.usages
         let outcomes = await node.solver.outcomes(for: build.id)
         if isModeMax { run.outputs = await outputs(outcomes) }
         var capture = BuildCapture(run: run)

@@ -329,13 +329,20 @@ package final class Dispatcher: Sendable {
         let broadcaster = work.broadcaster
         return StepRequest.Observer(
             started: { [clock] in
-                broadcaster.updateActivity { $0.ran = clock.unixNanoseconds }
+                var queued: Int64?
+                let now = clock.unixNanoseconds
+                broadcaster.updateActivity { ($0.ran, queued) = (now, $0.queued) }
+                broadcaster.updateReport { $0.queuedSeconds = $0.queuedSeconds ?? Double(now - (queued ?? now)) / 1e9 }
                 broadcaster.begin()
             }, log: { broadcaster.log($0, $1) },
             progress: { broadcaster.status($0) },
             attemptBegan: { [crashes = work.crashes, key = work.assignment.key] node, name in
                 for build in crashes { build.began(key, on: node, named: name) }
-            }, measured: { [runs = work.runs] in runs.add($0) })
+            },
+            measured: { [runs = work.runs] run in
+                runs.add(run)
+                broadcaster.updateReport { $0.usage = run.adding($0.usage) }
+            })
     }
 }
 

@@ -65,7 +65,11 @@ extension Executor {
             // A step in a spare slot gets more CPU weight than all regular slots together.
             let share = StepResourceOptions(
                 cpuWeight: isSpare ? slots.count + 1 : 1, expectedBytes: request.isExclusive ? nil : request.memoryBytes
-            ) { usage, kill in
+            ) { measured, kill in
+                var usage = measured
+                usage.build = execution.build.id.rawValue
+                usage.markShortages(
+                    cpus: runner.cpuCount, limitBytes: execution.memoryLimitBytes, wasKilled: kill != nil)
                 report.withLock { $0 = (usage, kill) }
                 observer.measured(usage)
             }

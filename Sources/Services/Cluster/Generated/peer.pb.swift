@@ -1539,6 +1539,14 @@ package nonisolated struct Peerbuild_Peer_V1_ExecuteEvent: Sendable {
     /// Clears the value of `availableBytes`. Subsequent reads from it will return its default value.
     package mutating func clearAvailableBytes() {self._availableBytes = nil}
 
+    package var build: String = String()
+
+    package var oomKilled: Bool = false
+
+    package var shortOfMemory: Bool = false
+
+    package var shortOfCpu: Bool = false
+
     package var unknownFields = SwiftProtobuf.UnknownStorage()
 
     package init() {}
@@ -5988,7 +5996,7 @@ nonisolated extension Peerbuild_Peer_V1_ExecuteEvent.Attempt: SwiftProtobuf.Mess
 
 nonisolated extension Peerbuild_Peer_V1_ExecuteEvent.Usage: SwiftProtobuf.Message, SwiftProtobuf._MessageImplementationBase, SwiftProtobuf._ProtoNameProviding {
   package static let protoMessageName: String = Peerbuild_Peer_V1_ExecuteEvent.protoMessageName + ".Usage"
-  package static let _protobuf_nameMap = SwiftProtobuf._NameMap(bytecode: "\0\u{1}seconds\0\u{3}cpu_seconds\0\u{3}cpu_wait_seconds\0\u{3}peak_bytes\0\u{3}available_bytes\0")
+  package static let _protobuf_nameMap = SwiftProtobuf._NameMap(bytecode: "\0\u{1}seconds\0\u{3}cpu_seconds\0\u{3}cpu_wait_seconds\0\u{3}peak_bytes\0\u{3}available_bytes\0\u{1}build\0\u{3}oom_killed\0\u{3}short_of_memory\0\u{3}short_of_cpu\0")
 
   package mutating func decodeMessage<D: SwiftProtobuf.Decoder>(decoder: inout D) throws {
     while let fieldNumber = try decoder.nextFieldNumber() {
@@ -6001,6 +6009,10 @@ nonisolated extension Peerbuild_Peer_V1_ExecuteEvent.Usage: SwiftProtobuf.Messag
       case 3: try { try decoder.decodeSingularDoubleField(value: &self.cpuWaitSeconds) }()
       case 4: try { try decoder.decodeSingularInt64Field(value: &self.peakBytes) }()
       case 5: try { try decoder.decodeSingularInt64Field(value: &self._availableBytes) }()
+      case 6: try { try decoder.decodeSingularStringField(value: &self.build) }()
+      case 7: try { try decoder.decodeSingularBoolField(value: &self.oomKilled) }()
+      case 8: try { try decoder.decodeSingularBoolField(value: &self.shortOfMemory) }()
+      case 9: try { try decoder.decodeSingularBoolField(value: &self.shortOfCpu) }()
       default: break
       }
     }
@@ -6026,6 +6038,18 @@ nonisolated extension Peerbuild_Peer_V1_ExecuteEvent.Usage: SwiftProtobuf.Messag
     try { if let v = self._availableBytes {
       try visitor.visitSingularInt64Field(value: v, fieldNumber: 5)
     } }()
+    if !self.build.isEmpty {
+      try visitor.visitSingularStringField(value: self.build, fieldNumber: 6)
+    }
+    if self.oomKilled != false {
+      try visitor.visitSingularBoolField(value: self.oomKilled, fieldNumber: 7)
+    }
+    if self.shortOfMemory != false {
+      try visitor.visitSingularBoolField(value: self.shortOfMemory, fieldNumber: 8)
+    }
+    if self.shortOfCpu != false {
+      try visitor.visitSingularBoolField(value: self.shortOfCpu, fieldNumber: 9)
+    }
     try unknownFields.traverse(visitor: &visitor)
   }
 
@@ -6035,6 +6059,10 @@ nonisolated extension Peerbuild_Peer_V1_ExecuteEvent.Usage: SwiftProtobuf.Messag
     if lhs.cpuWaitSeconds != rhs.cpuWaitSeconds {return false}
     if lhs.peakBytes != rhs.peakBytes {return false}
     if lhs._availableBytes != rhs._availableBytes {return false}
+    if lhs.build != rhs.build {return false}
+    if lhs.oomKilled != rhs.oomKilled {return false}
+    if lhs.shortOfMemory != rhs.shortOfMemory {return false}
+    if lhs.shortOfCpu != rhs.shortOfCpu {return false}
     if lhs.unknownFields != rhs.unknownFields {return false}
     return true
   }

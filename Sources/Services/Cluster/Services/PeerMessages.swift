@@ -412,6 +412,8 @@ package enum PeerMessage {
         (message.seconds, message.peakBytes) = (usage.seconds, usage.peakBytes)
         (message.cpuSeconds, message.cpuWaitSeconds) = (usage.cpuSeconds, usage.cpuWaitSeconds)
         if let bytes = usage.availableBytes { message.availableBytes = bytes }
+        (message.build, message.oomKilled) = (usage.build, usage.oomKills > 0)
+        (message.shortOfMemory, message.shortOfCpu) = (usage.isShortOfMemory, usage.isShortOfCPU)
         return message
     }
 
@@ -424,6 +426,8 @@ package enum PeerMessage {
             peakBytes: StepUsage.clamped(bytes: message.peakBytes))
         usage.cpuWaitSeconds = seconds(message.cpuWaitSeconds)
         if message.hasAvailableBytes { usage.availableBytes = StepUsage.clamped(bytes: message.availableBytes) }
+        (usage.build, usage.oomKills) = (message.build, message.oomKilled ? 1 : 0)
+        (usage.isShortOfMemory, usage.isShortOfCPU) = (message.shortOfMemory, message.shortOfCpu)
         return usage
     }
 }

@@ -9,6 +9,7 @@ const shownMax = 200, rowHeight = 86, cardHeight = 62;
 export const ordered = build => [...build.steps.values()].sort((a, b) => a.place - b.place);
 export const took = (step, build) => step.start ? (step.end ?? build.end ?? build.isLost ?? now()) - step.start : 0;
 export const words = (step, build) => stateLabel(step, build, partner(step, build));
+export const shortage = step => step.short && `short of ${step.short.join(' and ').replace('cpu', 'CPU')}`;
 const inputsOf = (step, build) => (step.inputs ?? []).map(id => build.steps.get(id)).filter(input => input?.place < step.place);
 
 // Walks back from the step that finished last, always to the input that finished last.
@@ -89,7 +90,7 @@ export function timeline(build, selected) {
   const share = time => (Math.max(0, time - build.start) / Math.max(1, end - build.start)).toFixed(3);
   const begin = step => step.queued ?? step.start ?? Infinity;
   const row = step => h('a.row.timed', {'href': buildLink(build.ref, step.id), 'aria-current': step === selected, 'data-critical': path.has(step)},
-    h('span.main', h('code', step.name), badge(step.state, words(step, build))),
+    h('span.main', h('code', step.name), badge(step.state, [words(step, build), shortage(step)].filter(Boolean).join(' · '))),
     h('span.track', step.queued && h('i.waited', {'--from': share(step.queued), '--to': share(step.start ?? step.end ?? end)}),
       step.start && h(`i.${step.state in signs ? step.state : 'pending'}`, {'--from': share(step.start), '--to': share(step.end ?? end)})),
     h('b', step.start && duration(took(step, build))));

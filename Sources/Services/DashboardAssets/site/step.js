@@ -1,6 +1,6 @@
 // The panel of one step: its placement, the cause of its cache miss, and its output.
 
-import {took, words} from './graph.js';
+import {shortage, took, words} from './graph.js';
 import {model, partner, read} from './model.js';
 import {badge, buildLink, duration, h, size, title} from './format.js';
 
@@ -86,7 +86,8 @@ export function stepPanel(step, build) {
   const facts = [
     step.start && `${step.end ? 'took' : 'so far'} ${duration(took(step, build))}`, !step.end && step.expected && `usually ${duration(step.expected)}`,
     step.start - step.queued >= 100 && `waited ${duration(step.start - step.queued)}`, step.pulled && `${size(step.pulled)} from other nodes`,
-    step.registry && `${size(step.registry)} from a registry`, step.wait,
+    step.registry && `${size(step.registry)} from a registry`, step.cpu && `${duration(step.cpu)} of CPU time`,
+    step.memory && `${size(step.memory)} of memory`, shortage(step), step.wait,
   ];
   const hasRun = ['queued', 'running', 'ran', 'failed'].includes(step.state) && (step.kind === 'run' || step.kind === 'files');
   log.shown ??= plain(log.text);
