@@ -85,7 +85,7 @@ free_port() {
 
 address() { echo "unix://$work/$1.sock"; }
 
-# start_cluster SLOTS NAME...: nodes with one key; the first is the seed of the others.
+# start_cluster SLOTS NAME...: nodes with one key, and the default slots if SLOTS is empty; the first is the seed of the others.
 start_cluster() {
     local name
     node_slots=$1 first_node=${#nodes[@]}
@@ -110,7 +110,7 @@ start_node() {
         seed=127.0.0.1:${ports[$1 + 1]}
     fi
     "$peerbuild" node --name "$name" --root "$work/$name" --addr "$(address "$name")" --bind "127.0.0.1:${ports[$1]}" \
-        ${seed:+--join "$seed"} --cluster-key-file "$work/key" --slots "$node_slots" ${NODE_OPTIONS:-} \
+        ${seed:+--join "$seed"} --cluster-key-file "$work/key" ${node_slots:+--slots "$node_slots"} ${NODE_OPTIONS:-} \
         >>"$work/$name.log" 2>&1 &
     pids[$1]=$!
     until [ -S "$work/$name.sock" ]; do
