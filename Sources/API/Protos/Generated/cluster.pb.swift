@@ -84,6 +84,12 @@ package nonisolated struct Peerbuild_V1_StatusResponse: @unchecked Sendable {
     set {_uniqueStorage()._activities = newValue}
   }
 
+  /// The nodes that did not answer, so that `scopes` lacks their usage.
+  package var unansweredNodes: [String] {
+    get {_storage._unansweredNodes}
+    set {_uniqueStorage()._unansweredNodes = newValue}
+  }
+
   package var unknownFields = SwiftProtobuf.UnknownStorage()
 
   package init() {}
@@ -741,7 +747,7 @@ nonisolated extension Peerbuild_V1_StatusRequest: SwiftProtobuf.Message, SwiftPr
 
 nonisolated extension Peerbuild_V1_StatusResponse: SwiftProtobuf.Message, SwiftProtobuf._MessageImplementationBase, SwiftProtobuf._ProtoNameProviding {
   package static let protoMessageName: String = _protobuf_package + ".StatusResponse"
-  package static let _protobuf_nameMap = SwiftProtobuf._NameMap(bytecode: "\0\u{1}members\0\u{1}builds\0\u{1}counters\0\u{1}gossip\0\u{2}8links\0\u{2}\u{a}scopes\0\u{1}activities\0")
+  package static let _protobuf_nameMap = SwiftProtobuf._NameMap(bytecode: "\0\u{1}members\0\u{1}builds\0\u{1}counters\0\u{1}gossip\0\u{2}8links\0\u{2}\u{a}scopes\0\u{1}activities\0\u{3}unanswered_nodes\0")
 
   fileprivate class _StorageClass {
     var _members: [Interfaces.Peerbuild_V1_Member] = []
@@ -751,6 +757,7 @@ nonisolated extension Peerbuild_V1_StatusResponse: SwiftProtobuf.Message, SwiftP
     var _links: [Interfaces.Peerbuild_V1_PeerLink] = []
     var _scopes: [Interfaces.Peerbuild_V1_ScopeStatus] = []
     var _activities: [Interfaces.Peerbuild_V1_Activity] = []
+    var _unansweredNodes: [String] = []
 
       // This property is used as the initial default value for new instances of the type.
       // The type itself is protecting the reference to its storage via CoW semantics.
@@ -768,6 +775,7 @@ nonisolated extension Peerbuild_V1_StatusResponse: SwiftProtobuf.Message, SwiftP
       _links = source._links
       _scopes = source._scopes
       _activities = source._activities
+      _unansweredNodes = source._unansweredNodes
     }
   }
 
@@ -793,6 +801,7 @@ nonisolated extension Peerbuild_V1_StatusResponse: SwiftProtobuf.Message, SwiftP
         case 60: try { try decoder.decodeRepeatedMessageField(value: &_storage._links) }()
         case 70: try { try decoder.decodeRepeatedMessageField(value: &_storage._scopes) }()
         case 71: try { try decoder.decodeRepeatedMessageField(value: &_storage._activities) }()
+        case 72: try { try decoder.decodeRepeatedStringField(value: &_storage._unansweredNodes) }()
         default: break
         }
       }
@@ -826,6 +835,9 @@ nonisolated extension Peerbuild_V1_StatusResponse: SwiftProtobuf.Message, SwiftP
       if !_storage._activities.isEmpty {
         try visitor.visitRepeatedMessageField(value: _storage._activities, fieldNumber: 71)
       }
+      if !_storage._unansweredNodes.isEmpty {
+        try visitor.visitRepeatedStringField(value: _storage._unansweredNodes, fieldNumber: 72)
+      }
     }
     try unknownFields.traverse(visitor: &visitor)
   }
@@ -842,6 +854,7 @@ nonisolated extension Peerbuild_V1_StatusResponse: SwiftProtobuf.Message, SwiftP
         if _storage._links != rhs_storage._links {return false}
         if _storage._scopes != rhs_storage._scopes {return false}
         if _storage._activities != rhs_storage._activities {return false}
+        if _storage._unansweredNodes != rhs_storage._unansweredNodes {return false}
         return true
       }
       if !storagesAreEqual {return false}

@@ -571,6 +571,9 @@ package nonisolated struct Peerbuild_Peer_V1_ClaimRequest: Sendable {
 
   package var rejectedHolder: UInt64 = 0
 
+  /// Whether the claimant has not been granted the key by another arbiter.
+  package var isNew: Bool = false
+
   package var unknownFields = SwiftProtobuf.UnknownStorage()
 
   package init() {}
@@ -1251,6 +1254,12 @@ package nonisolated struct Peerbuild_Peer_V1_ExecuteRequest: @unchecked Sendable
   package var keyInBuild: Data {
     get {_storage._keyInBuild}
     set {_uniqueStorage()._keyInBuild = newValue}
+  }
+
+  /// Of the coordinator's invalidations and revocations. An executor with another one fetches them first.
+  package var invalidationsChecksum: UInt64 {
+    get {_storage._invalidationsChecksum}
+    set {_uniqueStorage()._invalidationsChecksum = newValue}
   }
 
   /// For a Git source: the full name of the ref, and the object to which the coordinator has resolved it.
@@ -2686,6 +2695,15 @@ package nonisolated struct Peerbuild_Peer_V1_HistoryRequest: Sendable {
     set {request = .addresses(newValue)}
   }
 
+  /// Reserves the reference for the scope, and returns the summaries of its record and of its earlier reservation.
+  package var reserve: Peerbuild_Peer_V1_HistoryRequest.Build {
+    get {
+      if case .reserve(let v)? = request {return v}
+      return Peerbuild_Peer_V1_HistoryRequest.Build()
+    }
+    set {request = .reserve(newValue)}
+  }
+
   package var unknownFields = SwiftProtobuf.UnknownStorage()
 
   package nonisolated enum OneOf_Request: Equatable, Sendable {
@@ -2706,6 +2724,8 @@ package nonisolated struct Peerbuild_Peer_V1_HistoryRequest: Sendable {
     case cancel(String)
     /// Returns the addresses of the peer's client API.
     case addresses(Bool)
+    /// Reserves the reference for the scope, and returns the summaries of its record and of its earlier reservation.
+    case reserve(Peerbuild_Peer_V1_HistoryRequest.Build)
 
   }
 
@@ -2744,7 +2764,7 @@ package nonisolated struct Peerbuild_Peer_V1_HistoryRequest: Sendable {
 
     package var reference: String = String()
 
-    /// In nanoseconds since 1970: the time of the deletion, or the start of the followed build.
+    /// In nanoseconds since 1970: the time of the deletion, or the start of the build.
     package var time: Int64 = 0
 
     package var unknownFields = SwiftProtobuf.UnknownStorage()
@@ -3312,6 +3332,12 @@ package nonisolated struct Peerbuild_Peer_V1_ImageMessage: Sendable {
     // methods supported on all messages.
 
     package var digests: [Data] = []
+
+    /// The caller has verified these proofs, and the peer keeps them for others.
+    package var keep: Bool = false
+
+    /// They come from an untrusted build.
+    package var untrusted: Bool = false
 
     package var unknownFields = SwiftProtobuf.UnknownStorage()
 
@@ -4323,7 +4349,7 @@ nonisolated extension Peerbuild_Peer_V1_DrainEvent: SwiftProtobuf.Message, Swift
 
 nonisolated extension Peerbuild_Peer_V1_ClaimRequest: SwiftProtobuf.Message, SwiftProtobuf._MessageImplementationBase, SwiftProtobuf._ProtoNameProviding {
   package static let protoMessageName: String = _protobuf_package + ".ClaimRequest"
-  package static let _protobuf_nameMap = SwiftProtobuf._NameMap(bytecode: "\0\u{1}key\0\u{3}rejected_holder\0")
+  package static let _protobuf_nameMap = SwiftProtobuf._NameMap(bytecode: "\0\u{1}key\0\u{3}rejected_holder\0\u{3}is_new\0")
 
   package mutating func decodeMessage<D: SwiftProtobuf.Decoder>(decoder: inout D) throws {
     while let fieldNumber = try decoder.nextFieldNumber() {
@@ -4333,6 +4359,7 @@ nonisolated extension Peerbuild_Peer_V1_ClaimRequest: SwiftProtobuf.Message, Swi
       switch fieldNumber {
       case 1: try { try decoder.decodeSingularBytesField(value: &self.key) }()
       case 2: try { try decoder.decodeSingularFixed64Field(value: &self.rejectedHolder) }()
+      case 3: try { try decoder.decodeSingularBoolField(value: &self.isNew) }()
       default: break
       }
     }
@@ -4345,12 +4372,16 @@ nonisolated extension Peerbuild_Peer_V1_ClaimRequest: SwiftProtobuf.Message, Swi
     if self.rejectedHolder != 0 {
       try visitor.visitSingularFixed64Field(value: self.rejectedHolder, fieldNumber: 2)
     }
+    if self.isNew != false {
+      try visitor.visitSingularBoolField(value: self.isNew, fieldNumber: 3)
+    }
     try unknownFields.traverse(visitor: &visitor)
   }
 
   package static func ==(lhs: Peerbuild_Peer_V1_ClaimRequest, rhs: Peerbuild_Peer_V1_ClaimRequest) -> Bool {
     if lhs.key != rhs.key {return false}
     if lhs.rejectedHolder != rhs.rejectedHolder {return false}
+    if lhs.isNew != rhs.isNew {return false}
     if lhs.unknownFields != rhs.unknownFields {return false}
     return true
   }
@@ -5299,7 +5330,7 @@ nonisolated extension Peerbuild_Peer_V1_Requester: SwiftProtobuf.Message, SwiftP
 
 nonisolated extension Peerbuild_Peer_V1_ExecuteRequest: SwiftProtobuf.Message, SwiftProtobuf._MessageImplementationBase, SwiftProtobuf._ProtoNameProviding {
   package static let protoMessageName: String = _protobuf_package + ".ExecuteRequest"
-  package static let _protobuf_nameMap = SwiftProtobuf._NameMap(bytecode: "\0\u{1}requester\0\u{1}coordinator\0\u{1}operation\0\u{1}name\0\u{1}key\0\u{1}aliases\0\u{1}inputs\0\u{1}resources\0\u{3}ignores_cache\0\u{3}has_session\0\u{1}build\0\u{1}debuggable\0\u{1}lineage\0\u{1}reads\0\u{1}generation\0\u{1}refreshes\0\u{3}reset_mounts\0\u{3}source_mark\0\u{3}proven_sources\0\u{1}prefetch\0\u{1}movable\0\u{3}excluded_nodes\0\u{1}constraints\0\u{1}estimate\0\u{3}key_in_build\0\u{4}\u{f}git_ref\0\u{3}git_object\0")
+  package static let _protobuf_nameMap = SwiftProtobuf._NameMap(bytecode: "\0\u{1}requester\0\u{1}coordinator\0\u{1}operation\0\u{1}name\0\u{1}key\0\u{1}aliases\0\u{1}inputs\0\u{1}resources\0\u{3}ignores_cache\0\u{3}has_session\0\u{1}build\0\u{1}debuggable\0\u{1}lineage\0\u{1}reads\0\u{1}generation\0\u{1}refreshes\0\u{3}reset_mounts\0\u{3}source_mark\0\u{3}proven_sources\0\u{1}prefetch\0\u{1}movable\0\u{3}excluded_nodes\0\u{1}constraints\0\u{1}estimate\0\u{3}key_in_build\0\u{4}\u{5}invalidations_checksum\0\u{4}\u{a}git_ref\0\u{3}git_object\0")
 
   fileprivate class _StorageClass {
     var _requester: Peerbuild_Peer_V1_Requester? = nil
@@ -5327,6 +5358,7 @@ nonisolated extension Peerbuild_Peer_V1_ExecuteRequest: SwiftProtobuf.Message, S
     var _constraints: Peerbuild_Peer_V1_Constraints? = nil
     var _estimate: Peerbuild_Peer_V1_StepEstimate? = nil
     var _keyInBuild: Data = Data()
+    var _invalidationsChecksum: UInt64 = 0
     var _gitRef: String = String()
     var _gitObject: String = String()
 
@@ -5364,6 +5396,7 @@ nonisolated extension Peerbuild_Peer_V1_ExecuteRequest: SwiftProtobuf.Message, S
       _constraints = source._constraints
       _estimate = source._estimate
       _keyInBuild = source._keyInBuild
+      _invalidationsChecksum = source._invalidationsChecksum
       _gitRef = source._gitRef
       _gitObject = source._gitObject
     }
@@ -5409,6 +5442,7 @@ nonisolated extension Peerbuild_Peer_V1_ExecuteRequest: SwiftProtobuf.Message, S
         case 23: try { try decoder.decodeSingularMessageField(value: &_storage._constraints) }()
         case 24: try { try decoder.decodeSingularMessageField(value: &_storage._estimate) }()
         case 25: try { try decoder.decodeSingularBytesField(value: &_storage._keyInBuild) }()
+        case 30: try { try decoder.decodeSingularFixed64Field(value: &_storage._invalidationsChecksum) }()
         case 40: try { try decoder.decodeSingularStringField(value: &_storage._gitRef) }()
         case 41: try { try decoder.decodeSingularStringField(value: &_storage._gitObject) }()
         default: break
@@ -5498,6 +5532,9 @@ nonisolated extension Peerbuild_Peer_V1_ExecuteRequest: SwiftProtobuf.Message, S
       if !_storage._keyInBuild.isEmpty {
         try visitor.visitSingularBytesField(value: _storage._keyInBuild, fieldNumber: 25)
       }
+      if _storage._invalidationsChecksum != 0 {
+        try visitor.visitSingularFixed64Field(value: _storage._invalidationsChecksum, fieldNumber: 30)
+      }
       if !_storage._gitRef.isEmpty {
         try visitor.visitSingularStringField(value: _storage._gitRef, fieldNumber: 40)
       }
@@ -5538,6 +5575,7 @@ nonisolated extension Peerbuild_Peer_V1_ExecuteRequest: SwiftProtobuf.Message, S
         if _storage._constraints != rhs_storage._constraints {return false}
         if _storage._estimate != rhs_storage._estimate {return false}
         if _storage._keyInBuild != rhs_storage._keyInBuild {return false}
+        if _storage._invalidationsChecksum != rhs_storage._invalidationsChecksum {return false}
         if _storage._gitRef != rhs_storage._gitRef {return false}
         if _storage._gitObject != rhs_storage._gitObject {return false}
         return true
@@ -8097,7 +8135,7 @@ nonisolated extension Peerbuild_Peer_V1_LiveResponse: SwiftProtobuf.Message, Swi
 
 nonisolated extension Peerbuild_Peer_V1_HistoryRequest: SwiftProtobuf.Message, SwiftProtobuf._MessageImplementationBase, SwiftProtobuf._ProtoNameProviding {
   package static let protoMessageName: String = _protobuf_package + ".HistoryRequest"
-  package static let _protobuf_nameMap = SwiftProtobuf._NameMap(bytecode: "\0\u{1}scope\0\u{1}outlines\0\u{1}entries\0\u{1}store\0\u{1}read\0\u{1}delete\0\u{1}pin\0\u{1}unpin\0\u{1}follow\0\u{1}cancel\0\u{2}\u{2}addresses\0")
+  package static let _protobuf_nameMap = SwiftProtobuf._NameMap(bytecode: "\0\u{1}scope\0\u{1}outlines\0\u{1}entries\0\u{1}store\0\u{1}read\0\u{1}delete\0\u{1}pin\0\u{1}unpin\0\u{1}follow\0\u{1}cancel\0\u{2}\u{2}addresses\0\u{1}reserve\0")
 
   package mutating func decodeMessage<D: SwiftProtobuf.Decoder>(decoder: inout D) throws {
     while let fieldNumber = try decoder.nextFieldNumber() {
@@ -8206,6 +8244,19 @@ nonisolated extension Peerbuild_Peer_V1_HistoryRequest: SwiftProtobuf.Message, S
           self.request = .addresses(v)
         }
       }()
+      case 13: try {
+        var v: Peerbuild_Peer_V1_HistoryRequest.Build?
+        var hadOneofValue = false
+        if let current = self.request {
+          hadOneofValue = true
+          if case .reserve(let m) = current {v = m}
+        }
+        try decoder.decodeSingularMessageField(value: &v)
+        if let v = v {
+          if hadOneofValue {try decoder.handleConflictingOneOf()}
+          self.request = .reserve(v)
+        }
+      }()
       default: break
       }
     }
@@ -8259,6 +8310,10 @@ nonisolated extension Peerbuild_Peer_V1_HistoryRequest: SwiftProtobuf.Message, S
     case .addresses?: try {
       guard case .addresses(let v)? = self.request else { preconditionFailure() }
       try visitor.visitSingularBoolField(value: v, fieldNumber: 12)
+    }()
+    case .reserve?: try {
+      guard case .reserve(let v)? = self.request else { preconditionFailure() }
+      try visitor.visitSingularMessageField(value: v, fieldNumber: 13)
     }()
     case nil: break
     }
@@ -9379,7 +9434,7 @@ nonisolated extension Peerbuild_Peer_V1_ImageMessage.Resolve: SwiftProtobuf.Mess
 
 nonisolated extension Peerbuild_Peer_V1_ImageMessage.Proofs: SwiftProtobuf.Message, SwiftProtobuf._MessageImplementationBase, SwiftProtobuf._ProtoNameProviding {
   package static let protoMessageName: String = Peerbuild_Peer_V1_ImageMessage.protoMessageName + ".Proofs"
-  package static let _protobuf_nameMap = SwiftProtobuf._NameMap(bytecode: "\0\u{1}digests\0")
+  package static let _protobuf_nameMap = SwiftProtobuf._NameMap(bytecode: "\0\u{1}digests\0\u{1}keep\0\u{1}untrusted\0")
 
   package mutating func decodeMessage<D: SwiftProtobuf.Decoder>(decoder: inout D) throws {
     while let fieldNumber = try decoder.nextFieldNumber() {
@@ -9388,6 +9443,8 @@ nonisolated extension Peerbuild_Peer_V1_ImageMessage.Proofs: SwiftProtobuf.Messa
       // enabled. https://github.com/apple/swift-protobuf/issues/1034
       switch fieldNumber {
       case 1: try { try decoder.decodeRepeatedBytesField(value: &self.digests) }()
+      case 2: try { try decoder.decodeSingularBoolField(value: &self.keep) }()
+      case 3: try { try decoder.decodeSingularBoolField(value: &self.untrusted) }()
       default: break
       }
     }
@@ -9397,11 +9454,19 @@ nonisolated extension Peerbuild_Peer_V1_ImageMessage.Proofs: SwiftProtobuf.Messa
     if !self.digests.isEmpty {
       try visitor.visitRepeatedBytesField(value: self.digests, fieldNumber: 1)
     }
+    if self.keep != false {
+      try visitor.visitSingularBoolField(value: self.keep, fieldNumber: 2)
+    }
+    if self.untrusted != false {
+      try visitor.visitSingularBoolField(value: self.untrusted, fieldNumber: 3)
+    }
     try unknownFields.traverse(visitor: &visitor)
   }
 
   package static func ==(lhs: Peerbuild_Peer_V1_ImageMessage.Proofs, rhs: Peerbuild_Peer_V1_ImageMessage.Proofs) -> Bool {
     if lhs.digests != rhs.digests {return false}
+    if lhs.keep != rhs.keep {return false}
+    if lhs.untrusted != rhs.untrusted {return false}
     if lhs.unknownFields != rhs.unknownFields {return false}
     return true
   }
