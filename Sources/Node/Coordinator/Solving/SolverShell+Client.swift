@@ -2,6 +2,7 @@ internal import ClusterCache
 package import ClusterModel
 internal import Execution
 internal import Interfaces
+internal import OCI
 internal import Provenance
 internal import Tasks
 internal import Telemetry
@@ -48,6 +49,8 @@ extension SolverShell {
         let isCurrent = Promise<Bool>()
         /// Whether it has steps that replace their cached results.
         var refreshes = false
+        /// The steps for which the client has asked to ignore the cache.
+        var uncachedSteps: Set<Digest> = []
         /// The nodes that crashed while they ran its steps.
         var crashes = StepCrashes()
         /// The nodes on which its steps were placed.

@@ -30,7 +30,7 @@ extension SolverShell {
                 "too few nodes have told this one which cached results were replaced or revoked, so all steps run "
                     + "again; check the connections with `peerbuild doctor`")
         }
-        clients[client.identity.id]?.generation = invalidations.nextGeneration()
+        clients[client.id]?.generation = invalidations.nextGeneration()
         client.isCurrent.fulfil(isCurrent)
     }
 

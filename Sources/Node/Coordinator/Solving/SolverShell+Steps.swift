@@ -59,7 +59,7 @@ extension SolverShell {
             work.antiAffinity = client.antiAffinity.nodes(of: exec.meta.args)
         }
         // A build that ignores the cache only because it is not current replaces nothing.
-        let refreshes = vertex.metadata.ignoreCache && sharers.contains(where: \.refreshes)
+        let refreshes = vertex.metadata.ignoreCache && sharers.contains { $0.uncachedSteps.contains(id.digest) }
         work.step.refreshes = refreshes
         work.step.invalidationsChecksum = records.invalidations.checksum(forStepThatRefreshes: refreshes)
         let known = records.invalidations.table.newest(of: assignment.key, in: build.scope)

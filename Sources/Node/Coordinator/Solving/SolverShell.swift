@@ -121,6 +121,7 @@ package actor SolverShell: NodeComponent, ResultUser {
         guard let client = clients[build] else { throw CancellationError() }
         let uncached = graph.vertices.filter(\.metadata.ignoreCache)
         clients[build]?.resetMounts.formUnion(uncached.flatMap(\.operation.cacheMounts).map(\.id))
+        clients[build]?.uncachedSteps.formUnion(uncached.map(\.digest))
         if !uncached.isEmpty { clients[build]?.refreshes = true }
         client.progress.announce(graph)
         let proofs = try await sources.serving(client.identity).authorize(
