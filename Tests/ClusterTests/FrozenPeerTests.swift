@@ -48,6 +48,24 @@ struct FrozenPeerTests {
         }
     }
 
+    @Test func `a reference stays with its scope while a node that should know it is frozen`() async throws {
+        try await TestCluster.with(5) { cluster in
+            let (nodes, shop, bank) = (
+                cluster.nodes, try #require(CacheScope("shop")), try #require(CacheScope("bank"))
+            )
+            let others = Set(nodes[2...].map(\.selfID))
+            let found = (0..<1_000).lazy.map { "b\($0)" }.first {
+                Set(RendezvousHash.first(3, of: nodes.map(\.selfID), for: Digest.of($0.utf8))) == others
+            }
+            var entry = HistoryEntry(reference: try #require(found), created: 1)
+            entry.scope = shop
+            nodes[0].history.begin(entry)
+            try await nodes[2].whileFrozen { [reference = entry.reference] in
+                #expect(await nodes[1].history.reserve(reference, for: bank) == shop)
+            }
+        }
+    }
+
     @Test func `a peer that answers pings is waited for, however long its work takes`() async throws {
         try await TestCluster.with(2) { cluster in
             let (dialer, peer) = (cluster.nodes[0].cluster, cluster.nodes[1].selfID)

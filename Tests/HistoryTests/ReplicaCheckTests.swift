@@ -57,6 +57,9 @@ struct ReplicaCheckTests {
         let calls: [(HistoryEntry, Int)] = [(own, 0), (other, 1), (own, 60), (other, 149), (other, 150), (own, 151)]
         let earlier = calls.map { reservations.reserve($0, at: .seconds($1)) }
         #expect(earlier == [nil, own, own, own, nil, other])
+        let root = HistoryEntry(reference: "a", created: 3)
+        let later = [root, other].map { reservations.reserve($0, at: .seconds(152)) }
+        #expect(later == [other, root])
     }
 
     @Test func `a check is due once the set of live nodes has changed and stayed stable for one interval`() {

@@ -71,8 +71,14 @@ package final class ClusterHistory: BuildHistory, NodeComponent {
         let holders = placement.likelyHolders(of: Digest.of(reference.utf8))
         let others = holders.filter { $0 != peers.dialer.selfID }
         var known = others == holders ? [store.entry(of: reference)].compactMap(\.self) : server.reserve(build)
-        known += await peers.reserve(build, at: others)
-        return known.max { $1.supersedes($0) }?.scope
+        var answers = await peers.reserve(build, at: others)
+        // The silent node may have the only replica, but the build's coordinator has the record too.
+        if answers.count < others.count, !scope.isRoot, !Task.isCancelled {
+            answers += await peers.reserve(build, at: peers.dialer.livePeerIDs.filter { !others.contains($0) })
+        }
+        known += answers.joined()
+        if known.contains(where: \.scope.isRoot) { return .root }
+        return known.min { ($0.created, $0.scope) < ($1.created, $1.scope) }?.scope
     }
 
     /// The placement of records among this node and its peers, which is the same at all of them.

@@ -59,8 +59,8 @@ struct HistoryClient: Sendable {
         }
     }
 
-    /// Reserves a build's reference at these peers, and returns what they knew of it before.
-    func reserve(_ build: HistoryEntry, at peers: [PeerID]) async -> [HistoryEntry] {
+    /// Reserves a build's reference at these peers, and returns what each that has answered knew of it before.
+    func reserve(_ build: HistoryEntry, at peers: [PeerID]) async -> [[HistoryEntry]] {
         let request = HistoryRequest.with {
             $0.scope = build.scope.path
             $0.reserve = .with { ($0.reference, $0.time) = (build.reference, build.created) }
@@ -70,7 +70,7 @@ struct HistoryClient: Sendable {
         ) { _, stream in
             try await stream.send(request)
             return try await Self.entries(on: stream, atMost: 2)
-        }.flatMap(\.answer)
+        }.map(\.answer)
     }
 
     private static func entries(on stream: any PeerStream, atMost count: Int) async throws -> [HistoryEntry] {

@@ -12,7 +12,7 @@ internal import Tasks
 extension ControlService {
     /// The time after which a build is listed although it has done no more than a probe, which takes milliseconds.
     private static let probeTimeout = Duration.seconds(10)
-    /// The interval at which a build in a cache scope renews the reservation of its reference.
+    /// The interval at which a build renews the reservation of its reference.
     private static let reservationInterval = Duration.seconds(30)
 
     func solve(
@@ -103,7 +103,12 @@ extension ControlService {
         if try await withTimeout(Self.probeTimeout, { try await build.waitUntilRecorded() }) == nil { listing.list() }
         try await build.waitUntilRecorded()
         // The reference of a probe was not checked, and the nodes that keep the reservation may change.
-        while !build.cacheScope.isRoot {
+        // Only clusters with authentication need that of the root scope at once, so short builds save the calls.
+        if build.cacheScope.isRoot, build.client == .unauthenticatedAdmin {
+            try await Task.sleep(for: Self.reservationInterval)
+        }
+        while true {
+            if build.cacheScope.isRoot { _ = await history.reserve(build.reference, for: .root) }
             do { try await checkReference(of: build, viewer) } catch { return build.cancel(reason: error.message) }
             try await Task.sleep(for: Self.reservationInterval)
         }

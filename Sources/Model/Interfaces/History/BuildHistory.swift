@@ -93,7 +93,7 @@ package protocol BuildHistory: BuildRecords {
     ///
     /// Blobs written from now on are kept at least until `finish`.
     func begin(_ entry: HistoryEntry)
-    /// Reserves a reference for a build in a cache scope for 90 s, at a few nodes.
+    /// Reserves a reference for a build in a cache scope for 90 s, at a few nodes, or at all if one of those is silent.
     ///
     /// - Returns: the scope that has used or reserved the reference first; nil if it is new.
     func reserve(_ reference: String, for scope: CacheScope) async -> CacheScope?
