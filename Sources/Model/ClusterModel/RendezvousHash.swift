@@ -19,18 +19,22 @@ package enum RendezvousHash {
             .sorted { ($0.weight, $0.id) > ($1.weight, $1.id) }.map(\.id)
     }
 
-    /// Returns the first `count` members of `ranked`, without sorting them all.
-    package static func first(_ count: Int, of members: Set<PeerID>, for key: Digest) -> [PeerID] {
-        var (rest, first) = (members, [PeerID]())
-        while first.count < count, let next = owner(of: key, among: rest) {
-            first.append(next)
-            rest.remove(next)
+    /// Returns the first `count` members of `ranked`, in one pass and without duplicates.
+    package static func first(_ count: Int, of members: some Sequence<PeerID>, for key: Digest) -> [PeerID] {
+        var best: [(weight: UInt64, id: PeerID)] = []
+        for member in members {
+            let rank = (weight: weight(of: member, for: key), id: member)
+            var place = best.count
+            while place > 0, best[place - 1] < rank { place -= 1 }
+            guard place < count, place == 0 || best[place - 1].id != member else { continue }
+            best.insert(rank, at: place)
+            if best.count > count { best.removeLast() }
         }
-        return first
+        return best.map(\.id)
     }
 
     /// Returns the peer with the largest weight for `key`, or nil if there are no peers.
     package static func owner(of key: Digest, among peers: some Sequence<PeerID>) -> PeerID? {
-        peers.max { (weight(of: $0, for: key), $0) < (weight(of: $1, for: key), $1) }
+        first(1, of: peers, for: key).first
     }
 }

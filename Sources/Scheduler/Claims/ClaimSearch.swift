@@ -24,10 +24,7 @@ package struct ClaimSearch: Sendable {
     ///
     /// So a claimant can skip one that is silent. `members` are the claimant's live peers.
     package func arbiters(among members: [PeerID]) -> [PeerID] {
-        let nodes = [members, [claimant]].joined()
-        let first = RendezvousHash.owner(of: key.digest, among: nodes)
-        let second = RendezvousHash.owner(of: key.digest, among: nodes.lazy.filter { $0 != first })
-        return [first, second].compactMap { $0 }
+        RendezvousHash.first(2, of: members + [claimant], for: key.digest)
     }
 
     /// Returns the next arbiter to ask, which may be the claimant itself; nil if the step runs without a claim.

@@ -13,8 +13,7 @@ package enum EstimateOwners {
 
     /// Returns the owner of a step and of all similar ones, by rendezvous hashing among all live members.
     package static func owner(of name: StepName, among members: [PeerID]) -> PeerID? {
-        let digest = Digest.of("estimates \(shard(of: name))".utf8)
-        return members.lazy.map { (RendezvousHash.weight(of: $0, for: digest), $0) }.max { $0 < $1 }?.1
+        RendezvousHash.owner(of: Digest.of("estimates \(shard(of: name))".utf8), among: members)
     }
 
     /// Groups names by the peer that owns them.

@@ -19,7 +19,7 @@ struct MountLock: Sendable {
 
     /// The first `count` live members, by rendezvous hash.
     private func arbiters(_ count: Int) -> [PeerID] {
-        RendezvousHash.first(count, of: Set(claims.dialer.livePeerIDs + [claims.dialer.selfID]), for: key.digest)
+        RendezvousHash.first(count, of: claims.dialer.livePeerIDs + [claims.dialer.selfID], for: key.digest)
     }
 
     /// Waits for the lock; returns fewer claims than a quorum if too many arbiters are unreachable.

@@ -139,8 +139,7 @@ package final class ContextReplicator: NodeComponent {
     func checkout(_ name: Digest, pullBytesMax: Int64?, held: LayerPins) async -> Digest? {
         if let own = replica(of: name), held.hold([own.id]) { return own.id }
         guard let pullBytesMax else { return nil }
-        let peers = RendezvousHash.ranked(dialer.livePeerIDs, for: name)
-        let asked = Array(peers.prefix(Self.checkoutPeersMax))
+        let asked = RendezvousHash.first(Self.checkoutPeersMax, of: dialer.livePeerIDs, for: name)
         guard let (layer, holder) = await find(name, at: asked, bytesMax: min(pullBytesMax, Self.replicaBytesMax))
         else { return nil }
         do {
@@ -175,17 +174,9 @@ package final class ContextReplicator: NodeComponent {
     private func find(
         _ directory: Digest, at candidates: [PeerID], bytesMax: Int64
     ) async -> (LayerDescriptor, holder: PeerID)? {
-        await withTaskGroup(of: (LayerDescriptor, holder: PeerID)?.self) { group in
-            for peer in candidates where peer != dialer.selfID {
-                group.addTask { [self] in
-                    guard let layer = try? await call(peer, about: directory), layer.bytes <= bytesMax
-                    else { return nil }
-                    return (layer, peer)
-                }
-            }
-            defer { group.cancelAll() }
-            for await found in group { if let found { return found } }
-            return nil
+        await candidates.filter { $0 != dialer.selfID }.firstResult(limit: candidates.count) { [self] peer in
+            guard let layer = try? await call(peer, about: directory), layer.bytes <= bytesMax else { return nil }
+            return (layer, peer)
         }
     }
 

@@ -19,9 +19,9 @@ struct ClusterService: Peerbuild_V1_Cluster.SimpleServiceProtocol {
         var response = Peerbuild_V1_StatusResponse()
         response.members = await cluster.members()
         response.builds = try await cluster.builds(for: context.viewer)
+        let start = ContinuousClock.now
         response.activities = try await cluster.activities(for: context.viewer)
         response.counters = await cluster.counters()
-        let start = ContinuousClock.now
         response.scopes = await cluster.scopes(within: try context.viewer.scope)
         response.unansweredNodes = await cluster.unansweredNodes(since: start)
         response.gossip = await cluster.gossip(for: try context.viewer)

@@ -43,36 +43,28 @@ package struct ActivityService: NodeComponent {
     /// Stops those with a reference in a scope and its descendants; returns whether there were any.
     package func stop(_ reference: String, in scope: CacheScope) async -> Bool {
         // All peers are asked, because an announcement may be late.
-        await !views(in: scope, stopping: reference, at: dialer.livePeers.map(\.id), timeout: Self.stopTimeout).isEmpty
+        await !views(in: scope, stopping: reference, at: dialer.livePeerIDs, timeout: Self.stopTimeout).isEmpty
     }
 
     private func views(
         in scope: CacheScope, stopping reference: String?, at peers: [PeerID], timeout: Duration
     ) async -> [ActivityView] {
         let request = Request.with { ($0.scope, $0.stop) = (scope.path, reference ?? "") }
-        return await withTaskGroup(of: (PeerID, [ActivityView]).self) { group in
-            group.addTask { (dialer.selfID, own.views(in: scope, stopping: reference)) }
-            for peer in peers {
-                group.addTask { (peer, (try? await call(peer, request, timeout: timeout)) ?? []) }
-            }
-            var all: [ActivityView] = []
-            for await (node, views) in group {
-                for var view in views {
-                    view.node = dialer.name(of: node)
-                    all.append(view)
-                }
-            }
-            return all
-        }
-    }
-
-    private func call(_ peer: PeerID, _ request: Request, timeout: Duration) async throws -> [ActivityView] {
-        try await dialer.withStream(.activities, to: peer, timeout: timeout) { stream in
+        let here = (peer: dialer.selfID, answer: own.views(in: scope, stopping: reference))
+        let answers = await dialer.ask(peers, .activities, timeout: timeout) { _, stream -> [ActivityView] in
             try await stream.send(request)
             await stream.finish()
             var views: [ActivityView] = []
             while let message = try await stream.receive() { views.append(try ActivityView(serializedBytes: message)) }
             return views
         }
+        var all: [ActivityView] = []
+        for (node, views) in [here] + answers {
+            for var view in views {
+                view.node = dialer.name(of: node)
+                all.append(view)
+            }
+        }
+        return all
     }
 }

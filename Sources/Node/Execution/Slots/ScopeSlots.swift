@@ -91,34 +91,39 @@ package struct ScopeSlots: NodeComponent {
         try await take(request, into: &held)
 
         let members = dialer.livePeerIDs + [dialer.selfID]
-        for arbiter in RendezvousHash.ranked(members, for: Digest.of(Array(scope.path.utf8))).prefix(Self.arbitersMax) {
+        for arbiter in RendezvousHash.first(Self.arbitersMax, of: members, for: Digest.of(Array(scope.path.utf8))) {
             guard arbiter != dialer.selfID else { return try await take(try Self.arbiterRequest(message), into: &held) }
             do {
-                let stream = try await dialer.whileResponsive(arbiter) { try await takeSlot(message, at: arbiter) }
+                let stream = try await dialer.whileResponsive(arbiter) { try await enqueue(message, at: arbiter) }
                 held.streams.append(stream)
-                return
+                // A queued step stays through a pause, or each pause would give the scope its slots once more.
+                return try await Self.nextReply(on: stream)
             } catch {
                 try Task.checkCancellation()
             }
         }
     }
 
-    /// Waits for a slot at an arbiter, and returns the stream that holds it.
-    private func takeSlot(
+    /// Enters an arbiter's queue, and returns the stream on which the grant follows.
+    private func enqueue(
         _ message: Peerbuild_Peer_V1_ScopeSlotRequest, at arbiter: PeerID
     ) async throws -> any PeerStream {
         let stream = try await dialer.open(.scopeSlots, to: arbiter)
         do {
             try await stream.send(message)
-            _ = try await withTaskCancellationHandler {
-                try await stream.receive(Google_Protobuf_Empty.self)
-            } onCancel: {
-                stream.reset()
-            }
+            try await Self.nextReply(on: stream)
             return stream
         } catch {
             stream.reset()
             throw error
+        }
+    }
+
+    private static func nextReply(on stream: any PeerStream) async throws {
+        _ = try await withTaskCancellationHandler {
+            try await stream.receive(Google_Protobuf_Empty.self)
+        } onCancel: {
+            stream.reset()
         }
     }
 
@@ -140,13 +145,14 @@ package struct ScopeSlots: NodeComponent {
         services.register(.scopeSlots) { stream, _ in try await serve(stream) }
     }
 
-    /// Serves the peer service `scopeSlots`.
+    /// Serves the peer service `scopeSlots`: one empty reply confirms the request, and a second one grants the slot.
     package func serve(_ stream: any PeerStream) async throws {
         let message = try await stream.receive(Peerbuild_Peer_V1_ScopeSlotRequest.self, timeout: Self.requestTimeout)
         let (ticket, grant) = await queue.enter(try Self.arbiterRequest(message))
         await withTaskGroup(of: Void.self) { group in
             group.addTask {
                 do {
+                    try await stream.send(Google_Protobuf_Empty())
                     _ = try await grant.value
                     try await stream.send(Google_Protobuf_Empty())
                 } catch {

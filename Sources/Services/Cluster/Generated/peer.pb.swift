@@ -667,7 +667,8 @@ package nonisolated struct Peerbuild_Peer_V1_ClaimFinish: Sendable {
   package init() {}
 }
 
-/// Service "scopeSlots": grants one of a cache scope's slots with an empty message. It is held until the stream ends.
+/// Service "scopeSlots": confirms the request, and then grants one of a cache scope's slots, each with an empty message.
+/// The slot is held until the stream ends.
 package nonisolated struct Peerbuild_Peer_V1_ScopeSlotRequest: Sendable {
   // SwiftProtobuf.Message conformance is added in an extension below. See the
   // `Message` and `Message+*Additions` files in the SwiftProtobuf library for

@@ -260,18 +260,27 @@ package struct BlobFetcher: Sendable {
         // The reply to a request for no bytes tells whether the peer has the blob.
         let query = ShareMessage.fetch(Self.request(for: blob, from: blob.size, registry))
         let skipsSilent = remaining.contains { $0.step == .registry }
+        let silent = Mutex<[PeerID]>([])
         let holder = await unknown.compactMap(\.step.peer).firstResult(limit: Self.queriesMax) { peer -> PeerID? in
-            let ask: @Sendable () async -> ShareMessage? = {
-                await dialer.exchange(query, with: peer, timeout: Self.holderTimeout)
+            let ask: @Sendable () async throws -> ShareMessage? = {
+                let reply = await dialer.exchange(query, with: peer, timeout: Self.holderTimeout)
+                try Task.checkCancellation()
+                return reply
             }
-            switch try? await skipsSilent ? dialer.whileResponsive(peer, ask) : ask() {
-            case .end, .waiting, .data, .stored: return peer
-            default: return nil
+            do {
+                switch try await skipsSilent ? dialer.whileResponsive(peer, ask) : ask() {
+                case .end, .waiting, .data, .stored: return peer
+                default: return nil
+                }
+            } catch {
+                if case PeerCallError.silent = error { silent.withLock { $0.append(peer) } }
+                return nil
             }
         }
         try Task.checkCancellation()
         guard let index = unknown.firstIndex(where: { $0.step.peer == holder }) else {
             remaining = remaining.dropFirst(unknown.count)
+            remaining += silent.withLock { $0 }.map { Attempt(step: .holder($0), wasSilent: true) }
             return try await next(of: &remaining, for: blob, registry)
         }
         return remaining.remove(at: index)

@@ -22,8 +22,6 @@ extension PeerService {
 package final class ImageShare: ImageSharing {
     /// The timeout for asking a node for proofs; without its reply, a blob may be downloaded again.
     private static let proofsTimeout = Duration.seconds(2)
-    /// The further time for the others once half have replied, so that a silent one costs little.
-    private static let proofsGracePeriod = Duration.milliseconds(200)
     /// The number of peers that keep the proofs about a blob; its owners are among them.
     private static let proofKeepers = 5
 
@@ -69,27 +67,14 @@ package final class ImageShare: ImageSharing {
     }
 
     package func fetchProofs(_ wanted: [BlobProof], about subject: Digest) async {
-        let (query, peers) = (ShareMessage.proofs(Self.message(wanted)), keepers(of: subject))
-        // Nil is the end of the grace period.
-        await withTaskGroup(of: Set<Data>?.self) { group in
-            defer { group.cancelAll() }
-            for peer in peers {
-                group.addTask {
-                    let reply = await self.dialer.exchange(query, with: peer, timeout: Self.proofsTimeout)
-                    guard case .proofs(let found) = reply else { return [] }
-                    return Set(found.digests)
-                }
+        let query = ShareMessage.proofs(Self.message(wanted))
+        _ = await keepers(of: subject).firstResult(limit: Self.proofKeepers) { [self] peer -> PeerID? in
+            let reply = try? await dialer.whileResponsive(peer) {
+                await self.dialer.exchange(query, with: peer, timeout: Self.proofsTimeout)
             }
-            for count in peers.indices {
-                guard let found = await group.next() ?? nil else { return }
-                for proof in wanted where found.contains(Data(proof.digest.bytes)) { proofs.insert(proof) }
-                if wanted.allSatisfy(proofs.contains) { return }
-                guard count == (peers.count - 1) / 2 else { continue }
-                group.addTask {
-                    try? await Task.sleep(for: Self.proofsGracePeriod)
-                    return nil
-                }
-            }
+            guard case .proofs(let found) = reply else { return nil }
+            for proof in wanted where found.digests.contains(Data(proof.digest.bytes)) { proofs.insert(proof) }
+            return wanted.allSatisfy(proofs.contains) ? peer : nil
         }
     }
 
@@ -108,7 +93,7 @@ package final class ImageShare: ImageSharing {
     }
 
     private func keepers(of subject: Digest) -> [PeerID] {
-        Array(RendezvousHash.ranked(dialer.livePeerIDs, for: subject).prefix(Self.proofKeepers))
+        RendezvousHash.first(Self.proofKeepers, of: dialer.livePeerIDs, for: subject)
     }
 
     // MARK: Serving peers
