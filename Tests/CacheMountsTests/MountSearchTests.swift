@@ -265,6 +265,7 @@ import Testing
         }
         let active = MountListing(active: [holder, unknown])
         #expect(listing([holderKey]) == active)
+        #expect(listing(HolderState.overflowKeys) == active && listing([]).active == [unknown])
         register.store(idle, of: holder, for: Self.key)
         #expect(listing([]) == active)
         #expect(listing([holderKey, idle.idleKeys[0]]) == active)

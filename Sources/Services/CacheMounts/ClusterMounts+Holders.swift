@@ -40,6 +40,13 @@ extension ClusterMounts {
         var own: [String: Holding] = [:]
         var lastNumber: UInt64 = 0
 
+        /// Returns the keys for the cache map; if they are too many, those of the newest states and `overflowKeys`.
+        func keys(atMost countMax: Int) -> Set<CacheKey> {
+            let all = own.values.sorted { $0.state.number > $1.state.number }.flatMap(\.keys)
+            guard all.count > countMax else { return Set(all) }
+            return Set(all.prefix(countMax)).union(HolderState.overflowKeys)
+        }
+
         /// Changes this node's state; returns whether it differs.
         ///
         /// `mount` is nil if the node has no replica.
@@ -224,6 +231,6 @@ extension ClusterMounts {
     }
 
     private func publishHoldings() async {
-        await digests.publish { self.holders.withLock { Set($0.own.values.flatMap(\.keys)) } }
+        await digests.publish { countMax in self.holders.withLock { $0.keys(atMost: countMax) } }
     }
 }

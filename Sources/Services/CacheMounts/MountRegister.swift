@@ -35,6 +35,9 @@ struct HolderState: Hashable, Sendable {
         idleKeys = idle == nil ? [] : (0..<3).map { CacheKey(Digest.of("idle cache mount \(number) \($0)".utf8)) }
     }
 
+    /// The keys of a node that has more mounts than its digest may list, and so may have any.
+    static let overflowKeys = (0..<3).map { CacheKey(Digest.of("holder of further cache mounts \($0)".utf8)) }
+
     /// Returns the key that a node's digest has while the node has a replica of a mount, or is about to get one.
     static func holderKey(of key: String) -> CacheKey { CacheKey(Digest.of("holder of cache mount \(key)".utf8)) }
 }
@@ -98,7 +101,8 @@ extension MountListing {
                 continue
             }
             let mayHaveWrites = state != nil && state?.idle?.vector.isEmpty != true
-            if mayHaveWrites || cacheMap(node, holderKey) != false { active.append(node) }
+            let overflows = HolderState.overflowKeys.allSatisfy { cacheMap(node, $0) == true }
+            if mayHaveWrites || overflows || cacheMap(node, holderKey) != false { active.append(node) }
         }
         active.sort()
         idle = confirmed.sorted { $0 > $1 }.map(\.node)

@@ -117,8 +117,9 @@ package actor CacheMapShell: NodeComponent {
     /// Replaces the keys that this node announces for other things than records; they rank above all records.
     ///
     /// `current` is called in the order of the changes, so that concurrent callers leave the newest keys.
-    package func publish(_ current: @Sendable () -> Set<CacheKey>) {
-        let keys = current()
+    /// It gets the most keys that it may return, which take about a tenth of the digest.
+    package func publish(_ current: @Sendable (_ countMax: Int) -> Set<CacheKey>) {
+        let keys = current(exchange.own.settings.budget / 24)
         let (added, removed) = (keys.subtracting(extraKeys), extraKeys.subtracting(keys))
         extraKeys = keys
         addExtra(added)
