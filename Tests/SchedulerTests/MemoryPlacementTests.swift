@@ -78,6 +78,15 @@ struct MemoryPlacementTests {
         #expect(verdicts == [.move, .repeatMove, .fail] && need.requiredBytes == 171)
     }
 
+    @Test func `a step moves a second time only from a node that has overstated its memory, and never a third time`() {
+        func verdicts(_ sizes: Int64...) -> [MemoryNeed.Verdict] {
+            var need = MemoryNeed()
+            return sizes.enumerated().map { need.killed(Self.kill(UInt64($0), $1), announcedBytes: 1_000) }
+        }
+        #expect(verdicts(100, 900) == [.move, .fail])
+        #expect(verdicts(100, 200, 300) == [.move, .move, .fail])
+    }
+
     @Test func `a step goes to the nodes where it fits, or else to the largest ones`() {
         let nodes = [64, 500, 990, 1_000].enumerated().map { Self.node(UInt64($0), bytes: $1) }
         func chosen(_ bytes: Int64, isUntrusted: Bool = false) -> [String] {

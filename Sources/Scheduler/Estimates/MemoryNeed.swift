@@ -8,12 +8,12 @@ package struct MemoryNeed: Hashable, Sendable {
     package enum Verdict: Hashable, Sendable {
         /// The step runs once more if a node has `requiredBytes`.
         case move
-        /// The step only got the outcome of the first run again, from a claim that had not ended yet.
+        /// The step only got the outcome of an earlier run again, from a claim that had not ended yet.
         case repeatMove
         case fail
     }
 
-    /// The most times that the first kill is reported again before the step fails.
+    /// The most times that an earlier kill is reported again before the step fails.
     private static let repeatsMax = 3
 
     /// What the step's node reserves for it; 0 if unknown.
@@ -22,8 +22,8 @@ package struct MemoryNeed: Hashable, Sendable {
     package private(set) var preferredBytes: Int64 = 0
     /// The memory that it is known to need, for which it waits up to the placement timeout; 0 if there is only a guess.
     package private(set) var requiredBytes: Int64 = 0
-    /// The first kill.
-    package private(set) var kill: OOMKill?
+    /// The nodes that have killed it.
+    private var nodes: [PeerID] = []
     private let limitBytes: Int64
     private var repeats = 0
 
@@ -42,17 +42,19 @@ package struct MemoryNeed: Hashable, Sendable {
 
     /// Records that a node has given up on the step.
     ///
-    /// The step moves only once (G8), so it then prefers the largest nodes.
-    package mutating func killed(_ kill: OOMKill) -> Verdict {
-        if let first = self.kill {
+    /// The step moves only once (G8), so it then prefers the largest nodes. It moves a second time only if that node has
+    /// given it less than half of the `announcedBytes` for which it was chosen.
+    package mutating func killed(_ kill: OOMKill, announcedBytes: Int64 = 0) -> Verdict {
+        guard !nodes.contains(kill.node) else {
             repeats += 1
-            return kill.node == first.node && repeats <= Self.repeatsMax ? .repeatMove : .fail
+            return repeats <= Self.repeatsMax ? .repeatMove : .fail
         }
-        self.kill = kill
+        guard nodes.count < (kill.availableBytes < announcedBytes / 2 ? 2 : 1) else { return .fail }
         expectedBytes = min(max(expectedBytes, 2 * kill.availableBytes), limitBytes)
         preferredBytes = StepUsage.bytesMax
         // Machines of one type differ a little.
-        requiredBytes = kill.availableBytes + kill.availableBytes / 16 + 1
+        requiredBytes = max(nodes.isEmpty ? 0 : requiredBytes, kill.availableBytes + kill.availableBytes / 16 + 1)
+        nodes.append(kill.node)
         return .move
     }
 }

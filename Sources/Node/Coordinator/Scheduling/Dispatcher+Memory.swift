@@ -35,8 +35,9 @@ extension Dispatcher {
         }
         var wait = await waitForNode(work, choices)
         var outcome = await run(work, among: choices, after: wait)
+        var announcedBytes: Int64 = 0
         while case .failed(_, var failure) = outcome, let kill = failure.oomKill, !Task.isCancelled {
-            let verdict = work.memory.killed(kill)
+            let verdict = work.memory.killed(kill, announcedBytes: announcedBytes)
             if verdict != .repeatMove {
                 await scheduler.learn(work.vertex.name, in: work.step.build.scope, isShared: true) { $0.add(kill) }
             }
@@ -49,6 +50,8 @@ extension Dispatcher {
             guard let target = await scheduler.largestNode(for: choices, excluding: work.assignment.excluded),
                 target.bytes >= work.memory.requiredBytes, !Task.isCancelled
             else { return .failed(work.id, failure) }
+            // An untrusted step runs beside others, so a kill at a low peak says nothing about its node.
+            if !choices.contains(where: \.isUntrusted) { announcedBytes = target.bytes }
             let line = "\(shortage): running it again on a node with \(target.bytes >> 20) MiB"
             if verdict == .move { work.broadcaster.log(2, Array("peerbuild: \(line)\n".utf8)) }
             outcome = await run(work, among: choices, after: wait)
