@@ -104,12 +104,16 @@ private final class Directory {
         withExtendedLifetime(directory) {}
     }
 
-    @Test func `a path that is not UTF-8 is not reported as another one`() throws {
+    @Test func `a path that is not UTF-8 is reported neither as another one nor with its place on the host`() throws {
         let directory = Directory()
         let name: [CChar] = [-1, 0]
         let file = try FileDescriptor.open(directory.path, O_RDONLY)
             .open(entry: name, O_WRONLY | O_CREAT, mode: 0o600, shown: "file")
-        #expect(throws: SystemError.self) { try file.currentPath() }
+        #expect(throws: SystemError("open", "file", code: EILSEQ)) { try file.currentPath(shown: "file") }
+        try #require(symlink(name, directory.path + "/link") == 0)
+        #expect(throws: SystemError("open", "link", code: EILSEQ)) {
+            try RootedTree(directory.path).realPath(of: "link", wantsDirectory: false)
+        }
         withExtendedLifetime(directory) {}
     }
 

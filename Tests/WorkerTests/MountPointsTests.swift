@@ -50,6 +50,18 @@ import Testing
         #expect(throws: OperationError.self) { try points.add("/dev/shm/x", tree: nil, isCache: false) }
     }
 
+    @Test(arguments: ["proc", "sys"]) func `in a scope, the runtime mounts nothing through a link`(name: String) throws
+    {
+        let files = FileManager.default
+        let top = files.temporaryDirectory.path + "/peerbuild-mount-points-" + UUID().uuidString
+        try files.createDirectory(atPath: top, withIntermediateDirectories: true)
+        defer { try? files.removeItem(atPath: top) }
+        try files.createSymbolicLink(atPath: top + "/" + name, withDestinationPath: "other")
+        let root = try RootedTree(top)
+        _ = try MountPoints(root: root, isGateway: false, isInScope: false)
+        #expect(throws: OperationError.self) { try MountPoints(root: root, isGateway: false, isInScope: true) }
+    }
+
     @Test func `the devices are mounted after everything else`() throws {
         let mounts = ["/dev/x", "/devices", "/m"].map {
             OCIRuntimeSpec.Mount(destination: $0, type: "tmpfs", source: "tmpfs", options: [])

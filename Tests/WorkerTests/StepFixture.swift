@@ -103,7 +103,7 @@ final class StepFixture: Sendable {
     func run(
         _ script: String, inputs: [LayerChain] = [], entitlements: Set<Entitlement> = [],
         session: (any StepSession)? = nil,
-        resources: Pb_LinuxResources? = nil, buildWithoutCache: String? = nil,
+        resources: Pb_LinuxResources? = nil, buildWithoutCache: String? = nil, scope: CacheScope = .root,
         _ change: (inout Pb_ExecOp) -> Void = { _ in }
     ) async throws -> Run {
         let output = OutputCollector()
@@ -111,6 +111,7 @@ final class StepFixture: Sendable {
             session: session,
             build: BuildIdentity(id: BuildID(buildWithoutCache ?? "build"), entitlements: entitlements),
             log: { stream, bytes in output.add(stream, bytes) })
+        context.build?.scope = scope
         context.ignoresCache = buildWithoutCache != nil
         let results = try await executor.execute(
             Self.step(script, change), platform: nil, resources: resources, inputs: [base] + inputs,

@@ -112,12 +112,12 @@ package final class FileDescriptor: Sendable {
     /// Returns a path to an entry of this directory, for system calls without an `at` variant.
     package func procPath(of name: [CChar]) -> [CChar] { (procPath + "/").utf8.map { CChar(bitPattern: $0) } + name }
 
-    /// Returns the current absolute path of the open file.
-    package func currentPath() throws(SystemError) -> String {
-        let bytes = try readLink(procPath, shown: procPath)
+    /// Returns the current absolute path of the open file; errors name `shown` instead.
+    package func currentPath(shown: String) throws(SystemError) -> String {
+        let bytes = try readLink(procPath, shown: shown)
         let path = String(decoding: bytes, as: UTF8.self)
         // A repaired text would name another file.
-        guard path.utf8.elementsEqual(bytes) else { throw SystemError("open", path, code: EILSEQ) }
+        guard path.utf8.elementsEqual(bytes) else { throw SystemError("open", shown, code: EILSEQ) }
         return path
     }
 

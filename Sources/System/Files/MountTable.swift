@@ -1,6 +1,9 @@
 internal import CLinux
 internal import Glibc
 
+/// unshare(2), which libc's headers hide behind `_GNU_SOURCE`.
+@_silgen_name("unshare") private func unshareNamespaces(_ flags: Int32) -> Int32
+
 /// Lists and changes the mounts of this process's mount namespace.
 package enum MountTable {
     /// One line of proc_pid_mountinfo(5).
@@ -77,6 +80,13 @@ package enum MountTable {
         guard mount(nil, path, nil, UInt(MS_REMOUNT | MS_RDONLY), nil) != 0 else { return true }
         guard errno == EBUSY else { throw SystemError("remount", path, code: errno) }
         return false
+    }
+
+    /// Permanently moves the calling thread into a new mount namespace, from which no mount propagates.
+    package static func unshare() throws(SystemError) {
+        let newMountNamespace: Int32 = 0x2_0000  // CLONE_NEWNS
+        try SystemError.check(unshareNamespaces(newMountNamespace), "unshare the mounts")
+        try SystemError.check(mount(nil, "/", nil, UInt(MS_REC | MS_SLAVE), nil), "unshare the mounts")
     }
 
     /// Unmounts `path`, lazily if it is busy; does nothing if it is not a mount point.

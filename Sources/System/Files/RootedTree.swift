@@ -66,6 +66,11 @@ package final class RootedTree: Sendable {
         try open(location.relative, flags, mode: mode, resolving: linux_resolve_in_root_no_links, shown: location.text)
     }
 
+    /// Opens a resolved location of any type with `O_PATH`; fails if it or one of its parents is a symbolic link.
+    package func openPath(_ location: Location) throws(SystemError) -> FileDescriptor {
+        try open(location, linux_o_path)
+    }
+
     private func open(
         _ path: [CChar], _ flags: Int32, mode: UInt32, resolving: UInt64, shown: String
     ) throws(SystemError) -> FileDescriptor {
@@ -89,7 +94,7 @@ package final class RootedTree: Sendable {
 
     /// Returns the path on the host of an existing entry, following links inside the tree.
     package func realPath(of path: String, wantsDirectory: Bool) throws(SystemError) -> String {
-        try open(path, linux_o_path | (wantsDirectory ? O_DIRECTORY : 0)).currentPath()
+        try open(path, linux_o_path | (wantsDirectory ? O_DIRECTORY : 0)).currentPath(shown: path)
     }
 
     /// Resolves a path that need not exist, following a link in the last component only if `followsLast`.

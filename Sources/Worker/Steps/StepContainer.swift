@@ -89,7 +89,9 @@ final class StepContainer {
         network = lease
         let root = try mountAll()
         let process = try resolveProcess(meta, secrets: request.environmentSecrets)
-        let resolved = try mounts.resolved(isGateway: isGateway, isInScope: !request.context.scope.isRoot)
+        let isInScope = !request.context.scope.isRoot
+        var resolved = try mounts.resolved(isGateway: isGateway, isInScope: isInScope)
+        let nested = NestedMounts(takingFrom: &resolved, caches: isInScope ? mounts.cachePositions : [], bundle: bundle)
         try mounts.makeStubs(removesParents: meta.removeMountStubsRecursive)
         var specification = OCIRuntimeSpec(
             rootPath: root.path, isRootReadOnly: request.root.readonly, process: process, hostname: hostname,
@@ -119,7 +121,10 @@ final class StepContainer {
             runtime: runtime, sealedRuntime: executor.sealed.copy(of: runtime),
             stateDirectory: executor.runDirectory.runtimeState, bundle: bundle, id: id, cgroup: cgroup,
             placement: placement,
-            hiddenMounts: try HiddenMounts.paths(keeping: [root.path] + specification.mounts.map(\.source)),
+            hiddenMounts: try HiddenMounts.paths(
+                keeping: [root.path] + (mounts.mounts + specification.mounts).map(\.source),
+                nodeRoot: nested.isEmpty ? nil : configuration.root),
+            nestedMounts: nested,
             sharesPIDNamespace: specification.sharesPIDNamespace)
         return (run, specification)
     }

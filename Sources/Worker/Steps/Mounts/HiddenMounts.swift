@@ -13,10 +13,14 @@ enum HiddenMounts {
     }
 
     /// Returns the mounts to detach, except those that hold `kept`; nil if nothing has to be hidden.
-    static func paths(keeping kept: [String]) throws -> [String]? {
-        guard Cgroup.isHybridWithControllers, UserNamespace.current == nil else { return nil }
+    ///
+    /// If the runtime has its own mount namespace on any host, pass the `nodeRoot` that has the overlays of other steps.
+    static func paths(keeping kept: [String], nodeRoot: String? = nil) throws -> [String]? {
+        let hidesHierarchy = Cgroup.isHybridWithControllers && UserNamespace.current == nil
+        guard let top = hidesHierarchy ? "" : nodeRoot else { return nil }
         let overlays = try MountTable.entries().filter { $0.fileSystemType == "overlay" }.map(\.mountPoint)
-        return ["\(Cgroup.root)/unified"]
+            .filter { $0.hasPrefix(top + "/") }
+        return (hidesHierarchy ? ["\(Cgroup.root)/unified"] : [])
             + overlays.filter { path in path != "/" && !kept.contains { $0 == path || $0.hasPrefix(path + "/") } }
     }
 }

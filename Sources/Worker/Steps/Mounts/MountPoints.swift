@@ -28,6 +28,10 @@ struct MountPoints {
         mounted = [([], root, false)]
         for destination in ["/proc", "/dev", "/sys"] {
             let path = try resolve(destination)
+            guard !isInScope || path == [Array(destination.utf8.dropFirst())] else {
+                throw OperationError.invalid(
+                    "\(destination) of the step's root file system is a symbolic link; remove it")
+            }
             if destination == "/proc" { procPath = path }
             mounted.append((path, nil, false))
         }

@@ -109,6 +109,9 @@ final class StepMounts {
         }
     }
 
+    /// The positions of the cache mounts in `mounts`.
+    var cachePositions: Set<Int> { Set(mounts.indices.filter { contents[$0 + 1].isCache }) }
+
     /// Creates the missing mount points; must be called after all mounts have been added.
     func makeStubs(removesParents: Bool) throws {
         let system = ["/proc", "/dev", "/sys"]

@@ -21,6 +21,8 @@ struct ContainerRun {
     var placement: StepCgroup?
     /// Mounts to hide from the runtime; nil if there are none.
     var hiddenMounts: [String]?
+    /// What `run` mounts before it starts the runtime.
+    var nestedMounts: NestedMounts
     /// Whether the container is in the node's PID namespace, so that its processes do not end with the first one.
     var sharesPIDNamespace = false
 
@@ -67,9 +69,12 @@ struct ContainerRun {
     }
 
     private func startWatched(output: Pipe, errors: Pipe) throws -> (ChildProcess, PrivilegedCallMonitor?) {
-        guard let namespace = UserNamespace.current else { return (try start(output: output, errors: errors), nil) }
+        guard UserNamespace.current != nil || !nestedMounts.isEmpty else {
+            return (try start(output: output, errors: errors), nil)
+        }
         return try DisposableThread.run {
-            let watch = try PrivilegedCallMonitor(in: namespace)
+            try nestedMounts.attach()
+            let watch = try UserNamespace.current.map { try PrivilegedCallMonitor(in: $0) }
             return (try start(output: output, errors: errors), watch)
         }
     }

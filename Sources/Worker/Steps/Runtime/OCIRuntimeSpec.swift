@@ -91,8 +91,8 @@ struct OCIRuntimeSpec {
 
     /// All mounts, with those of `/dev` last.
     ///
-    /// Another step can redirect a mount inside a cache mount by changing a link. If it lands on `/dev`, whose entries
-    /// the runtime opens with all its privileges, the runtime's own `/dev` covers it.
+    /// In the root scope, another step can redirect a mount inside a cache mount by changing a link. If it lands on
+    /// `/dev`, whose entries the runtime opens with all its privileges, the runtime's own `/dev` covers it.
     var orderedMounts: [Mount] {
         let all = systemMounts + mounts
         func isInDev(_ mount: Mount) -> Bool { StepMounts.components(mount.destination).first == "dev" }
