@@ -143,6 +143,40 @@ struct CorruptBlobTests {
         }
     }
 
+    @Test func `an owner stops pulling a blob when its requester has left`() async throws {
+        try await Bench.with { bench in
+            let blob = bench.blob(seed: 7)
+            let server = try await LoopbackHTTPServer.start { _ in .init(200, body: blob.bytes, silentAfter: 50_000) }
+            let (near, far) = MemoryStream.pair()
+            var request = Peerbuild_Peer_V1_ImageMessage.Fetch()
+            request.blob = Peerbuild_Peer_V1_Blob(blob.descriptor)
+            (request.repository, request.pull) = ("\(server.host)/team/base", true)
+            try await near.send(ShareMessage.fetch(request).proto)
+            async let served: Void? = withTimeout(.seconds(15)) {
+                try? await bench.first.sharing.serve(far, blobs: bench.first.blobServer)
+                return ()
+            }
+            while case .waiting = try ShareMessage(decoding: await near.receive()) {}
+            near.reset()
+            let hasEnded = try await served != nil
+            #expect(hasEnded && server.requests.count == 1)
+            try await server.stop()
+        }
+    }
+
+    @Test func `a download is abandoned only when its last follower has left`() async throws {
+        try await Bench.with { bench in
+            let download = try BlobDownload(
+                bench.blob(seed: 8).descriptor, origin: .init(source: .registry([])), into: bench.puller.parts.blobs)
+            defer { download.end(.success(())) }
+            let wasAbandoned = try await download.follow(in: .root) {
+                download.leave()
+                return download.abandoned.outcome != nil
+            }
+            #expect(!wasAbandoned && download.abandoned.outcome != nil)
+        }
+    }
+
     @Test func `a holder stops sending a blob to a peer that does not read`() async throws {
         try await Bench.with { bench in
             let blob = bench.blob(seed: 6)

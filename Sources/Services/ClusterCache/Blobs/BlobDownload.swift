@@ -42,6 +42,10 @@ final class BlobDownload: Sendable {
     let stored = Promise<Void>()
     /// Fulfilled once the download no longer waits for an owner; peers that followed earlier might wait in a cycle.
     let followable = Promise<Void>()
+    /// Fulfilled when everybody has left a download that is not complete.
+    let abandoned = Promise<Void>()
+    /// The number of followers, plus one until the request that began the download leaves.
+    private let users = Atomic(1)
     private let content: ContentStore
     private let account = DiskWrite.account
     private let state: Mutex<State>
@@ -112,12 +116,20 @@ final class BlobDownload: Sendable {
 
     private var timeUntilStall: Duration { Self.stallTimeout - (.now - (state.withLock(\.lastArrival) ?? .now)) }
 
+    /// Records that a request no longer wants the blob.
+    func leave() {
+        guard users.subtract(1, ordering: .relaxed).newValue == 0, state.withLock(\.lastArrival) != nil else { return }
+        abandoned.fulfil(())
+    }
+
     /// Runs work that waits for the download in a scope.
     ///
     /// - Throws: `ShareError.stalled` if the download belongs to another scope and stalls.
     func follow<Value: Sendable>(
         in scope: CacheScope, _ work: @escaping @Sendable () async throws -> Value
     ) async throws -> Value {
+        users.add(1, ordering: .relaxed)
+        defer { leave() }
         guard scope != origin.scope else { return try await work() }
         return try await firstToEnd(work) {
             while case let time = self.timeUntilStall, time > .zero { try await Task.sleep(for: time) }

@@ -109,9 +109,18 @@ package struct BlobServer: NodeComponent {
             reference: reference,
             provider: RegistryBlobs(registry.repository(of: reference, credentials: credentials)),
             credentials: credentials)
-        // The pull continues if this requester disconnects, because others may be following it.
-        async let followed: Void = follow(file, from: offset, stream)
-        do { try await fetcher.run(download, from: .registry(source, skipsOwners: true)) } catch {
+        async let followed: Void = {
+            defer { download.leave() }
+            try await follow(file, from: offset, stream)
+        }()
+        do {
+            // The pull outlives this requester for as long as others follow it.
+            try await firstToEnd {
+                try await fetcher.run(download, from: .registry(source, skipsOwners: true))
+            } or: {
+                try await download.abandoned.value
+            }
+        } catch {
             fetcher.logger.debug("cannot pull a blob for a peer", metadata: ["error": "\(error)"])
         }
         try await followed
@@ -123,20 +132,18 @@ package struct BlobServer: NodeComponent {
         (try? await withTimeout(followTimeout) { try await download.followable.value }) != nil
     }
 
-    /// Sends a blob while it is downloading.
+    /// Sends a blob while it is downloading; while no data arrives, a failed keepalive shows that the peer has left.
     private func follow(_ file: GrowingBlob, from offset: Int64, _ stream: any PeerStream) async throws {
-        try await withThrowingTaskGroup(of: Void.self) { group in
-            group.addTask {
-                while true {
-                    try await stream.send(ShareMessage.waiting(true).proto)
-                    try await Task.sleep(for: Self.keepaliveInterval)
-                }
-            }
-            defer { group.cancelAll() }
+        try await firstToEnd {
             do {
                 try await send(from: offset, on: stream) { try await file.bytes(at: $0, count: $1) }
             } catch ContentStoreError.notFound {
                 try await stream.refuse("it could not pull the blob")
+            }
+        } or: {
+            while true {
+                try await stream.send(ShareMessage.waiting(true).proto)
+                try await Task.sleep(for: Self.keepaliveInterval)
             }
         }
     }
