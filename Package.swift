@@ -240,8 +240,8 @@ let package = Package(
         target(
             "History", in: "Sources/Services",
             [
-                "Authorization", "Cluster", "ClusterModel", "ContentStore", "Files", "Gossip", "Interfaces", "OCI",
-                "Tasks", logging, protobuf,
+                "Admission", "Authorization", "Cluster", "ClusterModel", "ContentStore", "Files", "Gossip",
+                "Interfaces", "OCI", "Tasks", logging, protobuf,
             ]),
         target(
             "Login", in: "Sources/Services",
@@ -438,8 +438,8 @@ let package = Package(
         tests(
             "HistoryTests",
             [
-                "Cluster", "ClusterModel", "ContentStore", "Daemon", "History", "Interfaces", "NodeFixtures", "OCI",
-                "Tasks", logging, protobuf,
+                "Admission", "Cluster", "ClusterModel", "ContentStore", "Daemon", "History", "Interfaces",
+                "NodeFixtures", "OCI", "Tasks", logging, protobuf,
             ]),
         tests("HTTPServingTests", ["Admission", "Files", "HTTP", "HTTPServing"]),
         tests("HTTPTests", ["Admission", "HTTP", "IPAddresses", "RegistryFixtures"]),
@@ -472,7 +472,7 @@ let package = Package(
         tests(
             "PeerBuildTests",
             [
-                "Authorization", "CacheMounts", "Client", "ClusterModel", "Daemon", "Execution", "Files",
+                "Admission", "Authorization", "CacheMounts", "Client", "ClusterModel", "Daemon", "Execution", "Files",
                 "GarbageCollection", "GoFormats", "History", "HTTP", "ImageDiff", "Interfaces", "IPAddresses",
                 "Isolation", "LLB", "OCI", "PeerBuild", "Processes", "Protos", "Provenance", "Registry",
                 "RegistryFixtures", "SourcePolicies", "Tasks", "Worker", argumentParser, protobuf,

@@ -27,6 +27,12 @@ import Testing
         proofs.insert(all[0])
         DiskWrite.$account.withValue(Guest()) { for proof in all.dropFirst() { proofs.insert(proof) } }
         #expect([0, 1, 19].map { proofs.contains(all[$0]) } == [true, false, true])
+        // As for a guest on another node.
+        for proof in all.dropFirst() {
+            proofs.insert(proof, isUntrusted: true)
+            #expect(proofs.contains(proof, isUntrusted: true))
+        }
+        #expect(proofs.contains(all[0]))
     }
 
     @Test func `proofs survive a restart and an interrupted write, and unused ones are dropped`() throws {

@@ -22,6 +22,13 @@ internal import Testing
         #expect(build.isCancelled && registry.wasCancelled(build))
     }
 
+    @Test func `guests with any number of scopes cannot make a node forget a team's cancellation`() async throws {
+        let (registry, main) = (BuildRegistry(), try #require(CacheScope("shop/main")))
+        await registry.cancel("b1", in: main)
+        for number in 1...300 { await registry.cancel("b1", in: try #require(CacheScope("shop/main/pr-\(number)"))) }
+        #expect(registry.wasCancelled(Self.build(session: "", in: main)))
+    }
+
     @Test func `a call that names its session does not reach an earlier attempt with the same reference`() async throws
     {
         let registry = BuildRegistry()

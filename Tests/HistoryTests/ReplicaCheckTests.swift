@@ -1,3 +1,4 @@
+import Admission
 import Cluster
 import ClusterModel
 import Foundation
@@ -55,11 +56,22 @@ struct ReplicaCheckTests {
         (own.scope, other.scope) = (try #require(CacheScope("shop")), try #require(CacheScope("bank")))
         var reservations = ReferenceReservations()
         let calls: [(HistoryEntry, Int)] = [(own, 0), (other, 1), (own, 60), (other, 149), (other, 150), (own, 151)]
-        let earlier = calls.map { reservations.reserve($0, at: .seconds($1)) }
+        let earlier = calls.map { reservations.reserve($0, of: .root, at: .seconds($1)) }
         #expect(earlier == [nil, own, own, own, nil, other])
         let root = HistoryEntry(reference: "a", created: 3)
-        let later = [root, other].map { reservations.reserve($0, at: .seconds(152)) }
+        let later = [root, other].map { reservations.reserve($0, of: .root, at: .seconds(152)) }
         #expect(later == [other, root])
+    }
+
+    @Test func `guests cannot keep a team from reserving a reference`() {
+        var reservations = ReferenceReservations(countMax: 64)
+        for number in 0..<64 {
+            let guest = Account(untrusted: ["shop", "guest-\(number)"])
+            _ = reservations.reserve(HistoryEntry(reference: "\(number)", created: 1), of: guest, at: .zero)
+        }
+        let own = HistoryEntry(reference: "own", created: 2)
+        let earlier = [own, own].map { reservations.reserve($0, of: Account(team: "shop"), at: .zero) }
+        #expect(earlier == [nil, own])
     }
 
     @Test func `a check is due once the set of live nodes has changed and stayed stable for one interval`() {

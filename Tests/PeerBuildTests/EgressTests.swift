@@ -1,3 +1,4 @@
+internal import Admission
 internal import ClusterModel
 internal import Files
 internal import Foundation
@@ -87,6 +88,26 @@ internal import Testing
             let output = try await Self.run("curl -si --noproxy x http://\(server.host)/", in: proxy.namespace)
             _ = try await BlockingThread.run { proxy.stop() }
             #expect(output.hasPrefix("HTTP/1.1 304") && !output.contains("chunked"), "\(output)")
+        }
+        try await server.stop()
+    }
+
+    @Test func `requests and their bodies are charged to a share, and returned`() async throws {
+        let (requests, bytes) = (ResourcePool(of: "requests", capacity: 1), ResourcePool(of: "bytes", capacity: 4))
+        let server = try await LoopbackHTTPServer.start { _ in
+            .init(200, body: Array("\(requests.total) \(bytes.total) ".utf8))
+        }
+        try await Self.withDirectory { directory in
+            let proxy = try RecordingProxy(
+                limits: HTTPLimits(), environment: HTTPEnvironment([:]),
+                authority: try ProxyAuthority.generate(), directory: directory,
+                shares: .init(requests: requests.share(of: .root), bodyBytes: bytes.share(of: .root)), judge: nil)
+            let output = try await Self.run(
+                "for body in 123 12345; do curl -sf --noproxy x -w '%{http_code};' -d $body http://\(server.host)/; done",
+                in: proxy.namespace)
+            _ = try await BlockingThread.run { proxy.stop() }
+            #expect(output == "1 3 200;503;")
+            #expect(requests.total == 0 && bytes.total == 0)
         }
         try await server.stop()
     }

@@ -93,7 +93,7 @@ final class RunningNode: Sendable {
         let tracing = Tracing.ofNode(configuration.name, logger: logger)
         configuration.process.spans = tracing?.spans
         configuration.process.makeProxyAuthority = { try ProxyAuthority.generate() }
-        let builds = BuildRegistry()
+        let builds = BuildRegistry(scopes: configuration.scopes)
         configuration.process.runningBuilds = builds
         let node = try await Node(configuration, logger: logger)
         do {

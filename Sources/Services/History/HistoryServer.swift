@@ -1,3 +1,5 @@
+internal import Admission
+internal import Authorization
 package import Cluster
 internal import ClusterModel
 internal import ContentStore
@@ -30,7 +32,8 @@ final class HistoryServer: Sendable {
 
     /// Reserves a build's reference, and returns the summaries of this node's record and earlier reservation for it.
     func reserve(_ build: HistoryEntry) -> [HistoryEntry] {
-        let earlier = reservations.withLock { $0.reserve(build, at: SystemClock().elapsed) }
+        let account = store.limits.scopes.account(of: build.scope)
+        let earlier = reservations.withLock { $0.reserve(build, of: account, at: SystemClock().elapsed) }
         return [store.entry(of: build.reference)?.outline, earlier].compactMap(\.self)
     }
 

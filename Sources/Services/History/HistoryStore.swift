@@ -27,7 +27,7 @@ package final class HistoryStore: Sendable {
 
     let blobs: ContentStore
     private let directory: String
-    private let limits: HistoryLimits
+    let limits: HistoryLimits
     private let logger: Logger
     private let state = Mutex(State())
     /// Serialises each read-modify-write of the disk and the state.

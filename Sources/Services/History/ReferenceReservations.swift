@@ -1,3 +1,4 @@
+internal import Admission
 internal import ClusterModel
 internal import Interfaces
 
@@ -7,18 +8,22 @@ internal import Interfaces
 struct ReferenceReservations {
     /// Three times the interval at which a build renews its reservation.
     static let ttl = Duration.seconds(90)
-    /// The maximum number of reservations; further ones are not stored.
-    static let countMax = 65_536
 
-    private var reservations: [String: (build: HistoryEntry, expiry: Duration)] = [:]
+    private let pool: ResourcePool
+    private var reservations: [String: (build: HistoryEntry, expiry: Duration, charge: Charge)] = [:]
+
+    /// Reservations beyond an account's share of `countMax` are not stored.
+    init(countMax: Int = 65_536) { pool = ResourcePool(of: "reserved references", capacity: countMax) }
 
     /// Reserves or renews a build's reference unless another scope has it, and returns the earlier reservation.
     ///
     /// The root scope takes it from any other, as its record would.
-    mutating func reserve(_ build: HistoryEntry, at now: Duration) -> HistoryEntry? {
+    mutating func reserve(_ build: HistoryEntry, of account: Account, at now: Duration) -> HistoryEntry? {
         let earlier = reservations[build.reference].flatMap { $0.expiry > now ? $0.build : nil }
-        if earlier.map({ $0.scope == build.scope || build.scope.isRoot }) ?? (reservations.count < Self.countMax) {
-            reservations[build.reference] = (build, now + Self.ttl)
+        guard earlier.map({ $0.scope == build.scope || build.scope.isRoot }) ?? true else { return earlier }
+        let renewed = earlier?.scope == build.scope ? reservations[build.reference]?.charge : nil
+        if let charge = renewed ?? (try? pool.share(of: account).take()) {
+            reservations[build.reference] = (build, now + Self.ttl, charge)
         }
         return earlier
     }

@@ -42,10 +42,16 @@ package final class BlobProofs: Sendable {
         untrusted = ProofTable(path: path + ".untrusted", generationMax: generationMax)
     }
 
+    /// Looks a proof up for the current work's account.
     package func contains(_ proof: BlobProof) -> Bool {
+        contains(proof, isUntrusted: DiskWrite.account?.isUntrusted == true)
+    }
+
+    /// Looks a proof up for a build on any node; what a trusted one uses moves into the trusted table.
+    package func contains(_ proof: BlobProof, isUntrusted: Bool) -> Bool {
         if trusted.contains(proof) { return true }
         guard untrusted.contains(proof) else { return false }
-        insert(proof)
+        insert(proof, isUntrusted: isUntrusted)
         return true
     }
 

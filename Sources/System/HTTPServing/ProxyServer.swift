@@ -1,3 +1,4 @@
+package import Admission
 internal import CMicroHTTPD
 internal import Glibc
 internal import Synchronization
@@ -54,11 +55,13 @@ package final class ProxyServer: Sendable {
     private final class Exchange {
         var request: Request
         var isStarted = false
-        var isTooLarge = false
+        /// The response to a request whose body is not accepted.
+        var refusal: Response?
+        let bodyCharge: Charge
         var response: Response?
         var unsent: ArraySlice<UInt8> = []
 
-        init(url: String) { request = Request(url: url) }
+        init(url: String, bodyCharge: Charge) { (request, self.bodyCharge) = (Request(url: url), bodyCharge) }
 
         func read(into buffer: UnsafeMutableRawBufferPointer) -> Int {
             do {
@@ -94,13 +97,17 @@ package final class ProxyServer: Sendable {
     private static let handshakeRecord: UInt8 = 22
 
     private let issue: Issuer
+    private let bodyShare: Share
     private let handler: @Sendable (Request) -> Response
     private let state = Mutex(State())
     /// The library's handles as integers, which are `Sendable`: without and with TLS; empty once stopped.
     private let daemons = Mutex<[Int]>([])
 
     /// Starts the server; the caller must call `stop`.
-    package init(issue: @escaping Issuer, handler: @escaping @Sendable (Request) -> Response) throws {
+    ///
+    /// The bytes of request bodies are charged to `bodyShare`.
+    package init(issue: @escaping Issuer, bodyShare: Share, handler: @escaping @Sendable (Request) -> Response) throws {
+        self.bodyShare = bodyShare
         self.issue = issue
         self.handler = handler
         // The library needs a certificate to start, but each tunnel gets that of its host.
@@ -210,6 +217,7 @@ package final class ProxyServer: Sendable {
         let exchange = Unmanaged<Exchange>.fromOpaque(pointer).takeRetainedValue()
         let bytes = exchange.request.body.count
         ProxyServer.of(context)?.state.withLock { $0.bodyBytes -= bytes }
+        exchange.bodyCharge.end()
         exchange.response?.end()
     }
 
@@ -221,17 +229,27 @@ package final class ProxyServer: Sendable {
     private func begin(_ target: UnsafePointer<CChar>?, on connection: OpaquePointer?) -> UnsafeMutableRawPointer {
         let path = target.map { String(cString: $0) } ?? ""
         let origin = path.hasPrefix("/") ? tunnel(of: connection)?.origin : nil
-        return Unmanaged.passRetained(Exchange(url: (origin ?? "") + path)).toOpaque()
+        return Unmanaged.passRetained(Exchange(url: (origin ?? "") + path, bodyCharge: bodyShare.charge())).toOpaque()
     }
 
     private func receive(_ piece: UnsafeRawBufferPointer, of exchange: Exchange) {
-        let (count, wasTooLarge) = (piece.count, exchange.isTooLarge)
-        exchange.isTooLarge = state.withLock { state in
-            guard !wasTooLarge, state.bodyBytes + count <= Self.bodyBytesMax else { return true }
-            state.bodyBytes += count
-            return false
+        guard exchange.refusal == nil else { return }
+        let count = piece.count
+        do throws(ShareExceeded) { try exchange.bodyCharge.add(count) } catch {
+            exchange.refusal = Response(status: 503, text: error.description)
+            return
         }
-        if !exchange.isTooLarge { exchange.request.body += piece }
+        let fits = state.withLock { state in
+            guard state.bodyBytes + count <= Self.bodyBytesMax else { return false }
+            state.bodyBytes += count
+            return true
+        }
+        guard fits else {
+            exchange.refusal = Response(
+                status: 413, text: "the proxy accepts \(Self.bodyBytesMax >> 20) MiB of request bodies at once")
+            return
+        }
+        exchange.request.body += piece
     }
 
     private func respond(to exchange: Exchange, on connection: OpaquePointer?) -> MHD_Result {
@@ -244,10 +262,7 @@ package final class ProxyServer: Sendable {
                     .append((String(cString: name), String(cString: value)))
                 return peerbuild_http_yes
             }, context)
-        let response =
-            exchange.isTooLarge
-            ? Response(status: 413, text: "the proxy accepts \(Self.bodyBytesMax >> 20) MiB of request bodies at once")
-            : handler(exchange.request)
+        let response = exchange.refusal ?? handler(exchange.request)
         exchange.response = response
         let made = MHD_create_response_from_callback(
             response.size ?? .max, 64 << 10,

@@ -24,6 +24,7 @@ package final class ContainerExecutor: Sendable {
     let synchronizer: (any CacheMountSynchronizer)?
     let networks: NetworkPool
     let limiter: CgroupLimiter
+    let proxyBuffers: ProxyBuffers
     let sealed = SealedRuntime()
     private let steps = Atomic(0)
 
@@ -38,6 +39,7 @@ package final class ContainerExecutor: Sendable {
         self.snapshots = snapshots
         HiddenMounts.coverIfRootless()
         limiter = CgroupLimiter(configuration)
+        proxyBuffers = ProxyBuffers(memoryBytes: Int(clamping: limiter.limits.machineBytes ?? 0))
         caches = try (cacheMounts?.store ?? CacheMountStore(root: configuration.root)).caches
         synchronizer = cacheMounts?.synchronizer
         runDirectory = try RunDirectory(path: "\(configuration.root)/run")

@@ -1,4 +1,5 @@
-internal import Authorization
+internal import Admission
+package import Authorization
 package import ClusterModel
 internal import GRPCCore
 package import Interfaces
@@ -21,7 +22,8 @@ package final class BuildRegistry: Sendable {
     /// The most cancelled references to remember; their clients may still fail over to this node.
     private static let cancelledMax = 256
 
-    private let cancelled = Mutex<[(reference: String, scope: CacheScope)]>([])
+    private let scopes: ScopePolicies
+    private let cancelled = Mutex<[(reference: String, scope: CacheScope, tenant: String)]>([])
     private let builds = AwaitableRegistry<ActiveBuild>()
     /// The same builds by reference and session, which distinguishes the attempts of a client that reconnects.
     private let attempts = AwaitableRegistry<ActiveBuild>()
@@ -29,7 +31,10 @@ package final class BuildRegistry: Sendable {
     private let retirements: AsyncStream<(ActiveBuild, ContinuousClock.Instant)>
     private let retired: AsyncStream<(ActiveBuild, ContinuousClock.Instant)>.Continuation
 
-    package init() { (retirements, retired) = AsyncStream.makeStream() }
+    package init(scopes: ScopePolicies = ScopePolicies()) {
+        self.scopes = scopes
+        (retirements, retired) = AsyncStream.makeStream()
+    }
 
     /// Registers a build before it starts.
     ///
@@ -51,11 +56,19 @@ package final class BuildRegistry: Sendable {
     }
 
     /// Remembers that a build in `scope` or a descendant was cancelled, on whichever coordinator.
+    ///
+    /// A full list drops the oldest entry of the tenant that has the most, so that no tenant can flush another's.
     private func recordCancelled(_ reference: String, in scope: CacheScope) {
+        // No build has such a reference.
+        guard reference.utf8.count <= HistoryEntry.referenceBytesMax else { return }
+        let tenant = scopes.account(of: scope).tenant
         cancelled.withLock { list in
             list.removeAll { $0.reference == reference && $0.scope == scope }
-            list = Array(list.suffix(Self.cancelledMax - 1))
-            list.append((reference, scope))
+            list.append((reference, scope, tenant))
+            guard list.count > Self.cancelledMax else { return }
+            let counts = Dictionary(list.map { ($0.tenant, 1) }, uniquingKeysWith: +)
+            let most = counts.values.max()
+            list.remove(at: list.firstIndex { counts[$0.tenant] == most } ?? 0)
         }
     }
 

@@ -80,7 +80,7 @@ package final class ImageShare: ImageSharing {
 
     package func shareProofs(_ verified: [BlobProof], about subject: Digest) {
         var message = Self.message(verified)
-        (message.keep, message.untrusted) = (true, DiskWrite.account?.isUntrusted == true)
+        message.keep = true
         for peer in keepers(of: subject) {
             jobs.start { [message] in
                 _ = await self.dialer.exchange(.proofs(message), with: peer, timeout: Self.proofsTimeout)
@@ -89,7 +89,10 @@ package final class ImageShare: ImageSharing {
     }
 
     private static func message(_ proofs: [BlobProof]) -> Peerbuild_Peer_V1_ImageMessage.Proofs {
-        .with { $0.digests = proofs.map { Data($0.digest.bytes) } }
+        .with {
+            $0.digests = proofs.map { Data($0.digest.bytes) }
+            $0.untrusted = DiskWrite.account?.isUntrusted == true
+        }
     }
 
     private func keepers(of subject: Digest) -> [PeerID] {
@@ -110,7 +113,9 @@ package final class ImageShare: ImageSharing {
             }
             try await stream.send(ShareMessage.proofs(.init()).proto)
         case .proofs(var query):
-            query.digests = try query.digests.filter { proofs.contains(BlobProof(digest: try PeerMessage.digest($0))) }
+            query.digests = try query.digests.filter { [isUntrusted = query.untrusted] in
+                proofs.contains(BlobProof(digest: try PeerMessage.digest($0)), isUntrusted: isUntrusted)
+            }
             try await stream.send(ShareMessage.proofs(query).proto)
         default: throw PeerCallError.malformed("an unexpected message")
         }

@@ -1,3 +1,4 @@
+internal import Admission
 internal import ClusterModel
 internal import Dispatch
 internal import Files
@@ -22,6 +23,30 @@ package struct ProxyAuthority: Sendable {
     }
 }
 
+/// The memory of all recording proxies of a node, which is divided among scopes.
+struct ProxyBuffers: Sendable {
+    /// What one proxy may use.
+    struct Shares: Sendable {
+        var requests = Share.unlimited
+        var bodyBytes = Share.unlimited
+    }
+
+    private let requests: ResourcePool
+    private let bodyBytes: ResourcePool
+
+    /// `memoryBytes` is the size of the machine.
+    init(memoryBytes: Int) {
+        // Each buffers less than 2 MiB of its response.
+        requests = ResourcePool(of: "requests through the recording proxy", capacity: max(1_024, memoryBytes >> 25))
+        bodyBytes = ResourcePool(of: "bytes of proxied request bodies", capacity: max(1 << 30, memoryBytes / 16))
+    }
+
+    func shares(of account: Account) -> Shares {
+        account == .root
+            ? Shares() : Shares(requests: requests.share(of: account), bodyBytes: bodyBytes.share(of: account))
+    }
+}
+
 /// The HTTP proxy that is a step's only network, and that has its requests judged and records them.
 final class RecordingProxy: Sendable {
     /// Asks the build's source policies about a URL.
@@ -36,15 +61,15 @@ final class RecordingProxy: Sendable {
     /// Creates the network and starts to serve it; the caller must call `stop`.
     init(
         limits: HTTPLimits, environment: HTTPEnvironment, authority: ProxyAuthority,
-        directory: String, judge: Judge?
+        directory: String, shares: ProxyBuffers.Shares = .init(), judge: Judge?
     ) throws {
         var limits = limits
         // The step's programs have their own timeouts, and may wait long for a server.
         (limits.responseTimeout, limits.idleTimeout) = (limits.blobTimeout, limits.blobTimeout)
         limits.connectionsPerHostMax = 64
-        let forwarder = Forwarder(HTTPClient(limits: limits, environment: environment), judge)
+        let forwarder = Forwarder(HTTPClient(limits: limits, environment: environment), shares.requests, judge)
         let network = try ConfinedNetwork(directory: directory)
-        let server = try ProxyServer(issue: authority.issue) { forwarder.respond(to: $0) }
+        let server = try ProxyServer(issue: authority.issue, bodyShare: shares.bodyBytes) { forwarder.respond(to: $0) }
         self.forwarder = forwarder
         self.network = network
         self.server = server
@@ -71,11 +96,13 @@ private final class Forwarder: Sendable {
     ]
 
     private let client: HTTPClient
+    private let requests: Share
     private let judge: RecordingProxy.Judge?
     let log = Mutex(ProxyLog())
     let stopped = Promise<Void>()
 
-    init(_ client: HTTPClient, _ judge: RecordingProxy.Judge?) {
+    init(_ client: HTTPClient, _ requests: Share, _ judge: RecordingProxy.Judge?) {
+        self.requests = requests
         self.client = client
         self.judge = judge
     }
@@ -87,6 +114,7 @@ private final class Forwarder: Sendable {
         let url = wanted.url
         var entry = ProxyLog.Entry(method: request.method, url: url, status: 403)
         do {
+            let charge = try (try? requests.take()) ?? wait { [requests] in try await requests.waitForOne() }
             switch try decide(wanted) {
             case .deny(let reason): entry.failure = reason
             case .allow(let target):
@@ -101,7 +129,7 @@ private final class Forwarder: Sendable {
                 }
                 entry.url = target
                 let response = try send(request, to: target, isConverted: target != url)
-                return relay(response, entry)
+                return relay(response, entry, charge)
             }
         } catch {
             entry.status = (error as? HTTPError)?.kind == .request ? 403 : 502
@@ -137,7 +165,7 @@ private final class Forwarder: Sendable {
         return try wait { [client, upstream] in try await client.send(upstream) }
     }
 
-    private func relay(_ upstream: HTTPResponse, _ request: ProxyLog.Entry) -> ProxyServer.Response {
+    private func relay(_ upstream: HTTPResponse, _ request: ProxyLog.Entry, _ charge: Charge) -> ProxyServer.Response {
         var entry = request
         (entry.status, entry.isPartial) = (upstream.status, upstream.status == 206)
         entry.location = upstream.header("Location").flatMap { HTTPAddress($0, relativeTo: request.url)?.canonical }
@@ -155,6 +183,7 @@ private final class Forwarder: Sendable {
         response.headers = upstream.headers.filter { !Self.dropped.contains($0.name.lowercased()) }
         if size == nil, request.method == "HEAD" { response.headers.append((name: "Connection", value: "close")) }
         response.end = { [self] in
+            charge.end()
             if size.map({ $0 == count }) ?? hasEnded { entry.digest = hasher.finish() }
             log.withLock { [entry] in $0.add(entry) }
         }

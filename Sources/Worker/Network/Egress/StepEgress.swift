@@ -1,3 +1,4 @@
+internal import Admission
 internal import ClusterModel
 internal import Files
 internal import Glibc
@@ -64,11 +65,12 @@ final class StepEgress {
             try await context.session?.judgeProxyRequest(url) ?? .deny(reason: "the build's policy is out of reach")
         }
         let isJudged = mode != .off && mode != .recorded
+        let shares = executor.proxyBuffers.shares(of: executor.configuration.account(context.scope))
         certificate = authority.certificate
         kind = .proxy(
             try RecordingProxy(
                 limits: limits, environment: environment, authority: authority,
-                directory: directory, judge: isJudged ? judge : nil))
+                directory: directory, shares: shares, judge: isJudged ? judge : nil))
     }
 
     var namespace: NetworkNamespace {
