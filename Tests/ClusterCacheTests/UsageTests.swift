@@ -2,6 +2,7 @@ import CacheRecords
 import ClusterModel
 import ContentStore
 import Execution
+import Files
 import Foundation
 import GarbageCollection
 import Gossip
@@ -20,9 +21,12 @@ import Testing
 /// Disk usage reports and pruning on one node.
 @Suite(.serialized, .timeLimit(.minutes(3)))
 struct UsageTests {
-    private func build(_ scripts: [String], at node: Node, _ reference: String, _ cluster: TestCluster) async throws {
-        let handle = try await node.builds.beginBuild(
-            BuildRequest(reference: reference, session: cluster.session(reference, sharedKey: "key")))
+    private func build(
+        _ scripts: [String], at node: Node, _ reference: String, _ cluster: TestCluster, in scope: CacheScope = .root
+    ) async throws {
+        var request = BuildRequest(reference: reference, session: cluster.session(reference, sharedKey: "key"))
+        request.identity.scope = scope
+        let handle = try await node.builds.beginBuild(request)
         let definition = try TestGraph.chain(scripts)
         _ = try await handle.run(exporting: BuildResult(references: .single(try await handle.load(definition))))
     }
@@ -68,6 +72,18 @@ struct UsageTests {
             // The same build now gets no cache hits.
             try await build(["echo 1 > /one", "echo 2 > /two"], at: node, "again", cluster)
             #expect(await cluster.executed() == 4)
+        }
+    }
+
+    @Test func `du shows no description of a layer that another scope has stored first`() async throws {
+        try await TestCluster.with(1) { cluster in
+            let (node, shop) = (cluster.nodes[0], try #require(CacheScope("shop")))
+            try await build(["echo marker > /one"], at: node, "b", cluster, in: shop)
+            let own = try #require(try await node.cache.diskUsage().records.first { $0.text.contains("marker") })
+            let layer = try #require(Digest(hex: own.id))
+            PersistentDirectory(path: node.parts.snapshots.path(of: layer)).setScope(path: "bank")
+            let passed = try #require(try await node.cache.diskUsage().records.first { $0.id == own.id })
+            #expect(own.scope == shop && passed.scope == shop && passed.text.isEmpty)
         }
     }
 

@@ -133,6 +133,18 @@ import Testing
         try await server.stop()
     }
 
+    @Test(arguments: [("token", "", 1), ("", "token", 1), ("", "", 0)])
+    func `a login is private if it has a user name or a password`(
+        user: String, secret: String, count: Int
+    )
+        async throws
+    {
+        let credentials = RecordingCredentials(
+            ClosureCredentials { _ in RegistryCredentials(username: user, secret: secret) })
+        _ = try await credentials.credentials(forHost: "registry.test")
+        #expect(credentials.credentialHashes.count == count)
+    }
+
     @Test func `a layer is uploaded when the token server refuses the scope of a cross-repository mount`() async throws
     {
         let server = try await LoopbackHTTPServer.start { request in
