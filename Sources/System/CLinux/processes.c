@@ -192,6 +192,10 @@ int linux_signal(int pidfd, int signal) {
     return syscall(SYS_pidfd_send_signal, pidfd, signal, NULL, 0) < 0 ? -errno : 0;
 }
 
+int linux_leave_mounts(void) {
+    return unshare(CLONE_NEWNS) < 0 || mount(NULL, "/", NULL, MS_REC | MS_SLAVE, NULL) < 0 ? -errno : 0;
+}
+
 int linux_leave_network(void) { return unshare(CLONE_NEWNET) < 0 ? -errno : 0; }
 
 int linux_enter_network(int network) { return setns(network, CLONE_NEWNET) < 0 ? -errno : 0; }

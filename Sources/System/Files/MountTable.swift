@@ -1,9 +1,6 @@
 internal import CLinux
 internal import Glibc
 
-/// unshare(2), which libc's headers hide behind `_GNU_SOURCE`.
-@_silgen_name("unshare") private func unshareNamespaces(_ flags: Int32) -> Int32
-
 /// Lists and changes the mounts of this process's mount namespace.
 package enum MountTable {
     /// One line of proc_pid_mountinfo(5).
@@ -84,9 +81,8 @@ package enum MountTable {
 
     /// Permanently moves the calling thread into a new mount namespace, from which no mount propagates.
     package static func unshare() throws(SystemError) {
-        let newMountNamespace: Int32 = 0x2_0000  // CLONE_NEWNS
-        try SystemError.check(unshareNamespaces(newMountNamespace), "unshare the mounts")
-        try SystemError.check(mount(nil, "/", nil, UInt(MS_REC | MS_SLAVE), nil), "unshare the mounts")
+        let code = linux_leave_mounts()
+        guard code == 0 else { throw SystemError("unshare the mounts", code: -code) }
     }
 
     /// Unmounts `path`, lazily if it is busy; does nothing if it is not a mount point.

@@ -49,6 +49,9 @@ int linux_reap(int pidfd);
 /// Sends a signal to the process behind a pidfd; 0 or -errno.
 int linux_signal(int pidfd, int signal);
 
+/// Moves only the calling thread into a new mount namespace, from which no mount propagates; 0 or -errno.
+int linux_leave_mounts(void);
+
 /// Moves only the calling thread into a network namespace: a new one, or that of a descriptor; 0 or -errno.
 int linux_leave_network(void);
 int linux_enter_network(int network);
