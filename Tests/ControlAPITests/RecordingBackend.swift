@@ -30,7 +30,7 @@ final class RecordingBackend: BuildBackend, LocalCache {
     let behaviour: Behaviour
     private let state = Mutex((builds: [RecordingBuild](), usage: [CacheUsage]()))
 
-    func revoke(_ selection: ResultSelection) -> Int64 { 1 }
+    func revoke(_ selection: ResultSelection) -> (generation: Int64, failure: String?) { (1, nil) }
 
     init(_ behaviour: Behaviour = Behaviour(), usage: [CacheUsage] = []) {
         self.behaviour = behaviour

@@ -150,6 +150,18 @@ import Wire
         }
     }
 
+    @Test func `a revocation that the node cannot store is reported`() async throws {
+        try await TestCluster.with(1) { cluster in
+            let node = cluster.nodes[0]
+            let file = node.settings.root + "/maps/result-revocations"
+            try FileManager.default.createDirectory(atPath: file, withIntermediateDirectories: true)
+            let (_, failure) = await node.builds.revoke(ResultSelection(producer: .build("bad")))
+            #expect(failure?.hasPrefix("this node cannot store it") == true)
+            try FileManager.default.removeItem(atPath: file)
+            #expect(await node.builds.revoke(ResultSelection(producer: .build("bad"))).failure == nil)
+        }
+    }
+
     private static func addCacheMount(to operation: inout Pb_Op) {
         operation.exec.mounts.append(
             .with {

@@ -173,7 +173,7 @@ struct BuildsService: Peerbuild_V1_Builds.SimpleServiceProtocol {
         do { selection = try ResultSelection(request) } catch {
             throw RPCError(code: .invalidArgument, message: error.message)
         }
-        var generation = Int64.max
+        var (generation, failure) = (Int64.max, String?.none)
         // Read first, because the nodes remove revoked images by themselves too.
         let saved = await images?.images(below: .root) ?? []
         if !request.dryRun {
@@ -181,7 +181,7 @@ struct BuildsService: Peerbuild_V1_Builds.SimpleServiceProtocol {
             authorizer.audit(
                 "revoking", context.descriptor.fullyQualifiedMethod, by: try context.client, from: context.remotePeer,
                 target: selection.auditText)
-            generation = await backend.revoke(selection)
+            (generation, failure) = await backend.revoke(selection)
         }
         let query = RevocationQuery(history: history, revocation: ResultRevocation(selection, generation: generation))
         let removed = request.dryRun ? [] : query.affected(among: await images?.images(below: .root) ?? [])
@@ -191,6 +191,12 @@ struct BuildsService: Peerbuild_V1_Builds.SimpleServiceProtocol {
                 target: image.auditText)
         }
         if !removed.isEmpty { try await images?.remove(removed) }
+        if let failure {
+            throw RPCError(
+                code: .aborted,
+                message: "the revocation is in effect on this node, but \(failure); other nodes may use the results "
+                    + "until it reaches them. Check `peerbuild status`, and repeat the command")
+        }
         var response = try await cancelledByClient(context, shutdown) { try await query.answer(saved: saved) }
         response.revoked = !request.dryRun
         return response

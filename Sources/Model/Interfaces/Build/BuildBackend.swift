@@ -17,8 +17,8 @@ package protocol BuildBackend: Sendable {
     func beginBuild(_ request: BuildRequest) async throws -> any BuildHandle
     /// Revokes the selected results on all nodes, and returns the generation of the revocation.
     ///
-    /// It returns when all live nodes have acknowledged, after at most 10 s.
-    func revoke(_ selection: ResultSelection) async -> Int64
+    /// `failure` says why later builds on other nodes may still get the results; nil if none can.
+    func revoke(_ selection: ResultSelection) async -> (generation: Int64, failure: String?)
 }
 
 /// A running build, from the `Control.Solve` request to its response.

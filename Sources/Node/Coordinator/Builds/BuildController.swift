@@ -156,7 +156,7 @@ package final class BuildController: BuildBackend, NodeComponent {
         return limits
     }
 
-    package func revoke(_ selection: ResultSelection) async -> Int64 {
+    package func revoke(_ selection: ResultSelection) async -> (generation: Int64, failure: String?) {
         await coordinator.solver.records.invalidations.revoke(selection)
     }
 

@@ -83,12 +83,16 @@ package final class Invalidations: Sendable {
         await steps.catchUp(with: coordinator) ? true : await catchUp(within: Self.quorumTimeout)
     }
 
-    /// Revokes results, waits like `publish`, and returns the generation of the rule.
-    package func revoke(_ selection: ResultSelection) async -> Int64 {
+    /// Revokes results, waits like `publish`, and returns the generation of the rule and why it is not durable.
+    package func revoke(_ selection: ResultSelection) async -> (generation: Int64, failure: String?) {
         _ = await catchUp(within: Self.quorumTimeout)
         let rule = ResultRevocation(selection, generation: nextGeneration())
-        _ = try? await rules.publish([rule])
-        return rule.generation
+        do {
+            let lacking = try await rules.publish([rule]).joined(separator: ", ")
+            return (rule.generation, lacking.isEmpty ? nil : "these nodes did not confirm it: " + lacking)
+        } catch {
+            return (rule.generation, "this node cannot store it: \(error)")
+        }
     }
 
     /// Keeps the table within its capacity, by replacing the oldest entries with horizons.
