@@ -99,6 +99,18 @@ func tortureChain(_ store: TestStore) throws -> LayerChain {
         }
     }
 
+    @Test(arguments: [nil, []] as [[UInt8]?])
+    func `a layer does not bring the root directory of the chain that it was made on`(mounted: [UInt8]?) throws {
+        let store = try TestStore()
+        let base = try store.layer("chmod 777 .; chown 7:7 .; setfattr -n user.r -v 1 .")
+        let top = try #require(try store.layer(over: base, "echo 2 > b").layers.last)
+        for below in [[], try store.layer("echo 1 > a").layers] {
+            let view = try store.snapshots.view(of: LayerChain(layers: below + [top]), mounted: mounted)
+            defer { view.release() }
+            #expect(output("stat -c '%a %u %Y' '\(view.path)'; getfattr -d '\(view.path)'") == "755 0 0\n")
+        }
+    }
+
     @Test func `a writable snapshot can be mounted on two hundred layers`() throws {
         let store = try TestStore()
         var chain = LayerChain.scratch

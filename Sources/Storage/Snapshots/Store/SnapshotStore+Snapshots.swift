@@ -76,7 +76,8 @@ extension SnapshotStore {
             try waitForFiles(of: stack)
             let rootEntry = try rootEntry(of: chain)
             let top = try stack.last.map { try manifest(of: $0) }
-            let needsRoot = top.map { $0.entries.first?.path.isEmpty != true && rootEntry != Self.defaultRoot } ?? true
+            // If a manifest lacks the root, that of its directory comes from whichever chain the layer was made on.
+            let needsRoot = top?.entries.first?.path.isEmpty != true
             let isPlain =
                 stack.count == 1 && !needsRoot
                 && top.map { $0.deletions.isEmpty && !Self.hasEscapedAttributes($0) } == true
