@@ -226,6 +226,27 @@ import Testing
         }
     }
 
+    @Test func `a stored resolution does not reach a scope that may not connect to the registry's address`()
+        async throws
+    {
+        let registry = try await DockerRegistry.start()
+        defer { registry.stop() }
+        _ = try await Pushed.push(to: registry, AnonymousCredentials())
+        let host = registry.host.replacing("127.0.0.1", with: "localhost")
+        let (reference, pattern) = (try Reference(parsing: host + "/team/base:1"), try #require(ScopePattern("a/b")))
+        let change = { (settings: inout NodeConfiguration) in
+            settings.scopes.tables[pattern, default: ScopePolicy()].egress = EgressRules(deny: ["127.0.0.0/8", "::1"])
+        }
+        try await TestCluster.with(1, change: change) { cluster in
+            try await Self.pull("\(reference)", in: "a", at: cluster.nodes[0])
+            for (scope, isAllowed) in [("a/b", false), ("a/c", true)] {
+                let digest = try? await cluster.nodes[0].parts.metadata.images.digest(
+                    of: reference, mode: .local, credentials: try Self.credentials(scope))
+                #expect((digest != nil) == isAllowed, "\(scope)")
+            }
+        }
+    }
+
     @Test func `the node's credentials serve only the root scope and scopes that are granted them`() async throws {
         let files = try DockerRegistry.certificates()
         defer { try? FileManager.default.removeItem(atPath: files) }

@@ -119,9 +119,11 @@ package final class Repository: Sendable {
     /// The hosts to pull from: mirrors, then the registry itself.
     package var hosts: [String] { pullEndpoints.map(\.host) }
 
-    /// Whether the build's egress rules allow one of `hosts`, as far as that is known without a connection.
+    /// Whether the build's egress rules certainly allow one of `hosts`; rules for addresses need a connection to tell.
     package var mayConnect: Bool {
-        !isDenied && pullEndpoints.contains { configuration.limits.mayConnect(to: $0.origin) }
+        let limits = configuration.limits
+        return !isDenied && limits.allowsLoopback && limits.egressLists.isEmpty
+            && pullEndpoints.contains { limits.mayConnect(to: $0.origin) }
     }
 
     /// Whether `egress-deny` has the name in the reference, which also covers its mirrors and Docker Hub's API host.
