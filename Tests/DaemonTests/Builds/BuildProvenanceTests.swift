@@ -158,7 +158,8 @@ import Testing
                 try await build.evaluate(reference)
                 let result = BuildResult(references: .single(reference))
                 var writer = ProvenanceWriter(build: build, node: cluster.nodes[0].parts)
-                let whole = try #require(try await writer.recorded(of: result)()["\(Platform.host)"])
+                let attestation = try await writer.attested(result).attestations["\(Platform.host)"]?.first
+                guard case .bytes(let whole)? = attestation?.contents else { throw BuildError("no text") }
                 writer.bytesMax = whole.count - 100
                 let short = try Self.predicate(of: try await writer.attested(result)).buildDefinition
                 #expect(short.internalParameters.buildConfig == nil)

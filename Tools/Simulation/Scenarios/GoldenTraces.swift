@@ -14,7 +14,7 @@ package enum GoldenTraces {
         "scenario 1": 0x778B_58DC_CAE5_3221,
         "scenario 2": 0x471E_ECFE_C40D_9556,
         "script 3": 0xB1D8_403C_EC66_210B,
-        "rotations 3": 0xED9A_C73C_807E_50D3,
+        "rotations 3": 0xAAF3_5DF6_96EF_A672,
         "script 4": 0x9696_2862_D3CD_EABF,
         "cachemap 5": 0xAA6E_A9A8_7774_F50C,
     ]
