@@ -334,11 +334,13 @@ internal import Worker
         var build = Peerbuild_V1_RunningBuild()
         (build.ref, build.coordinator, build.started) = ("r", "n", "2026-01-01T00:00:00Z")
         (build.vertices, build.completed, build.cached, build.running) = (5, 4, 3, 1)
+        (build.scope, build.identity) = ("a/b", "ci")
         var status = Peerbuild_V1_StatusResponse()
         (status.members, status.builds) = ([member], [build])
         let text = try status.json.jsonLine()
         #expect(
-            text == #"{"activities":[],"builds":[{"cached":3,"completed":4,"home":"n","ref":"r","running":1,"#
+            text == #"{"activities":[],"builds":[{"cached":3,"completed":4,"home":"n","identity":"ci","ref":"r","#
+                + #""running":1,"scope":"a/b","#
                 + #""started":"2026-01-01T00:00:00Z","vertices":5}],"counters":{"bloomHits":0,"bloomHitsDenied":0,"#
                 + #""layerBytesDeduplicated":0,"layerBytesLeftOut":0,"layerBytesPrefetched":0,"layerBytesPulled":0,"#
                 + #""layerBytesResumed":0,"layerBytesServed":0,"links":{},"registryBytesPulled":0,"#

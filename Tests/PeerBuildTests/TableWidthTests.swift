@@ -28,6 +28,7 @@ struct TableWidthTests {
         var build = Peerbuild_V1_RunningBuild()
         (build.ref, build.coordinator, build.started) = (id, node, "2026-01-02T03:04:05Z")
         (build.vertices, build.completed, build.cached, build.running) = (999, 1, 1, 1)
+        (build.scope, build.identity) = (node, id)
         status.builds = [build]
         (status.gossip.warnings, status.counters.layerBytesPulled) = ([step], 999_000_000)
         var (vertex, explained) = (Peerbuild_V1_VertexReport(), Peerbuild_V1_ExplainResponse())
@@ -58,6 +59,15 @@ struct TableWidthTests {
             let widest = table.split(separator: "\n").map { ScreenText.width(of: $0) }.max() ?? 0
             #expect(widest <= columns, "\(table)")
         }
+    }
+
+    @Test(arguments: [80, 200])
+    func `the history shows who has started a build, if anyone is known`(columns: Int) {
+        var record = HistoryCommand.Record()
+        #expect(!HistoryCommand.List.table([record], now: 0, columns: columns).contains("SCOPE"))
+        record.exporterResponse = ["peerbuild.scope": "shop/pr-7", "peerbuild.identity": Self.id]
+        let table = HistoryCommand.List.table([record], now: 0, columns: columns)
+        #expect(table.contains("shop/pr-7") && table.contains(Self.id), "\(table)")
     }
 
     @Test func `an address is never split, and a typical member fits on one line`() {

@@ -75,15 +75,18 @@ struct HistoryCommand: ParsableCommand {
         }
 
         static func table(_ records: [Record], now: Double, columns: Int = Terminal.resultColumns) -> String {
-            let rows = records.map { record in
+            let hasOwners = records.contains { $0.scope != "/" || !$0.identity.isEmpty }
+            let rows = records.map { record -> [String] in
                 [
                     record.ref, record.name, record.status, TextTable.age(now - record.createdAt.timeIntervalSince1970),
                     record.durationText, "\(record.numCachedSteps)/\(record.numTotalSteps)",
-                ]
+                ] + (hasOwners ? [record.scope, record.identity] : [])
             }
             return TextTable.format(
-                ["BUILD", "NAME", "STATUS", "STARTED", "DURATION", "CACHED"], rows,
-                overflowing: [.hidden("CACHED"), .below("NAME")], columns: columns)
+                ["BUILD", "NAME", "STATUS", "STARTED", "DURATION", "CACHED"]
+                    + (hasOwners ? ["SCOPE", "IDENTITY"] : []),
+                rows, overflowing: [.hidden("CACHED"), .below("NAME"), .below("IDENTITY"), .below("SCOPE")],
+                columns: columns)
         }
     }
 

@@ -13,7 +13,8 @@ extension Peerbuild_V1_StatusResponse {
         let builds = builds.map {
             JSONValue([
                 "ref": $0.ref, "home": $0.coordinator, "vertices": $0.vertices, "completed": $0.completed,
-                "cached": $0.cached, "running": $0.running, "started": $0.started,
+                "cached": $0.cached, "running": $0.running, "started": $0.started, "scope": $0.scope,
+                "identity": $0.identity,
             ])
         }
         let links = links.map {
@@ -63,13 +64,15 @@ extension Peerbuild_V1_StatusResponse {
         let buildRows = builds.map { build in
             [
                 build.ref, build.coordinator, "\(build.completed)/\(build.vertices)", "\(build.cached)",
-                "\(build.running)", build.started,
+                "\(build.running)", build.started, build.scope, build.identity,
             ]
         }
-        let header = ["BUILD", "COORDINATOR", "DONE", "CACHED", "RUNNING", "STARTED"]
+        let header = ["BUILD", "COORDINATOR", "DONE", "CACHED", "RUNNING", "STARTED", "SCOPE", "IDENTITY"]
         return text + "\n\n"
             + TextTable.format(
-                header, buildRows, overflowing: [.below("STARTED"), .below("COORDINATOR")], columns: columns)
+                header, buildRows,
+                overflowing: [.below("IDENTITY"), .below("SCOPE"), .below("STARTED"), .below("COORDINATOR")],
+                columns: columns)
     }
 
     private func activityTable(columns: Int) -> String {

@@ -345,6 +345,7 @@ struct ScopeLimitNodeTests {
         try await TestCluster.with(1) { cluster in
             try await Self.build("finished", in: "shop/main", cluster)
             let (node, running) = (cluster.nodes[0], try await Self.begin("running", in: "shop/main", cluster))
+            #expect(await node.builds().map(\.scope) == ["shop/main"])
             for (path, isShown) in [("shop", true), ("shop/main/pr-7", false), ("blog", false)] {
                 let viewer = BuildViewer(try #require(CacheScope(path)))
                 var shown = [await !node.builds(for: viewer).isEmpty, await !node.scopes(within: viewer.scope).isEmpty]

@@ -246,6 +246,11 @@ package nonisolated struct Peerbuild_V1_RunningBuild: Sendable {
   /// RFC 3339.
   package var started: String = String()
 
+  package var scope: String = String()
+
+  /// The client's verified name, escaped as in the audit log; empty if it has none.
+  package var identity: String = String()
+
   package var unknownFields = SwiftProtobuf.UnknownStorage()
 
   package init() {}
@@ -754,7 +759,7 @@ nonisolated extension Peerbuild_V1_Gossip: SwiftProtobuf.Message, SwiftProtobuf.
 
 nonisolated extension Peerbuild_V1_RunningBuild: SwiftProtobuf.Message, SwiftProtobuf._MessageImplementationBase, SwiftProtobuf._ProtoNameProviding {
   package static let protoMessageName: String = _protobuf_package + ".RunningBuild"
-  package static let _protobuf_nameMap = SwiftProtobuf._NameMap(bytecode: "\0\u{1}ref\0\u{5}coordinator\0home\0\u{1}vertices\0\u{1}completed\0\u{1}cached\0\u{1}running\0\u{1}started\0")
+  package static let _protobuf_nameMap = SwiftProtobuf._NameMap(bytecode: "\0\u{1}ref\0\u{5}coordinator\0home\0\u{1}vertices\0\u{1}completed\0\u{1}cached\0\u{1}running\0\u{1}started\0\u{1}scope\0\u{1}identity\0")
 
   package mutating func decodeMessage<D: SwiftProtobuf.Decoder>(decoder: inout D) throws {
     while let fieldNumber = try decoder.nextFieldNumber() {
@@ -769,6 +774,8 @@ nonisolated extension Peerbuild_V1_RunningBuild: SwiftProtobuf.Message, SwiftPro
       case 5: try { try decoder.decodeSingularUInt32Field(value: &self.cached) }()
       case 6: try { try decoder.decodeSingularUInt32Field(value: &self.running) }()
       case 7: try { try decoder.decodeSingularStringField(value: &self.started) }()
+      case 8: try { try decoder.decodeSingularStringField(value: &self.scope) }()
+      case 9: try { try decoder.decodeSingularStringField(value: &self.identity) }()
       default: break
       }
     }
@@ -796,6 +803,12 @@ nonisolated extension Peerbuild_V1_RunningBuild: SwiftProtobuf.Message, SwiftPro
     if !self.started.isEmpty {
       try visitor.visitSingularStringField(value: self.started, fieldNumber: 7)
     }
+    if !self.scope.isEmpty {
+      try visitor.visitSingularStringField(value: self.scope, fieldNumber: 8)
+    }
+    if !self.identity.isEmpty {
+      try visitor.visitSingularStringField(value: self.identity, fieldNumber: 9)
+    }
     try unknownFields.traverse(visitor: &visitor)
   }
 
@@ -807,6 +820,8 @@ nonisolated extension Peerbuild_V1_RunningBuild: SwiftProtobuf.Message, SwiftPro
     if lhs.cached != rhs.cached {return false}
     if lhs.running != rhs.running {return false}
     if lhs.started != rhs.started {return false}
+    if lhs.scope != rhs.scope {return false}
+    if lhs.identity != rhs.identity {return false}
     if lhs.unknownFields != rhs.unknownFields {return false}
     return true
   }

@@ -241,7 +241,10 @@ package final class BuildController: BuildBackend, NodeComponent {
     package func views(for viewer: BuildViewer) -> [BuildView] {
         let running = state.withLock { Array($0.running.values) }.filter { viewer.sees($0.request.identity.scope) }
         return running.filter(\.request.listing.isListed).sorted { $0.progress.started < $1.progress.started }.map {
-            $0.progress.view(reference: $0.request.reference, coordinator: name)
+            var view = $0.progress.view(reference: $0.request.reference, coordinator: name)
+            view.scope = $0.request.identity.scope.description
+            view.identity = ClientIdentity.escaped($0.request.identity.client)
+            return view
         }
     }
 
