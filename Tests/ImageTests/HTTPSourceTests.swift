@@ -289,6 +289,15 @@ import Testing
         }
     }
 
+    @Test func `without loopback, no name is known to be allowed before a request`() {
+        let registry = RegistryClient(configuration: RegistryConfiguration(), logger: Logger(label: "test"))
+        defer { registry.shutdown() }
+        for allowsLoopback in [true, false] {
+            let limits = registry.limits(in: .root, egress: [EgressRules(allowsLoopback: allowsLoopback)])
+            #expect(limits.maySkipRequest(to: "http://files.test/file") == allowsLoopback)
+        }
+    }
+
     @Test func `the validators of many scopes take a bounded number of files`() throws {
         let directory = NSTemporaryDirectory() + "peerbuild-downloads-\(UUID().uuidString)"
         defer { try? FileManager.default.removeItem(atPath: directory) }

@@ -119,11 +119,9 @@ package final class Repository: Sendable {
     /// The hosts to pull from: mirrors, then the registry itself.
     package var hosts: [String] { pullEndpoints.map(\.host) }
 
-    /// Whether the build's egress rules certainly allow one of `hosts`; rules for addresses need a connection to tell.
-    package var mayConnect: Bool {
-        let limits = configuration.limits
-        return !isDenied && limits.allowsLoopback && limits.egressLists.isEmpty
-            && pullEndpoints.contains { limits.mayConnect(to: $0.origin) }
+    /// Whether the build's egress rules let a stored resolution replace a request to one of `hosts`.
+    package var maySkipRequest: Bool {
+        pullEndpoints.contains { configuration.limits.maySkipRequest(to: $0.origin) }
     }
 
     /// Whether `egress-deny` has the name in the reference, which also covers its mirrors and Docker Hub's API host.

@@ -122,9 +122,12 @@ package struct HTTPLimits: Sendable, Hashable {
         self.connectionsPerHostMax = connectionsPerHostMax
     }
 
-    /// Whether a URL passes the checks that need no connection.
-    package func mayConnect(to url: String) -> Bool {
-        HTTPAddress(url).flatMap { try? DestinationCheck($0, limits: self, environment: .process) } != nil
+    /// Whether a stored response may replace a request to a URL.
+    ///
+    /// False with egress lists or without loopback: only a request reveals the addresses and redirects that they block.
+    package func maySkipRequest(to url: String) -> Bool {
+        guard allowsLoopback, egressLists.isEmpty else { return false }
+        return HTTPAddress(url).flatMap { try? DestinationCheck($0, limits: self, environment: .process) } != nil
     }
 }
 

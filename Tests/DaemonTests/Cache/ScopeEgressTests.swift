@@ -129,8 +129,9 @@ import Testing
             }
             #expect(target.requests.isEmpty)
             let url = "http://\(cluster.nodes[1].peerAddress)/file"
+            let withoutLists = try #require(CacheScope("blog"))
             try await TestCluster.wait("the peer's port is blocked") {
-                !cluster.nodes[0].registry.limits(in: try #require(CacheScope("shop")), egress: []).mayConnect(to: url)
+                !cluster.nodes[0].registry.limits(in: withoutLists, egress: []).maySkipRequest(to: url)
             }
             #expect(try await Self.build(url, in: "shop", cluster).contains("a port of another node"))
         }

@@ -55,7 +55,7 @@ package final class HTTPSource: Sendable {
     ///
     /// An earlier result for one of `sessions` (default: the context's session) is reused for all of them, so a build
     /// sees one content. No request is sent if a checksum matches a cached public download, unless the build has egress
-    /// lists.
+    /// rules.
     package func resolve(
         _ url: String, attributes: HTTPAttributes, context: OperationContext, sessions: [any StepSession] = []
     ) async throws -> HTTPFile {
@@ -200,9 +200,8 @@ package final class HTTPSource: Sendable {
         }
         var request = Self.request(url, attributes)
         let limits = limits(context.build)
-        let needsRequest = !limits.egressLists.isEmpty || !limits.mayConnect(to: url)
-        // A public download that matches the checksum is reusable with any file name, mode or owner. Egress lists
-        // also apply to addresses and redirects, which only a request reveals.
+        let needsRequest = !limits.maySkipRequest(to: url)
+        // A public download that matches the checksum is reusable with any file name, mode or owner.
         for entry in [known, cache.entry(for: requestKey, in: context.scope)].compactMap(\.self)
         where !needsRequest && entry.isPublic == true && entry.digest == attributes.checksum {
             if try await content.hasIntact(entry.digest) { return entry }

@@ -281,7 +281,7 @@ package final class RegistryImageSource: Sendable {
     func root(_ mode: ImageResolveMode, _ access: Access) async throws -> (Descriptor, warning: String?) {
         let (reference, session) = (access.reference, access.credentials.session)
         if let known = await resolutions.answer(to: session, reference) { return (known, nil) }
-        if mode == .local, access.repository.mayConnect,
+        if mode == .local, access.repository.maySkipRequest,
             let known = await resolutions.known(reference, to: try await access.client()),
             loader.content.contains(known.digest)
         {
