@@ -286,6 +286,7 @@ import Testing
             }
             #expect(error?.description.contains("egress-allow") == true)
             try await resolve(in: "a/pr", [EgressRules(allow: ["127.0.0.1"])])
+            #expect(server.requests.map(\.method) == ["GET", "HEAD"])
         }
     }
 

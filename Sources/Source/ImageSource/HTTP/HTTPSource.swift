@@ -200,17 +200,22 @@ package final class HTTPSource: Sendable {
         }
         var request = Self.request(url, attributes)
         let limits = limits(context.build)
-        let needsRequest = !limits.maySkipRequest(to: url)
+        let client = client.with(limits, for: context.scope.path)
+        defer { withExtendedLifetime(client) {} }
         // A public download that matches the checksum is reusable with any file name, mode or owner.
         for entry in [known, cache.entry(for: requestKey, in: context.scope)].compactMap(\.self)
-        where !needsRequest && entry.isPublic == true && entry.digest == attributes.checksum {
-            if try await content.hasIntact(entry.digest) { return entry }
+        where entry.isPublic == true && entry.digest == attributes.checksum {
+            guard try await content.hasIntact(entry.digest) else { continue }
+            if limits.maySkipRequest(to: url) { return entry }
+            // This shows that the egress rules allow the server and its redirects.
+            var probe = request
+            probe.method = "HEAD"
+            if (try? await client.send(probe))?.status == 200 { return entry }
+            break
         }
         let authorization = try await authorization(url, attributes: attributes, context: context)
         if let authorization { request.set("Authorization", authorization) }
         request.waiting = { text, isOver in context.progress(ProgressStatus(text, action: "waiting", isDone: isOver)) }
-        let client = client.with(limits, for: context.scope.path)
-        defer { withExtendedLifetime(client) {} }
         do {
             if let known, try await isUnchanged(known, request, client) { return known }
             var entry = try await download(request, with: client, known: known, context: context)
