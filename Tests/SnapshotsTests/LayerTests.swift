@@ -105,7 +105,7 @@ func tortureChain(_ store: TestStore) throws -> LayerChain {
         let base = try store.layer("chmod 777 .; chown 7:7 .; setfattr -n user.r -v 1 .")
         let top = try #require(try store.layer(over: base, "echo 2 > b").layers.last)
         for below in [[], try store.layer("echo 1 > a").layers] {
-            let view = try store.snapshots.view(of: LayerChain(layers: below + [top]), mounted: mounted)
+            let view = try store.snapshots.view(of: LayerChain(below + [top]), mounted: mounted)
             defer { view.release() }
             #expect(output("stat -c '%a %u %Y' '\(view.path)'; getfattr -d '\(view.path)'") == "755 0 0\n")
         }
@@ -131,6 +131,29 @@ func tortureChain(_ store: TestStore) throws -> LayerChain {
         )
         #expect(try store.merged(top).isEmpty)
         #expect(try store.scanned(top).isEmpty)
+    }
+
+    @Test func `the directory of an omitted socket has the time in the manifest`() throws {
+        let store = try TestStore()
+        let chain = try store.layer(
+            "mkdir d; python3 -c \"import socket; socket.socket(socket.AF_UNIX).bind('d/s')\"; touch -d @7 d")
+        #expect(try store.scanned(chain).map(\.modified) == [FileTime(seconds: 7)])
+    }
+
+    @Test func `the snapshot of a cache mount is neither recycled nor the layer of a build`() throws {
+        let store = try TestStore()
+        let mount = store.root + "/mount"
+        shell("mkdir -m 755 '\(mount)'; touch -d @0 '\(mount)'")
+        let scan = try DirectoryScan(of: mount, known: FileDigests()) { false }
+        var replica = MountReplica()
+        _ = replica.record(scan.manifest, at: .initial, always: true)
+        let layer = try store.snapshots.store(replica, from: [], and: [scan]) { false }.id
+        let manifest = try store.snapshots.manifest(of: layer)
+        #expect(manifest.entries.first == SnapshotStore.defaultRoot)
+        #expect(!manifest.isRecyclable)
+        let files = store.snapshots.contentPath(of: layer)
+        #expect(throws: SnapshotError.self) { try store.snapshots.importDirectory(files) }
+        #expect(throws: SnapshotError.self) { try store.layer("cp -a '\(files)/.' .") }
     }
 
     @Test func `a busy snapshot is unmounted lazily`() throws {

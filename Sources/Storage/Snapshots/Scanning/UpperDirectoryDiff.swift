@@ -65,6 +65,7 @@ struct UpperDirectoryDiff: ~Copyable {
             try socket.perform("mknodat") { mknodat($0, $1, S_IFCHR, 0) }
             entries.append(.whiteout(path))
         }
+        try restoreTimes(of: Set(sockets.map { [UInt8](split($0).parent) }))
     }
 
     /// Replaces overlayfs' opaque markers with a whiteout for each name that they hid.

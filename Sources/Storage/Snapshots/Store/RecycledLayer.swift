@@ -72,7 +72,7 @@ package final class RecycledLayer: Sendable {
 extension LayerManifest {
     /// Whether the layer was imported from a directory, and has no metadata that its reuse would have to remove.
     package var isRecyclable: Bool {
-        entries.first == SnapshotStore.defaultRoot
+        entries.first == SnapshotStore.defaultRoot && !isMountSnapshot
             && entries.allSatisfy { $0.attributes.isEmpty && $0.linkTarget == nil }
     }
 }

@@ -89,3 +89,23 @@ extension SnapshotStore {
         return try patch.apply(from: staging)
     }
 }
+
+extension LayerManifest {
+    /// Whether the layer has the index file that `SnapshotStore.store` writes.
+    ///
+    /// The files of such a layer were copied after they were hashed, and a step may have changed them in between.
+    var isMountSnapshot: Bool {
+        entry(at: MountReplica.indexName).map { $0.mode == 0o600 && $0.modified == FileTime() } ?? false
+    }
+}
+
+/// Like `layerManifest`, for entries that a build has chosen.
+///
+/// They must not have the ID of a cache mount's snapshot, because copies from a build's layer keep its digests.
+func buildLayerManifest(_ entries: [LayerEntry]) throws(SnapshotError) -> LayerManifest {
+    let manifest = try layerManifest(entries)
+    guard !manifest.isMountSnapshot else {
+        throw .unsupported(path: display(MountReplica.indexName), "its name is reserved for cache mounts; rename it")
+    }
+    return manifest
+}

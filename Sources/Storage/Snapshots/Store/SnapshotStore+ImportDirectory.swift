@@ -27,7 +27,7 @@ extension SnapshotStore {
         if let recycled { scanner.known.add(try recycled.digestsOfReusedFiles()) }
         try scanner.scan(source)
         let entries = scanner.entries.filter { !$0.path.isEmpty }
-        let manifest = try layerManifest(entries.isEmpty ? [] : entries + [Self.defaultRoot])
+        let manifest = try buildLayerManifest(entries.isEmpty ? [] : entries + [Self.defaultRoot])
         let descriptor = manifest.layerDescriptor
         guard !contains(manifest.id) else {
             cache(manifest)

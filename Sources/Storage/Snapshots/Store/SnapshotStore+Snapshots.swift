@@ -175,7 +175,7 @@ extension SnapshotStore {
         }
         isEmptied = entries.isEmpty
         guard !entries.isEmpty else { return nil }
-        let manifest = try layerManifest(entries)
+        let manifest = try buildLayerManifest(entries)
         if let background {
             try seal(work, as: manifest, completing: background)
         } else {

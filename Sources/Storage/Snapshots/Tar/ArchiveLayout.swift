@@ -318,6 +318,6 @@ package struct ArchiveLayout {
             contents[entries[sorted[0]].path] = inodes[sorted[0]]?.content
             for index in sorted.dropFirst() { entries[index].kind = .hardlink(target: entries[sorted[0]].path) }
         }
-        return try layerManifest(ExplicitWhiteouts.of(entries, over: lower))
+        return try buildLayerManifest(ExplicitWhiteouts.of(entries, over: lower))
     }
 }
