@@ -114,16 +114,20 @@ import Testing
         #expect(cluster.nodes[15..<22].allSatisfy { $0.note(1) != nil })
     }
 
-    @Test(arguments: UInt64(0)..<10) func `no read is stale while nodes freeze and return`(seed: UInt64) {
+    /// Three frozen nodes and different member lists at once need the broadcast, which invalidations have.
+    @Test(arguments: UInt64(0)..<10, [(3, false, false), (1, true, false), (3, true, true)])
+    func `no read is stale while nodes freeze and return`(
+        seed: UInt64, faults: (frozen: Int, listsDiffer: Bool, isBroadcast: Bool)
+    ) {
         let cluster = Self.running(12, seed: seed)
         var ended = 0
         for key in UInt16(0)..<40 {
             for node in cluster.nodes { node.side = 0 }
-            for _ in 0..<3 { cluster.nodes[cluster.below(12)].side = 1 }
+            for _ in 0..<faults.frozen { cluster.nodes[cluster.below(12)].side = 1 }
             let running = cluster.nodes.filter { $0.side == 0 }
-            if cluster.below(4) == 0 { cluster.detect(at: running) }
+            if cluster.below(4) == 0, faults.listsDiffer { cluster.detect(at: running) }
             cluster.read(["a"], at: running[cluster.below(running.count)]) { ended += 1 }
-            cluster.publish(key, at: running[cluster.below(running.count)], toAll: false)
+            cluster.publish(key, at: running[cluster.below(running.count)], toAll: faults.isBroadcast)
             cluster.run(for: .seconds(1))
         }
         #expect(ended >= 20 && cluster.decidedWrites.count >= 10)
