@@ -28,6 +28,7 @@ KINDS = {"plain": 0.5, "mount": 0.2, "saved": 0.1, "scope": 0.1, "no-cache": 0.1
 REGISTRY, COUNTER, FIRST_PEER_PORT = "127.0.0.1:5000", ("127.0.0.1", 5001), 7000
 LIBRARIES = 5
 TIMED_NODES_MAX = 30
+READS = "... `replicatedMaps` calls, with which every build begins"
 # Background work that an event starts has ended after these times: cache maps resize, build records are repaired.
 START_SECONDS, BUILD_SECONDS, REPAIR_SECONDS = 20, 2, 65
 
@@ -175,8 +176,11 @@ class Cluster:
             self.record(row, calls.total(), 1.5 * smallest[row] if smallest and kind in ("saved", "scope") else None)
             if kind == "mount":
                 self.record("... `mounts` calls", calls["mounts"])
+            if kind == "plain":
+                self.record(READS, calls["replicatedMaps"])
             if kind == "no-cache":
-                self.record("... `replicatedMaps` calls", calls["replicatedMaps"], self.size)
+                self.record("... further `replicatedMaps` calls, for its invalidations", calls["replicatedMaps"] - self.cells[READS],
+                            self.size)
 
     def measure_freezes(self):
         """Freezes a cordoned node just before each build, because one that is already suspect is avoided more easily."""
