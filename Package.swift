@@ -328,9 +328,9 @@ let package = Package(
         target(
             "BuildSimulation", in: "Tools",
             [
-                "CacheMap", "Cluster", "ClusterCache", "ClusterModel", "Coordinator", "Execution", "GarbageCollection",
-                "GitSource", "Gossip", "Interfaces", "LLB", "OCI", "Scheduler", "Simulation", "Solver", "Tasks",
-                "Telemetry", "Worker", logging, protobuf,
+                "CacheMap", "CacheMounts", "Cluster", "ClusterCache", "ClusterModel", "Coordinator", "Execution",
+                "GarbageCollection", "GitSource", "GoFormats", "Gossip", "Interfaces", "LLB", "OCI", "Scheduler",
+                "Simulation", "Solver", "Tasks", "Telemetry", "Transfer", "Worker", logging, protobuf,
             ], settings: core),
         tool(
             "Fuzz", in: "Tools",
@@ -363,15 +363,15 @@ let package = Package(
         target("ArchiveFixtures", in: "Tests", ["Archive", "CDeflate", "CZstd", "Snapshots", "Transfer"]),
         tests("ArchiveTests", ["Archive", "ArchiveFixtures", "ClusterModel", "OCI", "Transfer"]),
         tests("AuthorizationTests", ["Authorization", "ClusterModel"]),
-        tests("BuildSimulationTests", ["BuildSimulation"]),
+        tests("BuildSimulationTests", ["BuildSimulation", "Simulation"]),
         tests("CacheMapTests", ["CacheMap", "ClusterModel", "Gossip", "OCI", "Simulation"]),
         tests("CacheMissTests", ["CacheMiss", "LLB", "OCI", "Transfer", protobuf]),
         tests(
             "CacheMountsTests",
             [
-                "Authorization", "CacheMap", "CacheMounts", "Cluster", "ClusterCache", "ClusterModel", "Contexts",
-                "Coordinator", "Daemon", "Execution", "Files", "Gossip", "Interfaces", "LLB", "NodeFixtures", "OCI",
-                "Snapshots", "Solver", "Tasks", "Transfer", "Wire", "Worker", protobuf,
+                "Authorization", "BuildSimulation", "CacheMap", "CacheMounts", "Cluster", "ClusterCache",
+                "ClusterModel", "Contexts", "Coordinator", "Daemon", "Execution", "Files", "Gossip", "Interfaces",
+                "LLB", "NodeFixtures", "OCI", "Snapshots", "Solver", "Tasks", "Transfer", "Wire", "Worker", protobuf,
             ]),
         tests("CacheRecordsTests", ["CacheMap", "CacheRecords", "ClusterModel", "OCI"]),
         tests("ClientTests", ["Client", "Interfaces", "LLB", "Protos", grpcCore, protobuf]),

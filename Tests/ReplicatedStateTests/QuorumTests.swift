@@ -134,14 +134,14 @@ import Testing
         #expect(cluster.staleReads == 0)
     }
 
-    @Test func `the load of a node at most doubles in a cluster ten times as large`() {
-        let reports = [25, 250].map { MapChurnExperiment(nodes: $0, minutes: 2, seed: 1).run() }
+    @Test func `the maps' load on a node at most doubles in a cluster ten times as large`() {
+        let reports = [25, 250].map { MapChurnExperiment(ChurnSchedule(nodes: $0, seconds: 120, seed: 1)).run() }
         for report in reports {
             #expect(report.builds > 40 && report.staleReads == 0)
             #expect(report.waitSeconds < 1)
             #expect(report.knownEverywhereSeconds != nil)
         }
-        #expect(reports[1].messages <= 2 * reports[0].messages)
-        #expect(reports[1].bytes <= 2 * reports[0].bytes)
+        #expect(reports[1].load.messages <= 2 * reports[0].load.messages)
+        #expect(reports[1].load.bytes <= 2 * reports[0].load.bytes)
     }
 }

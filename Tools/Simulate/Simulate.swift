@@ -6,7 +6,7 @@ struct Simulate: ParsableCommand {
     static let configuration = CommandConfiguration(
         commandName: "simulate", abstract: "Simulate clusters on a virtual clock and network",
         subcommands: [
-            GossipCommand.self, CacheMapCommand.self, MapsCommand.self, BuildsCommand.self, MixedCommand.self,
+            GossipCommand.self, CacheMapCommand.self, ChurnCommand.self, BuildsCommand.self, MixedCommand.self,
             GoldenCommand.self,
         ])
 }

@@ -45,7 +45,7 @@ package struct MapExchange: Sendable {
     static let immediateFetchMembers = 16
     static let positionQueriesMax = 4
 
-    struct Peer: Sendable {
+    package struct Peer: Sendable {
         var isLive = false
         var bootID: UInt64 = 0
         /// The time at which the peer went down, if it is not live.
@@ -70,9 +70,9 @@ package struct MapExchange: Sendable {
     package let selfID: PeerID
     let settings: Settings
     package internal(set) var own: CacheMapDigest
-    package internal(set) var digests: PeerDigests
+    package var digests: PeerDigests
     package internal(set) var counters = MapCounters()
-    var peers: [PeerID: Peer] = [:]
+    package var peers: [PeerID: Peer] = [:]
     /// The peer of each outgoing stream, and whether it fetches summaries.
     var fetches: [FetchID: (peer: PeerID, isSummary: Bool)] = [:]
     var fetchCount: UInt64 = 0

@@ -5,7 +5,7 @@ package import ClusterModel
 internal import Gossip
 package import Interfaces
 package import Logging
-internal import OCI
+package import OCI
 internal import Snapshots
 internal import Solver
 internal import Synchronization
@@ -216,7 +216,7 @@ package final class ClusterMounts: CacheMountSynchronizer {
     }
 
     /// The digest by which nodes are ranked for a mount, and under which its lock is claimed.
-    static func name(of key: String) -> Digest { Digest.of(Array("cache mount \(key)".utf8)) }
+    package static func name(of key: String) -> Digest { Digest.of(Array("cache mount \(key)".utf8)) }
 
     /// Queries the mount's holders for their status, and determines its generation.
     package func prepare(_ use: CacheMountUse, _ context: OperationContext) async throws -> CacheMountPlan {

@@ -1,12 +1,12 @@
-internal import CacheMap
-internal import ClusterModel
+package import CacheMap
+package import ClusterModel
 internal import OCI
-internal import Transfer
+package import Transfer
 
 /// The writes that some replicas of a cache mount contain.
-struct MountVersion: Hashable, Sendable {
+package struct MountVersion: Hashable, Sendable {
     var generation = MountGeneration()
-    var vector = VersionVector()
+    package var vector = VersionVector()
 
     /// The writes of both; a later generation supersedes all writes of an earlier one.
     func merging(_ other: MountVersion) -> MountVersion {
@@ -16,21 +16,26 @@ struct MountVersion: Hashable, Sendable {
         return MountVersion(generation: generation, vector: vector.merging(other.vector))
     }
 
-    func covers(_ other: MountVersion) -> Bool { merging(other) == self }
+    package func covers(_ other: MountVersion) -> Bool { merging(other) == self }
+}
+
+extension MountVersion {
+    /// The version of a mount that has no writes and was never reset.
+    package static let empty = MountVersion()
 }
 
 /// What a node tells the arbiters of a cache mount about its replicas, and publishes in the cache map.
 ///
 /// An active node may write at any time. An idle node registers as active before it writes again.
-struct HolderState: Hashable, Sendable {
+package struct HolderState: Hashable, Sendable {
     /// Orders the states of one node, and is never reused by it.
     let number: UInt64
     /// The writes of an idle node; nil if it is active.
-    let idle: MountVersion?
+    package let idle: MountVersion?
     /// The keys that the node's digest has only in this idle state; three, so that no false hit confirms an old one.
-    let idleKeys: [CacheKey]
+    package let idleKeys: [CacheKey]
 
-    init(number: UInt64, idle: MountVersion?) {
+    package init(number: UInt64, idle: MountVersion?) {
         (self.number, self.idle) = (number, idle)
         idleKeys = idle == nil ? [] : (0..<3).map { CacheKey(Digest.of("idle cache mount \(number) \($0)".utf8)) }
     }
@@ -39,23 +44,27 @@ struct HolderState: Hashable, Sendable {
     static let overflowKeys = (0..<3).map { CacheKey(Digest.of("holder of further cache mounts \($0)".utf8)) }
 
     /// Returns the key that a node's digest has while the node has a replica of a mount, or is about to get one.
-    static func holderKey(of key: String) -> CacheKey { CacheKey(Digest.of("holder of cache mount \(key)".utf8)) }
+    package static func holderKey(of key: String) -> CacheKey {
+        CacheKey(Digest.of("holder of cache mount \(key)".utf8))
+    }
 }
 
 /// The states that the holders of cache mounts have registered at this node.
 ///
 /// It is only in memory, and is never handed over: the cache map lists the same holders a few seconds later.
-struct MountRegister: Sendable {
+package struct MountRegister: Sendable {
     /// The maximum number of mounts; beyond it, the half that was registered least recently is dropped.
     static let mountsMax = 8_192
 
     private var mounts: [String: (turn: Int, states: [PeerID: HolderState])] = [:]
     private var turns = 0
 
-    subscript(key: String) -> [PeerID: HolderState] { mounts[key]?.states ?? [:] }
+    package init() {}
+
+    package subscript(key: String) -> [PeerID: HolderState] { mounts[key]?.states ?? [:] }
 
     /// Stores a node's state, unless it is idle and older than the known one; to count as active is always safe.
-    mutating func store(_ state: HolderState, of node: PeerID, for key: String) {
+    package mutating func store(_ state: HolderState, of node: PeerID, for key: String) {
         var states = self[key]
         let known = states[node]?.number ?? 0
         states[node] =
@@ -68,13 +77,13 @@ struct MountRegister: Sendable {
     }
 
     /// Forgets a node that has died or left.
-    mutating func remove(_ node: PeerID) {
+    package mutating func remove(_ node: PeerID) {
         for key in mounts.filter({ $0.value.states[node] != nil }).keys { mounts[key]?.states[node] = nil }
     }
 }
 
 /// An arbiter's list of the other nodes that may have writes to a cache mount.
-struct MountListing: Hashable, Sendable {
+package struct MountListing: Hashable, Sendable {
     /// The nodes whose writes the arbiter does not know.
     var active: [PeerID] = []
     /// The other holders, the one with the newest write first.
@@ -87,7 +96,7 @@ extension MountListing {
     /// Combines the register with the cache map; a holder is idle only if both say so.
     ///
     /// `cacheMap` returns whether a peer's digest has a key; nil if the digest is unknown.
-    init(
+    package init(
         of key: String, registered: [PeerID: HolderState], peers: [PeerID], cacheMap: (PeerID, CacheKey) -> Bool?
     ) {
         self.init()

@@ -1,10 +1,10 @@
-internal import ClusterModel
+package import ClusterModel
 
 /// Decides which nodes are asked for their status of a cache mount, and when the answers have all finished writes.
 ///
 /// An arbiter's listing is satisfied when its active nodes have answered, and some answers cover the writes of its idle
 /// ones. The search ends when that holds for a quorum. If there can be no quorum, it asks all members.
-struct MountSearch: Sendable {
+package struct MountSearch: Sendable {
     /// The number of a listing's idle holders that are asked at a time, so that a silent one delays nothing.
     private static let idleCallsMax = 3
 
@@ -17,17 +17,17 @@ struct MountSearch: Sendable {
     private var listings: [PeerID: MountListing] = [:]
     private var waitsForReturned = true
     /// The writes of the nodes that have answered.
-    private(set) var found = MountVersion()
+    package private(set) var found = MountVersion()
 
     /// `live` includes this node, which is asked like any other.
-    init(selfID: PeerID, live: Set<PeerID>, arbiters: MountArbiters.Choice) {
+    package init(selfID: PeerID, live: Set<PeerID>, arbiters: MountArbiters.Choice) {
         (self.selfID, self.live, self.arbiters) = (selfID, live, arbiters)
     }
 
     /// Whether too few arbiters are left for a quorum.
-    var asksAll: Bool { arbiters.settled.count { listings[$0] != nil || isOpen($0) } < arbiters.quorum }
+    package var asksAll: Bool { arbiters.settled.count { listings[$0] != nil || isOpen($0) } < arbiters.quorum }
 
-    var isComplete: Bool {
+    package var isComplete: Bool {
         guard !isOpen(selfID) else { return false }
         guard !asksAll else { return !live.contains(where: isOpen) }
         guard !waitsForReturned || !arbiters.returned.contains(where: isOpen) else { return false }
@@ -35,7 +35,7 @@ struct MountSearch: Sendable {
     }
 
     /// The nodes that have not answered, and may have writes that `found` lacks.
-    var missing: [PeerID] { (asksAll ? failed : failed.intersection(received.flatMap(needed))).sorted() }
+    package var missing: [PeerID] { (asksAll ? failed : failed.intersection(received.flatMap(needed))).sorted() }
 
     /// The idle holders whose answers were not needed.
     var skipped: [PeerID] {
@@ -44,7 +44,7 @@ struct MountSearch: Sendable {
     }
 
     /// Returns the nodes to ask now; each is returned once.
-    mutating func next() -> [PeerID] {
+    package mutating func next() -> [PeerID] {
         var wanted = [selfID] + arbiters.all + arbiters.returned
         if asksAll {
             wanted += live.sorted()
@@ -58,16 +58,16 @@ struct MountSearch: Sendable {
     }
 
     /// Records a node's answer; an arbiter that has just started gives no listing.
-    mutating func receive(_ version: MountVersion, _ listing: MountListing?, from node: PeerID) {
+    package mutating func receive(_ version: MountVersion, _ listing: MountListing?, from node: PeerID) {
         answered.insert(node)
         found = found.merging(version)
         listings[node] = listing
     }
 
-    mutating func callFailed(_ node: PeerID) { failed.insert(node) }
+    package mutating func callFailed(_ node: PeerID) { failed.insert(node) }
 
     /// Ends the wait for members that have just returned, which may be silent again.
-    mutating func stopWaitingForReturned() { waitsForReturned = false }
+    package mutating func stopWaitingForReturned() { waitsForReturned = false }
 
     private var received: [MountListing] { arbiters.settled.compactMap { listings[$0] } }
 

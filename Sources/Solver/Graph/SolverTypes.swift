@@ -113,6 +113,8 @@ package enum VertexOutcome: Hashable, Sendable {
 /// Identifies a segment: a maximal chain of vertices with one consumer each, which is placed as a unit.
 package struct SegmentID: Hashable, Sendable {
     package var number: Int
+
+    package init(number: Int) { self.number = number }
 }
 
 /// A vertex whose inputs are available, ready to be placed and run.
@@ -140,6 +142,17 @@ package struct Assignment: Hashable, Sendable {
     package var lineage = Lineage()
     /// The runs that the aliases rely on (`FoundRecord.reads`).
     package var reads = Lineage()
+
+    package init(
+        vertex: VertexID, segment: SegmentID, key: CacheKey, aliases: [CacheKey], inputs: [Input], node: PeerID? = nil,
+        excluded: [PeerID], rest: [VertexID], secondaryInputs: [Input], ignoresCache: Bool,
+        requiresOptionalDevices: Bool, lineage: Lineage = Lineage(), reads: Lineage = Lineage()
+    ) {
+        (self.vertex, self.segment, self.key, self.aliases, self.inputs) = (vertex, segment, key, aliases, inputs)
+        (self.node, self.excluded, self.rest, self.secondaryInputs) = (node, excluded, rest, secondaryInputs)
+        (self.ignoresCache, self.requiresOptionalDevices) = (ignoresCache, requiresOptionalDevices)
+        (self.lineage, self.reads) = (lineage, reads)
+    }
 
     /// An input snapshot that the executor needs, with its holders.
     package struct Input: Hashable, Sendable {

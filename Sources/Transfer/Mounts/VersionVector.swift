@@ -101,7 +101,7 @@ package struct VersionVector: Hashable, Sendable {
         return WriteStamp(time: max(time, latest + 1), writer: writer)
     }
 
-    mutating func add(_ stamp: WriteStamp) {
+    package mutating func add(_ stamp: WriteStamp) {
         guard stamp != .initial else { return }
         var one = VersionVector()
         one.times[stamp.writer] = stamp.time

@@ -42,6 +42,7 @@ package struct CacheMapSimulation: Sendable {
     package internal(set) var bootEpochs: [UInt32] = []
     package private(set) var watches: [Watch] = []
     package private(set) var streamBytes = 0
+    private(set) var streamMessages = 0
     package private(set) var notices: [MapWarning] = []
     private var wakes: [UInt64] = []
     private var heap = EventHeap<ScheduledEvent>()
@@ -79,14 +80,49 @@ package struct CacheMapSimulation: Sendable {
     /// Starts a node that holds `keys` and joins through node 0.
     package mutating func start(holding keys: [Int], clusterSize: Int) throws(GossipConfigurationError) {
         let node = exchanges.count
+        appendNode(holding: keys, clusterSize: clusterSize)
+        _ = try cluster.start(seeds: node == 0 ? [] : [0])
+        cluster.tell(node, .mapRootChanged(exchanges[node].mapRoot))
+        takeUpcalls()
+    }
+
+    /// Starts a cluster in which every node has all digests already.
+    ///
+    /// One reader fetches them, and the nodes get copies of its replicas; for each to fetch them would take minutes.
+    mutating func startFormed(_ count: Int, keysPerNode keys: Int) throws(GossipConfigurationError) {
+        cluster.keepsObservations = false
+        try cluster.startFormed(count)
+        var (reader, time) = (exchange(of: count, holding: [], epoch: Self.epochStep, clusterSize: count), now)
+        for node in 0..<count {
+            appendNode(holding: Array(node * keys..<(node + 1) * keys), clusterSize: count)
+            let joined = MapExchange.Event.member(
+                ClusterSimulation.id(of: node), isLive: true, bootID: 1, clusterSize: 2)
+            var effects = reader.handle(joined, at: time)
+            time = time + cluster.configuration.period
+            effects += reader.handle(.timer, at: time)
+            for case .fetch(let id, _, let request) in effects {
+                for case .answer(_, let parts?) in exchanges[node].handle(.requested(token: 0, request), at: now) {
+                    for part in parts { _ = reader.handle(.fetched(id, part), at: time) }
+                }
+                _ = reader.handle(.fetchEnded(id), at: time)
+            }
+        }
+        for node in 0..<count {
+            let id = ClusterSimulation.id(of: node)
+            (exchanges[node].peers, exchanges[node].digests) = (reader.peers.filter { $0.key != id }, reader.digests)
+            exchanges[node].digests.forget(id)
+            handle(.member(id, isLive: true, bootID: 1, clusterSize: count), by: node)
+        }
+        precondition(isInStep, "the reader has \(reader.digests.usableCount) of \(count) digests")
+    }
+
+    private mutating func appendNode(holding keys: [Int], clusterSize: Int) {
+        let node = exchanges.count
         exchanges.append(exchange(of: node, holding: keys, epoch: Self.epochStep, clusterSize: clusterSize))
         bootEpochs.append(Self.epochStep)
         held.append(Dictionary(uniqueKeysWithValues: keys.map { ($0, cluster.now) }))
         removed.append([:])
         wakes.append(0)
-        _ = try cluster.start(seeds: node == 0 ? [] : [0])
-        cluster.tell(node, .mapRootChanged(exchanges[node].mapRoot))
-        takeUpcalls()
     }
 
     /// Restarts a crashed node with a new boot id.
@@ -148,7 +184,7 @@ package struct CacheMapSimulation: Sendable {
         for key in keys where held[node].removeValue(forKey: key) != nil { removed[node][key] = cluster.now }
     }
 
-    package mutating func crash(_ node: Int) { cluster.crash(node) }
+    package mutating func crash(_ node: Int, isHostDown: Bool = false) { cluster.crash(node, isHostDown: isHostDown) }
 
     package mutating func run(for duration: Duration) {
         let end = cluster.now + duration
@@ -257,6 +293,7 @@ package struct CacheMapSimulation: Sendable {
             heap.plan(.wake(node: node, number: wakes[node]), at: max(cluster.now, instant))
         case .fetch(let id, let peer, let bytes):
             streamBytes += bytes.count
+            streamMessages += 1
             guard let target = exchanges.indices.first(where: { ClusterSimulation.id(of: $0) == peer }) else { return }
             heap.plan(.request(requester: node, id, to: target, bytes), at: cluster.now + cluster.network.streamDelay())
         case .notice(let notice): notices.append(notice)
@@ -276,6 +313,7 @@ package struct CacheMapSimulation: Sendable {
             }
             for part in parts ?? [] {
                 streamBytes += part.count
+                streamMessages += 1
                 at = at + .nanoseconds(Int64(Double(part.count) / Self.streamBytesPerSecond * 1e9))
                 heap.plan(.part(requester: requester, id, part), at: at)
             }
