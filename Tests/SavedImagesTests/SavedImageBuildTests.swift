@@ -185,6 +185,19 @@ import Testing
         }
     }
 
+    @Test func `an image stays in its scope if its build has a proxy's password that no step uses`() async throws {
+        try await Self.withCluster(1) { cluster in
+            let (plain, hidden) = ("peerbuild.internal/app:plain", "peerbuild.internal/app:private")
+            for (name, proxy) in [(plain, "http://proxy.test"), (hidden, "http://user:marker@proxy.test")] {
+                try await Self.build("echo app > /o", exporting: Self.saving(name), in: "main", cluster) {
+                    $0.attributes["build-arg:HTTPS_PROXY"] = proxy
+                }
+            }
+            #expect(try await Self.build(from: plain, in: "main/pr", cluster).output == "app\n")
+            await Self.expectError("not found") { try await Self.build(from: hidden, in: "main/pr", cluster) }
+        }
+    }
+
     @Test func `a revocation follows FROM of saved images and stops a running save, and tags are audited`()
         async throws
     {
