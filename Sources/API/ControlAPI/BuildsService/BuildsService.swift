@@ -265,6 +265,12 @@ struct BuildsService: Peerbuild_V1_Builds.SimpleServiceProtocol {
         let others = await history.outlines(noOlderThan: .zero).filter { $0.completed == nil && !$0.isDeleted }
         let names = others.suffix(Self.namedMax).map(\.reference).joined(separator: ", ")
         let notice = UnansweredNodes.notice(await nodes.unansweredNodes(since: start)).map { "; " + $0 } ?? ""
+        if others.contains(where: { $0.reference == reference }) {
+            return RPCError(
+                code: .notFound,
+                message: "the coordinator of build \(reference) does not answer; try again when it does, "
+                    + "or when the build's client has failed over" + notice)
+        }
         return RPCError(
             code: .notFound,
             message: "no live node runs build \(reference) or has a record of it; if its coordinator has failed, "
