@@ -198,6 +198,49 @@ import Testing
         }
     }
 
+    @Test(arguments: ["public", "password", "secret", "unknown"])
+    func `an image has the mark of the builds that produced its inputs`(origin: String) async throws {
+        try await Self.withCluster(1) { cluster in
+            // Two linked targets. The first has ended when the image is built.
+            var handles: [any BuildHandle] = []
+            var inputs: [String: Pb_Definition] = [:]
+            for target in ["first", "second"] {
+                var request = BuildRequest(reference: target, session: cluster.session(target, secrets: ["token": "x"]))
+                request.identity.scope = try #require(CacheScope("main"))
+                let handle = try await cluster.nodes[0].builds.beginBuild(request)
+                handles.append(handle)
+                var graph = TestGraph()
+                let root = graph.directory()
+                let secret: String? = target == "first" && origin == "secret" ? "token" : nil
+                let step = graph.run("echo \(target) > /o", on: root, secret: secret)
+                let definition = try graph.definition(for: step)
+                var attributes = ["input-metadata:base": "{}"]
+                if target == "first", origin == "password" {
+                    attributes["build-arg:HTTPS_PROXY"] = "http://user:marker@proxy.test"
+                }
+                if target == "second", origin == "unknown" { await handles[0].abandon(reason: "done") }
+                _ = try await handle.recordingFrontend("gateway.v0", attributes: attributes, inputs: inputs) {
+                    let reference = try await handle.load(definition)
+                    if secret != nil { _ = try await handle.readFile(reference, path: "/o", range: nil) }
+                    return BuildResult(references: .single(reference))
+                }
+                inputs = ["base": definition]
+            }
+            await handles[0].abandon(reason: "done")
+            let name = "peerbuild.internal/app:linked"
+            try await Self.build("echo app > /o", exporting: Self.saving(name), in: "main", cluster) { [inputs] in
+                $0.inputs = inputs
+                $0.attributes["input-metadata:base"] = "{}"
+            }
+            await handles[1].abandon(reason: "done")
+            if origin == "public" {
+                #expect(try await Self.build(from: name, in: "main/pr", cluster).output == "app\n")
+            } else {
+                await Self.expectError("not found") { try await Self.build(from: name, in: "main/pr", cluster) }
+            }
+        }
+    }
+
     @Test func `a revocation follows FROM of saved images and stops a running save, and tags are audited`()
         async throws
     {

@@ -180,8 +180,10 @@ import Testing
                 // Evaluate while its client is connected, because only that client has the directory.
                 try await maker.evaluateAll(made)
                 let input = try #require(made.allReferences.first?.definition)
-                let child = try #require(CacheScope("pr"))
-                #expect(node.parts.inputProvenance.requests(for: ["made": input], in: child) == nil)
+                var child = maker.request.identity
+                child.scope = try #require(CacheScope("pr"))
+                let call = node.parts.inputProvenance.call(to: "", attributes: [:], inputs: ["made": input], by: child)
+                #expect(call.inputs == nil)
                 try await Self.withBuild("user", at: node, cluster.session("t")) { user in
                     let result = try await user.runFrontend(
                         "dockerfile.v0", attributes: ["context:linked": "input:made"], inputs: ["made": input])

@@ -82,9 +82,8 @@ final class Build: BuildHandle {
         keys = VertexKeys(
             metadata: node.metadata.serving(request.identity), snapshots: node.snapshots, session: request.session)
         requests = RequestLog(
-            RequestLog.Call(
-                frontend: request.frontend, attributes: request.attributes,
-                inputs: node.inputProvenance.requests(for: request.inputs, in: request.identity.scope)))
+            node.inputProvenance.call(
+                to: request.frontend, attributes: request.attributes, inputs: request.inputs, by: request.identity))
     }
 
     var scopeLimits: ScopeLimits { ScopeLimits(of: request.identity.scope, in: node.settings.scopes) }
@@ -362,12 +361,19 @@ final class Build: BuildHandle {
         _ name: String, attributes: [String: String], inputs: [String: Pb_Definition],
         _ body: () async throws -> BuildResult
     ) async throws -> BuildResult {
-        let call = RequestLog.Call(
-            frontend: name, attributes: attributes,
-            inputs: node.inputProvenance.requests(for: inputs, in: request.identity.scope))
+        let call = node.inputProvenance.call(to: name, attributes: attributes, inputs: inputs, by: request.identity)
+        await addAccess(of: call)
         let result = try await requests.recording(call, body)
-        node.inputProvenance.add(result, of: call, by: request.identity)
+        let access = await node.solver.allAccess(of: id)
+        node.inputProvenance.add(result, of: call, by: request.identity, access: access)
+        // The build may have ended, and removed its entries, in the meantime.
+        if isOver.load(ordering: .acquiring) { node.inputProvenance.forget(request.reference) }
         return result
+    }
+
+    /// Counts what comes with a request as read by this build.
+    func addAccess(of call: RequestLog.Call) async {
+        await node.solver.noteAccess(of: id) { $0.requests.formUnion(call.access) }
     }
 
     // MARK: Export and end

@@ -136,6 +136,7 @@ package final class BuildController: BuildBackend, NodeComponent {
                 link: build.link,
                 checkpoints: checkpoints(of: request),
                 crashes: crashes(of: build)))
+        await build.addAccess(of: build.requests.root)
         stopAtTimeout(build, limits)
         return build
     }

@@ -116,7 +116,7 @@ struct Export: Sendable {
                     try input.findOwnHosts(node.savedImages.isOwn(host:))
                     if try ImageDestinations(input).saves {
                         let (isSecret, images) = await node.solver.savedImageMark(of: build.id)
-                        (input.saving.isSecret, input.saving.privateImages) = (isSecret || hasProxyPassword, images)
+                        (input.saving.isSecret, input.saving.privateImages) = (isSecret, images)
                         input.saving.origins = await origins().encoded
                     }
                 }
@@ -296,15 +296,5 @@ struct Export: Sendable {
         return ExporterRequest(
             type: exporter.type,
             attributes: build.request.compatibility.attributes(of: exporter, hasAttestations: hasAttestations))
-    }
-
-    /// Whether a proxy argument has credentials.
-    ///
-    /// The image's provenance or history may have them even if no step ran with them.
-    private var hasProxyPassword: Bool {
-        build.request.attributes.contains { name, value in
-            name.hasPrefix("build-arg:") && name.lowercased().hasSuffix("_proxy")
-                && value.utf8.contains(UInt8(ascii: "@"))
-        }
     }
 }

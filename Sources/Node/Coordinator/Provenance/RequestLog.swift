@@ -13,6 +13,8 @@ final class RequestLog: Sendable {
         var frontend: String
         var attributes: [String: String]
         var inputs: [String: RequestDescription]?
+        /// What its arguments and inputs add to the access marks of its build.
+        var access = RequestAccess()
 
         /// The call as provenance describes it; `sources` provide the digest of its context.
         func description(_ sources: ProvenanceSources = ProvenanceSources()) -> RequestDescription {
@@ -91,39 +93,54 @@ final class RequestLog: Sendable {
     }
 }
 
-/// Maps the results of this node's running builds to their requests, for builds that use them as inputs.
+/// Maps the results of this node's running builds to their requests and to what those builds have read.
 ///
-/// A request has its build's arguments, so only builds of the same scope get it.
+/// Other builds use such results as inputs. A request has its build's arguments, so only builds of the same scope get
+/// it.
 final class InputProvenance: Sendable {
     private struct Entry {
         var build: BuildIdentity
         var request: RequestDescription
+        var access: RequestAccess
     }
 
-    private let entries = Mutex<[Edge: [Entry]]>([:])
+    /// The key is nil for an empty result, which still has an image config.
+    private let entries = Mutex<[Edge?: [Entry]]>([:])
 
-    func add(_ result: BuildResult, of call: RequestLog.Call, by build: BuildIdentity) {
-        let entry = Entry(build: build, request: call.description())
-        for target in result.allReferences.compactMap({ Self.result(of: $0.definition) }) {
+    /// Records the result of a call; `access` is all that the build has read until then.
+    func add(_ result: BuildResult, of call: RequestLog.Call, by build: BuildIdentity, access: RequestAccess) {
+        let entry = Entry(build: build, request: call.description(), access: access)
+        for reference in result.allReferences {
+            let target: Edge? = Self.result(of: reference.definition)
             entries.withLock { $0[target, default: []].append(entry) }
         }
     }
 
-    /// Returns the request that produced a graph; nil if there is none, or several that differ.
-    func request(for definition: Pb_Definition, in scope: CacheScope) -> RequestDescription? {
-        guard let result = Self.result(of: definition) else { return nil }
-        let found = entries.withLock { Set(($0[result] ?? []).filter { $0.build.scope == scope }.map(\.request)) }
-        return found.count == 1 ? found.first : nil
-    }
-
-    /// Returns the requests that produced the inputs, by input name; nil if there are none or they are too large.
+    /// Returns a build's call to a frontend, with the requests and the access of the builds that produced its inputs.
     ///
-    /// The limit is needed because a client can nest each request twice in the next, which grows exponentially.
-    func requests(for inputs: [String: Pb_Definition], in scope: CacheScope) -> [String: RequestDescription]? {
-        let found = inputs.compactMapValues { request(for: $0, in: scope) }
+    /// An input has no request if several that differ have produced it. None has one if they are too large together,
+    /// because a client can nest each request twice in the next, which grows exponentially.
+    func call(
+        to frontend: String, attributes: [String: String], inputs: [String: Pb_Definition], by build: BuildIdentity
+    ) -> RequestLog.Call {
+        var access = RequestAccess()
+        access.addProxies(in: attributes)
+        var found: [String: RequestDescription] = [:]
+        for (name, definition) in inputs {
+            let target: Edge? = Self.result(of: definition)
+            let known: [Entry] = entries.withLock { $0[target] ?? [] }
+            let producers = known.filter { $0.build.scope == build.scope }
+            for producer in producers where producer.build.id != build.id { access.formUnion(producer.access) }
+            // buildx sends an image config only with another build's result, and that build may have read anything.
+            if producers.isEmpty, attributes["input-metadata:" + name] != nil { access.mark = AccessMark.secret }
+            let requests = Set(producers.map(\.request))
+            if target != nil, requests.count == 1 { found[name] = requests.first }
+        }
         var rest = RequestDescription.bytesMax
         for request in found.values { rest -= request.size(upTo: rest) }
-        return found.isEmpty || rest <= 0 ? nil : found
+        return RequestLog.Call(
+            frontend: frontend, attributes: attributes, inputs: found.isEmpty || rest <= 0 ? nil : found, access: access
+        )
     }
 
     func forget(_ build: String) {

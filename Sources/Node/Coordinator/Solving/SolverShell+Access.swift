@@ -8,6 +8,33 @@ internal import Scheduler
 internal import Solver
 internal import Tasks
 
+/// What a build gets with a request: proxy passwords, and all that the builds which produced its inputs have read.
+///
+/// Any of it may be in any step, and in the image's config or provenance. It outlives those builds.
+struct RequestAccess: Sendable {
+    /// Keyed by identity, so that a source counts once, through however many inputs it arrives.
+    var sources: [ObjectIdentifier: RemoteSource] = [:]
+    /// The mark of everything but `sources`, whose marks may cost a request.
+    var mark = AccessMark()
+    /// The proofs of those builds, which are of the same scope.
+    var proofs: Set<SourceID> = []
+
+    mutating func formUnion(_ other: RequestAccess) {
+        sources.merge(other.sources) { own, _ in own }
+        mark.formUnion(other.mark)
+        proofs.formUnion(other.proofs)
+    }
+
+    /// Adds the proxy arguments with credentials, which provenance may have even if no step runs with them.
+    mutating func addProxies(in attributes: [String: String]) {
+        for (name, value) in attributes where name.hasPrefix("build-arg:") && name.lowercased().hasSuffix("_proxy") {
+            guard value.utf8.contains(UInt8(ascii: "@")) else { continue }
+            mark.formUnion(AccessMark(sources: [SourceID.proxy(value)]))
+            proofs.insert(SourceID.proxy(value))
+        }
+    }
+}
+
 /// Access marks: which ones a build's cache mounts and saved images get, and which ones its client may read.
 ///
 /// See docs/dev/decisions/012-access-marks.md.
@@ -25,6 +52,8 @@ extension SolverShell {
         var readVertices: Set<Digest> = []
         /// Whether its frontend or client has had a gateway container, which can read secrets and any cache mount.
         var hasContainer = false
+        /// What came with its own request and those to its frontends.
+        var requests = RequestAccess()
 
         /// The resolved sources whose metadata may be in any step.
         ///
@@ -69,6 +98,7 @@ extension SolverShell {
         var proven = Set(builds.flatMap(allSources).compactMap(\.proof))
         for client in builds.compactMap({ clients[$0] }) {
             proven.formUnion(client.access.proofs)
+            proven.formUnion(client.access.requests.proofs)
             for imports in client.imports { proven.formUnion(await imports.provenSources(waiting: waitingForCaches)) }
         }
         return proven
@@ -88,25 +118,43 @@ extension SolverShell {
         for (build, client) in owners(of: id) {
             vertices.formUnion(client.access.readVertices.flatMap { lineage(of: $0, for: build) }.map(\.id))
         }
-        let hasContainer = owners(of: id).contains(where: \.1.access.hasContainer)
-        let mark = vertices.reduce(AccessMark(isSecret: hasContainer)) { $0.union(solver.accessMark(of: $1)) }
-        let sources =
-            vertices.flatMap { remoteSources[$0] ?? [] } + owners(of: id).flatMap(\.1.access.resolvedForAllSteps)
+        var mark = vertices.reduce(AccessMark()) { $0.union(solver.accessMark(of: $1)) }
+        var sources: [RemoteSource] = vertices.flatMap { remoteSources[$0] ?? [] }
+        for (_, client) in owners(of: id) {
+            mark.formUnion(AccessMark(isSecret: client.access.hasContainer))
+            mark.formUnion(client.access.requests.mark)
+            sources += client.access.resolvedForAllSteps
+            sources += client.access.requests.sources.values
+        }
         step.sourceMark = await marks(of: sources).reduce(mark) { $0.union($1) }
         guard !step.build.scope.isRoot else { return }
         step.provenSources = Set(await provenSources(of: solver.builds(of: id)).sorted().prefix(Self.proofsMax))
+    }
+
+    /// Returns all that a running build has read so far; secret if it has ended.
+    func allAccess(of build: BuildID) -> RequestAccess {
+        guard let access = clients[build]?.access else { return RequestAccess(mark: AccessMark.secret) }
+        var all = access.requests
+        let read = allSources(of: build)
+        for source in read { all.sources[ObjectIdentifier(source)] = source }
+        for source in access.resolved.values.joined() { all.sources[ObjectIdentifier(source)] = source }
+        all.mark.formUnion(AccessMark(isSecret: access.hasContainer || !solver.secretVertices(of: build).isEmpty))
+        all.mark.formUnion(runs(of: build).accessMark)
+        all.proofs.formUnion(access.proofs)
+        all.proofs.formUnion(read.compactMap(\.proof))
+        return all
     }
 
     /// Returns the `SavedImage` properties for all that a running build has read.
     ///
     /// Its frontend may have put any of that into the image's config or attestations.
     func savedImageMark(of build: BuildID) async -> (isSecret: Bool, privateImages: [Reference]) {
-        guard let access = clients[build]?.access, !access.hasContainer, solver.secretVertices(of: build).isEmpty
-        else { return (true, []) }
-        let (sources, results) = (allSources(of: build) + access.resolved.values.joined(), runs(of: build))
+        let access = allAccess(of: build)
+        guard !access.mark.isSecret else { return (true, []) }
+        let sources = Array(access.sources.values)
         let marks = await marks(of: sources)
         let images = Set(zip(sources, marks).filter { $1 != AccessMark() }.compactMap(\.0.image))
-        let mark = marks.reduce(results.accessMark) { $0.union($1) }
+        let mark = marks.reduce(access.mark) { $0.union($1) }
         guard images.count <= SavedImage.privateImagesMax,
             mark.isReadable(withAccessTo: Set(images.map(SourceID.repository)))
         else { return (true, []) }
