@@ -125,9 +125,10 @@ extension SchedulerShell {
     private nonisolated func call(
         _ request: Peerbuild_Peer_V1_ProfilesRequest, at owner: PeerID
     ) async -> Peerbuild_Peer_V1_StepProfiles {
-        (try? await dialer.call(
-            .profiles, at: owner, request, timeout: PeerClient.offerTimeout,
-            returning: Peerbuild_Peer_V1_StepProfiles.self)) ?? .init()
+        let known: Peerbuild_Peer_V1_StepProfiles? = try? await dialer.whileResponsive(owner) { [dialer] in
+            try await dialer.call(.profiles, at: owner, request, timeout: PeerClient.offerTimeout)
+        }
+        return known ?? .init()
     }
 
     /// Adds the profiles of a peer or of the file, and clamps their values.

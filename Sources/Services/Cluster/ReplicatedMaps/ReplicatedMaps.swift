@@ -222,8 +222,12 @@ package final class ReplicatedMaps: NodeComponent {
             case .finish(let number, let unconfirmed):
                 state.withLock { $0.broadcasts.removeValue(forKey: number) }?.fulfil(unconfirmed)
             case .pull(let number, let maps, let peer):
+                let ended = Promise<Void>()
+                // Finds a frozen witness at the start of a build, so that the build's later calls wait less for it.
+                jobs.start { try? await self.dialer.whileResponsive(peer) { try await ended.value } }
                 jobs.start {
                     let isComplete = await self.pull(maps, from: peer) { self.handle(.pullAnswered(number, by: peer)) }
+                    ended.fulfil(())
                     self.handle(.pulled(number, from: peer, isComplete: isComplete))
                 }
             case .decide(let number, let lacking):
