@@ -9,6 +9,7 @@ import Interfaces
 import LLB
 import OCI
 import RegistryFixtures
+import RemoteCache
 import SavedImages
 import Sodium
 import SwiftProtobuf
@@ -286,6 +287,15 @@ import Testing
                     of: image, mode: mode, credentials: metadata.credentials(of: session))
                 #expect(try await metadata.proofs(ofImage: image, session) == proofs)
             }
+        }
+    }
+
+    @Test func `what is imported from a client's cache directory is secret`() async throws {
+        try await TestCluster.with(1) { cluster in
+            let option = CacheOption(type: "local", attributes: ["src": "cache", "digest": "\(Digest.of([1]))"])
+            let backends = CacheBackends(registry: cluster.nodes[0].registry, session: nil, scope: .root)
+            let source = RemoteSource(cache: try CacheTarget(importing: option), backends)
+            #expect(await source.mark == .secret)
         }
     }
 

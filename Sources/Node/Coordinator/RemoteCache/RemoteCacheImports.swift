@@ -22,12 +22,12 @@ actor RemoteCacheImports {
         /// Nil in the root scope.
         let access: BlobAccess?
         /// Nil for a client's directory.
-        let source: RemoteSource?
+        let source: RemoteSource
         let found: ImportedCache
         /// The creation time of each snapshot's top layer, by the snapshot's name.
         let times: [Digest: Int64]
 
-        init(backend: String, reader: any CacheReader, access: BlobAccess?, source: RemoteSource?, found: ImportedCache)
+        init(backend: String, reader: any CacheReader, access: BlobAccess?, source: RemoteSource, found: ImportedCache)
         {
             self.backend = backend
             self.reader = reader
@@ -46,7 +46,7 @@ actor RemoteCacheImports {
 
         /// The access mark of what was read from the cache so far.
         var mark: AccessMark {
-            get async { reader.hasUsedForeignCredentials ? .secret : await source?.mark ?? AccessMark() }
+            get async { reader.hasUsedForeignCredentials ? .secret : await source.mark }
         }
 
         /// A name for the snapshot up to each layer.
@@ -124,7 +124,7 @@ actor RemoteCacheImports {
     /// The sources to which the build has proved its access by reading a cache; without `waiting`, only so far.
     nonisolated func provenSources(waiting: Bool) async -> [SourceID] {
         guard waiting || isRead else { return [] }
-        return ((try? await caches.value) ?? []).compactMap(\.source?.proof)
+        return ((try? await caches.value) ?? []).compactMap(\.source.proof)
     }
 
     /// Ends the wait for backends that have not been read, treating them as empty, and returns the memory of all.

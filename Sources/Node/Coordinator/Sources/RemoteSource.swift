@@ -44,10 +44,11 @@ final class RemoteSource: Sendable {
         }
     }
 
-    /// Creates the source of a remote cache; nil for one that needs no credentials.
-    convenience init?(cache target: CacheTarget, _ backends: CacheBackends) {
+    /// Creates the source of a remote cache.
+    convenience init(cache target: CacheTarget, _ backends: CacheBackends) {
         switch target.backend {
-        case .directory, .inline: return nil
+        // Only its client can read a directory, and the records there have lost the marks of their results.
+        case .directory, .inline: self.init(nil)
         case .registry(let reference, let isInsecure):
             // Without verified TLS, any host can answer in the name of a repository.
             self.init(.repository(reference), isProof: !isInsecure) {
