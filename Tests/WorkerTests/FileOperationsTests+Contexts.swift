@@ -54,7 +54,8 @@ extension FileOperationsTests {
         let files = try Files()
         defer { files.close() }
         let source = try files.tree(Self.equalSizes)
-        _ = try files.look(source, "printf damage | dd of=a/f conv=notrunc status=none")
+        let stored = files.snapshots.contentPath(of: source.layers[0].id)
+        _ = try files.look(source, "printf damage | dd of='\(stored)/a/f' conv=notrunc status=none")
         let result = try #require(try await files.run([Self.copy("/a", "/x")], [.scratch, source]))
         #expect(try LayerInspector(of: files.snapshots).verify(result.layers[0].id).count == 1)
     }

@@ -115,7 +115,7 @@ extension FileOperationsTests {
         let files = try Files()
         defer { files.close() }
         let source = try files.tree("mkdir d; echo text > d/f")
-        _ = try files.look(source, damage)
+        _ = try files.look(source, "cd '\(files.snapshots.contentPath(of: source.layers[0].id))' && { \(damage); }")
         do {
             _ = try await files.run([Self.copy("/", "/x")], [.scratch, source])
             Issue.record("the copy succeeded")
