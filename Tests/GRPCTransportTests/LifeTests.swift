@@ -61,6 +61,11 @@ struct LifeTests {
                         }) {
                         case 1:
                             control.beginGracefulShutdown()
+                            // The active call keeps the connection open. After its end, the client would be stopped.
+                            let error = await #expect(throws: RPCError.self) {
+                                while !Task.isCancelled { _ = try await client.exchange(.echo, [[1]]) }
+                            }
+                            #expect(error?.code == .unavailable)
                             requestSink.yield([2])
                         case 2...100: requestSink.yield([3])
                         default: requestSink.finish()
@@ -68,8 +73,6 @@ struct LifeTests {
                     }
                 }
                 #expect(count.withLock { $0 } == 101)
-                let error = await #expect(throws: RPCError.self) { try await client.exchange(.echo, [[1]]) }
-                #expect(error?.code == .unavailable)
             }
         }
     }
