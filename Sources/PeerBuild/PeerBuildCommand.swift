@@ -45,8 +45,7 @@ struct PeerBuildCommand: AsyncParsableCommand {
     static func main() async {
         // A closed pipe should fail the write, not kill the process.
         signal(SIGPIPE, SIG_IGN)
-        // OpenSSL would free its state at exit, while libcurl's thread may still be closing a connection.
-        OPENSSL_init_crypto(UInt64(OPENSSL_INIT_NO_ATEXIT), nil)
+        skipLibraryCleanupAtExit()
         Heap.configure()
         do {
             if try await BuildKitShims.run(CommandLine.arguments) { return }
@@ -58,6 +57,17 @@ struct PeerBuildCommand: AsyncParsableCommand {
         } catch {
             terminate(with: error)
         }
+    }
+
+    /// Keeps libraries from freeing their state at exit, when libcurl's thread may still be closing a connection.
+    private static func skipLibraryCleanupAtExit() {
+        OPENSSL_init_crypto(UInt64(OPENSSL_INIT_NO_ATEXIT), nil)
+        // Exit handlers run in reverse order, so this one precedes the destructors of all shared libraries.
+        on_exit(
+            { status, _ in
+                fflush(nil)
+                _exit(status)
+            }, nil)
     }
 
     /// The arguments without the program name.
