@@ -43,6 +43,7 @@ extension Membership {
         /// Broadcasts an opaque record of 1...`publishBytesMax` bytes, best effort.
         ///
         /// An urgent record is pushed at once; others are piggybacked, and pushed in a batch after `batchDelay`.
+        /// Large clusters batch urgent records too.
         case publish([UInt8], isUrgent: Bool)
         /// Sends 1...`directBytesMax` bytes to one member in one datagram, best effort.
         case sendDirect([UInt8], to: PeerID)

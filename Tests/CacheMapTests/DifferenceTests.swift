@@ -76,6 +76,46 @@ struct DifferenceTests {
         #expect(summaries.contains { $0.owner == ownID } && summaries.count < 41)
     }
 
+    @Test(arguments: [(128, 128), (129, 1)])
+    func `a stream comparison in a large cluster returns only the buckets that differ`(size: Int, count: Int) throws {
+        var (reader, peer) = (try mapExchange(), try mapExchange())
+        let others = 1...UInt64(size - 1)
+        join(&reader, others)
+        join(&peer, others)
+        let delta = MapDelta(
+            epoch: 1, sequence: 1, root: UInt32(truncatingIfNeeded: MapPosition.mix(5)), isPartial: false, adds: [5],
+            removes: [])
+        // The reader misses the delta of a member that is alone in its bucket.
+        let owners = others.map { PeerID(rawValue: $0) }
+        let buckets = Dictionary(grouping: owners + [ownID]) {
+            MapExchange.bucket(of: $0, count: DigestMessage.streamBucketCount)
+        }
+        let missed = try #require(owners.first { buckets.values.contains([$0]) })
+        for owner in owners {
+            let event = MapExchange.Event.delivered(DigestMessage.delta(delta).encoded(), from: owner)
+            _ = peer.handle(event, at: start)
+            if owner != missed { _ = reader.handle(event, at: start) }
+        }
+        for seconds in [0, 2] { _ = reader.handle(.rootDiffers(one), at: start + .seconds(seconds)) }
+        let request = try #require(reader.handle(.rootDiffers(one), at: start + .seconds(3)).fetches.first)
+        var received: [MapSummary] = []
+        for case .answer(_, let parts?) in peer.handle(.requested(token: 1, request), at: start) {
+            if case .summaries(let summaries) = try DigestMessage(decoding: parts[0]) { received += summaries }
+        }
+        #expect(received.count == count && received.contains { $0.owner == missed })
+    }
+
+    @Test(arguments: [(128, 1, false), (129, 1, true), (129, 600, false)])
+    func `a large cluster does not leave a small removal to repair`(size: Int, keys: Int, isUrgent: Bool) throws {
+        var exchange = try mapExchange(keys: 0..<2_000)
+        join(&exchange, 1...UInt64(size - 1))
+        var urgencies: Set<Bool> = []
+        for case .publish(_, let urgency) in exchange.handle(.removed((0..<keys).map { mapKey($0) }), at: start) {
+            urgencies.insert(urgency)
+        }
+        #expect(urgencies == [isUrgent])
+    }
+
     @Test func `a stream message that is not a request is reset and counted`() throws {
         var exchange = try mapExchange()
         for (token, bytes) in [(1, [99]), (2, DigestMessage.summaries([]).encoded())] as [(UInt64, [UInt8])] {

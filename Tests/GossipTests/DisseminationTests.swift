@@ -92,6 +92,22 @@ struct DisseminationTests {
         #expect(dissemination.counts[2] == (isUrgent ? 1 : 0))
     }
 
+    @Test(arguments: [(128, 15, 40), (129, 250, 250)])
+    func `a large cluster batches urgent user records, but no membership updates`(
+        members: Int, delay: Int, interval: Int
+    ) {
+        var outbox = Outbox(datagramBytesMax: 1_000, bytesPerSecond: 64_000, at: .zero)
+        let addresses = [PeerAddress(host: "10.0.0.1", port: 1)]
+        let record = UserRecord(origin: Self.id(1), bootID: 1, sequence: 1, bytes: [7], isUrgent: true)
+        outbox.gossip(record, membersUp: members, at: .zero)
+        #expect(outbox.nextPushAt == MonotonicInstant.zero + .milliseconds(delay))
+        outbox.push(to: addresses, membersUp: members, at: .zero)
+        #expect(outbox.nextPushAt == MonotonicInstant.zero + .milliseconds(interval))
+        _ = outbox.dissemination.enqueue([1], as: .status(Self.id(2)))
+        outbox.push(to: addresses, membersUp: members, at: .zero)
+        #expect(outbox.nextPushAt == MonotonicInstant.zero + Dissemination.pushInterval)
+    }
+
     /// The number of live members, and the expected transmissions per item.
     @Test(arguments: [(1, 11), (2, 12), (9, 13), (64, 14), (4_096, 17)])
     func `a record is sent exactly up to the retransmit limit`(members: Int, copies: Int) {

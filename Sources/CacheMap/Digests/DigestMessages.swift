@@ -72,9 +72,10 @@ package enum DigestMessage: Hashable, Sendable {
     case pages(DigestPages)
     /// Sent by gossip: the digest has moved to a new position, which peers must fetch.
     case moved(MapPosition)
-    /// Sent by datagram: the roots of the digests that the sender knows, in `bucketCount` buckets by owner.
+    /// The roots of the digests that the sender knows, by owner: in `bucketCount` buckets by datagram, in
+    /// `streamBucketCount` by stream.
     case buckets([UInt32])
-    /// The positions that the sender knows: by datagram for the buckets that differ, by stream for all.
+    /// The positions that the sender knows: for the buckets that differ, or all that were requested.
     case summaries([MapSummary])
     /// Sent by stream: requests all summaries.
     case summaryRequest
@@ -90,6 +91,7 @@ package enum DigestMessage: Hashable, Sendable {
 
     package static let tagBytes = 1
     package static let bucketCount = 32
+    static let streamBucketCount = 256
     /// Enough for all members of the largest cluster.
     package static let summariesMax = 16_384
 
@@ -145,7 +147,8 @@ package enum DigestMessage: Hashable, Sendable {
             self = .moved(position)
         case .buckets:
             var roots: [UInt32] = []
-            for _ in 0..<Self.bucketCount { roots.append(try reader.read()) }
+            let isLong = reader.remaining > Self.bucketCount * MemoryLayout<UInt32>.size
+            for _ in 0..<(isLong ? Self.streamBucketCount : Self.bucketCount) { roots.append(try reader.read()) }
             self = .buckets(roots)
         case .summaries:
             let count = try reader.readVarint("summaries", limit: Self.summariesMax)

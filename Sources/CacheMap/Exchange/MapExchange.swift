@@ -36,6 +36,10 @@ package struct MapExchange: Sendable {
     static let resizeSpreadPeriods = 10
     /// The minimum number of periods between stream comparisons for a persistent root difference.
     static let streamPeriods = 8
+    /// The largest cluster in which a stream comparison requests all summaries, and removals are not urgent.
+    ///
+    /// In a larger one, deltas in flight make roots differ most of the time, so the repair of a lost delta is slow.
+    static let smallClusterMembers = 128
     /// The maximum backoff exponent: a failed fetch is retried after T, 2 T, and so on up to 2 to this power times T.
     static let backoffMax = 4
     /// The largest cluster in which a new member's digest is fetched at once.
@@ -118,8 +122,11 @@ package struct MapExchange: Sendable {
             flushSoon(at: now)
         case .removed(let keys):
             for key in keys { own.remove(key) }
+            guard own.hasChanges else { break }
+            // The stale keys of a cache mount can hide writes; the many keys of a garbage collection are only hints.
+            if clusterSize > Self.smallClusterMembers, own.changedBytes < own.settings.pageBytes { isUrgent = true }
             // Removals are announced before anything is deleted.
-            if own.hasChanges { flush(at: now) }
+            flush(at: now)
         case .delivered(let bytes, let peer): deliver(bytes, from: peer, at: now)
         case .direct(let bytes, let peer): direct(bytes, from: peer, at: now)
         case .rootDiffers(let peer): rootDiffers(peer, at: now)
@@ -265,16 +272,16 @@ package struct MapExchange: Sendable {
     }
 
     /// Returns the roots of all live nodes' digests, bucketed by the owner's mixed id.
-    func bucketRoots() -> [UInt32] {
-        var roots = [UInt32](repeating: 0, count: DigestMessage.bucketCount)
+    func bucketRoots(count: Int = DigestMessage.bucketCount) -> [UInt32] {
+        var roots = [UInt32](repeating: 0, count: count)
         for summary in summaries() where !summary.position.isInitial {
-            roots[Self.bucket(of: summary.owner)] ^= summary.position.contribution(of: summary.owner)
+            roots[Self.bucket(of: summary.owner, count: count)] ^= summary.position.contribution(of: summary.owner)
         }
         return roots
     }
 
-    static func bucket(of owner: PeerID) -> Int {
-        Int(SplitMix64.mix(owner.rawValue) % UInt64(DigestMessage.bucketCount))
+    static func bucket(of owner: PeerID, count: Int = DigestMessage.bucketCount) -> Int {
+        Int(SplitMix64.mix(owner.rawValue) % UInt64(count))
     }
 
     /// Returns the known positions of all live nodes, including this one, in no particular order.
@@ -284,6 +291,15 @@ package struct MapExchange: Sendable {
         }
         known.append(MapSummary(owner: selfID, position: own.position))
         return known
+    }
+
+    /// Returns the summaries of the buckets whose roots differ from a peer's, ordered by owner.
+    private func summaries(differingFrom theirs: [UInt32]) -> [MapSummary] {
+        let mine = bucketRoots(count: theirs.count)
+        return summaries().filter { summary in
+            let bucket = Self.bucket(of: summary.owner, count: theirs.count)
+            return mine[bucket] != theirs[bucket]
+        }.sorted { $0.owner < $1.owner }
     }
 
     private mutating func scheduleWake(at now: MonotonicInstant) {
@@ -355,11 +371,7 @@ package struct MapExchange: Sendable {
     ///
     /// Summaries that do not fit are sent next time.
     private mutating func answer(_ theirs: [UInt32], _ peer: PeerID) {
-        let mine = bucketRoots()
-        let differing = summaries().filter { summary in
-            let bucket = Self.bucket(of: summary.owner)
-            return mine[bucket] != theirs[bucket]
-        }.sorted { $0.owner < $1.owner }
+        let differing = summaries(differingFrom: theirs)
         guard !differing.isEmpty else { return }
         let count = min(differing.count, DigestMessage.summaries(fitting: settings.datagramBytesMax))
         let start = differing.count > count ? summaryOffset % differing.count : 0
@@ -377,6 +389,9 @@ package struct MapExchange: Sendable {
             flush(at: now)
             let parts = own.answer(request, at: now)
             effects.append(.answer(token: token, parts.map { DigestMessage.pages($0).encoded() }))
+        case .buckets(let theirs):
+            let differing = DigestMessage.summaries(summaries(differingFrom: theirs))
+            effects.append(.answer(token: token, [differing.encoded()]))
         case .summaryRequest:
             let known = summaries().sorted { $0.owner < $1.owner }.prefix(DigestMessage.summariesMax)
             effects.append(.answer(token: token, [DigestMessage.summaries(Array(known)).encoded()]))
@@ -401,7 +416,10 @@ package struct MapExchange: Sendable {
             differences.streamedAt.map({ now - $0 >= period * Self.streamPeriods }) ?? true
         else { return }
         differences.streamedAt = now
-        _ = open(peer, .summaryRequest, isSummary: true)
+        let request: DigestMessage =
+            clusterSize > Self.smallClusterMembers
+            ? .buckets(bucketRoots(count: DigestMessage.streamBucketCount)) : .summaryRequest
+        _ = open(peer, request, isSummary: true)
     }
 
     mutating func observe(_ summaries: [MapSummary], at now: MonotonicInstant) {

@@ -24,6 +24,10 @@ struct Dissemination: Sendable {
     static let pushInterval: Duration = .milliseconds(40)
     /// The time for which records that are not urgent are batched.
     static let batchDelay: Duration = .milliseconds(250)
+    /// The largest cluster in which user records may be pushed sooner than after `batchDelay`.
+    ///
+    /// In a larger one they arrive so often that each would otherwise cause its own datagrams at every member.
+    static let unbatchedMembersMax = 128
     /// The maximum number of datagrams to one member per round; a burst of 8 fits any socket's receive buffer.
     static let pushDatagramsMax = 8
     /// The maximum number of queued user records.
@@ -57,6 +61,12 @@ struct Dissemination: Sendable {
     var counts: [Int] { queues.map(\.count) }
 
     var wantsPush: Bool { queues.contains { $0.pushes > 0 } }
+
+    /// Returns the time between two rounds of pushes with `members` up.
+    func roundInterval(members: Int) -> Duration {
+        let hasOnlyUserRecords = queues[0].pushes + queues[1].pushes == 0
+        return hasOnlyUserRecords && members > Self.unbatchedMembersMax ? Self.batchDelay : Self.pushInterval
+    }
 
     /// Queues a framed record and returns the number of user records that were dropped for it.
     mutating func enqueue(

@@ -123,14 +123,15 @@ struct Outbox: Sendable {
         nextPushAt = nextPushAt.map { min($0, due) } ?? due
     }
 
-    /// Broadcasts a user record; one that is not urgent is batched at every hop.
-    mutating func gossip(_ user: UserRecord, at now: MonotonicInstant) {
+    /// Broadcasts a user record; it is batched at every hop, unless it is urgent and the cluster is small.
+    mutating func gossip(_ user: UserRecord, membersUp: Int, at now: MonotonicInstant) {
+        let isBatched = !user.isUrgent || membersUp > Dissemination.unbatchedMembersMax
         gossip(
             .user(user), as: .user(user.origin, user.sequence),
-            delay: user.isUrgent ? Dissemination.pushDelay : Dissemination.batchDelay, at: now)
+            delay: isBatched ? Dissemination.batchDelay : Dissemination.pushDelay, at: now)
     }
 
-    /// Pushes pending broadcasts to these addresses; the remainder follows after `pushInterval`.
+    /// Pushes pending broadcasts to these addresses; the remainder follows in the next round.
     mutating func push(to addresses: [PeerAddress], membersUp: Int, at now: MonotonicInstant) {
         for address in addresses {
             let datagrams = dissemination.take(
@@ -138,7 +139,8 @@ struct Outbox: Sendable {
                 pushesOnly: true, at: now)
             for records in datagrams { sendFramed(records, to: address) }
         }
+        let interval = dissemination.roundInterval(members: membersUp)
         // A node without peers stops pushing until a join creates the next broadcast.
-        nextPushAt = dissemination.wantsPush && !addresses.isEmpty ? now + Dissemination.pushInterval : nil
+        nextPushAt = dissemination.wantsPush && !addresses.isEmpty ? now + interval : nil
     }
 }

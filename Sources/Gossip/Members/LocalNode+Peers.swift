@@ -127,7 +127,7 @@ extension LocalNode {
         publishedSequence += 1
         outbox.gossip(
             UserRecord(origin: id, bootID: bootID, sequence: publishedSequence, bytes: bytes, isUrgent: isUrgent),
-            at: now)
+            membersUp: table.up.count, at: now)
     }
 
     mutating func sendDirect(_ bytes: [UInt8], to peer: PeerID) {
@@ -146,7 +146,7 @@ extension LocalNode {
         guard user.origin != id, let entry = table[user.origin], entry.member.isUp,
             entry.member.bootID == user.bootID, table.admitUserRecord(user.sequence, from: user.origin)
         else { return }
-        outbox.gossip(user, at: now)
+        outbox.gossip(user, membersUp: table.up.count, at: now)
         outbox.effects.append(.deliver(user.bytes, from: user.origin))
     }
 
