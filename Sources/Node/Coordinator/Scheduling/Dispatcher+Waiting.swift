@@ -92,7 +92,9 @@ extension Dispatcher {
     func waitForNode(_ work: Work, _ choices: [PlacementConstraints]) async -> NodeWait {
         let timeout = placementTimeout
         var choices = choices
-        for index in choices.indices { choices[index].memoryBytes = work.memory.requiredBytes }
+        // A stranger can use up any node's memory, which must not make an autoscaler start a large one.
+        let isUntrusted = choices.contains(where: \.isUntrusted)
+        for index in choices.indices { choices[index].memoryBytes = isUntrusted ? 0 : work.memory.requiredBytes }
         // A step does not wait for optional devices, or if it must stay at its coordinator.
         guard timeout > .zero, case .exec = work.vertex.operation.op, !work.assignment.requiresOptionalDevices,
             let first = choices.first, first.coordinator == nil, (first.platform ?? .host).os == "linux"
@@ -105,7 +107,8 @@ extension Dispatcher {
         let line = "waiting up to \(timeout.components.seconds) s for a node with a slot for \(first.summary)"
         work.broadcaster.status(.started(line))
         let step = UnplacedStep(
-            architecture: architecture, memoryBytes: work.memory.expectedBytes, cpus: work.step.estimate?.cpus)
+            architecture: architecture, memoryBytes: isUntrusted ? 0 : work.memory.expectedBytes,
+            cpus: work.step.estimate?.cpus)
         unplacedSteps.withLock { $0[step, default: 0] += 1 }
         defer {
             unplacedSteps.withLock { $0[step] = $0[step].flatMap { $0 > 1 ? $0 - 1 : nil } }
