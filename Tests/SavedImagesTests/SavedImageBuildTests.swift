@@ -198,7 +198,7 @@ import Testing
         }
     }
 
-    @Test(arguments: ["public", "password", "secret", "unknown"])
+    @Test(arguments: ["public", "password", "secret", "unknown", "config"])
     func `an image has the mark of the builds that produced its inputs`(origin: String) async throws {
         try await Self.withCluster(1) { cluster in
             // Two linked targets. The first has ended when the image is built.
@@ -222,7 +222,8 @@ import Testing
                 _ = try await handle.recordingFrontend("gateway.v0", attributes: attributes, inputs: inputs) {
                     let reference = try await handle.load(definition)
                     if secret != nil { _ = try await handle.readFile(reference, path: "/o", range: nil) }
-                    return BuildResult(references: .single(reference))
+                    return BuildResult(
+                        references: .single(reference), metadata: ["containerimage.config": Array("{}".utf8)])
                 }
                 inputs = ["base": definition]
             }
@@ -230,7 +231,9 @@ import Testing
             let name = "peerbuild.internal/app:linked"
             try await Self.build("echo app > /o", exporting: Self.saving(name), in: "main", cluster) { [inputs] in
                 $0.inputs = inputs
-                $0.attributes["input-metadata:base"] = "{}"
+                // With another config, an unknown build has produced the same graph.
+                let config = Data((origin == "config" ? "{ }" : "{}").utf8).base64EncodedString()
+                $0.attributes["input-metadata:base"] = #"{"containerimage.config":"\#(config)"}"#
             }
             await handles[1].abandon(reason: "done")
             if origin == "public" {

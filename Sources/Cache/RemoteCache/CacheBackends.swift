@@ -62,13 +62,19 @@ package struct CacheBackends: Sendable {
         }
     }
 
-    /// Returns the check that the blobs of a `--cache-from` must pass; nil in the root scope.
-    package func access(to reader: any CacheReader, of target: CacheTarget, loader: ImageLoader) -> BlobAccess? {
+    /// Returns the check that the blobs of a `--cache-from` must pass.
+    package func access(to reader: any CacheReader, of target: CacheTarget, loader: ImageLoader) -> BlobAccess {
+        // A blob from one place must not count as that of another, which may have a weaker access mark.
+        let place: String
+        switch target.backend {
+        case .registry(let reference, isInsecure: false):
+            return BlobAccess(to: reader, repository: reference, in: scope, loader: loader)
         // Without verified TLS, any host can answer in the name of a repository.
-        guard case .registry(let reference, isInsecure: false) = target.backend else {
-            return BlobAccess(to: reader, repository: nil, in: scope, loader: loader)
+        case .registry(let reference, _): place = reference.name
+        case .bucket(let bucket): place = "\(bucket.origin) \(bucket.blobsPrefix)"
+        case .directory, .inline, .github: place = "a secret cache"
         }
-        return BlobAccess(to: reader, repository: reference, in: scope, loader: loader)
+        return BlobAccess(to: reader, repository: nil, place: place, in: scope, loader: loader)
     }
 
     /// Whether a client without any credentials can read the registry cache at `reference`.

@@ -23,7 +23,15 @@ package struct SourceID: Hashable, Comparable, Sendable {
     package static func bucket(_ location: String) -> Self { Self("bucket", location) }
     /// A proxy URL with credentials, which a client proves by passing the same URL.
     package static func proxy(_ url: String) -> Self { Self("proxy", url) }
-    /// A download; its URL would prove nothing, because a server may send each client other content.
+    /// An entitlement or a device, through which a step can read what belongs to its node.
+    package static func privilege(_ name: String) -> Self { Self("privilege", name) }
+    /// The config and layers of an image, by the digest of its cache key.
+    ///
+    /// It differs from `content`, because a client can write a file with that digest.
+    package static func image(key: Digest) -> Self { Self("image", key.description) }
+    /// A download or a document, which a client proves by reading the same bytes from any place.
+    ///
+    /// A URL would prove nothing, because a server may send each client other content.
     package static func content(_ digest: Digest) -> Self { Self("content", digest.description) }
 
     package static func < (left: Self, right: Self) -> Bool { (left.high, left.low) < (right.high, right.low) }

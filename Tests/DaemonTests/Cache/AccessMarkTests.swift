@@ -2,6 +2,7 @@ import Authorization
 import CacheMap
 import Cluster
 import ClusterModel
+import ContentStore
 import Foundation
 import ImageCatalog
 import ImageSource
@@ -215,6 +216,13 @@ import Testing
                 return try Self.step()
             }
             #expect(try await !team.serves("resolved"))
+            for kind in [Kind.url, .publicURL] {
+                try await team.build(in: "main", saving: "\(kind)") { build in
+                    _ = try await build.resolveSource(SourceQuery(team.source(kind)), policies: [])
+                    return try Self.step()
+                }
+                #expect(try await team.serves("\(kind)") == kind.isPublic, "\(kind)")
+            }
             try await team.build(in: "main", saving: "container") { build in
                 var mount = Pb_Mount()
                 mount.dest = "/"
@@ -233,6 +241,61 @@ import Testing
             #expect(try await !team.serves("file"))
             #expect(try await team.build(try Self.step(mount: "m"), in: "main").contains("MARK"))
             #expect(try await !team.build(try Self.step(mount: "m"), in: "main/guest").contains("MARK"))
+        }
+    }
+
+    @Test func `the root scope passes on no layer or config that a public image only names`() async throws {
+        try await Self.withTeam { team in
+            /// Whether a guest reads the cache mount that a build of the root scope has written.
+            func isInherited(
+                _ mount: String, reading source: Pb_SourceOp? = nil, resolving resolved: Pb_SourceOp? = nil
+            ) async throws -> Bool {
+                try await team.build(in: "") { build in
+                    if let resolved { _ = try await build.resolveSource(SourceQuery(resolved), policies: []) }
+                    return try Self.step("echo MARK > /c/f; echo > /o", reading: source, mount: mount)
+                }
+                return try await team.build(try Self.step(mount: mount), in: "main/guest").contains("MARK")
+            }
+            let open = team.source(.publicImage)
+            #expect(try await isInherited("open", reading: open, resolving: open))
+
+            var found: ResolvedSource?
+            try await team.build(in: "") { build in
+                found = try await build.resolveSource(SourceQuery(team.source(.image)), policies: [])
+                return try Self.step(reading: team.source(.image))
+            }
+            let original = try team.cluster.nodes[1].parts.blobs.read(try #require(found?.digest))
+            let layers = try JSONDecoder().decode(ImageManifest.self, from: Data(original)).layers
+            let config: [UInt8] = try #require(found?.config) + Array(" ".utf8)
+            let own = Descriptor(mediaType: MediaType.ociConfig, digest: Digest.of(config), size: Int64(config.count))
+            let forged = [UInt8](try JSONEncoder().encode(ImageManifest(config: own, layers: layers)))
+            try await LoopbackHTTPServer.withHostileRegistry(manifest: forged, blobs: [config]) { name in
+                let hostile = Pb_SourceOp.with { $0.identifier = "docker-image://" + name }
+                let hasLayer = try await isInherited("layer", reading: hostile)
+                #expect(!hasLayer)
+            }
+            try await LoopbackHTTPServer.withHostileRegistry(manifest: original, blobs: []) { name in
+                let hostile = Pb_SourceOp.with { $0.identifier = "docker-image://" + name }
+                let hasConfig = try await isInherited("config", resolving: hostile)
+                #expect(!hasConfig)
+            }
+        }
+    }
+
+    @Test func `a proxy password, an entitlement or a device in a graph marks the whole build`() throws {
+        let changes: [(inout Pb_Op) -> Void] = [
+            { $0.exec.meta.proxyEnv.noProxy = "me:MARK@proxy.example" }, { $0.exec.network = .host },
+            { $0.exec.security = .insecure }, { $0.exec.cdiDevices = [.with { $0.name = "vendor.example/a=b" }] },
+            { $0.exec.meta.proxyEnv.httpProxy = "http://proxy.example" },
+        ]
+        for (index, change) in changes.enumerated() {
+            var graph = TestGraph()
+            let root = graph.directory()
+            let step = graph.run("true", on: root, change: change)
+            var access = SolverShell.SourceAccess()
+            access.add(try DefinitionGraph(try graph.definition(for: step)), proofs: [])
+            #expect(access.requests.mark.isReadable(withAccessTo: []) == (index == changes.count - 1), "\(index)")
+            #expect(access.requests.mark.isReadable(withAccessTo: access.proofs), "\(index)")
         }
     }
 

@@ -154,15 +154,16 @@ import Testing
             try JSONDecoder().decode(ImageManifest.self, from: Data(manifest)).config)
         try await LoopbackHTTPServer.withHostileRegistry(manifest: manifest, blobs: [config]) { hostile in
             try await TestCluster.with(1) { cluster in
-                for (scope, cache) in [("a", registry.host + "/cache:1"), ("b", hostile)] {
-                    var identity = BuildIdentity(id: BuildID(scope))
+                // The root scope uses the stored layers, but does not pass them on.
+                for (scope, cache) in [("a", registry.host + "/cache:1"), ("", hostile), ("b", hostile)] {
+                    var identity = BuildIdentity(id: BuildID("in" + scope))
                     identity.scope = try #require(CacheScope(scope))
-                    var request = BuildRequest(identity, session: cluster.session(scope))
+                    var request = BuildRequest(identity, session: cluster.session("in" + scope))
                     request.cacheImports = [CacheOption(type: "registry", attributes: ["ref": cache])]
                     let handle = try await cluster.nodes[0].builds.beginBuild(request)
                     let reference = try await handle.load(try Self.definition())
                     let stamp = try await handle.readFile(reference, path: "stamp", range: nil)
-                    #expect((stamp == first.stamp) == (scope == "a"))
+                    #expect((stamp == first.stamp) == (scope != "b"))
                     await handle.abandon(reason: "test")
                 }
             }

@@ -63,9 +63,7 @@ extension Build {
     }
 
     private func openContainer(_ wanted: ContainerRequest, in held: LayerPins) async throws -> GatewayContainer {
-        await node.solver.noteAccess(of: id) { [isFrontend = wanted.isFrontend] in
-            if isFrontend { $0.hasFrontendImage = true } else { $0.hasContainer = true }
-        }
+        if !wanted.isFrontend { await node.solver.noteAccess(of: id) { $0.hasContainer = true } }
         var trees: [LayerChain?] = []
         for mount in wanted.mounts {
             switch mount.tree {

@@ -292,13 +292,13 @@ final class Build: BuildHandle {
         try await metadata.addVerificationData(for: query, to: &resolved, session: session)
         let sources = try await metadata.remoteSources(of: resolved, session)
         guard !sources.isEmpty else { return resolved }
-        let name = SolverShell.SourceAccess.name(of: source, version: resolved.digest?.hex ?? resolved.commit?.object)
+        let name = "\(source.identifier) \(resolved.digest?.hex ?? resolved.commit?.object ?? "")"
         var proofs = sources.compactMap(\.proof)
         if let image = source.imageName {
             proofs += try await metadata.proofs(ofImage: try Reference(parsing: image), session)
         }
         await node.solver.noteAccess(of: id) { [proofs] in
-            $0.resolved[name] = sources
+            $0.add(resolved: sources, name: name)
             $0.proofs.formUnion(proofs)
         }
         return resolved

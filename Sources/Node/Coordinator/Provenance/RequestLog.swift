@@ -1,4 +1,5 @@
 internal import ClusterModel
+internal import Foundation
 internal import Interfaces
 internal import LLB
 internal import OCI
@@ -102,6 +103,8 @@ final class InputProvenance: Sendable {
         var build: BuildIdentity
         var request: RequestDescription
         var access: RequestAccess
+        /// The digests of the values in the result's metadata, such as its image configs.
+        var metadata: Set<Digest>
     }
 
     /// The key is nil for an empty result, which still has an image config.
@@ -109,7 +112,8 @@ final class InputProvenance: Sendable {
 
     /// Records the result of a call; `access` is all that the build has read until then.
     func add(_ result: BuildResult, of call: RequestLog.Call, by build: BuildIdentity, access: RequestAccess) {
-        let entry = Entry(build: build, request: call.description(), access: access)
+        let metadata = Set(result.metadata.values.map { Digest.of($0) })
+        let entry = Entry(build: build, request: call.description(), access: access, metadata: metadata)
         for reference in result.allReferences {
             let target: Edge? = Self.result(of: reference.definition)
             entries.withLock { $0[target, default: []].append(entry) }
@@ -132,7 +136,9 @@ final class InputProvenance: Sendable {
             let producers = known.filter { $0.build.scope == build.scope }
             for producer in producers where producer.build.id != build.id { access.formUnion(producer.access) }
             // buildx sends an image config only with another build's result, and that build may have read anything.
-            if producers.isEmpty, attributes["input-metadata:" + name] != nil { access.mark = AccessMark.secret }
+            if let text = attributes["input-metadata:" + name], !Self.isMetadata(text, of: producers) {
+                access.mark = AccessMark.secret
+            }
             let requests = Set(producers.map(\.request))
             if target != nil, requests.count == 1 { found[name] = requests.first }
         }
@@ -150,6 +156,14 @@ final class InputProvenance: Sendable {
                 return rest.isEmpty ? nil : rest
             }
         }
+    }
+
+    /// Whether the producers have returned all values of an input's metadata; another build can have the same graph.
+    private static func isMetadata(_ text: String, of producers: [Entry]) -> Bool {
+        guard !producers.isEmpty, let values = try? JSONDecoder().decode([String: Data].self, from: Data(text.utf8))
+        else { return false }
+        let digests: [Digest] = values.values.map { Digest.of([UInt8]($0)) }
+        return digests.allSatisfy { digest in producers.contains { $0.metadata.contains(digest) } }
     }
 
     private static func result(of definition: Pb_Definition) -> Edge? {

@@ -217,7 +217,7 @@ extension RemoteCacheExports {
             do {
                 try await writer.write(piece.blob) {
                     do {
-                        try await piece.cache.access?.require(blob: piece.blob, progress: progress)
+                        try await piece.cache.access.require(blob: piece.blob, progress: progress)
                         return try await exporter.source(of: piece.blob, from: piece.cache.reader)
                     } catch { throw Lost() }
                 }

@@ -19,16 +19,13 @@ actor RemoteCacheImports {
         /// The backend's name.
         let backend: String
         let reader: any CacheReader
-        /// Nil in the root scope.
-        let access: BlobAccess?
-        /// Nil for a client's directory.
+        let access: BlobAccess
         let source: RemoteSource
         let found: ImportedCache
         /// The creation time of each snapshot's top layer, by the snapshot's name.
         let times: [Digest: Int64]
 
-        init(backend: String, reader: any CacheReader, access: BlobAccess?, source: RemoteSource, found: ImportedCache)
-        {
+        init(backend: String, reader: any CacheReader, access: BlobAccess, source: RemoteSource, found: ImportedCache) {
             self.backend = backend
             self.reader = reader
             self.access = access
@@ -42,11 +39,6 @@ actor RemoteCacheImports {
                 }
             }
             self.times = times
-        }
-
-        /// The access mark of what was read from the cache so far.
-        var mark: AccessMark {
-            get async { reader.hasUsedForeignCredentials ? .secret : await source.mark }
         }
 
         /// A name for the snapshot up to each layer.
@@ -69,6 +61,16 @@ actor RemoteCacheImports {
 
         var blobs: [Descriptor] { layers.map(\.0) }
         var diffIDs: [Digest] { layers.map(\.1) }
+
+        /// The access mark of the snapshot once it is loaded; secret if it has a stored layer that the cache only names.
+        var mark: AccessMark {
+            get async {
+                guard !cache.reader.hasUsedForeignCredentials, await cache.access.hasSupplied(layers: layers) else {
+                    return .secret
+                }
+                return await cache.source.mark
+            }
+        }
     }
 
     /// The timeout of a whole build's wait for its sources, and the polling interval.
@@ -355,7 +357,7 @@ actor RemoteCacheImports {
         var chains = [LayerChain?](repeating: nil, count: (outputs.keys.max() ?? 0) + 1)
         for (output, offer) in outputs {
             // A scope may have to prove its access to blobs that the node has.
-            let blobs = offer.cache.access == nil ? loader.missing(offer.layers) : offer.blobs
+            let blobs = importer.scope.isRoot ? loader.missing(offer.layers) : offer.blobs
             let found = await blobs.concurrentMap(limit: Self.checksMax) { await Self.has($0, offer.cache.reader) }
             guard !found.contains(false) else {
                 failed.insert(id)
@@ -385,13 +387,13 @@ actor RemoteCacheImports {
         _ id: VertexID, output: Int, in place: String, progress show: @escaping OperationContext.Progress
     ) async throws -> (chain: LayerChain, lineage: Lineage)? {
         guard let offer = offers[id]?[output], offer.cache.backend == place, !failed.contains(id) else { return nil }
-        try await offer.cache.access?.require(layers: offer.layers, progress: show)
+        try await offer.cache.access.require(layers: offer.layers, progress: show)
         // A result that needs no download is loaded, so that later builds find its record.
         guard !loader.missing(offer.layers).isEmpty else { return nil }
         var chain = try loader.unpulled(offer.layers, from: offer.cache.reader)
         for index in chain.layers.indices { chain.layers[index].created = offer.times[index] }
         var lineage = lineages[id] ?? Lineage()
-        lineage.add(await offer.cache.mark)
+        lineage.add(await offer.mark)
         return (chain, lineage)
     }
 
@@ -413,12 +415,11 @@ actor RemoteCacheImports {
                 backend = offer.cache.backend
                 for blob in loader.missing(offer.layers) { bytes &+= blob.size }
                 // The check whether the cache is public runs during the download.
-                async let mark = offer.cache.mark
-                try await offer.cache.access?.require(layers: offer.layers, progress: show)
-                var chain = try await loader.layers(offer.layers, from: offer.cache.reader, progress: show)
+                async let mark = offer.cache.source.mark
+                var chain = try await offer.cache.access.load(offer.layers, progress: show)
                 for index in chain.layers.indices { chain.layers[index].created = offer.times[index] }
                 chains[output] = chain
-                lineage.add(await mark.union(offer.cache.mark))
+                lineage.add(await mark.union(offer.mark))
             }
             return (VertexResult(outputs: chains, holders: [node], lineage: lineage), backend, bytes)
         } catch {

@@ -41,40 +41,27 @@ struct RequestAccess: Sendable {
 extension SolverShell {
     /// What a build has read, besides the sources of its vertices.
     struct SourceAccess: Sendable {
-        /// The repositories that have admitted its client, and the proxies whose credentials it knows.
+        /// The repositories that have admitted its client, the proxies whose credentials it knows, and its privileges.
         var proofs: Set<SourceID> = []
-        /// The sources whose metadata its frontend has read, by `name(of:version:)`.
-        var resolved: [String: [RemoteSource]] = [:]
-        /// The names of the images in its graphs.
-        private var imagesInGraphs: Set<String> = []
-        var hasFrontendImage = false
+        /// The sources whose metadata its frontend or client has read; any step may contain that.
+        private(set) var resolved: [String: RemoteSource] = [:]
         /// The vertices whose files its frontend has read or run; any later step may contain parts of them.
         var readVertices: Set<Digest> = []
         /// Whether its frontend or client has had a gateway container, which can read secrets and any cache mount.
         var hasContainer = false
-        /// What came with its own request and those to its frontends.
+        /// What came with its own request, those to its frontends, and its graphs.
         var requests = RequestAccess()
-
-        /// The resolved sources whose metadata may be in any step.
-        ///
-        /// The built-in frontend uses an image's config only for the steps on that image, but omits an image without
-        /// layers from the graph.
-        var resolvedForAllSteps: [RemoteSource] {
-            resolved.filter { hasFrontendImage || !imagesInGraphs.contains($0.key) }.flatMap(\.value)
-        }
 
         /// Adds a graph for which the client has been authorized.
         mutating func add(_ graph: DefinitionGraph, proofs: [SourceID]) {
-            self.proofs.formUnion(proofs + graph.vertices.flatMap(\.operation.privateProxies))
-            for source in graph.vertices.compactMap(\.source) where source.imageName != nil {
-                imagesInGraphs.insert(Self.name(of: source, version: nil))
-            }
+            let used = Set(graph.vertices.flatMap { $0.operation.privateProxies + $0.operation.privileges })
+            requests.mark.formUnion(AccessMark(sources: used))
+            self.proofs.formUnion(used.union(proofs))
         }
 
-        /// Names a version of a source; without `version`, that of an image is the digest in its name.
-        static func name(of source: Pb_SourceOp, version: String?) -> String {
-            let image = source.imageName.flatMap { try? Reference(parsing: $0) }
-            return "\(image?.name ?? source.identifier) \(version ?? image?.digest?.hex ?? "")"
+        /// Adds the sources of a resolution; those of an earlier one with the same `name` stay.
+        mutating func add(resolved sources: [RemoteSource], name: String) {
+            for source in sources { resolved["\(String(describing: source.id)) \(name)"] = source }
         }
     }
 
@@ -123,7 +110,7 @@ extension SolverShell {
         for (_, client) in owners(of: id) {
             mark.formUnion(AccessMark(isSecret: client.access.hasContainer))
             mark.formUnion(client.access.requests.mark)
-            sources += client.access.resolvedForAllSteps
+            sources += client.access.resolved.values
             sources += client.access.requests.sources.values
         }
         step.sourceMark = await marks(of: sources).reduce(mark) { $0.union($1) }
@@ -137,7 +124,7 @@ extension SolverShell {
         var all = access.requests
         let read = allSources(of: build)
         for source in read { all.sources[ObjectIdentifier(source)] = source }
-        for source in access.resolved.values.joined() { all.sources[ObjectIdentifier(source)] = source }
+        for source in access.resolved.values { all.sources[ObjectIdentifier(source)] = source }
         all.mark.formUnion(AccessMark(isSecret: access.hasContainer || !solver.secretVertices(of: build).isEmpty))
         all.mark.formUnion(runs(of: build).accessMark)
         all.proofs.formUnion(access.proofs)
@@ -163,5 +150,14 @@ extension SolverShell {
 
     private func marks(of sources: [RemoteSource]) async -> [AccessMark] {
         await sources.concurrentMap(limit: Self.checksMax) { await $0.mark }
+    }
+}
+
+extension Pb_Op {
+    /// The entitlements and devices of a step; a build can load it only if its scope may use them.
+    fileprivate var privileges: [SourceID] {
+        guard case .exec(let exec) = op else { return [] }
+        let names: [String] = exec.requiredEntitlements.map(\.rawValue) + exec.cdiDevices.map { "device " + $0.name }
+        return names.map(SourceID.privilege)
     }
 }

@@ -1,3 +1,4 @@
+internal import CacheMap
 internal import ClusterModel
 internal import GitSource
 internal import ImageSource
@@ -18,7 +19,7 @@ final class RemoteSource: Sendable {
     private static let timeout = Duration.seconds(10)
 
     /// Nil if no client can prove its access.
-    private let id: SourceID?
+    let id: SourceID?
     /// The source to which the build has proved its access by reading this; nil if that proves nothing.
     let proof: SourceID?
     /// The image with its digest, if the place is one in a registry.
@@ -42,6 +43,13 @@ final class RemoteSource: Sendable {
             if !Task.isCancelled { known.withLock { $0 = mark } }
             return mark
         }
+    }
+
+    /// Creates the source of an image's config and layers, which its manifest may only name.
+    ///
+    /// `key` is the image's cache key, which a scope derives only after it has been sent all of these.
+    convenience init(contentOf key: CacheKey, isPublic: @escaping @Sendable () async -> Bool) {
+        self.init(.image(key: key.digest), isPublic: isPublic)
     }
 
     /// Creates the source of a remote cache.
@@ -76,18 +84,44 @@ extension SourceMetadata {
         }
     }
 
-    /// Returns the sources of the metadata that a frontend gets: an image's config and attestations, or a commit.
-    func remoteSources(of resolved: ResolvedSource, _ session: (any StepSession)?) async throws -> [RemoteSource] {
+    /// Returns the sources of the metadata that a frontend gets, such as a config, a commit or a file's digest.
+    func remoteSources(of resolved: ResolvedSource, _ session: (any ClientSession)?) async throws -> [RemoteSource] {
         let source = resolved.source
-        if let name = source.imageName, let digest = resolved.digest {
-            let reference = try Reference(parsing: name)
-            let pinned = Reference(host: reference.host, repository: reference.repository, digest: digest)
-            let saved = try await images.savedImage(pinned, credentials: credentials(of: session))
-            return saved?.isSecret == true ? [RemoteSource(nil)] : remoteSources(ofImage: pinned, saved: saved)
+        if let commit = resolved.commit {
+            let request = try GitRequest(identifier: source.identifier, attributes: source.attrs)
+            return try remoteSources(of: GitRevision(ref: commit.ref, object: commit.object), request, session)
         }
-        guard let commit = resolved.commit else { return [] }
-        let request = try GitRequest(identifier: source.identifier, attributes: source.attrs)
-        return try remoteSources(of: GitRevision(ref: commit.ref, object: commit.object), request, session)
+        guard let digest = resolved.digest else { return [] }
+        if source.isHTTP {
+            let attributes = try HTTPAttributes(attributes: source.attrs)
+            guard resolved.hash != nil || HTTPSource.previewsAtServer(source.identifier, attributes) else { return [] }
+            let file = HTTPFile(digest: digest, filename: resolved.filename, mode: attributes.mode)
+            return [remoteSource(of: file, at: source.identifier, attributes)]
+        }
+        var documents: [Digest] = resolved.attestations?.blobs.map(\.descriptor.digest) ?? []
+        if !resolved.config.isEmpty { documents.append(Digest.of(resolved.config)) }
+        guard let name = source.imageName else {
+            // A layout may only name a config that the node has from elsewhere.
+            let blobs = session?.layout(of: source, named: source.identifier)
+            return documents.map { document in
+                RemoteSource(.content(document)) { [layouts, scope] in
+                    guard scope.isRoot, let blobs else { return !scope.isRoot }
+                    return (try? await layouts.verifyAccess(document, in: blobs)) != nil
+                }
+            }
+        }
+        let reference = try Reference(parsing: name)
+        let pinned = Reference(host: reference.host, repository: reference.repository, digest: digest)
+        if let saved = try await images.savedImage(pinned, credentials: credentials(of: session)) {
+            return saved.isSecret ? [RemoteSource(nil)] : remoteSources(ofImage: pinned, saved: saved)
+        }
+        // Every reader of the repository gets the root, but that may only name the other documents.
+        let named: [RemoteSource] = documents.filter { $0 != digest }.map { document in
+            RemoteSource(.content(document)) { [images, scope] in
+                await images.hasSupplied(document: document, of: pinned, in: scope)
+            }
+        }
+        return remoteSources(ofImage: pinned, saved: nil) + named
     }
 
     /// Returns the repositories that have admitted a session when it resolved an image.
@@ -101,7 +135,7 @@ extension SourceMetadata {
         return proofs
     }
 
-    /// Returns the source of a file that was downloaded with credentials.
+    /// Returns the source of a download that may have needed credentials.
     func remoteSource(of file: HTTPFile, at url: String, _ attributes: HTTPAttributes) -> RemoteSource {
         RemoteSource(.content(file.digest)) { [downloads, build] in
             await downloads.isPublic(file, at: url, attributes: attributes, for: build)

@@ -99,7 +99,14 @@ struct SourceIdentification: SourceResolver {
         found.isSecret = saved?.isSecret ?? false
         found.origins = try Lineage(decoding: saved?.origins ?? [])
         found.remoteSources = metadata.remoteSources(ofImage: pinned, saved: saved)
-        if !isSupplied { found.remoteSources.append(RemoteSource(nil)) }
+        guard saved == nil else { return found }
+        let (images, credentials) = (metadata.images, metadata.credentials(of: reader.clients))
+        let content = RemoteSource(contentOf: found.key) {
+            guard credentials.scope.isRoot else { return isSupplied }
+            return await images.hasSupplied(
+                digest, of: reference, platform: platform, attributes: attributes, credentials: credentials)
+        }
+        found.remoteSources.append(content)
         return found
     }
 
@@ -187,26 +194,34 @@ struct SourceIdentification: SourceResolver {
         let key = CacheKeyDerivation.sourceKey(
             kind: "oci-layout",
             identity: [digest.description, platform.description, source.attrs["oci.layerlimit"] ?? ""])
+        let attributes = try ImageAttributes(attributes: source.attrs, isLayout: true)
+        var found = SourceIdentity(key: key)
+        let content = RemoteSource(contentOf: key) { [layouts = metadata.layouts, scope] in
+            guard scope.isRoot else { return true }
+            return await layouts.hasSupplied(digest, platform: platform, attributes: attributes, in: blobs)
+        }
+        found.remoteSources = [content]
         if let record = records.local(key.scoped(reader.scope)) {
             for case let chain? in record.result.outputs {
                 await metadata.layouts.restoreBlobs(of: chain, from: blobs, progress: progress)
             }
-            return SourceIdentity(key: key, result: record.result)
+            found.result = record.result
+            return found
         }
-        let attributes = try ImageAttributes(attributes: source.attrs, isLayout: true)
         let chain = try await pinnedSnapshot(for: reader, progress) {
             try await metadata.layouts.verifyLayers(
                 digest, platform: platform, attributes: attributes, in: blobs, scope: scope, progress: progress)
             return try await metadata.layouts.fetch(
-                digest, platform: platform, attributes: attributes, in: blobs, progress: progress)
+                digest, platform: platform, attributes: attributes, in: blobs, scope: scope, progress: progress)
         }
         await metadata.layouts.restoreBlobs(of: chain, from: blobs, progress: progress)
         let result = VertexResult(outputs: [chain], holders: [dialer.selfID])
-        guard !reader.isDryRun else { return SourceIdentity(key: key, result: result) }
+        found.result = result
+        guard !reader.isDryRun else { return found }
         try await records.add(
             FoundRecord(canonicalKey: key, result: result, scope: reader.scope), key: key.scoped(reader.scope),
             aliases: [], cost: 0, name: vertex.name)
-        return SourceIdentity(key: key, result: result)
+        return found
     }
 
     private func download(

@@ -51,6 +51,11 @@ package final class HTTPSource: Sendable {
         return HTTPSourceCache.Entry(digest: checksum).file(url: url, attributes: attributes)
     }
 
+    /// Whether `preview` tells more than the client has sent itself.
+    package static func previewsAtServer(_ url: String, _ attributes: HTTPAttributes) -> Bool {
+        uploadPath(url) == nil && (attributes.checksum == nil || attributes.signature != nil)
+    }
+
     /// Resolves a URL to its current content, which is in the content store afterwards.
     ///
     /// An earlier result for one of `sessions` (default: the context's session) is reused for all of them, so a build

@@ -6,12 +6,16 @@ package import OCI
 internal import Snapshots
 internal import Tasks
 
-/// Decides whether a scoped build may use the stored copies of the blobs that one source names.
+/// Decides whether a build may use the stored copies of the blobs that one source names.
 ///
 /// Blobs and layers are stored once for all scopes, and any manifest can name their digests. A build may use a stored
 /// blob only if its source has sent all of its bytes at some time, and a layer only if such a blob has its diff ID.
-/// Otherwise the source must send the blob now. See docs/explanation/security.md.
+/// Otherwise the source must send the blob now. The root scope uses every stored blob, so `require` does nothing there,
+/// and what lacks a proof gets an access mark instead. See docs/explanation/security.md.
 package struct BlobAccess: Sendable {
+    /// The supplier of all official images; no repository has this name.
+    private static let officialSupplier = "official images"
+
     private let loader: ImageLoader
     /// The source itself, without peers.
     private let provider: any BlobProvider
@@ -19,17 +23,21 @@ package struct BlobAccess: Sendable {
     private let scope: CacheScope
     /// The cluster, for a source whose blobs are pulled through it.
     var cluster: (sharing: any ImageSharing, source: SharedSource)?
+    /// Whether the source is an official image at Docker Hub itself, whose manifests no client controls.
+    var isOfficial = false
 
-    /// Creates the check for a source; nil for the root scope, whose clients are trusted with everything.
+    /// Creates the check for a source.
     ///
     /// `repository` is the registry repository that has admitted the build. Other sources have no name that only their
-    /// readers can use, so what they send counts only for `scope` itself.
-    package init?(to provider: any BlobProvider, repository: Reference?, in scope: CacheScope, loader: ImageLoader) {
-        guard !scope.isRoot else { return nil }
+    /// readers can use, so what they send counts only for `scope` itself, and there only for the same `place`.
+    package init(
+        to provider: any BlobProvider, repository: Reference?, place: String? = nil, in scope: CacheScope,
+        loader: ImageLoader
+    ) {
         self.loader = loader
         self.provider = provider
         self.scope = scope
-        supplier = repository?.name ?? "scope " + scope.path
+        supplier = repository?.name ?? "scope " + scope.path + (place.map { " at " + $0 } ?? "")
     }
 
     private var proofs: BlobProofs { loader.index.proofs }
@@ -42,6 +50,7 @@ package struct BlobAccess: Sendable {
         image root: Descriptor, platform: Platform, limit: Int?, from documents: any BlobProvider,
         progress: @escaping OperationContext.Progress
     ) async throws -> Bool {
+        guard !scope.isRoot else { return true }
         let selection = "\(platform) \(limit ?? 0)"
         let proof = BlobProof.image(root.digest, selection: selection, by: supplier)
         // What only this build's credentials could fetch counts for its scope alone.
@@ -57,7 +66,9 @@ package struct BlobAccess: Sendable {
 
     /// Requires proof of a manifest, config or other document.
     func require(document: Descriptor) async throws {
-        guard await !has([.supplied(document.digest, by: supplier)], about: document.digest) else { return }
+        guard !scope.isRoot, await !has([.supplied(document.digest, by: supplier)], about: document.digest) else {
+            return
+        }
         try await prove(document, progress: { _ in }) {
             let bytes = try await provider.document(document, bytesMax: ImageLoader.documentBytesMax)
             try loader.content.put(bytes, expected: document.digest)
@@ -66,6 +77,7 @@ package struct BlobAccess: Sendable {
 
     /// Requires proof of a blob, and downloads it if there is none.
     package func require(blob: Descriptor, progress: @escaping OperationContext.Progress) async throws {
+        guard !scope.isRoot else { return }
         try await prove(blob, progress: progress) { try await loader.receive(blob, from: provider, progress: progress) }
     }
 
@@ -73,6 +85,7 @@ package struct BlobAccess: Sendable {
     package func require(
         layers: [(Descriptor, Digest)], progress: @escaping OperationContext.Progress
     ) async throws {
+        guard !scope.isRoot else { return }
         try ImageLoader.checkTypes(of: layers, in: provider.name)
         var seen: Set<BlobProof> = []
         let distinct = layers.filter { seen.insert(.diffID($1, of: $0.digest)).inserted }
@@ -83,6 +96,58 @@ package struct BlobAccess: Sendable {
             try await require(diffID, of: blob, progress: progress)
             share(wanted, about: blob.digest)
         }
+    }
+
+    /// Unpacks the layers of a remote cache or a layout, and keeps the proofs of the blobs that it sends.
+    package func load(
+        _ layers: [(Descriptor, Digest)], progress: @escaping OperationContext.Progress
+    ) async throws -> LayerChain {
+        try await require(layers: layers, progress: progress)
+        let fetch: FetchBlob = { blob in
+            try await prove(blob, progress: progress) {
+                // The loader reports the end.
+                try await loader.receive(blob, from: provider) { if !$0.isDone { progress($0) } }
+            }
+            return true
+        }
+        return try await loader.layers(layers, from: provider, blobFetcher: fetch, progress: progress)
+    }
+
+    /// Whether every reader of the source may have these blobs, because it or an official image has supplied them.
+    ///
+    /// Nothing is downloaded.
+    package func hasSupplied(documents: [Digest] = [], layers: [(Descriptor, Digest)] = []) async -> Bool {
+        guard !isOfficial else { return true }
+        let blobs = Self.blobs(documents, layers)
+        let answers: [Bool] = await blobs.concurrentMap(limit: ImageLoader.parallelMax) { blob in
+            let supplied = suppliedProofs(of: blob.digest)
+            let isProven = { supplied.contains(where: proofs.contains) && blob.diffID.allSatisfy(proofs.contains) }
+            if !isProven() { _ = await has(supplied + blob.diffID, about: blob.digest) }
+            return isProven()
+        }
+        return !answers.contains(false)
+    }
+
+    /// Shares the proofs that a pull has left on this node, for `hasSupplied` at any coordinator.
+    func shareProofs(documents: [Digest], layers: [(Descriptor, Digest)]) {
+        guard scope.isRoot else { return }
+        for blob in Self.blobs(documents, layers) {
+            if isOfficial { proofs.insert(.supplied(blob.digest, by: Self.officialSupplier)) }
+            share(suppliedProofs(of: blob.digest) + blob.diffID, about: blob.digest)
+        }
+    }
+
+    private func suppliedProofs(of blob: Digest) -> [BlobProof] {
+        [.supplied(blob, by: supplier), .supplied(blob, by: Self.officialSupplier)]
+    }
+
+    /// Pairs each blob with the proof of its diff ID, if it is a layer.
+    private static func blobs(
+        _ documents: [Digest], _ layers: [(Descriptor, Digest)]
+    ) -> [(digest: Digest, diffID: [BlobProof])] {
+        var blobs: [(digest: Digest, diffID: [BlobProof])] = documents.map { ($0, []) }
+        for (blob, diffID) in layers { blobs.append((blob.digest, [.diffID(diffID, of: blob.digest)])) }
+        return blobs
     }
 
     /// Whether this node or its peers have all of the proofs.

@@ -108,7 +108,7 @@ package struct ImageLoader: Sendable {
 
     /// Unpacks a list of blobs as a chain of layers, lowest first, reusing those that exist.
     ///
-    /// Each blob is paired with its diff id, which is verified only if the layer is new. A scoped build must pass
+    /// Each blob is paired with its diff id, which is verified only if the layer is new. A build must pass
     /// `BlobAccess` first.
     package func layers(
         _ wanted: [(Descriptor, Digest)], from provider: any BlobProvider, blobFetcher: FetchBlob? = nil,

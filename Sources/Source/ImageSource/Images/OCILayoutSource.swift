@@ -21,7 +21,7 @@ package final class OCILayoutSource: Sendable {
         _ digest: Digest, platform: Platform, attributes: ImageAttributes, in provider: any BlobProvider,
         scope: CacheScope, progress: @escaping OperationContext.Progress
     ) async throws {
-        try await BlobAccess(to: provider, repository: nil, in: scope, loader: loader)?.require(
+        try await BlobAccess(to: provider, repository: nil, in: scope, loader: loader).require(
             image: ImageLoader.root(digest), platform: platform, limit: attributes.layerLimit, from: provider,
             progress: progress)
     }
@@ -45,12 +45,23 @@ package final class OCILayoutSource: Sendable {
     /// Unpacks the image with this digest and returns its layers.
     package func fetch(
         _ digest: Digest, platform: Platform, attributes: ImageAttributes = ImageAttributes(),
-        in provider: any BlobProvider, progress: @escaping OperationContext.Progress = { _ in }
+        in provider: any BlobProvider, scope: CacheScope = .root,
+        progress: @escaping OperationContext.Progress = { _ in }
     ) async throws -> LayerChain {
         try attributes.check(digest, of: provider.name)
         let loaded = try await loader.load(ImageLoader.root(digest), for: platform, from: provider)
-        return try await loader.layers(
-            of: loaded, limit: attributes.layerLimit, from: provider, blobFetcher: nil, progress: progress)
+        return try await BlobAccess(to: provider, repository: nil, in: scope, loader: loader).load(
+            loaded.layers(limit: attributes.layerLimit, of: provider.name), progress: progress)
+    }
+
+    /// Whether layouts of the root scope have supplied all layers of an image; no layer is downloaded.
+    package func hasSupplied(
+        _ digest: Digest, platform: Platform, attributes: ImageAttributes, in provider: any BlobProvider
+    ) async -> Bool {
+        guard let image = try? await loader.load(ImageLoader.root(digest), for: platform, from: provider),
+            let layers = try? image.layers(limit: attributes.layerLimit, of: provider.name)
+        else { return false }
+        return await BlobAccess(to: provider, repository: nil, in: .root, loader: loader).hasSupplied(layers: layers)
     }
 
     /// Fetches the evicted blobs of a chain's layers again, if the provider has them.

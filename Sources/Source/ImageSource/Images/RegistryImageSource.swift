@@ -112,9 +112,27 @@ package final class RegistryImageSource: Sendable {
     ) async throws -> Bool {
         guard !saved.isOwn(host: reference.host) else { return true }
         let access = access(reference, credentials, progress)
-        return try await access.blobs?.require(
+        return try await access.blobs.require(
             image: ImageLoader.root(digest), platform: platform, limit: attributes.layerLimit, from: access.provider,
-            progress: progress) ?? true
+            progress: progress)
+    }
+
+    /// Whether the repository is known to have supplied the config and layers of an image; no layer is downloaded.
+    package func hasSupplied(
+        _ digest: Digest, of reference: Reference, platform: Platform, attributes: ImageAttributes,
+        credentials: any CredentialSource
+    ) async -> Bool {
+        let access = access(reference, credentials) { _ in }
+        guard !access.blobs.isOfficial else { return true }
+        guard let image = try? await loader.load(ImageLoader.root(digest), for: platform, from: access.provider),
+            let layers = try? image.layers(limit: attributes.layerLimit, of: reference.description)
+        else { return false }
+        return await access.blobs.hasSupplied(documents: [image.manifest.config.digest], layers: layers)
+    }
+
+    /// Whether the repository is known to have supplied a config or another document.
+    package func hasSupplied(document: Digest, of reference: Reference, in scope: CacheScope) async -> Bool {
+        await access(reference, NoCredentials(scope: scope)) { _ in }.blobs.hasSupplied(documents: [document])
     }
 
     /// Whether there are credentials for the reference's registry or one of its mirrors.
@@ -197,7 +215,7 @@ package final class RegistryImageSource: Sendable {
         if let warning { progress(.done("warning: " + warning)) }
         try attributes.check(root.digest, of: reference.description)
         // Checked again, because a tag may have moved since the coordinator's check.
-        try await access.blobs?.require(
+        try await access.blobs.require(
             image: root, platform: platform, limit: attributes.layerLimit, from: access.provider, progress: progress)
         let loaded = try await loader.load(root, for: platform, from: access.provider)
         progress(.done(id))
@@ -208,8 +226,10 @@ package final class RegistryImageSource: Sendable {
                 return true
             }
         }
-        return try await loader.layers(
-            of: loaded, limit: attributes.layerLimit, from: access.provider, blobFetcher: fetcher, progress: progress)
+        let layers = try loaded.layers(limit: attributes.layerLimit, of: access.provider.name)
+        let chain = try await loader.layers(layers, from: access.provider, blobFetcher: fetcher, progress: progress)
+        access.blobs.shareProofs(documents: [loaded.manifest.config.digest], layers: layers)
+        return chain
     }
 
     /// Describes the layers of an image without pulling them, unless a scoped build lacks the proofs for them.
@@ -219,7 +239,7 @@ package final class RegistryImageSource: Sendable {
         let access = access(reference, credentials) { _ in }
         let root = try await self.root(.standard, access).0
         try attributes.check(root.digest, of: reference.description)
-        try await access.blobs?.require(
+        try await access.blobs.require(
             image: root, platform: platform, limit: attributes.layerLimit, from: access.provider, progress: { _ in })
         let loaded = try await loader.load(root, for: platform, from: access.provider)
         return try loader.unpulled(
@@ -240,8 +260,7 @@ package final class RegistryImageSource: Sendable {
         var provider: any BlobProvider
         var source: SharedSource
         var credentials: RecordingCredentials
-        /// Nil in the root scope.
-        var blobs: BlobAccess?
+        var blobs: BlobAccess
 
         var reference: Reference { repository.reference }
 
@@ -272,7 +291,9 @@ package final class RegistryImageSource: Sendable {
             reference: reference, provider: blobs, credentials: credentials, progress: progress)
         let shared = sharing.map { SharedBlobs(source: source, sharing: $0, loader: loader) }
         var check = BlobAccess(to: blobs, repository: reference, in: credentials.scope, loader: loader)
-        check?.cluster = sharing.map { ($0, source) }
+        check.cluster = sharing.map { ($0, source) }
+        // A mirror may have private images under such names.
+        check.isOfficial = reference.name.hasPrefix(Self.hub + "/library/") && repository.hosts.count == 1
         return Access(
             repository: repository, provider: shared ?? blobs, source: source, credentials: credentials, blobs: check)
     }
