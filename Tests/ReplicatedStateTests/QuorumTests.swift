@@ -11,7 +11,7 @@ import Testing
     private static func running(_ count: Int, absent: Set<Int> = [], seed: UInt64 = 1) -> MapCluster {
         let cluster = MapCluster(count, absent: absent, seed: seed)
         cluster.spreadsNews = false
-        cluster.run(for: .seconds(3))
+        cluster.run(for: .seconds(15))
         return cluster
     }
 
@@ -114,20 +114,74 @@ import Testing
         #expect(cluster.nodes[15..<22].allSatisfy { $0.note(1) != nil })
     }
 
-    /// Three frozen nodes and different member lists at once need the broadcast, which invalidations have.
-    @Test(arguments: UInt64(0)..<10, [(3, false, false), (1, true, false), (3, true, true)])
-    func `no read is stale while nodes freeze and return`(
-        seed: UInt64, faults: (frozen: Int, listsDiffer: Bool, isBroadcast: Bool)
-    ) {
+    @Test(arguments: [false, true])
+    func `a read waits for the only witness that has a write and is not dead`(isReaderNew: Bool) {
+        let cluster = Self.running(12, absent: isReaderNew ? [11] : [])
+        let (writer, reader) = (cluster.nodes[10], cluster.nodes[11])
+        for node in cluster.nodes[..<3] { node.side = 1 }
+        cluster.publish(1, at: writer, toAll: false)
+        cluster.run(for: .seconds(1))
+        for node in cluster.nodes[3..<6] + [writer] { cluster.crash(node) }
+        for node in cluster.nodes[..<3] { node.side = 0 }
+        if isReaderNew { cluster.start(reader) }
+        cluster.detect()
+        cluster.nodes[6].side = 1
+        // The witnesses remember the former set until they have compared with all of it.
+        cluster.run(for: .seconds(15))
+        var found: Note?
+        cluster.read(["a"], at: reader) { found = reader.note(1) }
+        cluster.run(for: .seconds(3))
+        cluster.nodes[6].side = 0
+        cluster.run(for: .seconds(6))
+        #expect(found != nil)
+
+        cluster.run(for: .seconds(10))
+        cluster.nodes[6].side = 1
+        #expect(Self.reads(at: reader, of: cluster, within: .milliseconds(300)))
+    }
+
+    @Test(arguments: [3, 10, 100]) func `one frozen witness costs a grace period right after many joins`(size: Int) {
+        let cluster = Self.running(size, absent: Set(0..<size - 2))
+        for node in cluster.nodes.dropLast(2).reversed() {
+            cluster.start(node)
+            cluster.detect()
+            cluster.run(for: .milliseconds(200))
+        }
+        cluster.run(for: .seconds(1))
+        cluster.nodes[size - 1].side = 1
+        cluster.publish(1, at: cluster.nodes[0], toAll: false)
+        #expect(Self.reads(at: cluster.nodes[1], of: cluster, within: .milliseconds(400)))
+        #expect(cluster.decidedWrites.count == 1)
+    }
+
+    @Test func `a node that was frozen while a member returned does not answer alone`() {
+        let cluster = Self.running(3)
+        let (writer, reader, returning) = (cluster.nodes[0], cluster.nodes[1], cluster.nodes[2])
+        returning.side = 1
+        cluster.detect(at: [writer, reader])
+        cluster.run(for: .seconds(15))
+        (returning.side, reader.side) = (0, 1)
+        cluster.detect(at: [writer])
+        cluster.publish(1, at: writer, toAll: false)
+        cluster.run(for: .seconds(1))
+        (writer.side, reader.side, reader.hasResumed) = (1, 0, true)
+        #expect(!Self.reads(at: reader, of: cluster, within: .seconds(1)))
+        cluster.detect(at: [reader])
+        #expect(Self.reads(at: reader, of: cluster, within: .seconds(1)))
+        #expect(cluster.decidedWrites.count == 1 && reader.note(1) != nil)
+    }
+
+    /// A node that is frozen when the others declare deaths or returns keeps its old member list.
+    @Test(arguments: UInt64(0)..<40) func `no read is stale while nodes freeze and return`(seed: UInt64) {
         let cluster = Self.running(12, seed: seed)
         var ended = 0
         for key in UInt16(0)..<40 {
             for node in cluster.nodes { node.side = 0 }
-            for _ in 0..<faults.frozen { cluster.nodes[cluster.below(12)].side = 1 }
+            for _ in 0..<3 { cluster.nodes[cluster.below(12)].side = 1 }
             let running = cluster.nodes.filter { $0.side == 0 }
-            if cluster.below(4) == 0, faults.listsDiffer { cluster.detect(at: running) }
+            if cluster.below(4) == 0 { cluster.detect(at: running) }
             cluster.read(["a"], at: running[cluster.below(running.count)]) { ended += 1 }
-            cluster.publish(key, at: running[cluster.below(running.count)], toAll: faults.isBroadcast)
+            cluster.publish(key, at: running[cluster.below(running.count)], toAll: false)
             cluster.run(for: .seconds(1))
         }
         #expect(ended >= 20 && cluster.decidedWrites.count >= 10)

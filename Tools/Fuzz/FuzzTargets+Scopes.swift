@@ -83,7 +83,8 @@ extension FuzzTargets {
             .broadcast(items), .repair(items), .compare(["a": 0]), .list(map: "a", buckets: [1]),
             .fetch(map: "a", [replica.checksum]),
         ]
-        let messages = requests + requests.compactMap { $0.reply(from: maps, isCurrent: true) }
+        let sets = [[PeerID(rawValue: 1)]]
+        let messages = requests + requests.compactMap { $0.reply(from: maps, isCurrent: true, witnessSets: sets) }
         return [
             .crashOnly("revocation rule", corpus: [rule.encoded]) { [lineage] in
                 _ = try ResultRevocation(decoding: $0).covers(lineage)

@@ -50,6 +50,8 @@ package actor ClusterShell: ClusterMembership {
     private var missedAt: [PeerID: ContinuousClock.Instant] = [:]
     /// The last time at which this process continued after it was stopped or overloaded.
     private var resumedAt: ContinuousClock.Instant?
+    /// The same, for a pause of a second or more, which is about the time that gossip takes to announce a member.
+    private var longPauseEnd: ContinuousClock.Instant?
     /// The peers to which a stream could not be opened since the last `takeFailedDials`.
     private let failedDials = Mutex<Set<PeerID>>([])
     /// Whether a clone kept this node's identity, which makes the member table stale.
@@ -253,6 +255,7 @@ package actor ClusterShell: ClusterMembership {
             log(.givenUp, .error, text)
         case .eventLoopStalled(let duration):
             resumedAt = .now
+            if duration >= .seconds(1) { longPauseEnd = resumedAt }
             log(.stall, .warning, "this node was stopped or overloaded for \(duration.inSeconds) s")
         case .userRecordsDropped(let count):
             log(.records, .warning, "\(count) cache announcements were dropped: too many at once")
@@ -361,6 +364,8 @@ extension ClusterShell {
     package func unansweredPeers(since start: ContinuousClock.Instant) -> [String] {
         missedAt.filter { $0.value >= start }.map { name(of: $0.key) }.sorted()
     }
+
+    package func hasJustResumed() async -> Bool { longPauseEnd.map { .now - $0 < Self.doubtDuration } ?? false }
 
     /// Waits briefly if this process has just continued after a pause.
     package func waitAfterPause() async {

@@ -44,7 +44,7 @@ package struct MapComparison: Sendable {
     /// - Throws: `CodecError` if the reply does not answer `request`.
     package mutating func receive(_ reply: MapMessage, _ maps: [String: any ReplicaContents]) throws(CodecError) {
         switch (request, reply) {
-        case (.compare, .differences(let differences, let isCurrent)):
+        case (.compare, .differences(let differences, let isCurrent, _)):
             isPeerCurrent = isCurrent
             // Small maps first: clients wait for the revoked identities.
             for difference in differences.sorted(by: { ($0.count, $0.map) > ($1.count, $1.map) }) {

@@ -1,4 +1,4 @@
-internal import ClusterModel
+package import ClusterModel
 
 /// An encoded entry, with the name of its map.
 package struct MapItem: Hashable, Sendable {
@@ -24,11 +24,11 @@ package enum MapMessage: Hashable, Sendable {
     /// Entries that a comparison has found missing. The reply is `stored`.
     case repair([MapItem])
     /// The entries are durable.
-    case stored
+    case stored(witnessSets: [[PeerID]])
     /// The checksum of each map. The reply is `differences`.
     case compare([String: UInt64])
     /// `isCurrent` says whether the sender has caught up with its cluster since it started.
-    case differences([Difference], isCurrent: Bool)
+    case differences([Difference], isCurrent: Bool, witnessSets: [[PeerID]])
     /// Asks for the fingerprints in some buckets. The reply is `listed`.
     case list(map: String, buckets: [UInt8])
     case listed([UInt64])
@@ -49,6 +49,14 @@ package enum MapMessage: Hashable, Sendable {
         }
     }
 
+    /// The sender's `MapReplication.witnessSets`, in the first reply to a read or a write.
+    package var witnessSets: [[PeerID]]? {
+        switch self {
+        case .stored(let sets), .differences(_, _, let sets): sets
+        case .broadcast, .repair, .compare, .list, .listed, .fetch, .fetched: nil
+        }
+    }
+
     /// Returns the maps from which the requests of a comparison that begins with this one are answered.
     package func differing(among maps: [String: any ReplicaContents]) -> [String: any ReplicaContents] {
         guard case .compare(let checksums) = self else { return [:] }
@@ -58,15 +66,17 @@ package enum MapMessage: Hashable, Sendable {
     /// Returns the reply to this request; nil if it is none.
     ///
     /// Maps that this node does not have are ignored.
-    package func reply(from maps: [String: any ReplicaContents], isCurrent: Bool) -> MapMessage? {
+    package func reply(
+        from maps: [String: any ReplicaContents], isCurrent: Bool, witnessSets: [[PeerID]]
+    ) -> MapMessage? {
         switch self {
-        case .broadcast, .repair: return .stored
+        case .broadcast, .repair: return .stored(witnessSets: witnessSets)
         case .compare(let checksums):
             let differences = checksums.keys.sorted().compactMap { name -> Difference? in
                 guard let map = maps[name], map.checksum != checksums[name] else { return nil }
                 return Difference(map: name, count: map.count, bucketChecksums: map.bucketChecksums)
             }
-            return .differences(differences, isCurrent: isCurrent)
+            return .differences(differences, isCurrent: isCurrent, witnessSets: witnessSets)
         case .list(let name, let buckets): return .listed(maps[name]?.fingerprints(in: buckets) ?? [])
         case .fetch(let name, let fingerprints):
             let (items, count) = Self.fitting(fingerprints[...], of: name, in: maps)
@@ -136,7 +146,7 @@ extension MapMessage {
                 writer.append(text: $0.key)
                 writer.append($0.value)
             }
-        case .differences(let differences, let isCurrent):
+        case .differences(let differences, let isCurrent, _):
             writer.append(UInt8(5))
             list(differences) { difference in
                 writer.append(text: difference.map)
@@ -160,6 +170,7 @@ extension MapMessage {
             list(items, write)
             writer.append(UInt32(clamping: answered))
         }
+        if let witnessSets { list(witnessSets) { set in list(set) { writer.append($0.rawValue) } } }
         return writer.bytes
     }
 
@@ -168,14 +179,19 @@ extension MapMessage {
     /// - Throws: `CodecError`.
     package init(decoding bytes: [UInt8]) throws {
         var reader = ByteReader(bytes)
-        func list<Element>(_ read: () throws -> Element) throws -> [Element] {
-            let count = try reader.readVarint("length", limit: bytes.count)
+        func list<Element>(limit: Int = .max, _ read: () throws -> Element) throws -> [Element] {
+            let count = try reader.readVarint("length", limit: min(limit, bytes.count))
             return try (0..<count).map { _ in try read() }
         }
         func word() throws -> UInt64 { try reader.read(UInt64.self) }
         func name() throws -> String { try reader.readText("map", limit: Self.nameBytesMax) }
         func item() throws -> MapItem {
             MapItem(map: try name(), entry: try reader.readBlock("entry", limit: bytes.count))
+        }
+        func sets() throws -> [[PeerID]] {
+            try list(limit: WitnessHistory.setsMax) {
+                try list(limit: Quorums.witnessCount) { PeerID(rawValue: try word()) }
+            }
         }
         func difference() throws -> Difference {
             Difference(
@@ -185,9 +201,11 @@ extension MapMessage {
         switch try reader.read(UInt8.self) {
         case 1: self = .broadcast(try list(item))
         case 2: self = .repair(try list(item))
-        case 3: self = .stored
+        case 3: self = .stored(witnessSets: try sets())
         case 4: self = .compare(Dictionary(try list { (try name(), try word()) }) { $1 })
-        case 5: self = .differences(try list(difference), isCurrent: try reader.read(UInt8.self) != 0)
+        case 5:
+            self = .differences(
+                try list(difference), isCurrent: try reader.read(UInt8.self) != 0, witnessSets: try sets())
         case 6: self = .list(map: try name(), buckets: try reader.readBlock("buckets", limit: Self.bucketCount))
         case 7: self = .listed(try list(word))
         case 8: self = .fetch(map: try name(), try list(word))

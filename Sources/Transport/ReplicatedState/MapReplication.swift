@@ -10,7 +10,7 @@ package import ClusterModel
 /// | --- | --- |
 /// | its start, or urgent news | its successor and two random members |
 /// | a member joined or returned | that member, if it is one of four neighbours, or after a recent broadcast |
-/// | a change of the witnesses | the new ones, if this node was a witness or has written recently |
+/// | a change of the witnesses | all former and new ones if it is among them; the new ones after a recent write |
 /// | a failed call | that member, while it is live |
 /// | the end of a stall | that member, because no other node may have noticed its absence |
 /// | `antiEntropyInterval` | a random member |
@@ -44,6 +44,10 @@ package struct MapReplication: Sendable {
             (self.members, self.hasEntries) = (members, hasEntries)
             witnesses = Quorums.witnesses(among: members, bootIDs: bootIDs)
         }
+
+        func contains(_ peer: PeerID) -> Bool {
+            members.dropFirst(members.partitioningIndex { $0 >= peer }).first == peer
+        }
     }
 
     package enum Event: Sendable {
@@ -52,7 +56,11 @@ package struct MapReplication: Sendable {
         /// Each write and each read has a number of its own.
         case published(UInt64, [MapItem], toAll: Bool, required: [PeerID])
         /// A reader needs all entries of some maps whose writes have been decided.
-        case readRequested(UInt64, maps: [String])
+        ///
+        /// A node that `hasResumed` after a pause may have missed members that have joined or returned.
+        case readRequested(UInt64, maps: [String], hasResumed: Bool)
+        /// A reply has named its sender's `witnessSets`; this precedes the other events of that reply.
+        case witnessesReported([[PeerID]], by: PeerID)
         /// The first reply to an `Effect.pull` has arrived.
         case pullAnswered(UInt64, by: PeerID)
         case pulled(UInt64, from: PeerID, isComplete: Bool)
@@ -96,7 +104,7 @@ package struct MapReplication: Sendable {
         let number: UInt64
         let items: [MapItem]
         /// The members that get it after their call in progress.
-        var queued: Set<PeerID>
+        var queued: Set<PeerID> = []
         var sending: Set<PeerID> = []
         var failed: [PeerID] = []
     }
@@ -115,8 +123,8 @@ package struct MapReplication: Sendable {
     private var lastBroadcast: MonotonicInstant?
     private var lastWrite: MonotonicInstant?
     private var quorums = Quorums()
-    /// As of the last round; a node that starts is alone.
-    private var witnesses: [PeerID]
+    /// As of the last round, read or write.
+    private var witnesses: WitnessHistory
 
     /// The reasons for comparisons in the next round.
     private var spreads = true
@@ -127,20 +135,36 @@ package struct MapReplication: Sendable {
     private var isWaking = false
 
     package init(selfID: PeerID, random: SplitMix64) {
-        (self.selfID, self.random, witnesses) = (selfID, random, [selfID])
+        (self.selfID, self.random, witnesses) = (selfID, random, WitnessHistory(selfID: selfID))
     }
 
     /// Handles an event.
     ///
     /// `view` is called only when needed, because it takes a time that grows with the cluster.
     package mutating func handle(_ event: Event, at now: MonotonicInstant, view: () -> View) -> [Effect] {
+        expireWitnesses(at: now)
         switch event {
         case .published(let number, let items, let toAll, let required):
             guard !items.isEmpty else { return [.finish(number, unconfirmed: []), .decide(number, lacking: [])] }
+            let view = view()
+            updateWitnesses(view, at: now)
             lastWrite = now
             if toAll { lastBroadcast = now }
-            return publish(number, items, toAll: toAll, required: required, view())
-        case .readRequested(let number, let maps): return read(number, maps, from: view().witnesses)
+            return publish(number, items, toAll: toAll, required: required, view)
+        case .readRequested(let number, let maps, let hasResumed):
+            let view = view()
+            updateWitnesses(view, at: now)
+            // Such members could form a majority with the silent part of a small set.
+            let needsAll = hasResumed && view.witnesses.count < Quorums.witnessCount
+            let read = Quorums.Operation.read(maps: maps, needsAll: needsAll)
+            // A node that has just started does not count for itself.
+            quorums.begin(number, read, succeeded: isCurrent ? [selfID] : [])
+            return ask(witnesses.sets, for: number, read, view) + quorums.advance(number)
+        case .witnessesReported(let sets, let peer):
+            let unaware = quorums.unaware(of: sets, from: peer)
+            guard !unaware.isEmpty else { return [] }
+            let view = view()
+            return unaware.flatMap { ask(sets, for: $0.number, $0.operation, view) }
         case .pullAnswered(let number, let peer):
             quorums.responded(number, peer)
             return []
@@ -190,20 +214,25 @@ package struct MapReplication: Sendable {
     private mutating func publish(
         _ number: UInt64, _ items: [MapItem], toAll: Bool, required: [PeerID], _ view: View
     ) -> [Effect] {
-        let others = view.witnesses.filter { $0 != selfID }
-        let required = Set(required).intersection(view.members).subtracting([selfID])
-        let recipients = toAll ? view.members.filter { $0 != selfID } : required.union(others).sorted()
-        let needed = view.witnesses.count / 2 + 1 - (view.witnesses.count - others.count)
-        return broadcast(number, items, to: recipients)
-            + quorums.begin(number, needing: needed, of: others, required: required)
+        let required = Set(required).filter(view.contains).subtracting([selfID])
+        quorums.begin(number, .write(witnessCount: view.witnesses.count), succeeded: [selfID], required: required)
+        let asked = quorums.add(witnesses.sets, to: number) { [selfID] in $0 != selfID && view.contains($0) }
+        let recipients = toAll ? view.members.filter { $0 != selfID } : required.union(asked).sorted()
+        guard !recipients.isEmpty else { return [.finish(number, unconfirmed: [])] + quorums.advance(number) }
+        broadcasts.append(Broadcast(number: number, items: items))
+        return send(number, to: recipients) + quorums.advance(number)
     }
 
-    private mutating func broadcast(_ number: UInt64, _ items: [MapItem], to peers: [PeerID]) -> [Effect] {
-        guard !peers.isEmpty else { return [.finish(number, unconfirmed: [])] }
-        let (idle, messages) = (peers.filter { !receivers.contains($0) }, MapMessage.broadcasts(of: items))
-        broadcasts.append(
-            Broadcast(number: number, items: items, queued: receivers.intersection(peers), sending: Set(idle)))
+    /// Adds recipients to a broadcast.
+    private mutating func send(_ number: UInt64, to peers: [PeerID]) -> [Effect] {
+        guard let index = broadcasts.lastIndex(where: { $0.number == number }) else { return [] }
+        let peers = peers.filter { !broadcasts[index].sending.contains($0) }
+        let idle = peers.filter { !receivers.contains($0) }
+        broadcasts[index].failed.removeAll(where: peers.contains)
+        broadcasts[index].queued.formUnion(receivers.intersection(peers))
+        broadcasts[index].sending.formUnion(idle)
         receivers.formUnion(idle)
+        let messages = MapMessage.broadcasts(of: broadcasts[index].items)
         return idle.map { .send(messages, to: $0) }
     }
 
@@ -229,14 +258,36 @@ package struct MapReplication: Sendable {
         return effects
     }
 
-    // MARK: Reads
+    // MARK: Witnesses
 
-    private mutating func read(_ number: UInt64, _ maps: [String], from witnesses: [PeerID]) -> [Effect] {
-        let others = witnesses.filter { $0 != selfID }
-        // A node that has just started does not count for itself.
-        let needed = (witnesses.count + 1) / 2 - (isCurrent ? witnesses.count - others.count : 0)
-        return others.map { Effect.pull(number, maps: maps, from: $0) }
-            + quorums.begin(number, needing: needed, of: others)
+    /// Returns the sets of witnesses in which a read or a write needs a quorum, as far as this node knows.
+    package mutating func witnessSets(at now: MonotonicInstant) -> [[PeerID]] {
+        expireWitnesses(at: now)
+        return witnesses.sets
+    }
+
+    private mutating func ask(
+        _ sets: [[PeerID]], for number: UInt64, _ operation: Quorums.Operation, _ view: View
+    ) -> [Effect] {
+        let peers = quorums.add(sets, to: number) { [selfID] in $0 != selfID && view.contains($0) }
+        guard case .read(let maps, _) = operation else { return send(number, to: peers) }
+        return peers.map { .pull(number, maps: maps, from: $0) }
+    }
+
+    /// Plans the handover after a change, whose `memberAppeared` or `memberLost` causes the round.
+    private mutating func updateWitnesses(_ view: View, at now: MonotonicInstant) {
+        guard let previous = witnesses.update(view.witnesses, at: now) else { return }
+        let live = Set(previous + view.witnesses).filter(view.contains)
+        if live.contains(selfID) {
+            // After a loss, a frozen witness may have the only copy, and cannot call.
+            if view.hasEntries || !live.isSuperset(of: previous) { due.formUnion(live.subtracting([selfID])) }
+        } else if let lastWrite, now - lastWrite < Self.recentWriteAge {
+            due.formUnion(live.subtracting(previous))
+        }
+    }
+
+    private mutating func expireWitnesses(at now: MonotonicInstant) {
+        witnesses.expire(at: now) { [due, comparing] in due.contains($0) || comparing.contains($0) }
     }
 
     // MARK: Comparisons
@@ -249,20 +300,15 @@ package struct MapReplication: Sendable {
 
     private mutating func round(_ view: View, at now: MonotonicInstant) -> [Effect] {
         let members = view.members
-        let hasWritten = lastWrite.map { now - $0 < Self.recentWriteAge } ?? false
-        if view.hasEntries, hasWritten || witnesses.contains(selfID) {
-            due.formUnion(Set(view.witnesses).subtracting(witnesses + [selfID]))
-        }
-        witnesses = view.witnesses
-        func position(of peer: PeerID) -> Int { members.partitioningIndex { $0 >= peer } }
-        let live = due.filter { position(of: $0) < members.count && members[position(of: $0)] == $0 }
+        updateWitnesses(view, at: now)
+        let live = due.filter(view.contains)
         // Other members take the place of those that have gone.
         spreads = spreads || live.count < due.count
         due = live
         defer { appeared = [] }
         guard members.count > 1 else { return [] }
 
-        let own = position(of: selfID)
+        let own = members.partitioningIndex { $0 >= selfID }
         for distance in 1...min(Self.neighbours, members.count - 1) where view.hasEntries {
             let pair = [own + distance, own + members.count - distance].map { members[$0 % members.count] }
             due.formUnion(appeared.intersection(pair))

@@ -51,6 +51,8 @@ final class MapCluster {
         var bootID: UInt64 = 0
         /// Nodes reach only those on the same side of a partition.
         var side = 0
+        /// Whether it was frozen since it last updated its `members`.
+        var hasResumed = false
         var skewSeconds = 0
         /// The members that it considers live, including itself.
         var members: [PeerID] = []
@@ -164,7 +166,7 @@ final class MapCluster {
                 appeared = Set(members).subtracting(before).sorted()
                 differences.append((before, node.side, appeared ?? []))
             }
-            node.members = members
+            (node.members, node.hasResumed) = (members, false)
             for peer in appeared ?? [] { handle(.memberAppeared(peer), at: node) }
             if before.count + (appeared?.count ?? 0) > members.count { handle(.memberLost, at: node) }
         }
@@ -202,7 +204,7 @@ final class MapCluster {
             if !isCurrent { cluster.staleReads += 1 }
             then()
         }
-        handle(.readRequested(number, maps: maps), at: node)
+        handle(.readRequested(number, maps: maps, hasResumed: node.hasResumed), at: node)
     }
 
     private func newQuorum(at node: Node, then: @escaping (MapCluster, _ isReached: Bool) -> Void) -> UInt64 {
@@ -255,7 +257,7 @@ final class MapCluster {
         guard let message = messages.first else { return handle(.sent(to: peer, isConfirmed: true), at: node) }
         counts.broadcasts += 1
         call(peer, message, from: node, Snapshot()) { cluster, reply in
-            guard reply == .stored else { return cluster.handle(.sent(to: peer, isConfirmed: false), at: node) }
+            guard case .stored? = reply else { return cluster.handle(.sent(to: peer, isConfirmed: false), at: node) }
             cluster.send(messages.dropFirst(), from: node, to: peer)
         }
     }
@@ -290,10 +292,14 @@ final class MapCluster {
                 cluster.merge(request, at: server)
             {
                 if case .compare = request { snapshot.maps = request.differing(among: server.contents) }
-                reply = request.reply(from: snapshot.maps, isCurrent: server.core.isCurrent)
+                let sets = server.core.witnessSets(at: .zero + cluster.elapsed)
+                reply = request.reply(from: snapshot.maps, isCurrent: server.core.isCurrent, witnessSets: sets)
                     .flatMap { cluster.transmit($0, [node, server]) }
             }
-            cluster.after(reply == nil ? Self.callTimeout : Self.tick, at: node) { [reply] in then($0, reply) }
+            cluster.after(reply == nil ? Self.callTimeout : Self.tick, at: node) { [reply] cluster in
+                if let sets = reply?.witnessSets { cluster.handle(.witnessesReported(sets, by: peer), at: node) }
+                then(cluster, reply)
+            }
         }
     }
 

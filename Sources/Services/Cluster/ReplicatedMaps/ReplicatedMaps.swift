@@ -171,7 +171,7 @@ package final class ReplicatedMaps: NodeComponent {
         jobs.start { [self] in
             while let next = takeNextRead(of: maps) {
                 let (number, quorum) = newQuorum()
-                handle(.readRequested(number, maps: maps))
+                handle(.readRequested(number, maps: maps, hasResumed: await dialer.hasJustResumed()))
                 next.fulfil((try? await quorum.value) == [])
             }
         }
@@ -246,7 +246,9 @@ package final class ReplicatedMaps: NodeComponent {
 
     private func send(_ messages: [MapMessage], to peer: PeerID) async {
         let isConfirmed = try? await call(peer) { exchange in
-            for message in messages where try await exchange(message) != .stored { return false }
+            for message in messages {
+                guard case .stored = try await exchange(message) else { return false }
+            }
             return true
         }
         handle(.sent(to: peer, isConfirmed: isConfirmed == true))
@@ -298,16 +300,18 @@ package final class ReplicatedMaps: NodeComponent {
         let timeout = PeerCallError.timedOut(.replicatedMaps, peer)
         return try await dialer.withStream(.replicatedMaps, to: peer) { stream in
             try await body { request in
-                try await withTimeout(PeerClient.defaultTimeout, orThrow: timeout, clock: clock) {
+                let reply = try await withTimeout(PeerClient.defaultTimeout, orThrow: timeout, clock: clock) {
                     // A reset is what ends a wait for the stream.
                     try await withTaskCancellationHandler {
                         try await stream.send(request.encoded)
-                        guard let reply = try await stream.receive() else { throw PeerCallError.ended }
-                        return try MapMessage(decoding: reply)
+                        guard let bytes = try await stream.receive() else { throw PeerCallError.ended }
+                        return try MapMessage(decoding: bytes)
                     } onCancel: {
                         stream.reset()
                     }
                 }
+                if let sets = reply.witnessSets { handle(.witnessesReported(sets, by: peer)) }
+                return reply
             }
         }
     }
@@ -318,8 +322,11 @@ package final class ReplicatedMaps: NodeComponent {
         while let bytes = try? await stream.receive() {
             let request = try MapMessage(decoding: bytes)
             for replica in await merge(request) { try await replica.persist() }
+            // Before the maps are read: a set that is forgotten by now has been handed over.
+            let now = MonotonicInstant.zero + clock.elapsed
+            let (isCurrent, sets) = state.withLock { ($0.core.isCurrent, $0.core.witnessSets(at: now)) }
             if case .compare = request { compared = request.differing(among: contents) }
-            guard let reply = request.reply(from: compared, isCurrent: state.withLock { $0.core.isCurrent }) else {
+            guard let reply = request.reply(from: compared, isCurrent: isCurrent, witnessSets: sets) else {
                 throw PeerCallError.malformed("a reply instead of a request")
             }
             try await stream.send(reply.encoded)

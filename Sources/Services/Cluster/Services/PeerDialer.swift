@@ -21,6 +21,8 @@ package protocol PeerDialer: AnyObject, Sendable {
     func whileResponsive<Value: Sendable>(
         _ peer: PeerID, timeout: Duration, _ body: @escaping @Sendable () async throws -> Value
     ) async throws -> Value
+    /// Whether this process was paused so recently that its member list may be out of date.
+    func hasJustResumed() async -> Bool
     /// The clock of the timeouts of calls.
     var clock: any NodeClock { get }
     /// Opens a stream to a live peer.
@@ -78,6 +80,8 @@ extension PeerDialer {
             }
         }.compactMap { $0 }
     }
+
+    package func hasJustResumed() async -> Bool { false }
 
     package func zone(of peer: PeerID) -> String? { nil }
 
