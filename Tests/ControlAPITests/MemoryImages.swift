@@ -28,7 +28,7 @@ final class MemoryImages: SavedImageBackend, SavedImageIndex, SavedBlobReader {
     func remove(_ images: [SavedImage]) { saved.withLock { $0.removeAll(where: images.contains) } }
     func image(in repository: String, tagged tag: String, for reader: CacheScope) -> SavedImage? { nil }
     func images(in repository: String, containing digest: Digest, for reader: CacheScope) -> [SavedImage] { [] }
-    func images(in repository: String, for reader: CacheScope) -> [SavedImage] { [] }
+    func images(in repository: String, for reader: CacheScope, within limit: Duration) -> [SavedImage] { [] }
     func restrictedImages(in repository: String, for reader: CacheScope) -> [SavedImage] { [] }
 
     func document(_ blob: Descriptor, of image: SavedImage) throws -> [UInt8] { throw BuildError("no holder") }

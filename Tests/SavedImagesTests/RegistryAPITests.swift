@@ -305,9 +305,30 @@ import Wire
                 let reply = try await damaged.get(sample.layerPath)
                 #expect(Digest.of(reply.body) == sample.layer.digest)
             }
-            for holder in holders { await holder.peers.links.setHandler { _, _, stream in stream.reset() } }
+            for holder in holders {
+                await holder.peers.links.setHandler { [server = holder.server] service, peer, stream in
+                    guard service == PeerService.replicatedMaps.name else { return stream.reset() }
+                    await server.serve(service, from: peer, stream)
+                }
+            }
             #expect(try await puller.get(sample.layerPath).failure == "404 BLOB_UNKNOWN")
             #expect(try await puller.get("team/app/manifests/1").failure == "404 MANIFEST_UNKNOWN")
+        }
+    }
+
+    @Test func `without a quorum, a tag is refused and a known digest is served`() async throws {
+        try await Self.pullingThroughThirdNode { puller, sample, holders, _ in
+            for holder in holders {
+                await holder.peers.links.setHandler { [server = holder.server] service, peer, stream in
+                    guard service != PeerService.replicatedMaps.name else { return stream.reset() }
+                    await server.serve(service, from: peer, stream)
+                }
+            }
+            async let tagged = puller.get("team/app/manifests/1").failure
+            async let unknown = puller.get("team/app/blobs/\(Digest.of([1]))").failure
+            #expect(try await puller.get("team/app/manifests/\(sample.root.digest)").head.status == 200)
+            let failures = try await [tagged, unknown]
+            #expect(failures == ["503 UNAVAILABLE", "503 UNAVAILABLE"])
         }
     }
 }

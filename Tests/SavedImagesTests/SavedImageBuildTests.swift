@@ -96,8 +96,8 @@ import Testing
             try await Self.build(
                 "echo app > /o", from: Self.host + "/base:1", exporting: Self.saving("app:1"), at: 1, cluster)
             let index = cluster.nodes[0].savedImages
-            let base = try #require(await index.image(in: "base", tagged: "1", for: .root))
-            let app = try #require(await index.image(in: "app", tagged: "1", for: .root))
+            let base = try #require(try await index.image(in: "base", tagged: "1", for: .root))
+            let app = try #require(try await index.image(in: "app", tagged: "1", for: .root))
             let layers = base.blobs.filter { $0.mediaType.hasSuffix("zstd") }
             #expect(!layers.isEmpty && Set(layers).isSubset(of: app.blobs))
         }
@@ -125,7 +125,7 @@ import Testing
             _ = try await handle.run(exporting: result)
 
             let other = cluster.nodes[1]
-            let image = try #require(await other.savedImages.image(in: "app", tagged: "1", for: .root))
+            let image = try #require(try await other.savedImages.image(in: "app", tagged: "1", for: .root))
             func read<Document: Decodable>(_ blob: Descriptor, as type: Document.Type) throws -> Document {
                 try JSONDecoder().decode(type, from: Data(other.stores.blobs.read(blob.digest)))
             }
@@ -305,7 +305,7 @@ import Testing
         try await Self.withCluster(1) { cluster in
             let node = cluster.nodes[0]
             try await Self.build("echo one > /o", exporting: Self.saving("base:1"), cluster)
-            var base = try #require(await node.savedImages.image(in: "base", tagged: "1", for: .root))
+            var base = try #require(try await node.savedImages.image(in: "base", tagged: "1", for: .root))
             let text = String(decoding: try node.stores.blobs.read(base.root.digest), as: UTF8.self)
             let forged = Array(
                 text.replacingOccurrences(of: "\"size\": \(base.blobs[0].size)", with: "\"size\": 1").utf8)

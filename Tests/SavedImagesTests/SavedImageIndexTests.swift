@@ -34,8 +34,8 @@ struct SavedImageIndexTests {
             created: 0, expires: 0)
     }
 
-    private static func found(at node: Node) async -> SavedImage? {
-        await node.savedImages.image(in: "app", tagged: "1", for: .root)
+    private static func found(at node: Node) async throws -> SavedImage? {
+        try await node.savedImages.image(in: "app", tagged: "1", for: .root)
     }
 
     private static func holds(_ image: SavedImage, _ node: Node) -> Bool {
@@ -50,7 +50,7 @@ struct SavedImageIndexTests {
                 let image = try Self.image(manifest, "layer", at: first)
                 #expect(try await first.savedImages.save([image]).isEmpty)
                 for node in cluster.nodes {
-                    let found = try #require(await Self.found(at: node))
+                    let found = try #require(try await Self.found(at: node))
                     #expect(found.root == image.root)
                     holders.insert(found.holders)
                 }
@@ -75,9 +75,9 @@ struct SavedImageIndexTests {
                 group.cancelAll()
                 group.addTask { _ = try? await node.savedImages.save([image]) }
             }
-            #expect(await Self.found(at: node) == nil)
+            #expect(try await Self.found(at: node) == nil)
             _ = try await node.savedImages.save([image])
-            #expect(await Self.found(at: node)?.root == image.root)
+            #expect(try await Self.found(at: node)?.root == image.root)
         }
     }
 
@@ -91,7 +91,7 @@ struct SavedImageIndexTests {
             await first.stop(leaving: true)
             let rest = cluster.nodes.dropFirst()
             try await TestCluster.wait("the others hold it") {
-                await Self.found(at: cluster.nodes[1])?.holders.sorted() == rest.map(\.selfID).sorted()
+                try await Self.found(at: cluster.nodes[1])?.holders.sorted() == rest.map(\.selfID).sorted()
             }
             #expect(rest.allSatisfy { Self.holds(image, $0) })
         }
@@ -107,7 +107,7 @@ struct SavedImageIndexTests {
             (settings.cluster.join, settings.process.randomSeed) = ([first.peerAddress], 1)
             let node = try await Node(settings, logger: first.logger)
             let running = Task { try await node.run() }
-            #expect(await Self.found(at: node)?.root == image.root)
+            #expect(try await Self.found(at: node)?.root == image.root)
             running.cancel()
             _ = await running.result
             await node.stop(leaving: false)
@@ -117,14 +117,14 @@ struct SavedImageIndexTests {
     @Test func `a node that missed a save gets it before the next round of anti-entropy`() async throws {
         try await TestCluster.with(2) { cluster in
             let (near, far, began) = (cluster.nodes[0], cluster.nodes[1], ContinuousClock.now)
-            for node in cluster.nodes { _ = await Self.found(at: node) }
+            for node in cluster.nodes { _ = try await Self.found(at: node) }
             await far.peers.links.setHandler { _, _, stream in stream.reset() }
             let warnings = try await near.savedImages.save([try Self.image("manifest", at: near)])
             #expect(warnings.contains { $0.contains("did not confirm the save") })
             await far.peers.links.setHandler { [server = far.server] service, peer, stream in
                 await server.serve(service, from: peer, stream)
             }
-            try await TestCluster.wait("it has the image") { await Self.found(at: far) != nil }
+            try await TestCluster.wait("it has the image") { try await Self.found(at: far) != nil }
             #expect(ContinuousClock.now - began < .seconds(12))
         }
     }
@@ -168,13 +168,13 @@ struct SavedImageIndexTests {
             let error = await #expect(throws: BuildError.self) { try await node.savedImages.save([second]) }
             #expect(error?.description.contains("--saved-image-quota") == true)
             try await TestCluster.wait("it has expired") { !node.stores.blobs.isPinned(first.root.digest) }
-            #expect(await Self.found(at: node) == nil)
+            #expect(try await Self.found(at: node) == nil)
             _ = try await node.savedImages.save([second])
 
             let missing = try Self.image("x", at: node)
             try node.stores.blobs.delete(missing.root.digest)
             await #expect(throws: BuildError.self) { try await node.savedImages.save([missing]) }
-            #expect(await Self.found(at: node) == nil)
+            #expect(try await Self.found(at: node) == nil)
         }
     }
 
@@ -214,7 +214,7 @@ struct SavedImageIndexTests {
             let image = try Self.image("manifest", "layer", at: node)
             try Data("LAYER".utf8).write(to: URL(fileURLWithPath: node.stores.blobs.path(of: image.blobs[1].digest)))
             await #expect(throws: BuildError.self) { try await node.savedImages.save([image]) }
-            #expect(await Self.found(at: node) == nil)
+            #expect(try await Self.found(at: node) == nil)
         }
     }
 

@@ -58,40 +58,44 @@ package struct DistributionRoutes: Sendable {
         switch route {
         case .base: return Self.response(.bytes(Array("{}".utf8)))
         case .taggedManifest(let name, let tag):
-            guard let image = await index.image(in: name, tagged: tag, for: reader) else {
+            guard let image = try await index.image(in: name, tagged: tag, for: reader) else {
                 throw DistributionError(.manifestUnknown, Self.missing, "\(name):\(tag)")
             }
             return try await content(image.root, of: image, isManifest: true, request)
         case .manifest(let name, let digest):
-            guard let (blob, image) = await find(digest, in: name, for: reader), Self.isManifest(blob) else {
+            guard let (blob, image) = try await find(digest, in: name, for: reader), Self.isManifest(blob) else {
                 throw DistributionError(.manifestUnknown, Self.missing, request.path)
             }
             return try await content(blob, of: image, isManifest: true, request)
         case .blob(let name, let digest):
-            guard let (blob, image) = await find(digest, in: name, for: reader) else {
+            guard let (blob, image) = try await find(digest, in: name, for: reader) else {
                 throw DistributionError(.blobUnknown, Self.missing, request.path)
             }
             return try await content(blob, of: image, isManifest: false, request)
         case .tags(let name, let page):
-            let images = await index.images(in: name, for: reader)
+            let images = try await index.images(in: name, for: reader, within: SavedImageStore.quorumTimeout)
             guard !images.isEmpty else { throw DistributionError(.nameUnknown, Self.missing, name) }
             let (tags, next) = page.select(from: images.compactMap(\.tag))
             var response = Self.response(.bytes(JSONValue(["name": name, "tags": tags]).compact))
             response.headers["Link"] = next.map { Self.link(request.path, "n=\(tags.count)&last=\($0)") }
             return response
         case .referrers(let name, let subject, let type, let page):
-            let images = await images(in: name, containing: subject, for: reader)
+            let images = try await images(in: name, containing: subject, for: reader)
             return try await referrers(of: subject, in: images, type: type, after: page.last, path: request.path)
         }
     }
 
-    private func images(in name: String, containing digest: Digest?, for reader: CacheScope) async -> [SavedImage] {
+    private func images(
+        in name: String, containing digest: Digest?, for reader: CacheScope
+    ) async throws -> [SavedImage] {
         guard let digest else { return [] }
-        return await index.images(in: name, containing: digest, for: reader)
+        return try await index.images(in: name, containing: digest, for: reader)
     }
 
-    private func find(_ digest: Digest?, in name: String, for reader: CacheScope) async -> (Descriptor, SavedImage)? {
-        guard let image = await images(in: name, containing: digest, for: reader).first else { return nil }
+    private func find(
+        _ digest: Digest?, in name: String, for reader: CacheScope
+    ) async throws -> (Descriptor, SavedImage)? {
+        guard let image = try await images(in: name, containing: digest, for: reader).first else { return nil }
         return image.blobs.first { $0.digest == digest }.map { ($0, image) }
     }
 

@@ -29,7 +29,7 @@ package final class SavedImageService: NodeComponent {
 
     /// The longest time between two rounds of expiry and repair.
     private static let maintenanceInterval = Duration.seconds(15)
-    /// The time for which a list waits for the witnesses; the dashboard must not hang.
+    /// The time for which a list, or a pull of a known digest, waits for the witnesses; the dashboard must not hang.
     private static let listTimeout = Duration.seconds(2)
 
     package let settings: SavedImageSettings
@@ -171,17 +171,31 @@ private actor ImageHandover: DrainReplicator {
 }
 
 extension SavedImageService: SavedImageIndex {
-    package func image(in repository: String, tagged tag: String, for reader: CacheScope) async -> SavedImage? {
-        await images(in: repository, for: reader).first { $0.tag == tag }
+    package func image(in repository: String, tagged tag: String, for reader: CacheScope) async throws -> SavedImage? {
+        try await images(in: repository, for: reader, within: SavedImageStore.quorumTimeout).first { $0.tag == tag }
     }
 
-    package func images(in repository: String, containing digest: Digest, for reader: CacheScope) async -> [SavedImage]
-    {
-        await images(in: repository, for: reader).filter { $0.blobs.contains { $0.digest == digest } }
+    package func images(
+        in repository: String, containing digest: Digest, for reader: CacheScope
+    ) async throws -> [SavedImage] {
+        func known() -> [SavedImage] {
+            store.table.images(in: repository, for: reader, scopes, at: UnixTime.seconds)
+                .filter { $0.blobs.contains { $0.digest == digest } }
+        }
+        if known().isEmpty {
+            try await store.catchUp(within: SavedImageStore.quorumTimeout)
+        } else {
+            // The content of a digest cannot be stale, but the image may have been removed.
+            _ = await store.currentTable(within: Self.listTimeout)
+        }
+        return known()
     }
 
-    package func images(in repository: String, for reader: CacheScope) async -> [SavedImage] {
-        await store.currentTable().images(in: repository, for: reader, scopes, at: UnixTime.seconds)
+    package func images(
+        in repository: String, for reader: CacheScope, within limit: Duration
+    ) async throws -> [SavedImage] {
+        try await store.catchUp(within: limit)
+        return store.table.images(in: repository, for: reader, scopes, at: UnixTime.seconds)
     }
 
     package func restrictedImages(in repository: String, for reader: CacheScope) async -> [SavedImage] {

@@ -83,6 +83,15 @@ struct SavedImageStore: Sendable {
     /// This node's entries, which may lack the saves and removals of the last minutes.
     var table: SavedImageTable { index.table }
 
+    /// Gets every save and removal that has returned; throws `BuildError` if too few witnesses respond in time.
+    func catchUp(within limit: Duration) async throws {
+        guard await !index.catchUp(within: limit) else { return }
+        try Task.checkCancellation()
+        throw BuildError(
+            "too few nodes respond to tell which saved images are the latest; try again, or check the connections "
+                + "with `peerbuild doctor`")
+    }
+
     /// Returns the entries with every save and removal that has returned, unless too few witnesses respond in time.
     func currentTable(within limit: Duration = quorumTimeout) async -> SavedImageTable {
         if await !index.catchUp(within: limit), !Task.isCancelled {

@@ -90,7 +90,8 @@ import Testing
         /// Whether `/v2/` serves a saved image of `main` to a child.
         func serves(_ name: String) async throws -> Bool {
             let child = try #require(CacheScope("main/guest"))
-            return await !cluster.nodes[0].savedImages.images(in: name.lowercased(), for: child).isEmpty
+            let index = cluster.nodes[0].savedImages
+            return try await !index.images(in: name.lowercased(), for: child, within: .seconds(30)).isEmpty
         }
     }
 

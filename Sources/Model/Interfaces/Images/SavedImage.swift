@@ -63,20 +63,26 @@ package struct SavedImage: Hashable, Sendable {
 /// if the ancestor also shares its secret results. Of equal tags, that of the nearest scope hides the others.
 package protocol SavedImageIndex: Sendable {
     /// Returns the image that has a tag; it reflects every save and removal that has returned.
-    func image(in repository: String, tagged tag: String, for reader: CacheScope) async -> SavedImage?
+    ///
+    /// - Throws: `BuildError` if too few nodes respond to be sure of that.
+    func image(in repository: String, tagged tag: String, for reader: CacheScope) async throws -> SavedImage?
 
     /// Returns the images of a repository that contain a manifest or a blob.
-    func images(in repository: String, containing digest: Digest, for reader: CacheScope) async -> [SavedImage]
+    ///
+    /// - Throws: `BuildError` if too few nodes respond, and this node knows no such image.
+    func images(in repository: String, containing digest: Digest, for reader: CacheScope) async throws -> [SavedImage]
 
     /// Returns all images of a repository, with and without tags.
-    func images(in repository: String, for reader: CacheScope) async -> [SavedImage]
+    ///
+    /// - Throws: `BuildError` if too few nodes respond within `limit`.
+    func images(in repository: String, for reader: CacheScope, within limit: Duration) async throws -> [SavedImage]
 
     /// Returns the further images of a repository that the reader may use if it has access to their `privateImages`.
     ///
     /// They are as recent as the last other read, which asks other nodes.
     func restrictedImages(in repository: String, for reader: CacheScope) async -> [SavedImage]
 
-    /// Returns the images of a scope and of its descendants, newest first.
+    /// Returns the images of a scope and of its descendants, newest first; this node's if too few nodes respond.
     func images(below scope: CacheScope) async -> [SavedImage]
 
     /// Removes images, each with its tag, on all nodes.

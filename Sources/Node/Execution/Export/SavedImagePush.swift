@@ -92,7 +92,7 @@ package struct SavedImagePush: Sendable {
     func serve(_ message: Peerbuild_Peer_V1_ImagePushRequest, on stream: any PeerStream) async throws {
         let (scope, digest) = (try PeerMessage.scope(message.scope), try PeerMessage.digest(message.digest))
         try await stream.respond(for: "", span: "push a saved image from a holder") { progress in
-            let images = await index.images(in: message.repository, containing: digest, for: scope)
+            let images = try await index.images(in: message.repository, containing: digest, for: scope)
             guard let image = images.first(where: { $0.root.digest == digest }) else {
                 throw BuildError("it does not know the image")
             }

@@ -10,6 +10,9 @@ package final class SavedImageClient: Sendable {
         settings: SavedImageSettings, images: any SavedImageIndex & SavedImageWriter, reader: any SavedBlobReader
     )
 
+    /// Longer than gossip takes to declare frozen witnesses dead, which brings others in their place.
+    private static let indexTimeout = Duration.seconds(40)
+
     /// The host of the references that builds print.
     package let pullHost: String
     private let services: Services?
@@ -45,9 +48,15 @@ package final class SavedImageClient: Sendable {
         guard isOwn(host: reference.host) else { return nil }
         let services = try available()
         let (repository, scope, session) = (reference.repository, credentials.scope, credentials.session)
-        let readable = await services.images.images(in: repository, for: scope)
-        let restricted = scope.isRoot ? [] : await services.images.restrictedImages(in: repository, for: scope)
         var resolved = reference.digest ?? resolutions.withLock { $0[session, reference] }
+        let readable: [SavedImage]
+        if let resolved, let found = try? await services.images.images(in: repository, containing: resolved, for: scope)
+        {
+            readable = found
+        } else {
+            readable = try await services.images.images(in: repository, for: scope, within: Self.indexTimeout)
+        }
+        let restricted = scope.isRoot ? [] : await services.images.restrictedImages(in: repository, for: scope)
         if resolved == nil, let tag = reference.tag, let image = (readable + restricted).first(where: { $0.tag == tag })
         {
             resolved = resolutions.withLock {
