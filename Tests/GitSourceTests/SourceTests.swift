@@ -6,6 +6,7 @@ import OCI
 import Processes
 import RegistryFixtures
 import Snapshots
+import Synchronization
 import Testing
 
 @testable import GitSource
@@ -13,9 +14,9 @@ import Testing
 /// Real repositories, read by git over loopback.
 @Suite(.timeLimit(.minutes(2))) struct SourceTests {
     private final class Session: StepSession {
-        let secrets: [String: String]
-        init(_ secrets: [String: String] = [:]) { self.secrets = secrets }
-        func secret(_ id: String) async throws -> [UInt8]? { secrets[id].map { Array($0.utf8) } }
+        let secrets: Mutex<[String: String]>
+        init(_ secrets: [String: String] = [:]) { self.secrets = Mutex(secrets) }
+        func secret(_ id: String) async throws -> [UInt8]? { secrets.withLock { $0[id] }.map { Array($0.utf8) } }
         func credentials(forHost host: String) async throws -> RegistryCredentials? { nil }
         func connectSSHAgent(_ id: String) async throws -> any ByteDuplex { throw GitError.noSSHAgent(id) }
         func hasSSHAgent(_ id: String) async throws -> Bool { false }
@@ -137,6 +138,21 @@ import Testing
         }
     }
 
+    @Test func `a repository stays private when the secret that resolved it is removed`() async throws {
+        try await Self.with(admits: { $0.header("Authorization") != nil }) { node, repository in
+            try repository.commit(["note": "private"])
+            let request = try GitRequest(
+                identifier: repository.identifier,
+                attributes: ["git.fullurl": repository.url, "git.authtokensecret": "token"])
+            let session = Session(["token": "a"])
+            _ = try await node.source.resolve(request, context: OperationContext(session: session))
+            session.secrets.withLock { $0 = [:] }
+            let revision = try await node.source.identify(request, context: OperationContext(session: session))
+            #expect(!revision.isResolvedAnonymously)
+            #expect(await !node.source.isPublic(request.remote, for: nil))
+        }
+    }
+
     @Test func `a checkout with possibly private submodules is shared only with equal credentials`() async throws {
         try await Self.with { node, repository in
             let first = try repository.commit([".gitmodules": "[submodule \"s\"]\n\tpath = s\n\turl = ../s.git\n"])
@@ -180,6 +196,8 @@ import Testing
             let session = Session(["token": "a"])
             let revision = try await node.source.identify(request, context: OperationContext(session: session))
             #expect(anonymous.object == commit && revision.object == commit)
+            #expect(anonymous.isResolvedAnonymously && anonymous.needsAnonymousCheckout)
+            #expect(!revision.isResolvedAnonymously && !revision.needsAnonymousCheckout)
         }
     }
 

@@ -68,6 +68,21 @@ import Testing
         }
     }
 
+    @Test func `a response without a body does not make a private download public`() async throws {
+        try await Self.withSource { request in
+            if request.header("Authorization") != nil { return Self.file }
+            return LoopbackHTTPServer.Response(request.method == "GET" ? 304 : 405)
+        } _: { server, _, source in
+            let (url, attributes) = ("http://\(server.host)/file", try HTTPAttributes(attributes: [:]))
+            let host = try #require(URL(string: url)?.host)
+            for secrets in [["HTTP_AUTH_TOKEN_" + host: "token"], [:]] {
+                let context = OperationContext(session: AuthenticatedSession(secrets: secrets))
+                let found = try await source.identify(url, attributes: attributes, context: context, sessions: [])
+                #expect(found.hadCredentials)
+            }
+        }
+    }
+
     /// BuildKit 0.32 revalidates by ETag only.
     @Test func `a file without an ETag is downloaded again, whatever its time`() async throws {
         try await Self.withSource { request in

@@ -23,6 +23,8 @@ struct GitAuthentication: Sendable {
     let bundlePath: String?
     let limits: HTTPLimits
     var memory: @Sendable () -> SupervisedProgram.MemoryLimit? = { nil }
+    /// The `Authorization` header, which `readHeader` sets.
+    var header: String?
 
     /// Runs `body` with an authenticated git; the known hosts file is written to `directory`.
     func use<Value: Sendable>(
@@ -49,7 +51,7 @@ struct GitAuthentication: Sendable {
         {
             throw GitError.stopped(action: "fetch remote", remote: request.remote.shownURL, why: refusal)
         }
-        if request.remote.isHTTP, let header = try await header() {
+        if let header {
             program.settings.append(("http.\(request.remote.tokenScope).extraHeader", "Authorization: " + header))
         }
         if let userInfo = request.remote.userInfo {
@@ -94,32 +96,35 @@ struct GitAuthentication: Sendable {
     }
 
     /// The `credentialsHash` of clients without credentials.
-    static let anonymous = "nobody"
+    private static let anonymous = "nobody"
+
+    var isAnonymous: Bool { credentialsHash() == Self.anonymous }
 
     /// Returns a value that is equal only for equal credentials.
-    func credentialsHash() async throws -> String {
+    func credentialsHash() -> String {
         // Only the server knows what an SSH agent's keys may read.
         guard request.sshAgent == nil else { return UUID().uuidString }
         guard bundlePath == nil, request.remote.isHTTP else { return Self.anonymous }
-        let secrets = [request.remote.userInfo, try await header()].map { $0 ?? "" }
+        let secrets = [request.remote.userInfo, header].map { $0 ?? "" }
         return secrets == ["", ""] ? Self.anonymous : Digest.of(secrets.joined(separator: "\n").utf8).hex
     }
 
-    /// Builds the `Authorization` header.
+    /// Builds the `Authorization` header from the client's secrets, which may differ at each call.
     ///
     /// Host-specific secrets take precedence, and a header precedes a token.
-    private func header() async throws -> String? {
-        guard let session else { return nil }
+    mutating func readHeader() async throws {
+        guard let session, bundlePath == nil, request.remote.isHTTP else { return }
         for suffix in ["." + request.remote.host, ""] {
-            if let name = request.headerSecret, let header = try await session.secret(name + suffix) {
-                return try Self.plain(header, name + suffix)
+            if let name = request.headerSecret, let secret = try await session.secret(name + suffix) {
+                header = try Self.plain(secret, name + suffix)
+                return
             }
             if let name = request.tokenSecret, let token = try await session.secret(name + suffix) {
                 let userInfo = "x-access-token:" + (try Self.plain(token, name + suffix))
-                return "basic " + Data(userInfo.utf8).base64EncodedString()
+                header = "basic " + Data(userInfo.utf8).base64EncodedString()
+                return
             }
         }
-        return nil
     }
 
     /// Converts a secret to a single line; secret files often end with a newline.

@@ -8,6 +8,10 @@ package struct GitRevision: Sendable, Hashable {
     package var commit: String?
     /// The clients that may share the submodules' files; nil if there are no submodules or they are skipped.
     package internal(set) var submoduleScope: String?
+    /// Whether the request that resolved the ref had no credentials, which shows that the repository is public.
+    package internal(set) var isResolvedAnonymously = false
+    /// Whether the checkout must use no credentials: its submodules are unchecked, and all clients share its key.
+    package internal(set) var needsAnonymousCheckout = false
 
     package init(ref: String, object: String, commit: String? = nil) {
         self.ref = ref

@@ -23,6 +23,10 @@ package final class GitSource: Sendable {
         var url: [UInt8]
         var ref: String
         var bundle: GitBundle?
+
+        init(_ request: GitRequest) {
+            (url, ref, bundle) = (Array(request.remote.url.utf8), request.pinned ?? request.ref, request.bundle)
+        }
     }
 
     private let snapshots: SnapshotStore
@@ -81,14 +85,15 @@ package final class GitSource: Sendable {
         _ request: GitRequest, context: OperationContext, sessions: [any StepSession] = []
     ) async throws -> GitRevision {
         let sessions = sessions.isEmpty ? [context.session].compactMap(\.self) : sessions
-        let query = RefQuery(
-            url: Array(request.remote.url.utf8), ref: request.pinned ?? request.ref, bundle: request.bundle)
+        let query = RefQuery(request)
         let known = sessionCache.withLock { $0[anyOf: sessions, query] }
         var revision: GitRevision
         if let known, (try? known.check(request.checksum)) != nil {
             revision = known
         } else {
-            revision = try await lookUp(request, context)
+            let authentication = try await self.authentication(request, context)
+            revision = try await lookUp(authentication)
+            revision.isResolvedAnonymously = authentication.isAnonymous
             try revision.check(request.checksum)
         }
         sessionCache.withLock { [revision] in $0[anyOf: sessions, query] = revision }
@@ -102,50 +107,52 @@ package final class GitSource: Sendable {
         return revision
     }
 
-    private func lookUp(_ request: GitRequest, _ context: OperationContext) async throws -> GitRevision {
+    /// Returns what a request has resolved to in a session, if anything.
+    package func knownRevision(of request: GitRequest, in session: (any StepSession)?) -> GitRevision? {
+        sessionCache.withLock { $0[session, RefQuery(request)] }
+    }
+
+    private func lookUp(_ authentication: GitAuthentication) async throws -> GitRevision {
+        let request = authentication.request
         if let pinned = request.pinned {
-            guard try await hasRefs(request, context) else {
+            guard try await hasRefs(authentication) else {
                 throw GitError.unknownRef(pinned, remote: request.remote.shownURL)
             }
             return GitRevision(ref: pinned, object: pinned)
         }
         let ref = request.ref.isEmpty ? "HEAD" : request.ref
         let patterns = ref == "HEAD" ? [ref] : [ref, ref + "^{}"]
-        let listing = try await list(patterns, request, context)
+        let listing = try await list(patterns, authentication)
         return try GitRevision(listing: String(decoding: listing, as: UTF8.self), request: request)
     }
 
     /// Whether the remote lists a ref; git takes some error pages with status 200 for an empty repository.
-    private func hasRefs(_ request: GitRequest, _ context: OperationContext) async throws -> Bool {
-        if try await !list(["HEAD"], request, context).isEmpty || request.bundle != nil { return true }
+    private func hasRefs(_ authentication: GitAuthentication) async throws -> Bool {
+        if try await !list(["HEAD"], authentication).isEmpty || authentication.request.bundle != nil { return true }
         // The list of all refs can exceed the limit of git's output.
-        if try await !list(["refs/heads/*"], request, context).isEmpty { return true }
-        return try await !list([], request, context).isEmpty
+        if try await !list(["refs/heads/*"], authentication).isEmpty { return true }
+        return try await !list([], authentication).isEmpty
     }
 
-    private func list(_ patterns: [String], _ request: GitRequest, _ context: OperationContext) async throws -> [UInt8]
-    {
+    private func list(_ patterns: [String], _ authentication: GitAuthentication) async throws -> [UInt8] {
         try await store.withScratch { scratch in
-            try await userInfo(request, context).use(in: scratch) { program in
+            try await authentication.use(in: scratch) { program in
                 var program = program
                 // Ignore the configuration of any repository that contains this directory.
                 program.environment.append("GIT_CEILING_DIRECTORIES=\(scratch)/..")
                 return try await program.forRemote.run(
                     ["ls-remote", "--symref", GitCLI.remoteName] + patterns, in: scratch,
-                    .query("fetch remote", request.remote))
+                    .query("fetch remote", authentication.request.remote))
             }
         }
     }
 
-    /// Whether a client without credentials may read `remote`, which is that of a request or one of its submodules.
-    ///
-    /// The server is queried only if the context's client has credentials.
-    package func isPublic(_ remote: GitRemote, of request: GitRequest, context: OperationContext) async -> Bool {
-        if (try? await userInfo(request, context).credentialsHash()) == GitAuthentication.anonymous { return true }
+    /// Asks the server whether a client without credentials may read `remote`.
+    package func isPublic(_ remote: GitRemote, for build: BuildIdentity?) async -> Bool {
         guard remote.scheme != "ssh",
             let anonymous = try? GitRequest(identifier: "", attributes: ["git.fullurl": remote.shownURL])
         else { return false }
-        return (try? await hasRefs(anonymous, OperationContext(build: context.build))) == true
+        return (try? await hasRefs(authentication(anonymous, OperationContext(build: build)))) == true
     }
 
     /// Returns the submodules, also nested ones, that `identify` has read with a client's credentials.
@@ -173,8 +180,10 @@ package final class GitSource: Sendable {
         guard !request.skipsSubmodules, !request.makesBundle else { return revision }
         let place = CommitLocation(remote: request.remote, object: revision.object)
         guard submodules[place]?.isEmpty != true else { return revision }
+        let authentication = try await self.authentication(request, context)
         // An anonymous checkout contains only public files, so all clients can share it.
-        guard try await userInfo(request, context).credentialsHash() != GitAuthentication.anonymous else {
+        guard !authentication.isAnonymous else {
+            revision.needsAnonymousCheckout = true
             return revision
         }
         let sessions = sessions.isEmpty ? [context.session].compactMap(\.self) : sessions
@@ -182,22 +191,24 @@ package final class GitSource: Sendable {
             revision.submoduleScope = known
             return revision
         }
-        switch try await checkSubmodules(place, revision, request, context) {
+        switch try await checkSubmodules(place, revision, authentication, context) {
         case .none: return revision
         case .readable: revision.submoduleScope = Self.readableSubmodules
-        case .unknown: revision.submoduleScope = try await userInfo(request, context).credentialsHash()
+        case .unknown: revision.submoduleScope = authentication.credentialsHash()
         }
         submoduleScope.withLock { [revision] in $0[anyOf: sessions, place] = revision.submoduleScope }
         return revision
     }
 
     private func checkSubmodules(
-        _ place: CommitLocation, _ revision: GitRevision, _ request: GitRequest, _ context: OperationContext
+        _ place: CommitLocation, _ revision: GitRevision, _ authentication: GitAuthentication,
+        _ context: OperationContext
     ) async throws -> SubmoduleAccessCheck.Outcome {
+        let request = authentication.request
         let checkSubmodules = { @Sendable [store, submodules] in
             try await WaitNotice.during("reading the submodules of \(request.remote.shownURL)", context.progress) { _ in
                 try await store.withScratch { scratch in
-                    try await self.userInfo(request, context).use(in: scratch) { program in
+                    try await authentication.use(in: scratch) { program in
                         let check = SubmoduleAccessCheck(program: program, scratch: scratch, cache: submodules)
                         return try await withDiskShare(of: [scratch]) { try await check.run(on: place) }
                     }
@@ -276,7 +287,7 @@ package final class GitSource: Sendable {
         // A bundle gets its own repository: it proves no access to the remote's cached objects.
         let kind = GitFetch.objectFormat(of: revision.object) + (request.bundle.map { " \($0.digest)" } ?? "")
         return try await store.withScratch { scratch in
-            try await userInfo(request, context).use(in: scratch) { [store] program in
+            try await authentication(request, context).use(in: scratch) { [store] program in
                 let program = program.logging(to: context)
                 let need = RepositoryStore.FetchRequest(
                     remote: request.remote, kind: kind, scope: context.scope,
@@ -293,11 +304,14 @@ package final class GitSource: Sendable {
         }
     }
 
-    private func userInfo(_ request: GitRequest, _ context: OperationContext) -> GitAuthentication {
-        GitAuthentication(
+    /// Reads the client's credentials; whatever is concluded from a request must use the same value as that request.
+    private func authentication(_ request: GitRequest, _ context: OperationContext) async throws -> GitAuthentication {
+        var authentication = GitAuthentication(
             request: request, session: context.session, forwardAgent: forwardAgent,
             bundlePath: request.bundle.map { blobPath($0.digest) }, limits: limits(context.build),
             memory: { [memory, scope = context.scope] in memory(scope) })
+        try await authentication.readHeader()
+        return authentication
     }
 }
 

@@ -4,6 +4,7 @@ internal import Cluster
 internal import ClusterCache
 internal import ClusterModel
 internal import Execution
+internal import GitSource
 internal import Gossip
 internal import Interfaces
 internal import LLB
@@ -27,12 +28,19 @@ extension SolverShell {
         build.priority = sharers.map(\.identity.priority).max() ?? .normal
         build.expiry = solver.expiry(of: id)
         let widest = sharers.max { $0.limits.stepsMax ?? .max < $1.limits.stepsMax ?? .max } ?? client
+        var operation = pinned.operation
+        if revision?.needsAnonymousCheckout == true {
+            // A secret may have appeared since the key was derived, or a build that has one may have joined.
+            for name in ["git.authheadersecret", "git.authtokensecret"] { operation.source.attrs[name] = nil }
+        }
         var step = StepRequest(
-            requester: .vertex(id), build: build, coordinator: dialer.selfID, operation: pinned.operation,
+            requester: .vertex(id), build: build, coordinator: dialer.selfID, operation: operation,
             resources: vertex.metadata.hasLinuxResources ? vertex.metadata.linuxResources : nil, name: pinned.name,
             key: assignment.key, aliases: assignment.aliases, inputs: assignment.inputs, session: session(of: id),
             ignoresCache: assignment.ignoresCache, isDebuggable: sharers.contains { $0.debugSnapshots.isOpen })
-        (step.lineage, step.reads, step.revision) = (assignment.lineage, assignment.reads, revision)
+        (step.lineage, step.reads) = (assignment.lineage, assignment.reads)
+        // No more than a peer gets.
+        step.revision = revision.map { GitRevision(ref: $0.ref, object: $0.object) }
         await addAccess(of: id, to: &step)
         var work = Dispatcher.Work(
             assignment: assignment, vertex: pinned, step: step,

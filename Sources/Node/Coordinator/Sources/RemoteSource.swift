@@ -89,7 +89,8 @@ extension SourceMetadata {
         let source = resolved.source
         if let commit = resolved.commit {
             let request = try GitRequest(identifier: source.identifier, attributes: source.attrs)
-            return try remoteSources(of: GitRevision(ref: commit.ref, object: commit.object), request, session)
+            let known = repositories.knownRevision(of: request, in: session)
+            return try remoteSources(of: known ?? GitRevision(ref: commit.ref, object: commit.object), request)
         }
         guard let digest = resolved.digest else { return [] }
         if source.isHTTP {
@@ -154,13 +155,11 @@ extension SourceMetadata {
     }
 
     /// Returns the sources of a commit: its repository or bundle, and the submodules that were checked.
-    func remoteSources(
-        of revision: GitRevision, _ request: GitRequest, _ session: (any StepSession)?
-    ) throws -> [RemoteSource] {
-        let context = OperationContext(session: session, build: build)
+    func remoteSources(of revision: GitRevision, _ request: GitRequest) throws -> [RemoteSource] {
         let source = { (remote: GitRemote) in
-            RemoteSource(.git(remote.shownURL)) { [repositories] in
-                await repositories.isPublic(remote, of: request, context: context)
+            RemoteSource(.git(remote.shownURL)) { [repositories, build] in
+                if revision.isResolvedAnonymously, request.bundle == nil, remote == request.remote { return true }
+                return await repositories.isPublic(remote, for: build)
             }
         }
         // A bundle proves no access to the remote that it replaces.

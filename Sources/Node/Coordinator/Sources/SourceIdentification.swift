@@ -297,7 +297,7 @@ extension SourceIdentification {
         do {
             if let source = Self.repository(of: vertex) {
                 let (request, revision) = try await metadata.revision(of: source, session, report)
-                return try metadata.remoteSources(of: revision, request, session).compactMap(\.proof)
+                return try metadata.remoteSources(of: revision, request).compactMap(\.proof)
             }
             guard let source = vertex.source, let name = source.imageName else { return [] }
             let reference = try Reference(parsing: name)
@@ -348,7 +348,7 @@ extension SourceIdentification {
         let key = try Self.key(of: found, source)
         metadata.repositories.cache(found, as: "\(key.scoped(scope))")
         var identity = SourceIdentity(key: key)
-        identity.remoteSources = try metadata.remoteSources(of: found, request, reader.clients)
+        identity.remoteSources = try metadata.remoteSources(of: found, request)
         return identity
     }
 
@@ -370,8 +370,7 @@ extension SourceIdentification {
         {
             revision = found
         }
-        // No more than a peer gets.
-        return revision.map { GitRevision(ref: $0.ref, object: $0.object) }
+        return revision
     }
 }
 

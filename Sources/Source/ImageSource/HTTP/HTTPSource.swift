@@ -223,7 +223,10 @@ package final class HTTPSource: Sendable {
         request.waiting = { text, isOver in context.progress(ProgressStatus(text, action: "waiting", isDone: isOver)) }
         do {
             if let known, try await isUnchanged(known, request, client) { return known }
-            var entry = try await download(request, with: client, known: known, context: context)
+            let (found, isReceived) = try await download(request, with: client, known: known, context: context)
+            // A server may confirm an ETag without checking credentials, so only a body shows what is public.
+            guard isReceived else { return found }
+            var entry = found
             entry.isPublic = authorization == nil
             try cache.store(entry, for: key, in: context.scope)
             if entry.isPublic == true { try cache.store(entry, for: requestKey, in: context.scope) }
@@ -306,7 +309,7 @@ package final class HTTPSource: Sendable {
 
     private func download(
         _ request: HTTPRequest, with client: HTTPClient, known: HTTPSourceCache.Entry?, context: OperationContext
-    ) async throws -> HTTPSourceCache.Entry {
+    ) async throws -> (HTTPSourceCache.Entry, isReceived: Bool) {
         var request = request
         // BuildKit does not send `If-Modified-Since`, which misses a file that is replaced by an older one.
         if let etag = known?.etag { request.set("If-None-Match", etag) }
@@ -317,7 +320,8 @@ package final class HTTPSource: Sendable {
             do {
                 let response = try await client.send(request)
                 if try await backoff.wait(after: response.retryReason, text: text, notice: notice) { continue }
-                return try await store(response, to: request, known: known, context: context)
+                if response.status == 304, let known { return (known, false) }
+                return (try await store(response, to: request, context: context), true)
             } catch let failure as HTTPError {
                 guard try await backoff.wait(after: failure.retryReason, text: text, notice: notice) else {
                     throw failure
@@ -327,9 +331,8 @@ package final class HTTPSource: Sendable {
     }
 
     private func store(
-        _ response: HTTPResponse, to request: HTTPRequest, known: HTTPSourceCache.Entry?, context: OperationContext
+        _ response: HTTPResponse, to request: HTTPRequest, context: OperationContext
     ) async throws -> HTTPSourceCache.Entry {
-        if response.status == 304, let known { return known }
         guard (200..<300).contains(response.status) else {
             throw HTTPSourceError.status(request.url, response.status, response.reason)
         }
