@@ -55,6 +55,15 @@ internal import Testing
             v6.map(\.description) == ["[2001:db8::1]:1234", "[2001:db8::1]:7946", "[fd00::1]:80", "[fd00::1]:7947"])
     }
 
+    @Test func `the router takes only neighbor discovery from a step's link-local address`() {
+        let rules = RouterScripts.routerRules.split(separator: "\n").map { $0.trimmingCharacters(in: .whitespaces) }
+        let accepted = rules.prefix { $0 != "ip6 saddr fe80::/10 drop" }.filter { $0.hasSuffix(" accept") }
+        #expect(
+            accepted == [
+                #"iifname { "uplink", "lo" } accept"#, "icmpv6 type { nd-neighbor-solicit, nd-neighbor-advert } accept",
+            ])
+    }
+
     @Test func `only host-local name servers are replaced`() {
         let file = ResolvConf(
             "# by hand\nnameserver 127.0.0.53\nnameserver 192.0.2.53\nnameserver\t::1\nsearch corp.example\noptions edns0\n"

@@ -94,7 +94,9 @@ struct RouterScripts: Sendable {
             chain arriving {
                 type filter hook prerouting priority raw;
                 iifname { "uplink", "lo" } accept
-                meta l4proto ipv6-icmp accept
+                icmpv6 type { nd-neighbor-solicit, nd-neighbor-advert } accept
+                # Router advertisements come from such addresses, and would let a step change the routes of others.
+                ip6 saddr fe80::/10 drop
                 # A step can send raw packets: with its own address, or they go nowhere.
                 fib saddr . iif oif missing drop
             }
