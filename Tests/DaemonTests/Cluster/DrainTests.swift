@@ -7,6 +7,7 @@ import Interfaces
 import LLB
 import Logging
 import OCI
+import Scheduler
 import Sodium
 import Synchronization
 import Tasks
@@ -22,6 +23,14 @@ import Testing
 /// Draining nodes, and replicating their results.
 @Suite(.serialized, .timeLimit(.minutes(3)))
 struct DrainTests {
+    @Test func `the dashboard's text of an incomplete drain omits the cause`() {
+        let left = DrainRemainder(1, "cache mount", lastError: "marker")
+        let end = DrainFormatter(node: "a", DrainState.Status(), [left])
+        let text = "node a is not drained: it has 1 cache mount without a replica on a node in service"
+        #expect(end.last(after: nil, showsCause: false).text == text)
+        #expect(end.last(after: nil, showsCause: true).text == text + " (marker)")
+    }
+
     /// Builds sequential steps on a node, and returns the file `/o`.
     @discardableResult
     private static func build(_ scripts: [String], at node: Node, _ cluster: TestCluster) async throws -> String {

@@ -71,7 +71,10 @@ final class NodeDrain: Sendable {
         tracker.lastProgress.withLock { $0 = nil }
         let replicators = components.compactMap { $0.drainReplicator() }
         let (status, timedOut) = try await drive(timeout, replicators, onProgress)
-        try await onProgress(remembering(await formatter(status, replicators).last(after: timedOut ? timeout : nil)))
+        let (end, elapsed) = (await formatter(status, replicators), timedOut ? timeout : nil)
+        // Every scope sees the dashboard, and the cause may name a cache mount or a file of another.
+        tracker.lastProgress.withLock { $0 = end.last(after: elapsed, showsCause: false).text }
+        try await onProgress(end.last(after: elapsed, showsCause: true))
     }
 
     private func formatter(_ status: DrainState.Status, _ replicators: [any DrainReplicator]) async -> DrainFormatter {
@@ -183,14 +186,14 @@ struct DrainFormatter {
     /// Returns the final message.
     ///
     /// `timeout` is set if the drain timed out.
-    func last(after timeout: Duration?) -> DrainProgress {
+    func last(after timeout: Duration?, showsCause: Bool) -> DrainProgress {
         guard timeout != nil || !remaining.isEmpty else {
             return DrainProgress(.complete, "node \(node) is drained: \(summary)")
         }
         var text = "node \(node) is not drained" + (timeout.map { " after \($0.components.seconds) s" } ?? "")
         text +=
             remaining.isEmpty ? ": some results may not be replicated" : ": it has " + remaining.joined(separator: ", ")
-        if let lastError { text += " (\(lastError))" }
+        if showsCause, let lastError { text += " (\(lastError))" }
         return DrainProgress(.incomplete, text)
     }
 }
