@@ -245,6 +245,25 @@ import Testing
         }
     }
 
+    @Test func `a result that a frontend has read keeps its mark when its holder is lost`() async throws {
+        try await Self.withTeam { team in
+            let writer = try Self.step("cat /side/marker > /c/f; echo > /o", reading: team.source(.image), mount: "a")
+            try await team.build(writer, in: "main")
+            try await team.build(in: "main", saving: "lost") { handle in
+                let build = try #require(handle as? Build)
+                let read = try await build.load(try Self.step("cat /c/f > /o", mount: "a"))
+                let bytes = try await build.readFile(read, path: "/o", range: nil)
+                let target = try #require(build.graph(of: read)?.target)
+                await build.node.solver.resultLost(target, for: build.id)
+                let text = String(decoding: bytes.dropLast(), as: UTF8.self)
+                return try Self.step("echo \(text) > /c/f; echo > /o", mount: "b")
+            }
+            #expect(try await !team.serves("lost"))
+            #expect(try await team.build(try Self.step(mount: "b"), in: "main").contains("MARK"))
+            #expect(try await !team.build(try Self.step(mount: "b"), in: "main/guest").contains("MARK"))
+        }
+    }
+
     @Test func `the root scope passes on no layer or config that a public image only names`() async throws {
         try await Self.withTeam { team in
             /// Whether a guest reads the cache mount that a build of the root scope has written.

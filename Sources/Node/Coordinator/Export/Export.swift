@@ -114,11 +114,7 @@ struct Export: Sendable {
                     isMultiPlatform: result.isMultiPlatform)
                 if exporter.type == .image {
                     try input.findOwnHosts(node.savedImages.isOwn(host:))
-                    if try ImageDestinations(input).saves {
-                        let (isSecret, images) = await node.solver.savedImageMark(of: build.id)
-                        (input.saving.isSecret, input.saving.privateImages) = (isSecret, images)
-                        input.saving.origins = await origins().encoded
-                    }
+                    try await markIfSaved(&input)
                 }
                 let request = ExportRunner.Request(
                     build: build.request.identity, exporter: exporter, index: index, input: input,
@@ -126,6 +122,14 @@ struct Export: Sendable {
                 return addingPullHost(to: try await place(request, trees, result, progress), progress)
             }
         }
+    }
+
+    /// Gives an image that is saved the access mark and the origins of all that the build has used so far.
+    private func markIfSaved(_ input: inout ExportInput) async throws {
+        guard try ImageDestinations(input).saves else { return }
+        let (isSecret, images) = await node.solver.savedImageMark(of: build.id)
+        (input.saving.isSecret, input.saving.privateImages) = (isSecret, images)
+        input.saving.origins = await origins().encoded
     }
 
     /// The origins of all that the build has used, and the build itself, which chooses the image's name and config.
@@ -187,6 +191,10 @@ struct Export: Sendable {
                 let response = try await export(request, of: trees, by: holders, progress)
             else { throw error }
             return response
+        }
+        // The fetch runs the steps of a lost result again, and they may find other files in their cache mounts.
+        if request.exporter.type == .image, local.input.items.map(\.chain.id) != request.input.items.map(\.chain.id) {
+            try await markIfSaved(&local.input)
         }
         return try await node.exports.runner.run(local, progress: progress)
     }

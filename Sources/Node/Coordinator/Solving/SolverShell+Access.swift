@@ -47,6 +47,8 @@ extension SolverShell {
         private(set) var resolved: [String: RemoteSource] = [:]
         /// The vertices whose files its frontend has read or run; any later step may contain parts of them.
         var readVertices: Set<Digest> = []
+        /// The marks of all results that it has received, by vertex; the solver forgets a result that no node holds.
+        var received: [Digest: AccessMark] = [:]
         /// Whether its frontend or client has had a gateway container, which can read secrets and any cache mount.
         var hasContainer = false
         /// What came with its own request, those to its frontends, and its graphs.
@@ -97,6 +99,12 @@ extension SolverShell {
 
     // MARK: Marks
 
+    /// Keeps the mark of a vertex's result and of its ancestors, for a build that receives that result.
+    func noteReceived(_ vertex: Digest, by build: BuildID) {
+        let mark = lineage(of: vertex, for: build).reduce(AccessMark()) { $0.union(solver.accessMark(of: $1.id)) }
+        clients[build]?.access.received[vertex, default: AccessMark()].formUnion(mark)
+    }
+
     /// Gives a step with cache mounts the mark for its writes, and the proofs for the mounts of ancestor scopes.
     func addAccess(of id: VertexID, to step: inout StepRequest) async {
         guard !step.operation.cacheMounts.isEmpty else { return }
@@ -110,6 +118,7 @@ extension SolverShell {
         for (_, client) in owners(of: id) {
             mark.formUnion(AccessMark(isSecret: client.access.hasContainer))
             mark.formUnion(client.access.requests.mark)
+            for vertex in client.access.readVertices { mark.formUnion(client.access.received[vertex] ?? AccessMark()) }
             sources += client.access.resolved.values
             sources += client.access.requests.sources.values
         }
@@ -127,6 +136,7 @@ extension SolverShell {
         for source in access.resolved.values { all.sources[ObjectIdentifier(source)] = source }
         all.mark.formUnion(AccessMark(isSecret: access.hasContainer || !solver.secretVertices(of: build).isEmpty))
         all.mark.formUnion(runs(of: build).accessMark)
+        for mark in access.received.values { all.mark.formUnion(mark) }
         all.proofs.formUnion(access.proofs)
         all.proofs.formUnion(read.compactMap(\.proof))
         return all

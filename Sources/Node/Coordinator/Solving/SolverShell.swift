@@ -250,6 +250,7 @@ package actor SolverShell: NodeComponent, ResultUser {
         case .follows(let id, let duplicate): broadcaster(of: duplicate).relay(to: broadcaster(of: id))
         case .vertexFailed(let id, let failure): broadcaster(of: id).complete(isCached: false, error: failure.message)
         case .fulfilled(let build, let edge, let tree):
+            noteReceived(edge.vertex, by: build)
             for continuation in waiting[build]?.removeValue(forKey: edge) ?? [] { continuation.resume(returning: tree) }
         case .buildFailed(let build, let id, let failure):
             failRequests(of: build, with: SolveFailure(vertex: id.digest, failure: failure))
