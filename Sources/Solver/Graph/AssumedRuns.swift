@@ -81,10 +81,16 @@ extension LiveVertex {
     }
 }
 
+extension ProxyNetwork {
+    /// Begins the `rules` of a step whose requests a policy session judges, and may send to a URL with credentials.
+    package static let sessionPrefix = "session "
+}
+
 extension Pb_Op {
-    /// Whether it is a step that declares a secret or an SSH agent, even an optional one.
+    /// Whether it is a step that declares a secret or an SSH agent, even an optional one, or uses a policy session.
     package var usesSecrets: Bool {
         guard case .exec(let exec) = op else { return false }
+        if case .judged(let rules) = exec.proxyNetwork, rules.hasPrefix(ProxyNetwork.sessionPrefix) { return true }
         return !exec.secretenv.isEmpty || exec.mounts.contains { $0.mountType == .secret || $0.mountType == .ssh }
     }
 

@@ -2,6 +2,7 @@ import Foundation
 import Interfaces
 import LLB
 import OCI
+import Solver
 import SourcePolicies
 import SwiftProtobuf
 import Synchronization
@@ -157,5 +158,13 @@ struct SourcePolicyEvaluatorTests {
         #expect(
             await Self.failure { try await alone.evaluate(query, []) }?.message.contains("no active session for gone")
                 == true)
+    }
+
+    /// The session may add a token to a URL, and no cache key contains its decisions.
+    @Test(arguments: [false, true])
+    func `a step whose requests a policy session judges is secret`(hasSession: Bool) {
+        let rules: [SourcePolicy.Rule] = [.with { $0.action = .allow }]
+        let policy = hasSession ? Self.policy(rules) { _, _ in .allow } : Self.policy(rules)
+        #expect(Pb_Op.with { $0.exec.proxyNetwork = policy.proxyNetwork }.usesSecrets == hasSession)
     }
 }

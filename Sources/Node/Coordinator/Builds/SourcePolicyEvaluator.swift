@@ -4,6 +4,7 @@ internal import GitSource
 internal import Interfaces
 internal import LLB
 internal import OCI
+internal import Solver
 internal import SourcePolicies
 internal import Tasks
 
@@ -73,7 +74,8 @@ struct SourcePolicyEvaluator: Sendable {
     /// How the steps of a build with these policies use the recording proxy.
     var proxyNetwork: ProxyNetwork {
         let fingerprint = SourcePolicyEngine.fingerprint(of: request.sourcePolicies)
-        return isNeeded([]) ? .judged(rules: Digest.of(Array(fingerprint.utf8)).description) : .recorded
+        let prefix = request.policySession.isEmpty ? "" : ProxyNetwork.sessionPrefix
+        return isNeeded([]) ? .judged(rules: prefix + Digest.of(Array(fingerprint.utf8)).description) : .recorded
     }
 
     /// Judges a request to the recording proxy as an HTTP source; any failure denies it.

@@ -363,12 +363,6 @@ extension Pb_Op {
     var imageReference: Reference? {
         source.imageName.flatMap { try? Reference(parsing: $0) }
     }
-
-    /// Whether it uses the client's secrets or SSH agent.
-    var usesSecrets: Bool {
-        guard case .exec(let exec) = op else { return false }
-        return !exec.secretenv.isEmpty || exec.mounts.contains { $0.mountType == .secret || $0.mountType == .ssh }
-    }
 }
 
 /// The placement constraints of a vertex.
