@@ -101,6 +101,28 @@ import Testing
         try await server.stop()
     }
 
+    @Test(arguments: ["<html>Sign in</html>", #"{"message": "sign in"}"#])
+    func `a login page with status 200 proves no access`(page: String) async throws {
+        let bytes = Array("private".utf8)
+        let isOpen = Mutex(true)
+        let server = try await LoopbackHTTPServer.start { _ in
+            LoopbackHTTPServer.Response(200, body: isOpen.withLock { $0 } ? bytes : Array(page.utf8))
+        }
+        let (blob, reference) = (Digest.of(bytes), try Reference(parsing: "\(server.host)/app:1"))
+        try await ImageFixture.with { node in
+            let receive = {
+                try await node.source.receive(blob, of: reference, credentials: AnonymousCredentials()) { _ in }
+            }
+            try await receive()
+            #expect(await node.source.isPublic(blob: blob, of: reference, in: .root))
+            isOpen.withLock { $0 = false }
+            #expect(await !node.source.isPublic(blob: blob, of: reference, in: .root))
+            #expect(await !node.source.isPublic(reference, in: .root))
+            await #expect(throws: (any Error).self) { try await receive() }
+        }
+        try await server.stop()
+    }
+
     @Test func `a layer with the wrong diff id is rejected, and its blob is kept`() async throws {
         let registry = try await DockerRegistry.start()
         defer { registry.stop() }

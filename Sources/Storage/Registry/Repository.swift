@@ -70,10 +70,19 @@ package final class Repository: Sendable {
         let actual = Digest.of(bytes)
         try Self.check(actual, expecting: digest, target)
         let type = response.header("Content-Type").map(Self.withoutParameters) ?? MediaType.ociManifest
+        // A resolution proves access, and a gateway may answer every request with a login page and status 200.
+        guard digest != nil || (try? JSONDecoder().decode(Versioned.self, from: Data(bytes))) != nil else {
+            throw target.invalid("the response of type \(type) is no manifest; it may be a login page")
+        }
         return (Descriptor(mediaType: type, digest: actual, size: Int64(bytes.count)), bytes)
     }
 
+    /// What every manifest and index has.
+    private struct Versioned: Decodable { var schemaVersion: Int }
+
     /// Returns a blob's descriptor from a HEAD request.
+    ///
+    /// Only the expected size shows that the response is about the blob, and not a login page.
     package func blob(_ digest: Digest) async throws -> Descriptor {
         try await withPullEndpoints(subject: subject(of: digest)) { [self] target in
             let response = try await send("HEAD", "blobs/" + digest.description, to: target)

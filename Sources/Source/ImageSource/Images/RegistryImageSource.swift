@@ -95,9 +95,11 @@ package final class RegistryImageSource: Sendable {
 
     /// Whether the repository has supplied a blob itself, and offers it to a client without any credentials.
     package func isPublic(blob: Digest, of reference: Reference, in scope: CacheScope) async -> Bool {
-        guard loader.index.proofs.contains(.supplied(blob, by: reference.name)) else { return false }
-        return (try? await registry.repository(of: reference, credentials: NoCredentials(scope: scope)).blob(blob))
-            != nil
+        guard loader.index.proofs.contains(.supplied(blob, by: reference.name)),
+            let size = try? loader.content.size(of: blob)
+        else { return false }
+        let anonymous = registry.repository(of: reference, credentials: NoCredentials(scope: scope))
+        return (try? await anonymous.blob(blob))?.size == size
     }
 
     /// Verifies that the repository has supplied all blobs of an image, and pulls those that it has not.
@@ -162,7 +164,9 @@ package final class RegistryImageSource: Sendable {
             let proof = BlobProof.supplied(blob, by: reference.name)
             let wasServed =
                 credentials.scope.isRoot ? await resolutions.hasServed(host, blob) : loader.index.proofs.contains(proof)
-            if wasServed, try await loader.content.hasIntact(blob) { return }
+            if wasServed, (try? loader.content.size(of: blob)) == found.size, try await loader.content.hasIntact(blob) {
+                return
+            }
             try await loader.receive(found, from: RegistryBlobs(access.repository), progress: progress)
             await resolutions.markServed(host, blob)
             if !access.repository.hasUsedForeignCredentials { loader.index.proofs.insert(proof) }
