@@ -67,6 +67,18 @@ internal import Testing
         #expect(table.changes(since: nil)?.lines.count == ItemTable.linesMax)
     }
 
+    @Test(arguments: [2, 1_000]) func `a table that is full of steps still accepts builds`(size: Int) {
+        var table = ItemTable(number: 1)
+        let line = [UInt8](repeating: 65, count: size)
+        var count = 0
+        while table.set(line, for: "@guest s/\(count)/x") { count += 1 }
+        let build = table.set(line, for: "@bank b/late")
+        let step = table.set(line, for: "s/0/late")
+        table.remove("@guest s/0/x")
+        let replacement = table.set(line, for: "s/0/late")
+        #expect(count > 5_000 && build && !step && replacement)
+    }
+
     @Test func `control characters and long text in an item are encoded as one bounded line of JSON`() throws {
         var line = ItemLine("k")
         line.add("name", "\"\\\n\r\t\u{0}</script>" + String(repeating: "ü", count: 1_000))

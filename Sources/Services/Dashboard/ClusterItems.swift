@@ -27,10 +27,15 @@ final class ClusterItems: DashboardStream {
 
     private struct State {
         var tables: [String: ItemTable] = [:]
+        /// The sources whose snapshot is still arriving; viewers get it only when it is complete.
+        var incomplete: Set<String> = []
         var count: UInt64 = 0
         var bytes = 0
 
-        mutating func remove(_ source: String) { bytes -= tables.removeValue(forKey: source)?.bytes ?? 0 }
+        mutating func remove(_ source: String) {
+            bytes -= tables.removeValue(forKey: source)?.bytes ?? 0
+            incomplete.remove(source)
+        }
     }
 
     private let own: LocalItems
@@ -77,7 +82,7 @@ final class ClusterItems: DashboardStream {
                 cursors[source] = nil
                 lines.append(Array("@ \(source) gone".utf8))
             }
-            for (source, table) in state.tables {
+            for (source, table) in state.tables where !state.incomplete.contains(source) {
                 guard let changes = table.changes(since: cursors[source]) else { continue }
                 cursors[source] = table.cursor
                 lines.append(Array("@ \(source) \(changes.isReset ? "whole" : "more")".utf8))
@@ -87,12 +92,14 @@ final class ClusterItems: DashboardStream {
         }
     }
 
-    /// Applies a message of a `watch` stream.
-    ///
-    /// Its first byte is 1 if it resets the source's lines, and otherwise 0.
+    /// Applies a message of a `watch` stream; see `LocalItems.Message`.
     private func merge(_ message: [UInt8], from source: String) {
         state.withLock { state in
-            if message.first == 1 { state.remove(source) }
+            if message.first == LocalItems.Message.snapshotStart {
+                state.remove(source)
+                state.incomplete.insert(source)
+            }
+            if message.first == LocalItems.Message.snapshotEnd { state.incomplete.remove(source) }
             state.count += 1
             var table = state.tables.removeValue(forKey: source) ?? ItemTable(number: state.count)
             let before = table.bytes
@@ -158,7 +165,8 @@ final class ClusterItems: DashboardStream {
         let lines = members.map(Self.line)
         let keys = Set(lines.map(\.key))
         let gone = exchange(&shown, with: keys).subtracting(keys).map { Array("\($0)\t".utf8) }
-        merge([0] + (gone + lines.map(\.bytes)).joined(separator: [UInt8(ascii: "\n")]), from: Self.viewSource)
+        let text = (gone + lines.map(\.bytes)).joined(separator: [UInt8(ascii: "\n")])
+        merge([LocalItems.Message.more] + text, from: Self.viewSource)
     }
 
     private static func line(of member: MemberView) -> ItemLine {

@@ -17,6 +17,14 @@ final class LocalItems: Sendable {
     /// The maximum number of subscribed nodes.
     private static let subscribersMax = 256
 
+    /// The first byte of a message of a `watch` stream, which is followed by lines.
+    enum Message {
+        static let more: UInt8 = 0
+        /// The first part of a snapshot, which replaces all earlier lines.
+        static let snapshotStart: UInt8 = 1
+        static let snapshotEnd: UInt8 = 2
+    }
+
     let node: any DashboardSource
     private let builds: DashboardBuilds
     private let watchers = ResourcePool(of: "nodes that watch it", capacity: LocalItems.subscribersMax)
@@ -37,8 +45,10 @@ final class LocalItems: Sendable {
                     defer { cursor = tables.current?.cursor }
                     return tables.current?.changes(since: cursor)
                 }
-                var isFirst = changes?.isReset ?? false
-                try await changes?.write { try await write([exchange(&isFirst, with: false) ? 1 : 0] + $0) }
+                let isSnapshot = changes?.isReset ?? false
+                var kind = isSnapshot ? Message.snapshotStart : Message.more
+                try await changes?.write { try await write([exchange(&kind, with: Message.more)] + $0) }
+                if isSnapshot { try await write([Message.snapshotEnd]) }
                 try await Task.sleep(for: cursor == nil ? Self.sampleInterval / 10 : Self.sampleInterval)
             }
         } work: { [self] in

@@ -7,10 +7,12 @@ package import ClusterModel
 ///
 /// The key of an item outside the root scope starts with `@SCOPE` and a space.
 package struct ItemTable: Sendable {
-    /// The maximum number of lines: four builds of the maximum size.
+    /// The maximum number of lines.
     package static let linesMax = 20_000
     /// The maximum total size of the lines.
     package static let bytesMax = 8 << 20
+    /// The part of the limits that steps cannot use, so that a table full of steps still accepts builds.
+    package static let reserve = (lines: 4_000, bytes: 2 << 20)
     /// The maximum size of a line.
     ///
     /// Valid lines are much shorter.
@@ -37,6 +39,8 @@ package struct ItemTable: Sendable {
     private var lines: [String: [UInt8]] = [:]
     private var changed: [String] = []
     private var droppedChanges = 0
+    /// The number and the total size of the lines of steps.
+    private var steps = (lines: 0, bytes: 0)
     /// The total size of the lines.
     package private(set) var bytes = 0
 
@@ -57,6 +61,13 @@ package struct ItemTable: Sendable {
         guard line.count <= Self.lineBytesMax, old != nil || lines.count < Self.linesMax,
             growth <= max(0, min(bytesAvailable, Self.bytesMax - bytes))
         else { return false }
+        if Self.isStep(key) {
+            let room = min(bytesAvailable, Self.bytesMax - steps.bytes) - Self.reserve.bytes
+            guard old != nil || steps.lines < Self.linesMax - Self.reserve.lines, growth <= max(0, room) else {
+                return false
+            }
+            steps = (steps.lines + (old == nil ? 1 : 0), steps.bytes + growth)
+        }
         lines[key] = line
         bytes += growth
         recordChange(key)
@@ -74,6 +85,11 @@ package struct ItemTable: Sendable {
 
     private static func prefix(of scope: CacheScope) -> String { scope.isRoot ? "" : "@\(scope.path) " }
 
+    private static func isStep(_ key: String) -> Bool {
+        let scope = key.utf8.first == UInt8(ascii: "@") ? key.utf8.prefix { $0 != UInt8(ascii: " ") }.count + 1 : 0
+        return key.utf8.dropFirst(scope).starts(with: "s/".utf8)
+    }
+
     /// Splits a line into its scope and the rest; nil if its prefix is invalid.
     fileprivate static func split(_ line: ArraySlice<UInt8>) -> (scope: CacheScope, item: ArraySlice<UInt8>)? {
         guard line.first == UInt8(ascii: "@") else { return (.root, line) }
@@ -87,6 +103,7 @@ package struct ItemTable: Sendable {
     package mutating func remove(_ key: String) {
         guard let old = lines.removeValue(forKey: key) else { return }
         bytes -= old.count
+        if Self.isStep(key) { steps = (steps.lines - 1, steps.bytes - old.count) }
         recordChange(key)
     }
 

@@ -45,8 +45,8 @@ function rebuild() {
   for (const source of model.sources.values()) if (source !== model.sources.get('-')) model.members.push(...source.members.values());
   model.members.sort((a, b) => byName.compare(a.name, b.name));
   const all = [...model.sources.values()].flatMap(source => [...source.builds.values()]).filter(build => build.start);
-  // After a failover, the build's latest coordinator wins.
-  model.builds = new Map(all.sort((a, b) => a.start - b.start).map(build => [build.ref, build]));
+  // An ended build must not hide a running one with its reference. Otherwise the latest wins, as after a failover.
+  model.builds = new Map(all.sort((a, b) => !a.end - !b.end || a.start - b.start).map(build => [build.ref, build]));
   for (const [ref, build] of model.lost) if (model.builds.has(ref) || now() - build.isLost > lostTTL) model.lost.delete(ref);
   for (const ref of hues.keys()) if (!model.builds.has(ref)) hues.delete(ref);
   for (const ref of model.builds.keys()) if (!hues.has(ref)) hues.set(ref, Math.round(255 + 137.5 * huesGiven++) % 360);
