@@ -203,6 +203,15 @@ import Testing
         try await Self.withTeam { team in
             try await team.build(try Self.step(), in: "main", saving: "plain")
             #expect(try await team.serves("plain"))
+            // `cache revoke` selects images by their origins, which include those of a base image without layers.
+            try await team.build(in: "main") { handle in
+                let build = try #require(handle as? Build)
+                #expect(await build.node.solver.runs(of: build.id).origins.runs.isEmpty)
+                _ = try await handle.resolveSource(SourceQuery(team.saved("plain")), policies: [])
+                #expect(await !build.node.solver.runs(of: build.id).origins.runs.isEmpty)
+                #expect(await !build.node.solver.allAccess(of: build.id).origins.runs.isEmpty)
+                return try Self.step()
+            }
             // Like the variables of a base image without layers, which is not in the graph.
             let configured = try Self.step("echo MARK > /c/f; " + Self.list, mount: "config")
             let frontend = { (build: any BuildHandle) in

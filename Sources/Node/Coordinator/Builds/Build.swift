@@ -291,15 +291,17 @@ final class Build: BuildHandle {
         if !query.needsConfig { resolved.config = [] }
         try await metadata.addVerificationData(for: query, to: &resolved, session: session)
         let sources = try await metadata.remoteSources(of: resolved, session)
-        guard !sources.isEmpty else { return resolved }
+        let origins = try await metadata.origins(of: resolved, session)
+        guard !sources.isEmpty || !origins.runs.isEmpty else { return resolved }
         let name = "\(source.identifier) \(resolved.digest?.hex ?? resolved.commit?.object ?? "")"
         var proofs = sources.compactMap(\.proof)
-        if let image = source.imageName {
+        if !sources.isEmpty, let image = source.imageName {
             proofs += try await metadata.proofs(ofImage: try Reference(parsing: image), session)
         }
         await node.solver.noteAccess(of: id) { [proofs] in
             $0.add(resolved: sources, name: name)
             $0.proofs.formUnion(proofs)
+            $0.requests.formUnion(RequestAccess(origins: origins))
         }
         return resolved
     }

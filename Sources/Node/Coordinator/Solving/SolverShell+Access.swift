@@ -18,11 +18,14 @@ struct RequestAccess: Sendable {
     var mark = AccessMark()
     /// The proofs of those builds, which are of the same scope.
     var proofs: Set<SourceID> = []
+    /// The origins of those builds, and of the saved images whose metadata was read; see `SavedImage.origins`.
+    var origins = Lineage()
 
     mutating func formUnion(_ other: RequestAccess) {
         sources.merge(other.sources) { own, _ in own }
         mark.formUnion(other.mark)
         proofs.formUnion(other.proofs)
+        origins = Lineage(merging: [origins, other.origins])
     }
 
     /// Adds the proxy arguments with credentials, which provenance may have even if no step runs with them.
@@ -135,7 +138,9 @@ extension SolverShell {
         for source in read { all.sources[ObjectIdentifier(source)] = source }
         for source in access.resolved.values { all.sources[ObjectIdentifier(source)] = source }
         all.mark.formUnion(AccessMark(isSecret: access.hasContainer || !solver.secretVertices(of: build).isEmpty))
-        all.mark.formUnion(runs(of: build).accessMark)
+        let used = runs(of: build)
+        all.mark.formUnion(used.accessMark)
+        all.origins = used.origins
         for mark in access.received.values { all.mark.formUnion(mark) }
         all.proofs.formUnion(access.proofs)
         all.proofs.formUnion(read.compactMap(\.proof))

@@ -41,7 +41,9 @@ extension SolverShell {
     func runs(of build: BuildID) -> Lineage {
         let pushed = (unpulledResults[build] ?? [:]).values.flatMap(\.lineage.runs)
         let images = imageOrigins.filter { solver.builds(of: $0.key).contains(build) }.values
-        let solved = Lineage(merging: [solver.lineage(of: build)] + images)
+        // An image without layers has no vertex.
+        let resolved = clients[build]?.access.requests.origins ?? Lineage()
+        let solved = Lineage(merging: [solver.lineage(of: build), resolved] + images)
         return pushed.isEmpty ? solved : Lineage(Array(Set(pushed).union(solved.runs)))
     }
 

@@ -125,6 +125,15 @@ extension SourceMetadata {
         return remoteSources(ofImage: pinned, saved: nil) + named
     }
 
+    /// Returns the origins of the saved image that was resolved; none for other sources.
+    func origins(of resolved: ResolvedSource, _ session: (any ClientSession)?) async throws -> Lineage {
+        guard let name = resolved.source.imageName, let digest = resolved.digest else { return Lineage() }
+        let reference = try Reference(parsing: name)
+        let pinned = Reference(host: reference.host, repository: reference.repository, digest: digest)
+        let saved = try await images.savedImage(pinned, credentials: credentials(of: session))
+        return try Lineage(decoding: saved?.origins ?? [])
+    }
+
     /// Returns the repositories that have admitted a session when it resolved an image.
     func proofs(ofImage reference: Reference, _ session: (any StepSession)?) async throws -> [SourceID] {
         let credentials = credentials(of: session)
