@@ -101,9 +101,11 @@ import Testing
         try await server.stop()
     }
 
-    @Test(arguments: ["<html>Sign in</html>", #"{"message": "sign in"}"#])
-    func `a login page with status 200 proves no access`(page: String) async throws {
-        let bytes = Array("private".utf8)
+    @Test(arguments: ["<html>Sign in</html>", #"{"message": "sign in"}"#], [7, 100, 8_000])
+    func `a login page with status 200 proves no access`(text: String, size: Int) async throws {
+        let bytes = [UInt8](repeating: 1, count: size)
+        // It has the blob's length if it fits.
+        let page = text + String(repeating: " ", count: max(0, size - text.utf8.count))
         let isOpen = Mutex(true)
         let server = try await LoopbackHTTPServer.start { _ in
             LoopbackHTTPServer.Response(200, body: isOpen.withLock { $0 } ? bytes : Array(page.utf8))

@@ -124,9 +124,11 @@ actor RemoteCacheImports {
     nonisolated var isRead: Bool { caches.outcome != nil }
 
     /// The sources to which the build has proved its access by reading a cache; without `waiting`, only so far.
+    ///
+    /// A cache without records proves nothing: any JSON object parses as one, also an error that has status 200.
     nonisolated func provenSources(waiting: Bool) async -> [SourceID] {
         guard waiting || isRead else { return [] }
-        return ((try? await caches.value) ?? []).compactMap(\.source.proof)
+        return ((try? await caches.value) ?? []).filter { !$0.found.config.records.isEmpty }.compactMap(\.source.proof)
     }
 
     /// Ends the wait for backends that have not been read, treating them as empty, and returns the memory of all.

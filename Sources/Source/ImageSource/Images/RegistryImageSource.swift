@@ -3,6 +3,7 @@ internal import ContentStore
 package import Interfaces
 package import OCI
 package import Registry
+internal import Synchronization
 internal import Telemetry
 
 /// The registry image source (`docker-image://`): resolves references and pulls images.
@@ -95,11 +96,33 @@ package final class RegistryImageSource: Sendable {
 
     /// Whether the repository has supplied a blob itself, and offers it to a client without any credentials.
     package func isPublic(blob: Digest, of reference: Reference, in scope: CacheScope) async -> Bool {
-        guard loader.index.proofs.contains(.supplied(blob, by: reference.name)),
-            let size = try? loader.content.size(of: blob)
-        else { return false }
+        guard loader.index.proofs.contains(.supplied(blob, by: reference.name)) else { return false }
         let anonymous = registry.repository(of: reference, credentials: NoCredentials(scope: scope))
-        return (try? await anonymous.blob(blob))?.size == size
+        return await isServed(blob, by: anonymous)
+    }
+
+    /// The number of bytes that distinguish a blob from another response, such as a login page.
+    private static let comparedBytes = 4 << 10
+
+    /// Whether a repository answers with a stored blob; only the start of a large one is downloaded.
+    ///
+    /// A HEAD request is not enough: a login page may have status 200 and the blob's length.
+    private func isServed(_ digest: Digest, by repository: Repository) async -> Bool {
+        guard let size = try? loader.content.size(of: digest),
+            let start = try? loader.content.reader(of: digest).bytes(at: 0, count: Self.comparedBytes)
+        else { return false }
+        let isLarge = size > Int64(start.count)
+        let received = Mutex<[UInt8]>([])
+        do {
+            let blob = Descriptor(mediaType: "application/octet-stream", digest: digest, size: size)
+            try await repository.download(blob) { piece in
+                received.withLock { $0 += piece }
+                if isLarge, received.withLock({ $0.count }) >= start.count { throw CancellationError() }
+            }
+            return true
+        } catch {
+            return isLarge && received.withLock { $0.starts(with: start) }
+        }
     }
 
     /// Verifies that the repository has supplied all blobs of an image, and pulls those that it has not.
@@ -159,14 +182,14 @@ package final class RegistryImageSource: Sendable {
         }
         try await Self.wrappingErrors(reference) {
             let access = access(reference, credentials, progress)
-            let found = try await access.repository.blob(blob)
             let host = reference.host
             let proof = BlobProof.supplied(blob, by: reference.name)
             let wasServed =
                 credentials.scope.isRoot ? await resolutions.hasServed(host, blob) : loader.index.proofs.contains(proof)
-            if wasServed, (try? loader.content.size(of: blob)) == found.size, try await loader.content.hasIntact(blob) {
+            if wasServed, await isServed(blob, by: access.repository), try await loader.content.hasIntact(blob) {
                 return
             }
+            let found = try await access.repository.blob(blob)
             try await loader.receive(found, from: RegistryBlobs(access.repository), progress: progress)
             await resolutions.markServed(host, blob)
             if !access.repository.hasUsedForeignCredentials { loader.index.proofs.insert(proof) }
