@@ -116,8 +116,12 @@ package final class RegistryImageSource: Sendable {
         do {
             let blob = Descriptor(mediaType: "application/octet-stream", digest: digest, size: size)
             try await repository.download(blob) { piece in
-                received.withLock { $0 += piece }
-                if isLarge, received.withLock({ $0.count }) >= start.count { throw CancellationError() }
+                let isDecided = received.withLock { received in
+                    received += piece
+                    // A page that is shorter than the blob would count as a broken download, and be retried.
+                    return !start.starts(with: received.prefix(start.count)) || isLarge && received.count >= start.count
+                }
+                if isDecided { throw CancellationError() }
             }
             return true
         } catch {
