@@ -49,4 +49,10 @@ import Testing
         let remote = try GitRemote("https://h/org/r")
         #expect(throws: GitError.self) { try remote.submodule(at: text) }
     }
+
+    /// Otherwise the check of one submodule would count for the other.
+    @Test func `submodules whose URLs only look alike are different`() throws {
+        let urls = ["https://h/K/r.git", "https://h/\u{212A}/r.git", "https://h/K/r.git"]
+        #expect(Set(try urls.map { CommitLocation(remote: try GitRemote($0), object: "1") }).count == 2)
+    }
 }

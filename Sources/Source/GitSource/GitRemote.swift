@@ -15,6 +15,11 @@ package struct GitRemote: Sendable, Hashable {
     /// The URL without credentials, for messages, cache keys and `.git/config`.
     package let shownURL: String
 
+    /// Compares bytes, as servers do; Swift's strings are also equal if they are only canonically equivalent.
+    package static func == (left: Self, right: Self) -> Bool { left.url.utf8.elementsEqual(right.url.utf8) }
+
+    package func hash(into hasher: inout Hasher) { hasher.combine(Array(url.utf8)) }
+
     /// Parses `SCHEME://…` or `user@host:path`; any other text gets the scheme `https://`.
     package init(_ text: String) throws(GitError) {
         let isPlain = text.unicodeScalars.allSatisfy { $0.value > 0x20 && $0.value != 0x7f }
