@@ -41,6 +41,26 @@ import Testing
         try await server.stop()
     }
 
+    @Test(arguments: [false, true])
+    func `a manifest is sent again only if its blob is being pushed by another client`(isPushed: Bool) async throws {
+        let codes = (isPushed ? ["DIGEST_INVALID"] : []) + ["MANIFEST_BLOB_UNKNOWN"]
+        let body = try JSONEncoder().encode(["errors": codes.map { ["code": $0] }])
+        let puts = Mutex(0)
+        let server = try await LoopbackHTTPServer.start { request in
+            guard request.method == "PUT" else { return .init(404) }
+            return puts.withLock { puts -> LoopbackHTTPServer.Response in
+                puts += 1
+                return puts == 1 ? .init(400, body: Array(body)) : .init(201)
+            }
+        }
+        let client = RegistryFixture.client()
+        let repository = try Self.repository(server, client)
+        let result: Void? = try? await repository.putManifest(Self.bytes, mediaType: MediaType.ociManifest, as: "1")
+        #expect((result != nil) == isPushed)
+        client.shutdown()
+        try await server.stop()
+    }
+
     @Test func `a download that makes progress is resumed more often than a request is retried`() async throws {
         let server = try await LoopbackHTTPServer.start { request in
             let start = request.header("Range").flatMap { Int($0.dropFirst(6).dropLast()) } ?? 0

@@ -70,7 +70,15 @@ extension Repository {
             let response = try await send(
                 "PUT", "manifests/" + name, to: target, headers: [("Content-Type", mediaType)], body: HTTPBody(bytes),
                 transfersBlob: true)
-            guard (200..<300).contains(response.status) else { throw await response.error(target) }
+            guard (200..<300).contains(response.status) else {
+                var error = await response.error(target)
+                // Distribution 2.8.2 sometimes answers with both codes while another client pushes one of the blobs.
+                if response.status == 400, ["digest invalid", "blob unknown"].allSatisfy({ error.detail.contains($0) })
+                {
+                    error.cause = .serverError(retryAfter: nil)
+                }
+                throw error
+            }
             let actual = response.header("Docker-Content-Digest").flatMap { Digest($0) }
             await response.discard()
             if let actual { try Self.check(actual, expecting: Digest.of(bytes), target) }
