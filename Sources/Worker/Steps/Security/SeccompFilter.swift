@@ -66,7 +66,7 @@ enum SeccompFilter {
     private static func argument(_ comparison: SeccompProfile.Comparison, _ value: UInt64) -> scmp_arg_cmp {
         switch comparison {
         case .equal: scmp_arg_cmp(arg: 0, op: SCMP_CMP_EQ, datum_a: value, datum_b: 0)
-        case .notEqual: scmp_arg_cmp(arg: 0, op: SCMP_CMP_NE, datum_a: value, datum_b: 0)
+        case .less: scmp_arg_cmp(arg: 0, op: SCMP_CMP_LT, datum_a: value, datum_b: 0)
         case .disjoint: scmp_arg_cmp(arg: 0, op: SCMP_CMP_MASKED_EQ, datum_a: value, datum_b: 0)
         }
     }

@@ -59,7 +59,7 @@ enum SeccompProfile {
     /// A comparison of the first argument of a call with a value.
     enum Comparison: String {
         case equal = "SCMP_CMP_EQ"
-        case notEqual = "SCMP_CMP_NE"
+        case less = "SCMP_CMP_LT"
         /// The argument has none of the value's bits.
         case disjoint = "SCMP_CMP_MASKED_EQ"
     }
@@ -76,6 +76,8 @@ enum SeccompProfile {
     private static let personalities: [UInt64] = [0x0, 0x8, 0x20000, 0x20008, 0xFFFF_FFFF]
     /// AF_VSOCK reaches the hypervisor, past the network namespace.
     private static let vsockFamily: UInt64 = 40
+    /// The families after it in Linux 6.1, from AF_KCM to AF_MCTP.
+    private static let laterFamilies: ClosedRange<UInt64> = 41...45
 
     /// EPERM, for every call that no rule names.
     static let defaultAction = Action.errno(1)
@@ -93,8 +95,9 @@ enum SeccompProfile {
     static let rules: [Rule] =
         [Rule(calls: allowed.split { $0 == " " || $0 == "\n" }.map(String.init))]
         + personalities.map { Rule(calls: ["personality"], condition: (.equal, $0)) }
+        + laterFamilies.map { Rule(calls: ["socket"], condition: (.equal, $0)) }
         + [
-            Rule(calls: ["socket"], condition: (.notEqual, vsockFamily)),
+            Rule(calls: ["socket"], condition: (.less, vsockFamily)),
             Rule(calls: ["clone"], condition: (.disjoint, namespaceFlags)),
             // The C library falls back to clone, whose flags a filter can see, only on ENOSYS.
             Rule(calls: ["clone3"], action: notImplemented),
