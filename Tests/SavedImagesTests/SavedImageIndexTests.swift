@@ -114,18 +114,19 @@ struct SavedImageIndexTests {
         }
     }
 
-    @Test func `a node that missed a save gets it before the next round of anti-entropy`() async throws {
+    @Test func `a save returns only when a majority of the witnesses has it`() async throws {
         try await TestCluster.with(2) { cluster in
-            let (near, far, began) = (cluster.nodes[0], cluster.nodes[1], ContinuousClock.now)
+            let (near, far) = (cluster.nodes[0], cluster.nodes[1])
+            let refusals = Atomic(0)
             for node in cluster.nodes { _ = try await Self.found(at: node) }
-            await far.peers.links.setHandler { _, _, stream in stream.reset() }
-            let warnings = try await near.savedImages.save([try Self.image("manifest", at: near)])
-            #expect(warnings.contains { $0.contains("did not confirm the save") })
             await far.peers.links.setHandler { [server = far.server] service, peer, stream in
+                if service == PeerService.replicatedMaps.name, refusals.add(1, ordering: .relaxed).newValue <= 12 {
+                    return stream.reset()
+                }
                 await server.serve(service, from: peer, stream)
             }
-            try await TestCluster.wait("it has the image") { try await Self.found(at: far) != nil }
-            #expect(ContinuousClock.now - began < .seconds(12))
+            #expect(try await near.savedImages.save([try Self.image("manifest", at: near)]) == [])
+            #expect(far.savedImages.usage.images == 1)
         }
     }
 

@@ -177,7 +177,7 @@ actor SavedImageHolders {
             let holders = HolderRepair.holders(confirmed: confirmed, former: current.image.holders)
             return holders == current.image.holders ? [] : [current.held(by: holders)]
         }
-        if !changed.isEmpty { _ = try await store.index.publish(changed, alsoAt: confirmed) }
+        if !changed.isEmpty { try await store.index.publish(changed, alsoAt: confirmed) }
         if confirmed.count < count, let failure { throw BuildError(failure) }
     }
 }

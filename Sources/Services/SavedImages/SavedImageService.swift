@@ -207,18 +207,20 @@ extension SavedImageService: SavedImageIndex {
     }
 
     package func remove(_ images: [SavedImage]) async throws {
-        let missed = try await store.index.publish(store.table.tombstones(for: images, at: UnixTime.seconds))
-        guard !missed.isEmpty else { return }
-        logger.warning(
-            "nodes did not confirm the removal of saved images, which may be served until they are reached",
-            metadata: ["nodes": "\(missed.joined(separator: ", "))"])
+        do {
+            try await store.index.publish(store.table.tombstones(for: images, at: UnixTime.seconds))
+        } catch let error as QuorumError {
+            throw BuildError("other nodes may still serve the removed images, because \(error)")
+        }
     }
 }
 
 extension SavedImageService: SavedImageWriter {
     package func save(_ images: [SavedImage]) async throws -> [String] {
         var images = try images.map(prepared)
-        _ = try await evictions(toSave: images, in: store.currentTable())
+        // The new entry must supersede the tag's latest one, also if this node's clock is behind.
+        try await store.catchUp(within: ReplicatedMaps.quorumTimeout)
+        _ = try evictions(toSave: images, in: store.table)
         var warnings: [String] = []
         for index in images.indices {
             let (image, view) = (images[index], holders.view)
@@ -265,10 +267,12 @@ extension SavedImageService: SavedImageWriter {
             let moved = image.tag == nil || old?.root.digest == image.root.digest ? nil : old?.root.digest
             audit(moved == nil ? "saving" : "moving", image, method: "save", by: image, replacing: moved)
         }
-        return try await warnings
-            + store.index.publish(entries, alsoAt: images.flatMap(\.holders)).map {
-                "node \($0) did not confirm the save, so some nodes may not serve the image yet"
-            }
+        do {
+            try await store.index.publish(entries, alsoAt: images.flatMap(\.holders))
+        } catch let error as QuorumError {
+            throw BuildError("other nodes may not serve the saved image, because \(error)")
+        }
+        return warnings
     }
 
     private func evictions(toSave images: [SavedImage], in table: SavedImageTable) throws -> [SavedImageEntry] {

@@ -61,14 +61,17 @@ import Wire
 
     /// Builds at node 2 alone, and then keeps all writes and comparisons of the replicated maps from reaching it.
     private static func buildAtUnreachedNode(of cluster: TestCluster) async throws -> String {
-        let far = cluster.nodes[2]
         try await drain([0, 1], of: cluster)
         let old = try await build("old", at: 2, cluster)
-        await far.peers.links.setHandler { [server = far.server] service, peer, stream in
+        await refuseMaps(at: cluster.nodes[2])
+        return old
+    }
+
+    private static func refuseMaps(at node: Node) async {
+        await node.peers.links.setHandler { [server = node.server] service, peer, stream in
             guard service != PeerService.replicatedMaps.name else { return stream.reset() }
             await server.serve(service, from: peer, stream)
         }
-        return old
     }
 
     /// Leaves the steps to the other nodes.
@@ -89,6 +92,25 @@ import Wire
             let fresh = try await Self.build("fresh", at: 0, cluster, ttl: Self.instant)
             #expect(fresh != old)
             #expect(try await Self.build("later", at: 2, cluster) == fresh)
+        }
+    }
+
+    @Test func `a build fails if too few witnesses learn which results it has replaced`() async throws {
+        try await TestCluster.with(3) { cluster in
+            try await Self.drain([1, 2], of: cluster)
+            var graph = TestGraph()
+            let root = graph.directory()
+            let step = graph.run("\(Self.random) > /out", on: root)
+            var definition = try graph.definition(for: step)
+            definition.metadata[step.digest] = .with { $0.ignoreCache = true }
+            let handle = try await cluster.nodes[0].builds.beginBuild(
+                BuildRequest(reference: "fresh", session: cluster.session("fresh")))
+            _ = try await handle.readFile(handle.load(definition), path: "/out", range: nil)
+            for node in cluster.nodes[1...] { await Self.refuseMaps(at: node) }
+            let error = await #expect(throws: BuildError.self) {
+                try await handle.run(exporting: BuildResult(references: .none))
+            }
+            #expect(String(describing: error).contains("did not confirm it: n1, n2"))
         }
     }
 

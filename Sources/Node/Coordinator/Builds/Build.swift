@@ -393,7 +393,7 @@ final class Build: BuildHandle {
                 await recorded
                 return response.merging(cached) { own, _ in own }
             }
-            await end()
+            if let error = await end() { throw error }
             return response
         } catch {
             await end(failure: "\(error)")
@@ -442,8 +442,11 @@ final class Build: BuildHandle {
     /// Stops everything that the build runs, and only then waits for it, for a limited time.
     ///
     /// Nothing that a client can delay may be awaited before the solver has ended the build.
-    private func end(failure: String? = nil) async {
-        guard !isOver.exchange(true, ordering: .acquiringAndReleasing) else { return }
+    ///
+    /// - Returns: an error if later builds may get the results that this one has replaced.
+    @discardableResult
+    private func end(failure: String? = nil) async -> BuildError? {
+        guard !isOver.exchange(true, ordering: .acquiringAndReleasing) else { return nil }
         proxy.policy.withLock { $0 = nil }
         let releases = containers.end()
         debugSnapshots.end()
@@ -453,19 +456,21 @@ final class Build: BuildHandle {
             inputs.withLock { $0 = recording }
         }
         // A task of its own, because the end of the build's calls may cancel the caller.
-        await Task {
-            await node.solver.end(id) { [self] in
+        let error = await Task {
+            let error = await node.solver.end(id) { [self] in
                 // Ends the exports and the client's remaining calls.
                 stopReason.fail(CancellationError())
                 progress.closeOpenVertices()
             }
             await OpenContainers.wait(for: releases, hasFailed: failure != nil)
+            return error
         }.value
         node.inputProvenance.forget(request.reference)
         blobs.end()
         memory.end()
         progress.log.end()
         await onEnd(self)
+        return error
     }
 
     /// Must be read before `recordInputs`, which releases the recording.

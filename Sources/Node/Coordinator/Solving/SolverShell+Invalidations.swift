@@ -1,4 +1,5 @@
 internal import CacheMap
+internal import Cluster
 internal import ClusterCache
 internal import ClusterModel
 internal import Interfaces
@@ -7,16 +8,13 @@ internal import Tasks
 
 /// A build reads the cluster's invalidations once, when it begins, and publishes its own once, when it ends.
 extension SolverShell {
-    /// Longer than gossip takes to declare frozen witnesses dead, which brings others in their place.
-    private static let catchUpTimeout = Duration.seconds(40)
-
     /// Settles `Client.isCurrent`.
     func catchUp(_ client: Client) async {
         let (invalidations, name) = (records.invalidations, "asking other nodes which results were replaced")
         var isCurrent = await invalidations.catchUp(within: WaitNotice.delay)
         if !isCurrent, !Task.isCancelled {
             let retried = try? await client.progress.around(name) { _ in
-                await invalidations.catchUp(within: Self.catchUpTimeout)
+                await invalidations.catchUp(within: ReplicatedMaps.quorumTimeout)
             }
             isCurrent = retried == true
         }
@@ -37,17 +35,21 @@ extension SolverShell {
     /// Applies the invalidation of a vertex that has run, and leaves its publication to the end of its builds.
     func refreshed(_ id: VertexID, _ refresh: Invalidation) async {
         let builds = owners(of: id).map(\.0)
-        guard !builds.isEmpty else { return await records.invalidations.publish([refresh]) }
+        guard !builds.isEmpty else {
+            await records.invalidations.publish([refresh])
+            return
+        }
         for build in builds { clients[build]?.refreshes = true }
         unpublished.append(refresh)
         await records.invalidations.apply([refresh])
     }
 
     /// Publishes the invalidations of all builds, because they may share vertices.
-    func publishRefreshes() async {
+    func publishRefreshes() async -> QuorumError? {
         let entries = unpublished
-        await records.invalidations.publish(entries)
+        if let error = await records.invalidations.publish(entries) { return error }
         // Only now, so that a build which ends meanwhile waits for them too.
         unpublished.removeAll(where: Set(entries).contains)
+        return nil
     }
 }

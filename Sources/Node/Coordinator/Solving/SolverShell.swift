@@ -90,10 +90,11 @@ package actor SolverShell: NodeComponent, ResultUser {
 
     /// Ends a build: cancels the work that only it needed and releases its leases.
     ///
-    /// If the build has refreshed results, no later build at any node gets the old ones when this returns.
+    /// If the build has refreshed results, no later build at any node gets the old ones when this returns nil.
     ///
     /// `onStop` is called once the build's steps are cancelled, before any wait for other nodes.
-    package func end(_ build: BuildID, onStop: @Sendable () -> Void = {}) async {
+    @discardableResult
+    package func end(_ build: BuildID, onStop: @Sendable () -> Void = {}) async -> BuildError? {
         let hasExpired = expiredKeys.removeValue(forKey: build) != nil
         let hasRefreshed = hasExpired || clients[build]?.refreshes == true
         let (holders, reference) = (leaseHolders(of: build), clients[build]?.identity.id)
@@ -112,8 +113,9 @@ package actor SolverShell: NodeComponent, ResultUser {
         (lazyRequests[build], unpulledResults[build]) = (nil, nil)
         failRequests(of: build, with: CancellationError())
         onStop()
-        if hasRefreshed { await publishRefreshes() }
+        let failure = hasRefreshed ? await publishRefreshes() : nil
         if let holders, let reference { await releaseLeases(of: reference, at: holders) }
+        return failure.map { BuildError("cannot replace the cached results of the steps that ran again: \($0)") }
     }
 
     /// Solves an edge and returns its snapshot, whose layers may be on any node.

@@ -28,17 +28,15 @@ package struct ReplicatedMap<Entry: ReplicatedEntry>: Sendable {
     ///
     /// Every later `catchUp` then finds them. It also waits for the `peers`, which need them without one.
     ///
-    /// - Returns: the names of the witnesses that did not confirm, if the majority was missed; they get the entries
-    ///   when they respond.
-    /// - Throws: if this node cannot store them. They are in effect nevertheless.
-    package func publish(_ entries: [Entry], alsoAt peers: [PeerID] = []) async throws -> [String] {
+    /// - Throws: `QuorumError`, or the error of this node's disk. The entries are in effect here nevertheless, and the
+    ///   witnesses get them when they respond.
+    package func publish(_ entries: [Entry], alsoAt peers: [PeerID] = []) async throws {
         let write = maps.write(items(of: entries), toAll: replica.isBroadcast, required: peers)
         await update { _ in entries }
         var failure: (any Error)?
         do { try await persist() } catch { failure = error }
-        let lacking = await write.lackingWitnesses()
+        try await write.waitForQuorum()
         if let failure { throw failure }
-        return lacking
     }
 
     /// Atomically merges the entries that `change` derives from the table, and returns them.

@@ -29,6 +29,10 @@ package final class ReplicatedMaps: NodeComponent {
         var suspected: Set<PeerID> = []
     }
 
+    /// The time for which a build waits for a quorum.
+    ///
+    /// It is longer than gossip takes to declare frozen witnesses dead, which brings others in their place.
+    package static let quorumTimeout = Duration.seconds(40)
     /// The time after the start for which a node that expects peers does not take itself for the only witness.
     private static let joinTimeout = Duration.seconds(5)
     /// The delay before a read or a write without a quorum is repeated, with the witnesses of that time.
@@ -355,9 +359,6 @@ package struct MapBroadcast: Sendable {
     /// The time for a peer's call in progress, and for the one with these entries.
     private static let timeout = PeerClient.defaultTimeout * 2
 
-    /// Repetitions outlast a broken link.
-    private static let attemptsMax = 3
-
     fileprivate let number: UInt64
     fileprivate let items: [MapItem]
     fileprivate let done: Promise<[PeerID]>
@@ -371,22 +372,34 @@ package struct MapBroadcast: Sendable {
         return peers.map(maps.dialer.name(of:)).sorted()
     }
 
-    /// Waits for a majority of the witnesses, and returns the names of those that did not confirm if it was missed.
-    func lackingWitnesses() async -> [String] {
-        var (write, attempts) = (self, 1)
-        let deadline = maps.clock.elapsed + Self.timeout
-        while !maps.jobs.isStopped {
-            let left = max(.zero, deadline - maps.clock.elapsed)
-            let decided = try? await withTimeout(left, clock: maps.clock) { [write] in
-                try await write.quorum.value
+    /// Repeats the write until a majority of the witnesses has it, for at most `ReplicatedMaps.quorumTimeout`.
+    func waitForQuorum() async throws(QuorumError) {
+        var (write, lacking) = (self, [PeerID]())
+        let deadline = maps.clock.elapsed + ReplicatedMaps.quorumTimeout
+        while true {
+            if !maps.jobs.isStopped {
+                let left = max(.zero, deadline - maps.clock.elapsed)
+                _ = try? await withTimeout(left, clock: maps.clock) { [write] in try await write.quorum.value }
             }
-            guard let decided, !decided.isEmpty, attempts < Self.attemptsMax,
+            let decided = try? write.quorum.outcome?.get()
+            if decided == [] { return }
+            lacking = decided ?? maps.unconfirmed(write.number) ?? lacking
+            guard !maps.jobs.isStopped, maps.clock.elapsed + ReplicatedMaps.retryDelay < deadline,
                 (try? await maps.clock.sleep(for: ReplicatedMaps.retryDelay)) != nil
-            else { break }
-            (write, attempts) = (maps.write(items, toAll: false), attempts + 1)
+            else { throw QuorumError(nodes: lacking.map(maps.dialer.name(of:)).sorted()) }
+            write = maps.write(items, toAll: false)
         }
-        let lacking = (try? write.quorum.outcome?.get()) ?? maps.unconfirmed(write.number) ?? []
-        return lacking.map(maps.dialer.name(of:)).sorted()
+    }
+}
+
+/// Too few witnesses have confirmed a write, so readers at other nodes may miss it until they respond.
+package struct QuorumError: Error, CustomStringConvertible {
+    /// The names of the nodes that did not confirm it.
+    let nodes: [String]
+
+    package var description: String {
+        "these nodes did not confirm it: \(nodes.joined(separator: ", ")); try again, or check the connections with "
+            + "`peerbuild doctor`"
     }
 }
 

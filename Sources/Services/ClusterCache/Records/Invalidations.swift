@@ -65,9 +65,13 @@ package final class Invalidations: Sendable {
     /// Applies invalidations to this node, and waits until every later `catchUp` finds them and the `peers` have them.
     ///
     /// All other members get them in one message, for which nothing waits.
-    package func publish(_ entries: [Invalidation], alsoAt peers: [PeerID] = []) async {
-        guard !entries.isEmpty else { return }
-        _ = try? await steps.publish(entries, alsoAt: peers)
+    ///
+    /// - Returns: the error if a `catchUp` may miss them. A full disk is none, because peers send them after a restart.
+    @discardableResult
+    package func publish(_ entries: [Invalidation], alsoAt peers: [PeerID] = []) async -> QuorumError? {
+        guard !entries.isEmpty else { return nil }
+        do { try await steps.publish(entries, alsoAt: peers) } catch { return error as? QuorumError }
+        return nil
     }
 
     /// Gets all that was published or revoked before at any node; returns false if that is not certain after `limit`.
@@ -88,8 +92,10 @@ package final class Invalidations: Sendable {
         _ = await catchUp(within: Self.quorumTimeout)
         let rule = ResultRevocation(selection, generation: nextGeneration())
         do {
-            let lacking = try await rules.publish([rule]).joined(separator: ", ")
-            return (rule.generation, lacking.isEmpty ? nil : "these nodes did not confirm it: " + lacking)
+            try await rules.publish([rule])
+            return (rule.generation, nil)
+        } catch let error as QuorumError {
+            return (rule.generation, "\(error)")
         } catch {
             return (rule.generation, "this node cannot store it: \(error)")
         }
