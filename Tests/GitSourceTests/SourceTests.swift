@@ -181,6 +181,29 @@ import Testing
         }
     }
 
+    @Test func `a checkout that is keyed by one token is not made with another`() async throws {
+        try await Self.with { node, repository in
+            let first = try repository.commit(["note": "text"])
+            try FileManager.default.createDirectory(
+                atPath: repository.directory + "/s", withIntermediateDirectories: false)
+            try repository.git("update-index", "--add", "--cacheinfo", "160000,\(first),s")
+            // The comment makes the check of the submodules inconclusive.
+            try repository.commit([".gitmodules": "# ä\n[submodule \"s\"]\n\tpath = s\n\turl = \(repository.url)\n"])
+            let request = try GitRequest(
+                identifier: repository.identifier,
+                attributes: ["git.fullurl": repository.url, "git.authtokensecret": "token"])
+            let session = Session(["token": "a"])
+            let context = OperationContext(session: session)
+            let revision = try await node.source.identify(request, context: context)
+            _ = try await node.source.tree(request, revision, context: context)
+            session.secrets.withLock { $0["token"] = "b" }
+            let error = await #expect(throws: GitError.self) {
+                try await node.source.tree(request, revision, context: context)
+            }
+            #expect(error?.description.contains("credentials have changed") == true)
+        }
+    }
+
     @Test func `a repository resolves even if its submodules cannot be checked`() async throws {
         try await Self.with { node, repository in
             let first = try repository.commit([".gitmodules": "[submodule \"s\"]\n\tpath = s\n\turl = host:s\n"])

@@ -12,11 +12,14 @@ package struct GitRevision: Sendable, Hashable {
     package internal(set) var isResolvedAnonymously = false
     /// Whether the checkout must use no credentials: its submodules are unchecked, and all clients share its key.
     package internal(set) var needsAnonymousCheckout = false
+    /// A hash of the credentials that the checkout must use, because their holders share its key; empty for any.
+    package internal(set) var credentials: String
 
-    package init(ref: String, object: String, commit: String? = nil) {
+    package init(ref: String, object: String, commit: String? = nil, credentials: String = "") {
         self.ref = ref
         self.object = object
         self.commit = commit
+        self.credentials = credentials
     }
 
     /// Parses the output of `git ls-remote --symref` for `HEAD`, or for a ref and `REF^{}`.

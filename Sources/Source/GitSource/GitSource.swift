@@ -187,16 +187,20 @@ package final class GitSource: Sendable {
             return revision
         }
         let sessions = sessions.isEmpty ? [context.session].compactMap(\.self) : sessions
+        let scope: String
         if let known = submoduleScope.withLock({ $0[anyOf: sessions, place] }) {
-            revision.submoduleScope = known
-            return revision
+            scope = known
+        } else {
+            switch try await checkSubmodules(place, revision, authentication, context) {
+            case .none: return revision
+            case .readable: scope = Self.readableSubmodules
+            case .unknown: scope = authentication.credentialsHash()
+            }
+            submoduleScope.withLock { $0[anyOf: sessions, place] = scope }
         }
-        switch try await checkSubmodules(place, revision, authentication, context) {
-        case .none: return revision
-        case .readable: revision.submoduleScope = Self.readableSubmodules
-        case .unknown: revision.submoduleScope = authentication.credentialsHash()
-        }
-        submoduleScope.withLock { [revision] in $0[anyOf: sessions, place] = revision.submoduleScope }
+        revision.submoduleScope = scope
+        // With an SSH agent, no other session shares the key.
+        if scope != Self.readableSubmodules, request.sshAgent == nil { revision.credentials = scope }
         return revision
     }
 
@@ -286,8 +290,14 @@ package final class GitSource: Sendable {
     ) async throws -> Value {
         // A bundle gets its own repository: it proves no access to the remote's cached objects.
         let kind = GitFetch.objectFormat(of: revision.object) + (request.bundle.map { " \($0.digest)" } ?? "")
+        let authentication = try await self.authentication(request, context)
+        guard revision.credentials.isEmpty || revision.credentials == authentication.credentialsHash() else {
+            throw GitError.stopped(
+                action: "check out", remote: request.remote.shownURL,
+                why: "its credentials have changed during the build; run the build again")
+        }
         return try await store.withScratch { scratch in
-            try await authentication(request, context).use(in: scratch) { [store] program in
+            try await authentication.use(in: scratch) { [store] program in
                 let program = program.logging(to: context)
                 let need = RepositoryStore.FetchRequest(
                     remote: request.remote, kind: kind, scope: context.scope,

@@ -40,7 +40,7 @@ extension SolverShell {
             ignoresCache: assignment.ignoresCache, isDebuggable: sharers.contains { $0.debugSnapshots.isOpen })
         (step.lineage, step.reads) = (assignment.lineage, assignment.reads)
         // No more than a peer gets.
-        step.revision = revision.map { GitRevision(ref: $0.ref, object: $0.object) }
+        step.revision = revision.map { GitRevision(ref: $0.ref, object: $0.object, credentials: $0.credentials) }
         await addAccess(of: id, to: &step)
         var work = Dispatcher.Work(
             assignment: assignment, vertex: pinned, step: step,

@@ -162,7 +162,8 @@ package struct ExecutionService: NodeComponent {
         execution.reads = try PeerMessage.lineage(request.reads)
         execution.constraints = try PeerMessage.constraints(request.constraints)
         if !request.gitObject.isEmpty {
-            execution.revision = GitRevision(ref: request.gitRef, object: request.gitObject)
+            execution.revision = GitRevision(
+                ref: request.gitRef, object: request.gitObject, credentials: request.gitCredentials)
         }
         execution.resetMounts = Set(request.resetMounts)
         execution.sourceMark = try PeerMessage.accessMark(request.sourceMark)

@@ -127,6 +127,7 @@ package final class RemoteExecution: NodeComponent {
         request.operation = try execution.operation.serializedBytes()
         request.name = execution.name
         if let revision = execution.revision { (request.gitRef, request.gitObject) = (revision.ref, revision.object) }
+        request.gitCredentials = execution.revision?.credentials ?? ""
         request.aliases = execution.aliases.map { Data($0.digest.bytes) }
         request.inputs = execution.inputs.map(PeerMessage.input)
         if let resources = execution.resources { request.resources = try resources.serializedBytes() }

@@ -1274,6 +1274,12 @@ package nonisolated struct Peerbuild_Peer_V1_ExecuteRequest: @unchecked Sendable
     set {_uniqueStorage()._gitObject = newValue}
   }
 
+  /// A hash of the credentials that its cache key names, if it does.
+  package var gitCredentials: String {
+    get {_storage._gitCredentials}
+    set {_uniqueStorage()._gitCredentials = newValue}
+  }
+
   package var unknownFields = SwiftProtobuf.UnknownStorage()
 
   package init() {}
@@ -5331,7 +5337,7 @@ nonisolated extension Peerbuild_Peer_V1_Requester: SwiftProtobuf.Message, SwiftP
 
 nonisolated extension Peerbuild_Peer_V1_ExecuteRequest: SwiftProtobuf.Message, SwiftProtobuf._MessageImplementationBase, SwiftProtobuf._ProtoNameProviding {
   package static let protoMessageName: String = _protobuf_package + ".ExecuteRequest"
-  package static let _protobuf_nameMap = SwiftProtobuf._NameMap(bytecode: "\0\u{1}requester\0\u{1}coordinator\0\u{1}operation\0\u{1}name\0\u{1}key\0\u{1}aliases\0\u{1}inputs\0\u{1}resources\0\u{3}ignores_cache\0\u{3}has_session\0\u{1}build\0\u{1}debuggable\0\u{1}lineage\0\u{1}reads\0\u{1}generation\0\u{1}refreshes\0\u{3}reset_mounts\0\u{3}source_mark\0\u{3}proven_sources\0\u{1}prefetch\0\u{1}movable\0\u{3}excluded_nodes\0\u{1}constraints\0\u{1}estimate\0\u{3}key_in_build\0\u{4}\u{5}invalidations_checksum\0\u{4}\u{a}git_ref\0\u{3}git_object\0")
+  package static let _protobuf_nameMap = SwiftProtobuf._NameMap(bytecode: "\0\u{1}requester\0\u{1}coordinator\0\u{1}operation\0\u{1}name\0\u{1}key\0\u{1}aliases\0\u{1}inputs\0\u{1}resources\0\u{3}ignores_cache\0\u{3}has_session\0\u{1}build\0\u{1}debuggable\0\u{1}lineage\0\u{1}reads\0\u{1}generation\0\u{1}refreshes\0\u{3}reset_mounts\0\u{3}source_mark\0\u{3}proven_sources\0\u{1}prefetch\0\u{1}movable\0\u{3}excluded_nodes\0\u{1}constraints\0\u{1}estimate\0\u{3}key_in_build\0\u{4}\u{5}invalidations_checksum\0\u{4}\u{a}git_ref\0\u{3}git_object\0\u{3}git_credentials\0")
 
   fileprivate class _StorageClass {
     var _requester: Peerbuild_Peer_V1_Requester? = nil
@@ -5362,6 +5368,7 @@ nonisolated extension Peerbuild_Peer_V1_ExecuteRequest: SwiftProtobuf.Message, S
     var _invalidationsChecksum: UInt64 = 0
     var _gitRef: String = String()
     var _gitObject: String = String()
+    var _gitCredentials: String = String()
 
       // This property is used as the initial default value for new instances of the type.
       // The type itself is protecting the reference to its storage via CoW semantics.
@@ -5400,6 +5407,7 @@ nonisolated extension Peerbuild_Peer_V1_ExecuteRequest: SwiftProtobuf.Message, S
       _invalidationsChecksum = source._invalidationsChecksum
       _gitRef = source._gitRef
       _gitObject = source._gitObject
+      _gitCredentials = source._gitCredentials
     }
   }
 
@@ -5446,6 +5454,7 @@ nonisolated extension Peerbuild_Peer_V1_ExecuteRequest: SwiftProtobuf.Message, S
         case 30: try { try decoder.decodeSingularFixed64Field(value: &_storage._invalidationsChecksum) }()
         case 40: try { try decoder.decodeSingularStringField(value: &_storage._gitRef) }()
         case 41: try { try decoder.decodeSingularStringField(value: &_storage._gitObject) }()
+        case 42: try { try decoder.decodeSingularStringField(value: &_storage._gitCredentials) }()
         default: break
         }
       }
@@ -5542,6 +5551,9 @@ nonisolated extension Peerbuild_Peer_V1_ExecuteRequest: SwiftProtobuf.Message, S
       if !_storage._gitObject.isEmpty {
         try visitor.visitSingularStringField(value: _storage._gitObject, fieldNumber: 41)
       }
+      if !_storage._gitCredentials.isEmpty {
+        try visitor.visitSingularStringField(value: _storage._gitCredentials, fieldNumber: 42)
+      }
     }
     try unknownFields.traverse(visitor: &visitor)
   }
@@ -5579,6 +5591,7 @@ nonisolated extension Peerbuild_Peer_V1_ExecuteRequest: SwiftProtobuf.Message, S
         if _storage._invalidationsChecksum != rhs_storage._invalidationsChecksum {return false}
         if _storage._gitRef != rhs_storage._gitRef {return false}
         if _storage._gitObject != rhs_storage._gitObject {return false}
+        if _storage._gitCredentials != rhs_storage._gitCredentials {return false}
         return true
       }
       if !storagesAreEqual {return false}
