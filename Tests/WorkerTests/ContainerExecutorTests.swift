@@ -2,6 +2,7 @@ internal import ClusterModel
 internal import Foundation
 internal import Interfaces
 internal import LLB
+internal import Snapshots
 internal import Testing
 internal import Worker
 
@@ -89,6 +90,34 @@ internal import Worker
             #expect(insecure.output.contains("Seccomp:\t0") && !insecure.output.contains("CapEff:\t00000000a80425fb"))
         }
     }
+
+    #if arch(x86_64)
+    @Test func `an untrusted 32-bit program creates sockets only with a call that the filter can check`() async throws {
+        // Creates a Unix socket with socketcall(2) and with socket(2); the exit status has a bit for each failure.
+        let source = """
+            static int call(int number, int a, int b) {
+                __asm__ volatile("int $0x80" : "+a"(number) : "b"(a), "c"(b), "d"(0) : "memory");
+                return number;
+            }
+            static int arguments[] = {1, 1, 0};
+            void _start(void) { call(1, (call(102, 1, (int)arguments) < 0) + 2 * (call(359, 1, 1) < 0), 0); }
+            """
+        try await StepFixture.with { fixture in
+            let work = try fixture.snapshots.prepare(over: .scratch)
+            try source.write(toFile: work.path + "/sockets.c", atomically: false, encoding: .utf8)
+            let options = ["-m32", "-nostdlib", "-static", "-o", work.path + "/sockets", work.path + "/sockets.c"]
+            try Process.run(URL(filePath: "/usr/bin/gcc"), arguments: options).waitUntilExit()
+            let program = LayerChain([try #require(try fixture.snapshots.commit(work))])
+            for (name, status) in [("team", "0\n"), ("guest-1", "1\n")] {
+                let scope = try #require(CacheScope(name))
+                let run = try await fixture.run("/mnt/sockets; echo $?", inputs: [program], scope: scope) {
+                    $0.mounts.append(StepFixture.mount("/mnt", input: 1))
+                }
+                #expect(run.output == status)
+            }
+        }
+    }
+    #endif
 
     @Test func `a step has its own cgroup and can open only harmless devices`() async throws {
         let script = """

@@ -1,3 +1,4 @@
+internal import Admission
 internal import ClusterModel
 internal import ContentStore
 internal import Foundation
@@ -46,6 +47,7 @@ final class StepFixture: Sendable {
         configuration.forbidsNewPrivileges = forbidsNewPrivileges
         configuration.devices = CDISettings(directories: [root + "/cdi"])
         configuration.limits = limits
+        configuration.account = { $0.path == "guest-1" ? Account(untrusted: ["guest-1"]) : .root }
         executor = try ContainerExecutor(configuration: configuration, snapshots: snapshots)
     }
 

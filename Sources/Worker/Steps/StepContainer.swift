@@ -99,6 +99,7 @@ final class StepContainer {
             cgroup: (isNested ? cgroup.inner : cgroup).path, isInsecure: isInsecure,
             forbidsNewPrivileges: configuration.forbidsNewPrivileges,
             sharesPIDNamespace: configuration.sharesPIDNamespace, hasTerminal: hasTerminal)
+        if account.isUntrusted { specification.seccomp = .untrusted }
         try request.devices.apply(to: &specification)
         specification.network = try lease.connection()
         var resolver = ResolvConf.ofHost.overridden(by: configuration.network.dns)

@@ -39,6 +39,7 @@ struct OCIRuntimeSpec {
     /// Additional device nodes and the access allowed to them.
     var devices: [HostDevice] = []
     var hooks: [CDIContainerEdits.Hook] = []
+    var seccomp = SeccompProfile.standard
 
     /// Docker's default capabilities.
     static let defaultCapabilities = [
@@ -59,7 +60,7 @@ struct OCIRuntimeSpec {
     private static let readOnlyPaths = ["/proc/bus", "/proc/fs", "/proc/irq", "/proc/sys", "/proc/sysrq-trigger"]
 
     var encoded: [UInt8] {
-        let program = isInsecure ? nil : SeccompFilter.encodedProgram
+        let program = isInsecure ? nil : SeccompFilter.encodedProgram(of: seccomp)
         let hooksByTime = CDIContainerEdits.hookNames.compactMap { time -> JSONValue.Member? in
             let hooks = hooks.filter { $0.time == time }
             return hooks.isEmpty ? nil : JSONValue.Member(time, .array(hooks.map(Self.json)))
@@ -137,7 +138,7 @@ struct OCIRuntimeSpec {
         let own = Set(devices.map(\.path))
         let nodes = (isInsecure ? HostDevice.all().filter { !own.contains($0.path) } : []) + devices
         let sandbox = JSONValue([
-            "seccomp": SeccompProfile.specification, "maskedPaths": Self.maskedPaths,
+            "seccomp": seccomp.specification, "maskedPaths": Self.maskedPaths,
             "readonlyPaths": Self.readOnlyPaths,
         ])
         return JSONValue(["namespaces": namespaces]) + cgroup

@@ -16,16 +16,19 @@ enum SeccompFilter {
     private static let programBytesMax = 4_096 * 8
 
     /// The program in base64; nil if libseccomp fails, so that the runtime compiles the profile and reports the error.
-    static let encodedProgram: String? = program().map { Data($0).base64EncodedString() }
+    static func encodedProgram(of profile: SeccompProfile) -> String? { profile == .untrusted ? untrusted : standard }
 
-    private static func program() -> [UInt8]? {
+    private static let standard = program(of: .standard).map { Data($0).base64EncodedString() }
+    private static let untrusted = program(of: .untrusted).map { Data($0).base64EncodedString() }
+
+    private static func program(of profile: SeccompProfile) -> [UInt8]? {
         guard let context = seccomp_init(code(of: SeccompProfile.defaultAction)) else { return nil }
         defer { seccomp_release(context) }
         for name in SeccompProfile.architectures {
             let result = seccomp_arch_add(context, seccomp_arch_resolve_name(name))
             guard result == 0 || result == -EEXIST else { return nil }
         }
-        for rule in SeccompProfile.rules {
+        for rule in profile.rules {
             var arguments = rule.condition.map { [argument($0.comparison, $0.value)] } ?? []
             for call in rule.calls {
                 let number = seccomp_syscall_resolve_name(call)

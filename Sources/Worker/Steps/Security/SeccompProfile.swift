@@ -6,6 +6,10 @@ internal import GoFormats
 /// the host: mounts, new namespaces, kernel modules, BPF, kernel keyrings, setting clocks, io_uring, swap, userfaultfd,
 /// NUMA policy and reboot. Source: Docker's documentation of its default seccomp profile.
 enum SeccompProfile {
+    case standard
+    /// Also denies `socketcall` of 32-bit x86, whose arguments a filter cannot check.
+    case untrusted
+
     private static let allowed = """
         _llseek _newselect accept accept4 access adjtimex alarm arch_prctl bind brk cachestat capget capset chdir chmod
         chown chown32 chroot clock_adjtime clock_adjtime64 clock_getres clock_getres_time64 clock_gettime
@@ -38,7 +42,7 @@ enum SeccompProfile {
         set_tid_address setfsgid setfsgid32 setfsuid setfsuid32 setgid setgid32 setgroups setgroups32 setitimer setpgid
         setpriority setregid setregid32 setresgid setresgid32 setresuid setresuid32 setreuid setreuid32 setrlimit setsid
         setsockopt setuid setuid32 setxattr setxattrat shmat shmctl shmdt shmget shutdown sigaction sigaltstack signal
-        signalfd signalfd4 sigpending sigprocmask sigreturn sigsuspend socketcall socketpair splice stat stat64 statfs
+        signalfd signalfd4 sigpending sigprocmask sigreturn sigsuspend socketpair splice stat stat64 statfs
         statfs64 statmount statx symlink symlinkat sync sync_file_range sync_file_range2 syncfs syscall sysinfo tee
         tgkill time timer_create timer_delete timer_getoverrun timer_gettime timer_gettime64 timer_settime
         timer_settime64 timerfd timerfd_create timerfd_gettime timerfd_gettime64 timerfd_settime timerfd_settime64 times
@@ -92,7 +96,11 @@ enum SeccompProfile {
         #endif
     }
 
-    static let rules: [Rule] =
+    var rules: [Rule] {
+        [Rule(calls: ["socketcall"], action: self == .untrusted ? Self.notImplemented : .allow)] + Self.sharedRules
+    }
+
+    private static let sharedRules: [Rule] =
         [Rule(calls: allowed.split { $0 == " " || $0 == "\n" }.map(String.init))]
         + personalities.map { Rule(calls: ["personality"], condition: (.equal, $0)) }
         + laterFamilies.map { Rule(calls: ["socket"], condition: (.equal, $0)) }
@@ -104,10 +112,13 @@ enum SeccompProfile {
         ]
 
     /// The profile as `linux.seccomp` of the OCI runtime spec.
-    static let specification = JSONValue([
-        "defaultAction": defaultAction.name, "defaultErrnoRet": defaultAction.errorNumber,
-        "architectures": architectures.map { "SCMP_ARCH_" + $0.uppercased() }, "syscalls": rules.map(json),
-    ])
+    var specification: JSONValue {
+        JSONValue([
+            "defaultAction": Self.defaultAction.name, "defaultErrnoRet": Self.defaultAction.errorNumber,
+            "architectures": Self.architectures.map { "SCMP_ARCH_" + $0.uppercased() },
+            "syscalls": rules.map(Self.json),
+        ])
+    }
 
     private static func json(_ rule: Rule) -> JSONValue {
         JSONValue([
