@@ -105,6 +105,17 @@ struct MountHolderTests {
         }
     }
 
+    @Test func `an arbiter gives no listing right after other mounts have displaced a registration`() async throws {
+        try await TestCluster.with(1) { cluster in
+            let mounts = cluster.nodes[0].mounts
+            try await TestCluster.wait("it lists") { await mounts.status(of: "0", lists: true).listing != nil }
+            for number in 0...MountRegister.mountsMax {
+                mounts.store(HolderState(number: 1, idle: nil), of: PeerID(rawValue: 1), for: "\(number)")
+            }
+            #expect(await mounts.status(of: "0", lists: true).listing == nil)
+        }
+    }
+
     @Test func `the cache map lists a holder whose arbiters have lost their registers`() async throws {
         try await Mounts.with(5) { cluster in
             let nodes = try await ranked(cluster, for: key)

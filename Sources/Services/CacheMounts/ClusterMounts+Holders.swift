@@ -142,6 +142,14 @@ extension ClusterMounts {
         return await peers.find(key, generation(of: key), at: node, telling: state, lists: lists)
     }
 
+    /// Registers a peer's state at this arbiter.
+    ///
+    /// Any scope can fill the register, so the node gives no listing until the cache map has the dropped holders.
+    func store(_ state: HolderState, of peer: PeerID, for key: String) {
+        let (selfID, now) = (dialer.selfID, dialer.clock.elapsed)
+        holders.withLock { if $0.register.store(state, of: peer, for: key) { $0.arbiters.unsettle(selfID, at: now) } }
+    }
+
     /// Returns this node's status, with its listing as an arbiter unless it has just started.
     func status(of key: String, lists: Bool) async -> MountStatus {
         var status = status(of: key)

@@ -423,7 +423,7 @@ package final class ClusterMounts: CacheMountSynchronizer {
         switch message {
         case .find(let generation, let state, let lists):
             adopt(generation, of: key)
-            if let state { holders.withLock { $0.register.store(state, of: peer, for: key) } }
+            if let state { store(state, of: peer, for: key) }
             if replicas(of: key).contains(where: \.state.hasUnsavedWrites) {
                 try await runWithKeepalive(on: stream, about: key) {
                     for mount in self.replicas(of: key) { await self.save(mount) }

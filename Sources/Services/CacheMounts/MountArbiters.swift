@@ -47,6 +47,9 @@ package struct MountArbiters: Sendable {
         changes[peer] = Change(boot: boot, time: now, isReturn: isReturn)
     }
 
+    /// Treats a member as if it had just started.
+    mutating func unsettle(_ node: PeerID, at now: Duration) { changes[node]?.time = now }
+
     /// Whether a member has been up without interruption for `settleTime`.
     package func isSettled(_ node: PeerID, at now: Duration) -> Bool {
         changes[node].map { $0.boot != nil && now - $0.time >= settleTime } ?? false

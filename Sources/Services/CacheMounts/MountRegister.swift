@@ -64,16 +64,20 @@ package struct MountRegister: Sendable {
     package subscript(key: String) -> [PeerID: HolderState] { mounts[key]?.states ?? [:] }
 
     /// Stores a node's state, unless it is idle and older than the known one; to count as active is always safe.
-    package mutating func store(_ state: HolderState, of node: PeerID, for key: String) {
+    ///
+    /// Returns whether other mounts were dropped.
+    @discardableResult
+    package mutating func store(_ state: HolderState, of node: PeerID, for key: String) -> Bool {
         var states = self[key]
         let known = states[node]?.number ?? 0
         states[node] =
             state.number >= known ? state : state.idle == nil ? .init(number: known, idle: nil) : states[node]
         turns += 1
         mounts[key] = (turns, states)
-        guard mounts.count > Self.mountsMax else { return }
+        guard mounts.count > Self.mountsMax else { return false }
         let median = mounts.values.map(\.turn).sorted()[Self.mountsMax / 2]
         mounts = mounts.filter { $0.value.turn > median }
+        return true
     }
 
     /// Forgets a node that has died or left.
