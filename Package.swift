@@ -199,7 +199,7 @@ let package = Package(
             "RemoteCache", in: "Sources/Cache",
             [
                 "ClusterModel", "ContentStore", "Exporters", "GitSource", "GoFormats", "HTTP", "ImageSource",
-                "Interfaces", "LLB", "OCI", "Registry", "Solver",
+                "Interfaces", "LLB", "OCI", "Registry", "Solver", "Tasks",
             ]),
 
         // Services that the nodes share.

@@ -74,11 +74,29 @@ import Testing
         try await server.stop()
     }
 
-    @Test func `a blob download resumes after a broken connection`() async throws {
+    /// MinIO 2025-01-20 answers 404 to some of several simultaneous copies of an object onto itself.
+    @Test(arguments: [true, false]) func `after a failed refresh, a blob counts if it is still there`(stays: Bool)
+        async throws
+    {
+        let isPresent = Atomic(true)
+        let server = try await LoopbackHTTPServer.start { request in
+            if request.method == "PUT" { isPresent.store(stays, ordering: .relaxed) }
+            guard request.method == "HEAD", isPresent.load(ordering: .relaxed) else { return .init(404) }
+            return .init(200, headers: [("Last-Modified", "Sun, 06 Nov 1994 08:49:37 GMT")])
+        }
+        let blob = Descriptor(mediaType: MediaType.ociLayer, digest: Digest.of([1]), size: 1)
+        #expect(try await cache(server.host).has(blob) == stays)
+        try await server.stop()
+    }
+
+    /// `rclone serve s3` 1.73.3 sends a range with status 200.
+    @Test(arguments: [(206, 6), (200, 6), (206, 2)])
+    func `a blob download resumes after a broken connection`(status: Int, start: Int) async throws {
         let bytes = Array("a blob that comes in two parts".utf8)
         let server = try await LoopbackHTTPServer.start { request in
             guard let range = request.header("Range") else { return .init(200, body: bytes, cutAfter: 6) }
-            return range == "bytes=6-" ? .init(206, body: Array(bytes.dropFirst(6))) : .init(416)
+            guard range == "bytes=6-" else { return .init(416) }
+            return .init(status, headers: [("Content-Range", "bytes \(start)-29/30")], body: Array(bytes[start...]))
         }
         let read = Mutex<[UInt8]>([])
         let blob = Descriptor(mediaType: MediaType.ociLayer, digest: Digest.of(bytes), size: Int64(bytes.count))

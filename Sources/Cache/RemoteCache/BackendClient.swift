@@ -48,10 +48,12 @@ struct BackendClient: Sendable {
 
     /// Converts an unsuccessful response to an error.
     func responseError(_ response: HTTPResponse) async -> RemoteCacheError {
-        let body = (try? await body(of: response)) ?? []
-        let text = Self.message(in: String(decoding: body, as: UTF8.self))
-        return .httpStatus(
-            status: response.status, message: String(text.prefix(Self.messageLengthMax)), backend: backend)
+        error(status: response.status, body: String(decoding: (try? await body(of: response)) ?? [], as: UTF8.self))
+    }
+
+    func error(status: Int, body: String) -> RemoteCacheError {
+        let message = String(Self.message(in: body).prefix(Self.messageLengthMax))
+        return .httpStatus(status: status, message: message, backend: backend)
     }
 
     /// Extracts the human-readable message from an XML or JSON error body.
@@ -93,13 +95,7 @@ struct BackendClient: Sendable {
                 request.transfersBlob = true
                 return request
             }
-            // A server may ignore the range.
-            var skip: Int64
-            switch response.status {
-            case 206: skip = 0
-            case 200: skip = offset
-            default: throw await responseError(response)
-            }
+            guard var skip = response.bytes(before: offset) else { throw await responseError(response) }
             do {
                 for try await bytes in response.body {
                     let drop = min(skip, Int64(bytes.count))

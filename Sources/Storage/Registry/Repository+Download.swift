@@ -100,12 +100,7 @@ extension Repository {
         if start == 0 || start < descriptor.size {
             let range = start > 0 ? [("Range", "bytes=\(start)-")] : []  // RFC 9110 §14.2
             let response = try await send(range)
-            var skip: Int64
-            switch response.status {
-            case 200: skip = start
-            case 206 where start > 0: skip = 0
-            default: throw await response.error(target)
-            }
+            guard var skip = response.bytes(before: start) else { throw await response.error(target) }
             do {
                 for try await piece in response.body {
                     let drop = min(skip, Int64(piece.count))

@@ -67,6 +67,11 @@ package struct HTTPBody: Sendable {
     package init(_ bytes: [UInt8]) {
         self.init(size: Int64(bytes.count)) { offset, count in Array(bytes.dropFirst(Int(offset)).prefix(count)) }
     }
+
+    /// The bytes in a range within the body.
+    package subscript(range: Range<Int64>) -> HTTPBody {
+        HTTPBody(size: Int64(range.count)) { try read(range.lowerBound + $0, min($1, range.count - Int($0))) }
+    }
 }
 
 /// The trusted certificate authorities and the client certificate of a TLS connection.

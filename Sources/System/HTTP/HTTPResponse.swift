@@ -23,6 +23,16 @@ package struct HTTPResponse: Sendable {
         return headers.filter { $0.name.lowercased() == name }.map(\.value)
     }
 
+    /// Returns how many bytes of the body precede the requested `offset`; nil for an error, or if it starts later.
+    ///
+    /// A server may ignore a range, and rclone 1.73 sends one with status 200, so `Content-Range` decides.
+    package func bytes(before offset: Int64) -> Int64? {
+        guard status == 200 || status == 206 else { return nil }
+        let stated = header("Content-Range").flatMap { Int64($0.dropFirst("bytes ".count).prefix { $0 != "-" }) }
+        let start = stated ?? (status == 206 ? offset : 0)
+        return start <= offset ? offset - start : nil
+    }
+
     /// The reason to retry, with the delay of `Retry-After` (RFC 9110 §10.2.3); nil for a final status.
     package var retryReason: RetryReason? {
         guard status == 408 || status == 429 || status >= 500 && status != 501 && status != 505 else { return nil }

@@ -113,10 +113,8 @@ struct GitHubService: Sendable {
             // Azure requires all block IDs of a blob to have the same length.
             let number = String(start / partBytes + 1_000_000)
             let id = Data(number.utf8).base64EncodedString()
-            let size = min(partBytes, source.size - start)
-            try await put(
-                query + "comp=block&blockid=\(PercentEncoding.encode(id))",
-                HTTPBody(size: size) { try source.read(start + $0, Int(min(Int64($1), size - $0))) }, isBlob: false)
+            let part = source[start..<min(start + partBytes, source.size)]
+            try await put(query + "comp=block&blockid=\(PercentEncoding.encode(id))", part, isBlob: false)
             list += "<Latest>\(id)</Latest>"
         }
         list += "</BlockList>"

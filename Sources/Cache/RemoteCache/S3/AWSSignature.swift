@@ -8,10 +8,10 @@ struct AWSSignature: Sendable {
 
     /// Returns all headers to send, including the signature.
     ///
-    /// `path` is escaped and starts with `/`. `headers` have lower-case names and include `host`. `payload` is the
-    /// digest of the body. `time` is UTC, such as `20130524T000000Z`.
+    /// `path` is escaped and starts with `/`; `query` is escaped and sorted. `headers` have lower-case names and include
+    /// `host`. `payload` is the digest of the body. `time` is UTC, such as `20130524T000000Z`.
     func sign(
-        _ method: String, path: String, headers: [String: String], payload: Digest, time: String
+        _ method: String, path: String, query: String = "", headers: [String: String], payload: Digest, time: String
     ) -> [String: String] {
         var headers = headers
         headers["x-amz-date"] = time
@@ -20,7 +20,7 @@ struct AWSSignature: Sendable {
         let sorted = headers.sorted { $0.key < $1.key }
         let names = sorted.map(\.key).joined(separator: ";")
         let lines = sorted.map { "\($0.key):\($0.value)\n" }.joined()
-        let canonical = [method, path, "", lines, names, payload.hex].joined(separator: "\n")
+        let canonical = [method, path, query, lines, names, payload.hex].joined(separator: "\n")
         let day = String(time.prefix(8))
         let scope = "\(day)/\(region)/s3/aws4_request"
         let text = ["AWS4-HMAC-SHA256", time, scope, Digest.of(canonical.utf8).hex].joined(separator: "\n")

@@ -6,6 +6,9 @@ package struct S3Options: Sendable, Hashable {
         "disable_accept_encoding", "retry_mode", "retry_max_attempts",
     ]
 
+    /// As many as there are connections to one host.
+    private static let uploadParallelismMax = 16
+
     package var bucket: String
     package var region: String
     /// The key prefix of configs, followed by a name.
@@ -26,6 +29,8 @@ package struct S3Options: Sendable, Hashable {
     package var keys: Keys?
     /// The maximum number of attempts per request, within the retry timeout.
     package var attemptsMax: Int
+    /// The parts of one object that are uploaded at once.
+    package var uploadParallelism: Int
 
     /// AWS access keys.
     package struct Keys: Sendable, Hashable {
@@ -57,7 +62,7 @@ package struct S3Options: Sendable, Hashable {
         if let id = attributes["access_key_id"], let secret = attributes["secret_access_key"], id != "", secret != "" {
             keys = Keys(id: id, secret: secret, sessionToken: token)
         }
-        _ = try attributes.positive("upload_parallelism")
+        uploadParallelism = min(try attributes.positive("upload_parallelism") ?? 4, Self.uploadParallelismMax)
         attemptsMax = try attributes.positive("retry_max_attempts") ?? .max
         if let mode = attributes["retry_mode"], !["standard", "adaptive"].contains(mode) {
             throw .value(

@@ -1,0 +1,173 @@
+internal import Foundation
+internal import GoFormats
+internal import HTTP
+internal import OCI
+internal import Tasks
+
+/// Reads and writes the objects of one bucket (Amazon S3 API Reference).
+///
+/// It uses no checksum headers, chunked encoding or conditions, on which compatible servers disagree.
+struct S3Client: Sendable {
+    /// S3's limit for one upload.
+    private static let partsMax: Int64 = 10_000
+    /// The time for which a failed upload waits until its parts are deleted.
+    private static let abortTimeout = Duration.seconds(5)
+
+    let requests: BackendClient
+    /// Larger objects are uploaded in parts, so that a broken connection repeats only one. S3 demands at least 5 MiB.
+    var partBytes: Int64 = 64 << 20
+    /// S3's limit for a copy in one request.
+    var copyBytesMax: Int64 = 5 << 30
+    private let options: S3Options
+    private let credentials: AWSCredentials
+
+    /// `environment` locates the node's own credentials.
+    init(_ options: S3Options, limits: HTTPLimits, environment: [String: String]) {
+        self.options = options
+        credentials = AWSCredentials(given: options.keys, environment: environment, limits: limits)
+        requests = BackendClient(
+            backend: "bucket \(options.bucket) at \(options.origin.host)", limits: limits,
+            attemptsMax: options.attemptsMax)
+    }
+
+    /// Downloads an object of `size` bytes in order.
+    func read(_ key: String, size: Int64, _ piece: @escaping @Sendable ([UInt8]) async throws -> Void) async throws {
+        try await requests.download(size: size, piece) { offset in
+            try await request("GET", key, headers: offset > 0 ? ["range": "bytes=\(offset)-"] : [:])
+        }
+    }
+
+    /// Stores an object, unless `body` does not have that digest.
+    func put(_ key: String, _ body: HTTPBody, digest: Digest) async throws {
+        guard body.size > partBytes else {
+            _ = try await result(of: send("PUT", key, body: body, digest: digest))
+            return
+        }
+        let parts = ranges(ofSize: body.size)
+        // The server can verify only the parts.
+        let (whole, digests) = try await BlockingThread.runCancellable { try Self.digests(of: parts, in: body, $0) }
+        guard whole == digest else { throw RemoteCacheError.digestMismatch(digest, backend: "the node's store") }
+        try await upload(key, partCount: parts.count) { index, query in
+            let response = try await send("PUT", key, query: query, body: body[parts[index]], digest: digests[index])
+            _ = try await result(of: response)
+            return response.header("ETag")
+        }
+    }
+
+    /// Resets the age of an object of `size` bytes by copying it onto itself.
+    func touch(_ key: String, size: Int64) async throws {
+        let source = AWSSignature.escaped(options.bucket + "/" + key)
+        guard size > copyBytesMax else {
+            // S3 allows it only with new metadata.
+            let headers = [
+                "x-amz-copy-source": source, "x-amz-metadata-directive": "REPLACE", "x-amz-meta-updated-at": Self.now(),
+            ]
+            _ = try await result(of: send("PUT", key, headers: headers, body: HTTPBody([])))
+            return
+        }
+        let parts = ranges(ofSize: size)
+        try await upload(key, partCount: parts.count) { index, query in
+            let range = "bytes=\(parts[index].lowerBound)-\(parts[index].upperBound - 1)"
+            let headers = ["x-amz-copy-source": source, "x-amz-copy-source-range": range]
+            let copied = try await result(of: send("PUT", key, query: query, headers: headers, body: HTTPBody([])))
+            return BackendClient.element("ETag", in: copied)
+        }
+    }
+
+    // MARK: Multipart uploads
+
+    private func ranges(ofSize size: Int64) -> [Range<Int64>] {
+        let length = max(partBytes, size / Self.partsMax + 1)
+        return stride(from: 0, to: size, by: Int(length)).map { $0..<$0 + min(length, size - $0) }
+    }
+
+    private static func digests(
+        of parts: [Range<Int64>], in body: HTTPBody, _ isStopped: () -> Bool
+    ) throws -> (whole: Digest, parts: [Digest]) {
+        var whole = DigestHasher()
+        let digests = try parts.map { range in
+            var (hasher, offset) = (DigestHasher(), Int64(0))
+            while case let bytes = try body[range].read(offset, 1 << 20), !bytes.isEmpty {
+                guard !isStopped() else { throw CancellationError() }
+                hasher.update(bytes)
+                whole.update(bytes)
+                offset += Int64(bytes.count)
+            }
+            return hasher.finish()
+        }
+        return (whole.finish(), digests)
+    }
+
+    /// Runs a multipart upload; `sendPart` gets the index and the query of a part, and returns its ETag.
+    private func upload(
+        _ key: String, partCount: Int, sendPart: @escaping @Sendable (Int, String) async throws -> String?
+    ) async throws {
+        let created = try await result(of: send("POST", key, query: "uploads=", body: HTTPBody([])))
+        let id = try required(BackendClient.element("UploadId", in: created), "UploadId")
+        let query = "uploadId=" + PercentEncoding.encode(id)
+        do {
+            let parts = try await (0..<partCount).concurrentMap(limit: options.uploadParallelism) { index in
+                let tag = try required(await sendPart(index, "partNumber=\(index + 1)&" + query), "ETag")
+                return "<Part><PartNumber>\(index + 1)</PartNumber><ETag>\(tag)</ETag></Part>"
+            }
+            let list = Array("<CompleteMultipartUpload>\(parts.joined())</CompleteMultipartUpload>".utf8)
+            _ = try await result(of: send("POST", key, query: query, body: HTTPBody(list), digest: Digest.of(list)))
+        } catch {
+            // Parts cost money until they are deleted, so a cancelled upload deletes them too.
+            _ = await Task {
+                try await withTimeout(Self.abortTimeout) { try await send("DELETE", key, query: query).status }
+            }.result
+            throw error
+        }
+    }
+
+    /// Checks a value that is sent back to the server; the limit bounds the memory of an upload.
+    private func required(_ value: String?, _ name: String) throws -> String {
+        guard let value, value.utf8.count <= 1_024 else {
+            throw RemoteCacheError.malformed("a multipart upload got no valid \(name)", backend: requests.backend)
+        }
+        return value
+    }
+
+    // MARK: Requests
+
+    /// Returns the response to a write; a copy and the end of an upload can fail after their status 200.
+    private func result(of response: HTTPResponse) async throws -> String {
+        let text = String(decoding: try await requests.document(response), as: UTF8.self)
+        guard !text.contains("<Error>") else { throw requests.error(status: response.status, body: text) }
+        return text
+    }
+
+    /// Sends a request with retries; `query` is escaped and sorted, and `digest` is that of the body.
+    func send(
+        _ method: String, _ key: String, query: String = "", headers: [String: String] = [:], body: HTTPBody? = nil,
+        digest: Digest = Digest.of([])
+    ) async throws -> HTTPResponse {
+        // A signature includes the time and expires after 15 minutes, so each attempt is signed again.
+        try await requests.send {
+            try await request(method, key, query: query, headers: headers, body: body, digest: digest)
+        }
+    }
+
+    private func request(
+        _ method: String, _ key: String, query: String = "", headers: [String: String], body: HTTPBody? = nil,
+        digest: Digest = Digest.of([])
+    ) async throws -> HTTPRequest {
+        let signature = AWSSignature(keys: try await credentials.keys(), region: options.region)
+        let origin = options.origin
+        let path = origin.path + "/" + AWSSignature.escaped(key)
+        var signed = headers
+        signed["host"] = origin.host
+        // A server may consume the body of a POST that looks like a form.
+        if method == "POST" { signed["content-type"] = "application/octet-stream" }
+        let all = signature.sign(method, path: path, query: query, headers: signed, payload: digest, time: Self.now())
+        let url = origin.scheme + origin.host + path
+        var request = HTTPRequest(method, url: query.isEmpty ? url : "\(url)?\(query)", body: body)
+        request.transfersBlob = body != nil
+        for (name, value) in all.sorted(by: { $0.key < $1.key }) { request.set(name, value) }
+        return request
+    }
+
+    /// Returns the current time in the format of signatures: `20130524T000000Z`.
+    private static func now() -> String { Timestamp(seconds: UnixTime.seconds).rfc3339.filter { !"-:".contains($0) } }
+}
