@@ -46,6 +46,16 @@ struct SettingValues {
         }
     }
 
+    /// Merges the environment over the file that `config` or `PEERBUILD_CONFIG` names, or else over the default files.
+    static func read(
+        _ config: String? = nil, environment: [String: String], defaultFiles: [String]
+    ) throws(ConfigurationError) -> (values: SettingValues, files: [String]) {
+        let files = (config ?? environment["PEERBUILD_CONFIG"]).map { $0.isEmpty ? [] : [$0] } ?? defaultFiles
+        var values = SettingValues()
+        for path in files { values = try ConfigurationFile.read(path).overriding(values) }
+        return (SettingValues(environment: environment).overriding(values), files)
+    }
+
     subscript(property: Property) -> Value? {
         get { values[property] }
         set { values[property] = newValue }

@@ -1,7 +1,6 @@
 internal import Client
 internal import ClusterModel
 internal import Daemon
-internal import Execution
 internal import Foundation
 internal import Interfaces
 internal import Logging
@@ -13,6 +12,7 @@ internal import Logging
 struct EmbeddedNode {
     private static let shutdownGracePeriod = Duration.milliseconds(200)
     private static let name = "embedded"
+    private static let ignoredTables = ["cluster.", "grpc.", "http.", "login.", "roles."]
     /// The maximum wait for other commands that use the state directory.
     private static let lockTimeout = Duration.seconds(3_600)
     private static let lockPollInterval = Duration.milliseconds(200)
@@ -32,11 +32,12 @@ struct EmbeddedNode {
     /// While another command uses the state directory, it prints a message and waits.
     static func start() async throws -> EmbeddedNode {
         let environment = ProcessInfo.processInfo.environment
+        let configuration = try configuration(environment: environment)
         let start = ContinuousClock.now
         var hasWarned = false
         while true {
             do {
-                return try await attempt(environment)
+                return try await attempt(configuration)
             } catch NodeError.rootInUse(let root) {
                 let last = (try? String(contentsOfFile: root + "/name", encoding: .utf8)) ?? ""
                 let isCommand = [name, ""].contains(last.trimmingCharacters(in: .whitespacesAndNewlines))
@@ -58,17 +59,33 @@ struct EmbeddedNode {
         }
     }
 
-    private static func attempt(_ environment: [String: String]) async throws -> EmbeddedNode {
+    /// Reads the settings of `peerbuild node`, without those that would make it a member or let others reach it.
+    static func configuration(environment: [String: String]) throws(ConfigurationError) -> NodeConfiguration {
+        let files = ConfigurationFile.defaultPaths(environment: environment, asBuildkitd: false)
+        var values = try SettingValues.read(environment: environment, defaultFiles: files).values
+        let slots = values[\.worker.slots]
+        for setting in NodeConfiguration.settings where ignoredTables.contains(where: setting.key.hasPrefix) {
+            values[setting.property] = nil
+        }
+        values.loginRules = nil
+        // No other node could run its steps.
+        if slots?.texts != ["0"] { values[\.worker.slots] = slots }
+        let loaded = try LoadedConfiguration(values)
+        for warning in loaded.warnings { Terminal.printError("peerbuild: warning: \(warning)") }
+        var configuration = loaded.configuration
+        (configuration.name, configuration.root) = (name, root(environment))
+        configuration.cluster.bind.port = 0
+        return configuration
+    }
+
+    private static func attempt(_ configuration: NodeConfiguration) async throws -> EmbeddedNode {
         let directory = FileManager.default.temporaryDirectory.appendingPathComponent("peerbuild-\(getpid())").path
         do {
             try FileManager.default.createDirectory(
                 atPath: directory, withIntermediateDirectories: true, attributes: [.posixPermissions: 0o700])
             let socket = directory + "/peerbuild.sock"
-            var configuration = NodeConfiguration()
-            (configuration.name, configuration.root) = (name, root(environment))
+            var configuration = configuration
             configuration.api.addresses = [.unix(path: socket)]
-            configuration.cluster.bind.port = 0
-            (configuration.worker.slots, configuration.worker.lendsSlots) = (CPULimit.count, true)
             let running = try await RunningNode.start(
                 configuration.prepared(), logger: LogSetup.logger(level: .error, format: .text))
             return EmbeddedNode(address: .unix(path: socket), running: running, directory: directory)

@@ -53,11 +53,8 @@ struct NodeCommand: AsyncParsableCommand {
         environment: [String: String], defaultFiles: [String] = [], inherited: [String]? = [],
         as buildkitd: BuildkitdArguments? = nil
     ) throws(ConfigurationError) -> LoadedConfiguration {
-        let files = (config ?? environment["PEERBUILD_CONFIG"]).map { $0.isEmpty ? [] : [$0] } ?? defaultFiles
-        var values = SettingValues()
-        for path in files { values = try ConfigurationFile.read(path).overriding(values) }
-        values = flags.values.overriding(buildkitd?.values ?? SettingValues())
-            .overriding(SettingValues(environment: environment)).overriding(values)
+        var (values, files) = try SettingValues.read(config, environment: environment, defaultFiles: defaultFiles)
+        values = flags.values.overriding(buildkitd?.values ?? SettingValues()).overriding(values)
         if let inherited {
             try values.addInheritedSockets(inherited)
         } else {
