@@ -75,7 +75,9 @@ import Testing
     }
 
     /// MinIO 2025-01-20 answers 404 to some of several simultaneous copies of an object onto itself.
-    @Test(arguments: [true, false]) func `after a failed refresh, a blob counts if it is still there`(stays: Bool)
+    @Test(arguments: [true, false]) func `after a failed refresh, a blob counts if it is still there`(
+        stays: Bool
+    )
         async throws
     {
         let isPresent = Atomic(true)

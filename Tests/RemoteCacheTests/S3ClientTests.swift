@@ -44,7 +44,8 @@ private let minio = ProcessInfo.processInfo.environment["PEERBUILD_TEST_MINIO"]
 
     @Test func `a large object is uploaded and refreshed in parts`() async throws {
         try await Self.withBucket { client in
-            let (key, size, read) = ("blobs/sha256:1", Int64(Self.content.count), Mutex(DigestHasher()))
+            let (key, size) = ("blobs/sha256:1", Int64(Self.content.count))
+            let read = Mutex(DigestHasher())
             try await client.put(key, HTTPBody(Self.content), digest: Digest.of(Self.content))
             #expect(try await client.send("HEAD", key).header("ETag")?.hasSuffix("-3\"") == true)
             var copier = client
@@ -59,7 +60,8 @@ private let minio = ProcessInfo.processInfo.environment["PEERBUILD_TEST_MINIO"]
     /// The first pass over the content computes its digests, and the second one sends it.
     @Test(arguments: [1, 2]) func `damaged content leaves neither an object nor parts`(fromPass: Int) async throws {
         try await Self.withBucket { client in
-            let (intact, passes) = (HTTPBody(Self.content), Atomic(0))
+            let intact = HTTPBody(Self.content)
+            let passes = Atomic(0)
             let damaged = HTTPBody(size: intact.size) { offset, count in
                 var bytes = try intact.read(offset, count)
                 if offset == 0, passes.add(1, ordering: .relaxed).newValue >= fromPass { bytes[0] = 0 }

@@ -14,7 +14,9 @@ struct S3Client: Sendable {
     private static let abortTimeout = Duration.seconds(5)
 
     let requests: BackendClient
-    /// Larger objects are uploaded in parts, so that a broken connection repeats only one. S3 demands at least 5 MiB.
+    /// Larger objects are uploaded in parts, so that a broken connection repeats only one.
+    ///
+    /// S3 demands at least 5 MiB.
     var partBytes: Int64 = 64 << 20
     /// S3's limit for a copy in one request.
     var copyBytesMax: Int64 = 5 << 30
