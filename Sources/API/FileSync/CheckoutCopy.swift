@@ -1,10 +1,10 @@
-internal import Dispatch
 internal import Files
 internal import Glibc
 internal import Interfaces
 internal import OCI
 internal import Protos
 internal import Synchronization
+internal import Tasks
 
 /// A file that is copied from an earlier checkout instead of being requested, if the content has the listed digest.
 ///
@@ -40,7 +40,7 @@ struct CheckoutCopy: Sendable {
         let open = { (path: String?) in path.flatMap { try? Tree(DirectoryHandle.openRoot($0)) } }
         let trees = (recycled: open(checkout.recycledPath), kept: open(checkout.path))
         let copied = Mutex(Set<UInt32>())
-        DispatchQueue.concurrentPerform(iterations: (copies.count + runFiles - 1) / runFiles) { run in
+        BlockingThread.forEach((copies.count + runFiles - 1) / runFiles) { run in
             var (recycled, kept, target) = (trees.recycled, trees.kept, Tree(root))
             let batch = copies[(run * runFiles)...].prefix(runFiles)
             var ahead = recycled ?? kept

@@ -1,10 +1,10 @@
-internal import Dispatch
 internal import Files
 internal import Foundation
 internal import Glibc
 internal import OCI
 internal import Protos
 internal import Synchronization
+internal import Tasks
 internal import Transfer
 
 /// Computes the digests that a sender lists with its files, which are those of a layer's manifest.
@@ -52,7 +52,7 @@ final class ContentHasher: Sendable {
     /// Hashes regular files on all CPUs; other entries, hard links and unreadable files get nil.
     func digests(of entries: [Fsutil_Types_Stat]) -> [Digest?] {
         let found = Mutex([Digest?](repeating: nil, count: entries.count))
-        DispatchQueue.concurrentPerform(iterations: entries.count) { index in
+        BlockingThread.forEach(entries.count) { index in
             let entry = entries[index]
             guard entry.mode & GoFileMode.typeBits == 0, entry.linkname.isEmpty, entry.size <= Self.fileBytesMax,
                 let digest = try? digest(of: entry)

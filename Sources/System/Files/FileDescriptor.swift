@@ -129,7 +129,8 @@ package final class FileDescriptor: Sendable {
     /// Reads to end of file, or returns nil if there are more than `bytesMax` bytes; `name` is for error messages.
     package func readAll(bytesMax: Int, name: String) throws(SystemError) -> [UInt8]? {
         var content: [UInt8] = []
-        var piece = [UInt8](repeating: 0, count: 64 << 10)
+        // Most files are counters of the kernel, which are read several times a second for each container.
+        var piece = [UInt8](repeating: 0, count: 512)
         while true {
             let count = try piece.withUnsafeMutableBytes { buffer in
                 Result { () throws(SystemError) in try read(into: buffer, name: name) }
@@ -137,6 +138,7 @@ package final class FileDescriptor: Sendable {
             if count == 0 { return content }
             guard content.count + count <= bytesMax else { return nil }
             content += piece[..<count]
+            if count == piece.count, count < 64 << 10 { piece = [UInt8](repeating: 0, count: count * 16) }
         }
     }
 

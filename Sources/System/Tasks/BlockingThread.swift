@@ -7,7 +7,17 @@ internal import Synchronization
 /// Work that waits for a process, a socket or a task gets a dedicated thread (`run`, `begin`, `detach`), because a
 /// shared pool could deadlock. The node's slots bound the number of such threads. Work that only computes or does file
 /// I/O shares a pool (`runPooled`), because transfers have hundreds of such jobs at once, more than there are CPUs.
+///
+/// For an untrusted `DiskWrite.account`, `runPooled`, `compute` and `forEach` use other threads, with a low priority.
 package enum BlockingThread {
+    /// The nice value of Dispatch's background threads: a tenth of the default weight.
+    private static let lowPriority: Int32 = 10
+    private static let lowPriorityThreadsMax = max(1, min(8, sysconf(Int32(_SC_NPROCESSORS_ONLN))))
+    /// A thread inherits the priority of its creator, and Dispatch needs `CAP_SYS_NICE` to reset that of a new worker.
+    private static let canRaisePriority = begin { setNice(1) && setNice(0) }.wait()
+
+    private static var hasLowPriority: Bool { DiskWrite.account?.isUntrusted == true && canRaisePriority }
+
     private final class Job {
         let body: () -> Void
         init(_ body: @escaping () -> Void) { self.body = body }
@@ -41,7 +51,7 @@ package enum BlockingThread {
     ) async throws -> Value {
         let account = DiskWrite.account
         return try await withCheckedThrowingContinuation { continuation in
-            DispatchQueue.global().async {
+            DispatchQueue.global(qos: hasLowPriority ? .background : .default).async {
                 continuation.resume(with: DiskWrite.$account.withValue(account) { Result(catching: body) })
             }
         }
@@ -52,6 +62,30 @@ package enum BlockingThread {
         let pending = Pending<Value>()
         pending.thread.withLock { $0 = start { pending.value.withLock { $0 = body() } } }
         return pending
+    }
+
+    /// Like `begin`, for work that only computes or does file I/O, and starts no program.
+    package static func compute<Value: Sendable>(_ body: @escaping @Sendable () -> Value) -> Pending<Value> {
+        guard hasLowPriority else { return begin(body) }
+        return begin {
+            // This is the caller's thread if no new one could be started.
+            setNice(lowPriority)
+            defer { setNice(0) }
+            return body()
+        }
+    }
+
+    /// Calls `body` once for each index in `0..<count`, on all CPUs, and blocks until all calls have returned.
+    package static func forEach(_ count: Int, _ body: @Sendable (Int) -> Void) {
+        // Dispatch runs these iterations at the default priority, whatever the caller's is.
+        guard hasLowPriority else { return DispatchQueue.concurrentPerform(iterations: count, execute: body) }
+        let remaining = Mutex(0..<count)
+        withoutActuallyEscaping(body) { body in
+            let threads = (0..<min(count, lowPriorityThreadsMax)).map { _ in
+                compute { while let index = remaining.withLock({ $0.popFirst() }) { body(index) } }
+            }
+            for thread in threads { thread.wait() }
+        }
     }
 
     /// Starts `body` on a detached thread.
@@ -77,6 +111,10 @@ package enum BlockingThread {
             return made
         }
     }
+
+    /// On Linux, this changes only the calling thread (setpriority(2)).
+    @discardableResult
+    private static func setNice(_ value: Int32) -> Bool { setpriority(.init(PRIO_PROCESS.rawValue), 0, value) == 0 }
 
     /// Starts a thread; if that fails, runs `body` on the calling thread and returns nil.
     private static func start(_ body: @escaping () -> Void) -> pthread_t? {

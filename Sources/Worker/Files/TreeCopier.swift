@@ -1,9 +1,9 @@
-internal import Dispatch
 internal import Files
 internal import Glibc
 internal import PathPatterns
 internal import Snapshots
 internal import Synchronization
+internal import Tasks
 internal import Transfer
 
 /// Copies files and trees, preserving owners, modes, times, extended attributes, hard links, devices and holes.
@@ -309,7 +309,7 @@ struct TreeCopier {
         if runs.count < 2 {
             runs.indices.forEach(copy)
         } else {
-            DispatchQueue.concurrentPerform(iterations: runs.count, execute: copy)
+            BlockingThread.forEach(runs.count, copy)
         }
         if let first = failures.withLock({ $0.min { $0.key < $1.key } }) { throw first.value }
         for directory in directories { try finish(directory) }

@@ -90,7 +90,7 @@ final class GzipWriter {
     /// Starts to look up or compress the open section on another thread.
     private func closeSection() {
         pending.append(
-            BlockingThread.begin { [open, level, lookup] in
+            BlockingThread.compute { [open, level, lookup] in
                 Result { () throws(ExportError) -> Compressed in
                     let key = lookup == nil ? nil : GzipSectionIndex.Key(plain: open, level: level)
                     if let key, let known = lookup?(key) { return (key, known) }

@@ -26,8 +26,8 @@ package enum KernelFile {
 
     /// Returns the number in the line `NAME NUMBER`, the format of `memory.stat`.
     static func number(named name: String, in text: String) -> UInt64? {
-        for line in text.split(separator: "\n") {
-            let fields = line.split { $0.isWhitespace }
+        for line in text.utf8.split(separator: UInt8(ascii: "\n")) where line.starts(with: name.utf8) {
+            let fields = Substring(line).split { $0.isWhitespace }
             if fields.count > 1, fields[0] == name { return UInt64(fields[1]) }
         }
         return nil

@@ -342,7 +342,7 @@ package final class HTTPSource: Sendable {
         let writer = try content.ingest()
         defer { writer.abort() }
         for try await piece in response.body {
-            try writer.write(piece)
+            try await BlockingThread.runPooled { try writer.write(piece) }
             context.progress(ProgressStatus(id, current: writer.written, total: total))
         }
         let digest = try writer.commit()

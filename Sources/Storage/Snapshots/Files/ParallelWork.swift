@@ -1,7 +1,7 @@
-internal import Dispatch
 internal import Glibc
 internal import OCI
 internal import Synchronization
+internal import Tasks
 
 /// Runs work on all CPUs; hashing is CPU-bound when the data is in the page cache.
 enum ParallelWork {
@@ -13,7 +13,7 @@ enum ParallelWork {
         _ count: Int, _ body: @Sendable (Int) throws(SnapshotError) -> Void
     ) throws(SnapshotError) {
         let failure = Mutex<SnapshotError?>(nil)
-        DispatchQueue.concurrentPerform(iterations: count) { index in
+        BlockingThread.forEach(count) { index in
             guard failure.withLock({ $0 == nil }) else { return }
             do throws(SnapshotError) { try body(index) } catch {
                 failure.withLock { $0 = $0 ?? error }
@@ -29,7 +29,7 @@ enum ParallelWork {
         }
         let source = SharedBytes(bytes: bytes)
         let results = Mutex([Digest?](repeating: nil, count: ranges.count))
-        DispatchQueue.concurrentPerform(iterations: ranges.count) { index in
+        BlockingThread.forEach(ranges.count) { index in
             let digest = Digest.of(UnsafeRawBufferPointer(rebasing: source.bytes[ranges[index]]))
             results.withLock { $0[index] = digest }
         }

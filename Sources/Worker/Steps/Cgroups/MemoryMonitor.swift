@@ -101,14 +101,22 @@ final class MemoryMonitor {
         return numbers(directory + (isUnified ? "/memory.events" : inner + "/memory.oom_control"))["oom_kill"]
     }
 
-    private var hostHugePages: Int64 { numbers("/proc/vmstat")["thp_fault_alloc"] ?? 0 }
+    private var hostHugePages: Int64 { hostCount("thp_fault_alloc") ?? 0 }
 
     /// Parses a file of the cgroup that has one number.
     private func number(_ name: String) -> Int64? {
         content("\(directory)/\(name)")?.split(separator: "\n").first.flatMap { Int64($0) }
     }
 
-    private var hostKills: Int64? { numbers("/proc/vmstat")["oom_kill"] }
+    private var hostKills: Int64? { hostCount("oom_kill") }
+
+    /// Returns one of the 200 counters of `/proc/vmstat`, without parsing the others.
+    private func hostCount(_ name: String) -> Int64? {
+        let label = "\n\(name) "
+        return ("\n" + (content("/proc/vmstat") ?? "")).withCString { text in
+            strstr(text, label).map { strtoll($0 + label.utf8.count, nil, 10) }
+        }
+    }
 
     /// Parses a file with lines of the form `NAME NUMBER`.
     private func numbers(_ path: String) -> [String: Int64] {
