@@ -85,6 +85,24 @@ struct CorruptBlobTests {
         }
     }
 
+    @Test func `a frozen holder is skipped if another one is known`() async throws {
+        try await Bench.with { bench in
+            let (blob, holders) = (bench.blob(seed: 1), [bench.first, bench.second])
+            for holder in holders { try blob.store(at: holder) }
+            let fetcher = BlobFetcher(
+                content: bench.fetcher.content, proofs: bench.fetcher.proofs, dialer: bench.puller.cluster,
+                counters: RuntimeCounters(), hasClusterKey: false, logger: bench.fetcher.logger)
+            // This fixes the order.
+            fetcher.reputation.distrust(bench.second.selfID)
+            try await bench.first.whileFrozen {
+                let isFetched = try await withTimeout(BlobFetcher.holderTimeout) {
+                    try await fetcher.fetchFromPeers(blob.descriptor, holders: holders.map(\.selfID))
+                }
+                #expect(isFetched == true)
+            }
+        }
+    }
+
     @Test func `a holder whose streams break is asked three times, and other nodes once`() async throws {
         try await Bench.with { bench in
             let blob = bench.blob(seed: 1)

@@ -176,6 +176,17 @@ struct ConcurrentBuildTests {
         }
     }
 
+    @Test func `a step waits for the only node that is large enough while that node is frozen`() async throws {
+        try await withNodes([40, 400]) { cluster in
+            var run: Run?
+            try await cluster.nodes[1].whileFrozen {
+                run = try await Run([Self.hungry], of: cluster)
+                try await run?.waits(for: "waiting for node n1 to respond")
+            }
+            try await run?.task.value
+        }
+    }
+
     @Test func `a step that fits no node visits two, and names its need and the largest node`() async throws {
         try await withNodes([24, 40, 64]) { cluster in
             let run = try await Run([Self.hungry], of: cluster)

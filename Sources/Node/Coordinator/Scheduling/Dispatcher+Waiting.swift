@@ -25,6 +25,9 @@ extension Dispatcher {
     ///
     /// If it is still alive afterwards, the step stops waiting and reports that failure.
     private static let failureDetectionTimeout = Duration.seconds(15)
+    /// The most times that a step waits for a frozen node, and the timeout of each wait.
+    static let recoveriesMax = 3
+    private static let recoveryTimeout = Duration.seconds(60)
 
     enum NodeWait {
         /// The step did not wait: a node can run it, or it is not a step that waits.
@@ -120,6 +123,27 @@ extension Dispatcher {
             if clock.elapsed - start > Self.failureDetectionTimeout, await canPlace(choices, excluding: []) { break }
         }
         return .timedOut
+    }
+
+    /// Waits for the suspect node that has lost a step, if no other node can run it; returns whether it is alive again.
+    ///
+    /// The solver never returns a step to a node that has lost it.
+    func waitForRecovery(_ decision: PlacementDecision, _ work: Work) async -> Bool {
+        func member() -> Member? { scheduler.dialer.upPeers.first { $0.id == decision.node } }
+        var needed = decision.constraints
+        needed.memoryBytes = min(needed.memoryBytes, work.memory.expectedBytes)
+        guard case .exec = work.vertex.operation.op, !Task.isCancelled, member()?.state == .suspect,
+            await !canPlace([needed], excluding: [decision.node])
+        else { return false }
+        let line = "waiting for node \(dialer.name(of: decision.node)) to respond: no other node can run the step"
+        work.broadcaster.status(.started(line))
+        defer { work.broadcaster.status(.done(line)) }
+        let start = clock.elapsed
+        while clock.elapsed - start < Self.recoveryTimeout, (try? await clock.sleep(for: Self.pollInterval)) != nil {
+            if dialer.livePeer(decision.node)?.state == .alive { return true }
+            if member() == nil { break }
+        }
+        return false
     }
 
     private func canPlace(_ choices: [PlacementConstraints], excluding excluded: [PeerID]) async -> Bool {

@@ -171,6 +171,7 @@ package final class Dispatcher: Sendable {
         var moves = RequeueState(request, avoiding: antiAffinity)
         var work = work
         var reported: [PeerID: NodeCapabilities] = [:]
+        var recoveries = 0
         while let decision = await place(moves.request, avoiding: antiAffinity, reported) {
             await work.placed(decision.node)
             report(decision, of: work)
@@ -185,6 +186,10 @@ package final class Dispatcher: Sendable {
             let free: PeerID
             switch attempt {
             case .ended(let outcome):
+                if case .lost = outcome, recoveries < Self.recoveriesMax, await waitForRecovery(decision, work) {
+                    recoveries += 1
+                    continue
+                }
                 if decision.node != dialer.selfID, retriesAtCoordinator(work, after: outcome) {
                     return await run(work, within: coordinatorOnly)
                 }
@@ -431,7 +436,8 @@ extension Dispatcher {
     func explaining(
         _ outcome: SolverEvent, of work: Work, wanted: PlacementConstraints, _ reported: [PeerID: NodeCapabilities]
     ) async -> SolverEvent {
-        guard case .failed(_, var failure) = outcome, case .exec = work.vertex.operation.op else { return outcome }
+        guard case .failed(_, var failure) = outcome, failure.oomKill == nil, case .exec = work.vertex.operation.op
+        else { return outcome }
         let lackedPlatform = wanted.platform?.os == "linux" && work.step.constraints.platform != wanted.platform
         let lackedNetwork = wanted.needsNetwork && !work.step.constraints.needsNetwork && failure.exitCode != nil
         guard lackedPlatform || lackedNetwork, let reason = await scheduler.explain(wanted, reported: reported) else {

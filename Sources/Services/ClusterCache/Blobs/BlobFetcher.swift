@@ -202,7 +202,9 @@ package struct BlobFetcher: Sendable {
             if isSingleSource, download.written > 0 { try download.restart() }
             let isSoleSource = download.written == 0
             do {
-                try await pull(download, &attempt, registry: sources.registry)
+                // The last holder that is known is worth the wait.
+                let waits = attempt.wasSilent || attempt.peerHasBlob && !remaining.contains(where: \.peerHasBlob)
+                try await pull(download, &attempt, waitsIfSilent: waits, registry: sources.registry)
                 try await download.commit()
                 let size = download.written
                 sources.registry?.progress(ProgressStatus(digest.description, current: size, total: size, isDone: true))
@@ -227,7 +229,8 @@ package struct BlobFetcher: Sendable {
             } catch {
                 try Task.checkCancellation()
                 if case PeerCallError.silent = error, let peer = attempt.step.peer {
-                    remaining.append(Attempt(step: .holder(peer), wasSilent: true))
+                    (attempt.step, attempt.wasSilent) = (.holder(peer), true)
+                    remaining.append(attempt)
                     continue
                 }
                 if case ShareError.refused = error, case .holder = attempt.step { continue }
@@ -299,7 +302,9 @@ package struct BlobFetcher: Sendable {
     ///
     /// An owner pulls it for the cluster if it is not stored. Another peer sends it only if it is stored or currently
     /// being pulled from the registry.
-    private func pull(_ download: BlobDownload, _ attempt: inout Attempt, registry: SharedSource?) async throws {
+    private func pull(
+        _ download: BlobDownload, _ attempt: inout Attempt, waitsIfSilent: Bool, registry: SharedSource?
+    ) async throws {
         download.enter(attempt.step)
         guard let peer = attempt.step.peer else {
             if let registry { try await pull(download, from: registry) }
@@ -309,7 +314,7 @@ package struct BlobFetcher: Sendable {
         var call = Call(peer: peer, registry: registry, isOwner: isOwner)
         if isOwner || attempt.retries > 0 { call.idleTimeout = Self.idleTimeout }
         let ask: @Sendable () async throws -> Bool = { [call] in try await receive(download, call) }
-        if try await attempt.peerHasBlob || attempt.wasSilent ? ask() : dialer.whileResponsive(peer, ask) { return }
+        if try await waitsIfSilent ? ask() : dialer.whileResponsive(peer, ask) { return }
         attempt.peerHasBlob = true
         // Another node may be free, but a short wait is better than a second pull from the registry.
         let firstWait = registry == nil ? .zero : call.idleTimeout
