@@ -64,7 +64,7 @@ package struct StepTimeline: Sendable, Hashable {
         case .loaded: return .loaded
         case .merged: return .shared
         // The report has this outcome until it is updated, shortly after the step ends.
-        case .cachedLocal: return progress.isCached ? .here : .ran
+        case .cachedLocal, .failed, .unfinished: return progress.isCached ? .here : .ran
         case .cachedPeer: return .peer
         case nil: return progress.isCached ? .cached : .ran
         }

@@ -194,6 +194,7 @@ struct ConcurrentBuildTests {
             #expect(error?.message.contains("the step needs more than") == true)
             #expect(error?.message.hasSuffix("the largest node that can run it, n2, has 64 MiB") == true)
             #expect(!run.screen.log.contains("node n1 ran out"))
+            #expect(cluster.nodes[0].builds.report(of: nil)?.vertices.first { $0.usage != nil }?.outcome == .failed)
         }
     }
 

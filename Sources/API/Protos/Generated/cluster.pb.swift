@@ -384,7 +384,7 @@ package nonisolated struct Peerbuild_V1_VertexReport: @unchecked Sendable {
     set {_uniqueStorage()._node = newValue}
   }
 
-  /// executed, cached-local, cached-peer or merged.
+  /// loaded, executed, cached-local, cached-peer, merged, failed or unfinished.
   package var outcome: String {
     get {_storage._outcome}
     set {_uniqueStorage()._outcome = newValue}

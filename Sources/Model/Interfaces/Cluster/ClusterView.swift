@@ -157,6 +157,9 @@ package struct BuildReport: Sendable, Hashable {
         case cachedPeer = "cached-peer"
         /// Another build of this node, or another node, was already running it.
         case merged
+        case failed
+        /// Still queued or running, or cancelled.
+        case unfinished
     }
 
     /// A node that was considered, with the terms of its score in seconds.

@@ -181,8 +181,17 @@ package final class BuildProgress: Sendable {
     /// `name` maps node ids to names.
     func report(reference: String, coordinator: String, name: (PeerID) -> String) -> BuildReport {
         var report = state.withLock { state in
-            var report = BuildReport(
-                reference: reference, coordinator: coordinator, vertices: state.order.compactMap { state.reports[$0] })
+            let vertices = state.order.compactMap { digest -> BuildReport.Vertex? in
+                // The solver reports an outcome only with a result.
+                var report = state.reports[digest]
+                if let error = state.vertices[digest]?.error, !error.isEmpty {
+                    report?.outcome = error.hasSuffix(BuildError.cancelledMessage) ? .unfinished : .failed
+                } else if state.vertices[digest]?.completed == nil, state.notes.activities[digest]?.queued != nil {
+                    report?.outcome = .unfinished
+                }
+                return report
+            }
+            var report = BuildReport(reference: reference, coordinator: coordinator, vertices: vertices)
             report.exportMoved = state.exportMoved
             return report
         }
