@@ -68,7 +68,7 @@ package struct CacheBackends: Sendable {
         let place: String
         switch target.backend {
         case .registry(let reference, isInsecure: false):
-            return BlobAccess(to: reader, repository: reference, in: scope, loader: loader)
+            return BlobAccess(to: reader, repository: repository(reference, false), in: scope, loader: loader)
         // Without verified TLS, any host can answer in the name of a repository.
         case .registry(let reference, _): place = reference.name
         case .bucket(let bucket): place = "\(bucket.origin) \(bucket.blobsPrefix)"
@@ -76,6 +76,9 @@ package struct CacheBackends: Sendable {
         }
         return BlobAccess(to: reader, repository: nil, place: place, in: scope, loader: loader)
     }
+
+    /// Whether the registry cache at `reference` may come from a mirror.
+    package func hasMirrors(_ reference: Reference) -> Bool { repository(reference, false).hasMirrors }
 
     /// Whether a client without any credentials can read the registry cache at `reference`.
     package func isPublic(_ reference: Reference, isInsecure: Bool) async -> Bool {

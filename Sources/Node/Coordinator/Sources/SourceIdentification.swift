@@ -98,7 +98,7 @@ struct SourceIdentification: SourceResolver {
         let saved = try await metadata.images.savedImage(pinned, credentials: metadata.credentials(of: reader.owner))
         found.isSecret = saved?.isSecret ?? false
         found.origins = try Lineage(decoding: saved?.origins ?? [])
-        found.remoteSources = metadata.remoteSources(ofImage: pinned, saved: saved)
+        found.remoteSources = await metadata.remoteSources(ofImage: pinned, saved: saved)
         guard saved == nil else { return found }
         let (images, credentials) = (metadata.images, metadata.credentials(of: reader.clients))
         let content = RemoteSource(contentOf: found.key) {

@@ -3,6 +3,7 @@ package import ClusterModel
 internal import ContentStore
 package import Interfaces
 package import OCI
+package import Registry
 internal import Snapshots
 internal import Tasks
 
@@ -25,19 +26,24 @@ package struct BlobAccess: Sendable {
     var cluster: (sharing: any ImageSharing, source: SharedSource)?
     /// Whether the source is an official image at Docker Hub itself, whose manifests no client controls.
     var isOfficial = false
+    /// The root of the image that names the blobs.
+    var image: Digest?
+    /// The source, if it is a repository with mirrors.
+    private let mirrored: Repository?
 
     /// Creates the check for a source.
     ///
     /// `repository` is the registry repository that has admitted the build. Other sources have no name that only their
     /// readers can use, so what they send counts only for `scope` itself, and there only for the same `place`.
     package init(
-        to provider: any BlobProvider, repository: Reference?, place: String? = nil, in scope: CacheScope,
+        to provider: any BlobProvider, repository: Repository?, place: String? = nil, in scope: CacheScope,
         loader: ImageLoader
     ) {
         self.loader = loader
         self.provider = provider
         self.scope = scope
-        supplier = repository?.name ?? "scope " + scope.path + (place.map { " at " + $0 } ?? "")
+        mirrored = repository?.hasMirrors == true ? repository : nil
+        supplier = repository?.reference.name ?? "scope " + scope.path + (place.map { " at " + $0 } ?? "")
     }
 
     private var proofs: BlobProofs { loader.index.proofs }
@@ -66,18 +72,20 @@ package struct BlobAccess: Sendable {
 
     /// Requires proof of a manifest, config or other document.
     func require(document: Descriptor) async throws {
-        guard !scope.isRoot, await !has([.supplied(document.digest, by: supplier)], about: document.digest) else {
-            return
-        }
-        try await prove(document, progress: { _ in }) {
+        guard !scope.isRoot else { return }
+        func download() async throws {
             let bytes = try await provider.document(document, bytesMax: ImageLoader.documentBytesMax)
             try loader.content.put(bytes, expected: document.digest)
         }
+        if document.digest != image { try await checkMirrors(for: document) { _ in try await download() } }
+        guard await !has([.supplied(document.digest, by: supplier)], about: document.digest) else { return }
+        try await prove(document, progress: { _ in }, download: download)
     }
 
     /// Requires proof of a blob, and downloads it if there is none.
     package func require(blob: Descriptor, progress: @escaping OperationContext.Progress) async throws {
         guard !scope.isRoot else { return }
+        try await checkMirrors(layer: blob, progress: progress)
         try await prove(blob, progress: progress) { try await loader.receive(blob, from: provider, progress: progress) }
     }
 
@@ -90,6 +98,7 @@ package struct BlobAccess: Sendable {
         var seen: Set<BlobProof> = []
         let distinct = layers.filter { seen.insert(.diffID($1, of: $0.digest)).inserted }
         _ = try await distinct.concurrentMap(limit: ImageLoader.parallelMax) { blob, diffID in
+            try await checkMirrors(layer: blob, progress: progress)
             let wanted = [BlobProof.supplied(blob.digest, by: supplier), .diffID(diffID, of: blob.digest)]
             guard await !has(wanted, about: blob.digest) else { return }
             try await require(blob: blob, progress: progress)
@@ -148,6 +157,27 @@ package struct BlobAccess: Sendable {
         var blobs: [(digest: Digest, diffID: [BlobProof])] = documents.map { ($0, []) }
         for (blob, diffID) in layers { blobs.append((blob.digest, [.diffID(diffID, of: blob.digest)])) }
         return blobs
+    }
+
+    /// Runs `check` once for each image, or else for each scope, if the repository has mirrors.
+    ///
+    /// The host that has supplied the blob may have other readers than the one whose manifest names it.
+    private func checkMirrors(for blob: Descriptor, check: (Repository) async throws -> Void) async throws {
+        guard let mirrored else { return }
+        let proof = BlobProof.supplied(blob.digest, by: "\(supplier) for " + (image?.hex ?? "scope \(scope)"))
+        guard await !has([proof], about: blob.digest) else { return }
+        try await check(mirrored)
+        proofs.insert(proof)
+        share([proof], about: blob.digest)
+    }
+
+    /// A HEAD request is enough for a layer, because an administrator has chosen the hosts.
+    private func checkMirrors(layer blob: Descriptor, progress: @escaping OperationContext.Progress) async throws {
+        try await checkMirrors(for: blob) { repository in
+            let size = (try? loader.content.size(of: blob.digest)) ?? blob.size
+            guard (try? await repository.blob(blob.digest))?.size != size else { return }
+            try await loader.receive(blob, from: provider, progress: progress)
+        }
     }
 
     /// Whether this node or its peers have all of the proofs.

@@ -77,11 +77,24 @@ package final class RegistryImageSource: Sendable {
         }
     }
 
-    /// Whether the registry itself has resolved the reference for this session, which proves access to its repository.
+    /// Returns the source to which a reader of an image needs access; `reference` has its digest.
+    package func sourceID(of reference: Reference) async -> SourceID {
+        guard hasMirrors(reference) else { return .repository(reference) }
+        return .repository(reference, part: await resolutions.resolver(of: reference) ?? reference.digest?.hex ?? "")
+    }
+
+    /// Returns the sources to which a session has proved its access, if a registry has resolved the reference for it.
     ///
     /// An earlier resolution that stands in for the registry proves none: the repository may have become private.
-    package func hasAdmitted(_ credentials: any CredentialSource, to reference: Reference) async -> Bool {
-        await resolutions.answer(to: credentials.session, reference) != nil
+    package func proofs(of credentials: any CredentialSource, for reference: Reference) async -> [SourceID] {
+        guard let root = await resolutions.answer(to: credentials.session, reference) else { return [] }
+        guard hasMirrors(reference) else { return [.repository(reference)] }
+        let resolver = await resolutions.resolver(of: reference, for: credentials.session)
+        return [resolver, root.digest.hex].compactMap { $0.map { .repository(reference, part: $0) } }
+    }
+
+    private func hasMirrors(_ reference: Reference) -> Bool {
+        registry.repository(of: reference, credentials: NoCredentials(scope: .root)).hasMirrors
     }
 
     /// Whether a client without any credentials can pull an image, or once could; `reference` has its digest.
@@ -321,10 +334,10 @@ package final class RegistryImageSource: Sendable {
         let source = SharedSource(
             reference: reference, provider: blobs, credentials: credentials, progress: progress)
         let shared = sharing.map { SharedBlobs(source: source, sharing: $0, loader: loader) }
-        var check = BlobAccess(to: blobs, repository: reference, in: credentials.scope, loader: loader)
+        var check = BlobAccess(to: blobs, repository: repository, in: credentials.scope, loader: loader)
         check.cluster = sharing.map { ($0, source) }
         // A mirror may have private images under such names.
-        check.isOfficial = reference.name.hasPrefix(Self.hub + "/library/") && repository.hosts.count == 1
+        check.isOfficial = reference.name.hasPrefix(Self.hub + "/library/") && !repository.hasMirrors
         return Access(
             repository: repository, provider: shared ?? blobs, source: source, credentials: credentials, blobs: check)
     }
@@ -345,7 +358,8 @@ package final class RegistryImageSource: Sendable {
             let client = ResolutionCache.Client(
                 credentialHashes: access.credentials.credentialHashes, scope: access.credentials.scope,
                 hasNodeCredentials: access.repository.hasUsedNodeCredentials)
-            await resolutions.set(reference, root, session: session, client: client)
+            await resolutions.set(
+                reference, root, session: session, client: client, resolver: access.repository.resolver)
             return (root, nil)
         } catch let error as RegistryError where error.isTransient && mode != .pull {
             return try await recent(access, instead: error)
