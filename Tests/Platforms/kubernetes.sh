@@ -245,6 +245,7 @@ start_metrics_adapter() {
     for file in ca.crt tls.crt tls.key; do
         in_namespace get secret peerbuild-metrics-tls -o go-template="{{index .data \"$file\" | base64decode}}" >"$work/metrics/$file"
     done
+    on kube pkill -f Tests/Platforms/metrics-adapter || true
     daemon kube python3 "$repository/Tests/Platforms/metrics-adapter" "$work/hosts/kube/api" \
         "$work/metrics" "$(in_namespace get service peerbuild-http -o jsonpath='{.spec.clusterIP}')"
     kube apply -f - <<END
@@ -295,9 +296,40 @@ scale_from_zero() {
     detail "back to 0"
 }
 
+has_no_large_workers() { pod_count 0 --selector app.kubernetes.io/component=large; }
+
+allocate() { # MEBIBYTES NAME
+    mkdir -p "$work/sizes"
+    printf 'FROM busybox\nARG NAME\nRUN --mount=type=tmpfs,target=/t,size=8g dd if=/dev/zero of=/t/f bs=1M count=%s\n' "$1" \
+        >"$work/sizes/Dockerfile"
+    on client timeout 600 docker buildx build --progress plain --build-arg "NAME=$2" "$work/sizes" 2>&1 | tee "$work/progress"
+}
+
+# The example keeps its limits, but requests only what one small machine has.
+scale_two_sizes() {
+    trap 'kube delete apiservice v1beta1.external.metrics.k8s.io --ignore-not-found' EXIT
+    reset_kubernetes
+    on client helm --namespace peerbuild install peerbuild examples/deploy/helm/peerbuild --create-namespace \
+        --values examples/deploy/helm/two-sizes.yaml --set autoscaling.type=hpa,autoscaling.scaleDownSeconds=15 \
+        --set={,pools.large.}resources.requests.{cpu=200m,memory=256Mi}
+    in_namespace rollout status statefulset/peerbuild-coordinator --timeout 300s
+    follow client kubernetes "Connect buildx" 1
+    follow client kubernetes "Connect buildx" 2
+    start_metrics_adapter
+    await 240 "no large workers" has_no_large_workers
+    allocate 50 small
+    has_no_large_workers
+    allocate 4000 first
+    grep -F OOM-killed "$work/progress"
+    await 400 "no large workers" has_no_large_workers
+    allocate 4000 second
+    if grep -F OOM-killed "$work/progress"; then fail "the cluster has forgotten the step's size"; fi
+}
+
 test_kubernetes_autoscaling() {
     ensure_kubernetes
     scenario "Kubernetes: an HPA scales from zero on the nodes' metrics" scale_from_zero
+    scenario "Kubernetes: a pool of large pods starts only for a step that needs it" scale_two_sizes
 }
 
 use_driver() { # NUMBER

@@ -13,5 +13,10 @@ pools:
     resources:
       requests: {cpu: "16", memory: 64Gi}
       limits: {cpu: "16", memory: 64Gi}
-    # A node keeps a tenth of its memory for itself, from 512 MiB to 4 GiB.
-    autoscaling: {maxReplicas: 4, memoryAboveMiB: 3584, memoryPerPodMiB: 61440}
+    autoscaling:
+      maxReplicas: 4
+      # A node keeps a tenth of its memory for itself, from 512 MiB to 4 GiB.
+      memoryAboveMiB: 3584
+      memoryPerPodMiB: 61440
+      # Only for `type: hpa`.
+      metricName: peerbuild_cluster_large_demand
