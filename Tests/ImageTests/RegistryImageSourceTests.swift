@@ -125,22 +125,12 @@ import Testing
         try await server.stop()
     }
 
-    /// A client of a scope, which is its own session.
-    private final class Client: CredentialSource {
-        let scope: CacheScope
-        var session: (any AnyObject & Sendable)? { self }
-
-        init(_ scope: CacheScope) { self.scope = scope }
-
-        func credentials(forHost host: String) -> RegistryCredentials? { nil }
-    }
-
     @Test func `access to a registry is no access to the images and blobs of its mirror`() async throws {
         let mirror = try await DockerRegistry.start()
         try await ImageFixture.with { node in
             let base = try await node.pushBase(to: "\(mirror.host)/base:1")
-            // The registry has another manifest, which only names the same blobs.
-            let documents = Mutex(["/manifests/": base.manifest + [UInt8(ascii: " ")]])
+            // The registry has the same manifest, but none of its blobs.
+            let documents = Mutex(["/manifests/": base.manifest])
             let server = try await LoopbackHTTPServer.start { request in
                 let body = documents.withLock { $0.first { request.target.contains($0.key) }?.value }
                 return LoopbackHTTPServer.Response(body == nil ? 404 : 200, body: body ?? [])
@@ -150,8 +140,9 @@ import Testing
             defer { client.shutdown() }
             let source = RegistryImageSource(registry: client, loader: node.loader)
             let name = try Reference(parsing: "\(server.host)/base:1")
-            let pinned = Reference(host: name.host, repository: name.repository, digest: Digest.of(base.manifest))
-            let clients = ["main", "main/guest"].compactMap { CacheScope($0) }.map { Client($0) }
+            let clients = ["main", "main/guest"].compactMap { CacheScope($0) }.map {
+                SessionCredentials(nil, scope: $0)
+            }
             let (main, guest) = (clients[0], clients[1])
             _ = try await source.fetch(name, platform: .host, credentials: main)
             mirror.stop()
@@ -164,9 +155,16 @@ import Testing
             await #expect(throws: (any Error).self) {
                 try await source.fetch(name, platform: .host, credentials: guest)
             }
-            let needed = await source.sourceID(of: pinned)
-            #expect(await source.proofs(of: main, for: name).contains(needed))
-            #expect(await !source.proofs(of: guest, for: name).contains(needed))
+            func isPublic() async -> Bool {
+                await source.hasSupplied(
+                    Digest.of(base.manifest), of: name, platform: .host, attributes: ImageAttributes(),
+                    credentials: main)
+            }
+            #expect(await !isPublic())
+            for layer in base.layers {
+                try documents.withLock { $0[layer.digest.hex] = try node.content.read(layer.digest) }
+            }
+            #expect(await isPublic())
             try await server.stop()
         }
     }

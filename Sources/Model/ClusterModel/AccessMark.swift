@@ -17,10 +17,6 @@ package struct SourceID: Hashable, Comparable, Sendable {
 
     /// All images and caches in the repository of a reference; registries grant access by repository.
     package static func repository(_ reference: Reference) -> Self { Self("repository", reference.name) }
-    /// The part of a repository with mirrors that one of its hosts has, or that has one digest.
-    package static func repository(_ reference: Reference, part: String) -> Self {
-        Self("mirrored", reference.name + " " + part)
-    }
     /// All commits at a Git URL without credentials.
     package static func git(_ url: String) -> Self { Self("git", url) }
     /// The objects of a remote cache in a bucket.

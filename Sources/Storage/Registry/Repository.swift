@@ -21,7 +21,6 @@ package final class Repository: Sendable {
     let corruptBlobs = Mutex<[String: RegistryError]>([:])
     let logger: Logger
     private let hasAuthenticatedElsewhere = Atomic(false)
-    private let lastResolver = Mutex<RegistryEndpoint?>(nil)
 
     init(
         reference: Reference, configuration: RegistryConfiguration, transport: HTTPTransport, authorizer: Authorizer,
@@ -39,7 +38,6 @@ package final class Repository: Sendable {
     /// Resolves the reference's tag or digest, normally with a single HEAD request.
     package func resolve() async throws -> Descriptor {
         try await withPullEndpoints(subject: reference.description) { [self] target in
-            lastResolver.withLock { $0 = target.endpoint }
             let accept = [("Accept", Self.manifestTypes)]
             let response = try await send("HEAD", "manifests/" + manifestName, to: target, headers: accept)
             if response.isOK, let digest = response.header("Docker-Content-Digest").flatMap({ Digest($0) }),
@@ -132,9 +130,6 @@ package final class Repository: Sendable {
 
     /// Whether the name stands for several repositories, each with its own content and its own readers.
     package var hasMirrors: Bool { pullEndpoints.count > 1 }
-
-    /// The host and path of the mirror or registry that has answered, after `resolve` has succeeded.
-    package var resolver: String? { lastResolver.withLock { $0.map { $0.host + "/" + $0.pathPrefix } } }
 
     /// Whether the build's egress rules let a stored resolution replace a request to one of `hosts`.
     package var maySkipRequest: Bool {

@@ -155,11 +155,10 @@ extension SolverShell {
         guard !access.mark.isSecret else { return (true, []) }
         let sources = Array(access.sources.values)
         let marks = await marks(of: sources)
-        let hidden = zip(sources, marks).filter { $0.image != nil && $1 != AccessMark() }.map(\.0)
-        let images = Set(hidden.compactMap(\.image))
+        let images = Set(zip(sources, marks).filter { $1 != AccessMark() }.compactMap(\.0.image))
         let mark = marks.reduce(access.mark) { $0.union($1) }
         guard images.count <= SavedImage.privateImagesMax,
-            mark.isReadable(withAccessTo: Set(hidden.compactMap(\.id)))
+            mark.isReadable(withAccessTo: Set(images.map(SourceID.repository)))
         else { return (true, []) }
         return (false, images.sorted { $0.description < $1.description })
     }

@@ -77,10 +77,10 @@ extension SourceMetadata {
     private var scope: CacheScope { build?.scope ?? .root }
 
     /// Returns the source of an image with its digest, or the private images of the `saved` one that it names.
-    func remoteSources(ofImage pinned: Reference, saved: SavedImage?) async -> [RemoteSource] {
-        await (saved?.privateImages ?? [pinned]).concurrentMap { [images, scope] image in
+    func remoteSources(ofImage pinned: Reference, saved: SavedImage?) -> [RemoteSource] {
+        (saved?.privateImages ?? [pinned]).map { image in
             // Builds share the vertex of an image, so each brings its own `proofs(ofImage:_:)`.
-            RemoteSource(await images.sourceID(of: image), isProof: false, image: image) {
+            RemoteSource(.repository(image), isProof: false, image: image) { [images, scope] in
                 await images.isPublic(image, in: scope)
             }
         }
@@ -116,7 +116,7 @@ extension SourceMetadata {
         let reference = try Reference(parsing: name)
         let pinned = Reference(host: reference.host, repository: reference.repository, digest: digest)
         if let saved = try await images.savedImage(pinned, credentials: credentials(of: session)) {
-            return saved.isSecret ? [RemoteSource(nil)] : await remoteSources(ofImage: pinned, saved: saved)
+            return saved.isSecret ? [RemoteSource(nil)] : remoteSources(ofImage: pinned, saved: saved)
         }
         // Every reader of the repository gets the root, but that may only name the other documents.
         let named: [RemoteSource] = documents.filter { $0 != digest }.map { document in
@@ -124,7 +124,7 @@ extension SourceMetadata {
                 await images.hasSupplied(document: document, of: pinned, in: scope)
             }
         }
-        return await remoteSources(ofImage: pinned, saved: nil) + named
+        return remoteSources(ofImage: pinned, saved: nil) + named
     }
 
     /// Returns the origins of the saved image that was resolved; none for other sources.
@@ -140,8 +140,9 @@ extension SourceMetadata {
     func proofs(ofImage reference: Reference, _ session: (any StepSession)?) async throws -> [SourceID] {
         let credentials = credentials(of: session)
         var proofs: [SourceID] = []
-        for image in try await images.savedImage(reference, credentials: credentials)?.privateImages ?? [reference] {
-            proofs += await images.proofs(of: credentials, for: image)
+        for image in try await images.savedImage(reference, credentials: credentials)?.privateImages ?? [reference]
+        where await images.hasAdmitted(credentials, to: image) {
+            proofs.append(.repository(image))
         }
         return proofs
     }

@@ -98,11 +98,11 @@ struct SourceIdentification: SourceResolver {
         let saved = try await metadata.images.savedImage(pinned, credentials: metadata.credentials(of: reader.owner))
         found.isSecret = saved?.isSecret ?? false
         found.origins = try Lineage(decoding: saved?.origins ?? [])
-        found.remoteSources = await metadata.remoteSources(ofImage: pinned, saved: saved)
+        found.remoteSources = metadata.remoteSources(ofImage: pinned, saved: saved)
         guard saved == nil else { return found }
         let (images, credentials) = (metadata.images, metadata.credentials(of: reader.clients))
         let content = RemoteSource(contentOf: found.key) {
-            guard credentials.scope.isRoot else { return isSupplied }
+            guard credentials.scope.isRoot || images.hasMirrors(reference) else { return isSupplied }
             return await images.hasSupplied(
                 digest, of: reference, platform: platform, attributes: attributes, credentials: credentials)
         }

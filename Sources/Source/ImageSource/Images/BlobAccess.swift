@@ -26,8 +26,8 @@ package struct BlobAccess: Sendable {
     var cluster: (sharing: any ImageSharing, source: SharedSource)?
     /// Whether the source is an official image at Docker Hub itself, whose manifests no client controls.
     var isOfficial = false
-    /// The root of the image that names the blobs.
-    var image: Digest?
+    /// Whether the source is read without any credentials.
+    var isAnonymous = false
     /// The source, if it is a repository with mirrors.
     private let mirrored: Repository?
 
@@ -58,7 +58,8 @@ package struct BlobAccess: Sendable {
     ) async throws -> Bool {
         guard !scope.isRoot else { return true }
         let selection = "\(platform) \(limit ?? 0)"
-        let proof = BlobProof.image(root.digest, selection: selection, by: supplier)
+        let proof = BlobProof.image(
+            root.digest, selection: selection, by: mirrored == nil ? supplier : supplierForReader)
         // What only this build's credentials could fetch counts for its scope alone.
         let scoped = BlobProof.image(root.digest, selection: selection, by: "\(supplier) for scope \(scope)")
         guard !proofs.contains(scoped) else { return false }
@@ -77,7 +78,7 @@ package struct BlobAccess: Sendable {
             let bytes = try await provider.document(document, bytesMax: ImageLoader.documentBytesMax)
             try loader.content.put(bytes, expected: document.digest)
         }
-        if document.digest != image { try await checkMirrors(for: document) { _ in try await download() } }
+        try await checkMirrors(for: document.digest) { _ in try await download() }
         guard await !has([.supplied(document.digest, by: supplier)], about: document.digest) else { return }
         try await prove(document, progress: { _ in }, download: download)
     }
@@ -124,7 +125,7 @@ package struct BlobAccess: Sendable {
 
     /// Whether every reader of the source may have these blobs, because it or an official image has supplied them.
     ///
-    /// Nothing is downloaded.
+    /// No layer is downloaded. With mirrors, which have different readers, the blobs must also be public.
     package func hasSupplied(documents: [Digest] = [], layers: [(Descriptor, Digest)] = []) async -> Bool {
         guard !isOfficial else { return true }
         let blobs = Self.blobs(documents, layers)
@@ -134,7 +135,8 @@ package struct BlobAccess: Sendable {
             if !isProven() { _ = await has(supplied + blob.diffID, about: blob.digest) }
             return isProven()
         }
-        return !answers.contains(false)
+        guard !answers.contains(false) else { return false }
+        return mirrored == nil ? true : await arePublic(documents, layers.map(\.0))
     }
 
     /// Shares the proofs that a pull has left on this node, for `hasSupplied` at any coordinator.
@@ -159,26 +161,55 @@ package struct BlobAccess: Sendable {
         return blobs
     }
 
-    /// Runs `check` once for each image, or else for each scope, if the repository has mirrors.
+    // MARK: Mirrors
+
+    /// The name under which a repository with mirrors has offered something to this reader.
+    private var supplierForReader: String { "\(supplier) or a mirror, to " + (isAnonymous ? "all" : "scope \(scope)") }
+
+    /// Runs `check` once for each scope if the repository has mirrors.
     ///
     /// The host that has supplied the blob may have other readers than the one whose manifest names it.
-    private func checkMirrors(for blob: Descriptor, check: (Repository) async throws -> Void) async throws {
+    private func checkMirrors(for blob: Digest, check: (Repository) async throws -> Void) async throws {
         guard let mirrored else { return }
-        let proof = BlobProof.supplied(blob.digest, by: "\(supplier) for " + (image?.hex ?? "scope \(scope)"))
-        guard await !has([proof], about: blob.digest) else { return }
+        let proof = BlobProof.supplied(blob, by: supplierForReader)
+        guard await !has([proof], about: blob) else { return }
         try await check(mirrored)
         proofs.insert(proof)
-        share([proof], about: blob.digest)
+        share([proof], about: blob)
     }
 
-    /// A HEAD request is enough for a layer, because an administrator has chosen the hosts.
-    private func checkMirrors(layer blob: Descriptor, progress: @escaping OperationContext.Progress) async throws {
-        try await checkMirrors(for: blob) { repository in
-            let size = (try? loader.content.size(of: blob.digest)) ?? blob.size
-            guard (try? await repository.blob(blob.digest))?.size != size else { return }
-            try await loader.receive(blob, from: provider, progress: progress)
+    private func checkMirrors(layer: Descriptor, progress: @escaping OperationContext.Progress) async throws {
+        try await checkMirrors(for: layer.digest) { repository in
+            guard await !isOffered(layer, by: repository) else { return }
+            try await loader.receive(layer, from: provider, progress: progress)
         }
     }
+
+    /// A HEAD request is enough, because an administrator has chosen the hosts.
+    private func isOffered(_ layer: Descriptor, by repository: Repository) async -> Bool {
+        let size = (try? loader.content.size(of: layer.digest)) ?? layer.size
+        return (try? await repository.blob(layer.digest))?.size == size
+    }
+
+    private func arePublic(_ documents: [Digest], _ layers: [Descriptor]) async -> Bool {
+        guard isAnonymous else { return false }
+        do {
+            for digest in documents {
+                try await checkMirrors(for: digest) { repository in
+                    guard (try? await repository.readBlob(ImageLoader.root(digest))) == nil else { return }
+                    _ = try await repository.manifest(digest)
+                }
+            }
+            _ = try await layers.concurrentMap(limit: ImageLoader.parallelMax) { layer in
+                try await checkMirrors(for: layer.digest) { repository in
+                    if await !isOffered(layer, by: repository) { throw ContentStoreError.notFound(layer.digest) }
+                }
+            }
+            return true
+        } catch { return false }
+    }
+
+    // MARK: Proofs
 
     /// Whether this node or its peers have all of the proofs.
     private func has(_ wanted: [BlobProof], about subject: Digest) async -> Bool {

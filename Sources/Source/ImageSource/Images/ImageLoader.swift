@@ -57,8 +57,6 @@ package struct ImageLoader: Sendable {
     func load(
         _ root: Descriptor, for platform: Platform, from provider: any BlobProvider, access: BlobAccess? = nil
     ) async throws -> Loaded {
-        var access = access
-        access?.image = root.digest
         func read(_ descriptor: Descriptor) async throws -> ImageDocument {
             let bytes = try await document(descriptor, from: provider, access: access)
             return ImageDocument(image: provider.name, digest: descriptor.digest, bytes: bytes)

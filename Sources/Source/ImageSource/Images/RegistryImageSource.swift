@@ -77,24 +77,11 @@ package final class RegistryImageSource: Sendable {
         }
     }
 
-    /// Returns the source to which a reader of an image needs access; `reference` has its digest.
-    package func sourceID(of reference: Reference) async -> SourceID {
-        guard hasMirrors(reference) else { return .repository(reference) }
-        return .repository(reference, part: await resolutions.resolver(of: reference) ?? reference.digest?.hex ?? "")
-    }
-
-    /// Returns the sources to which a session has proved its access, if a registry has resolved the reference for it.
+    /// Whether the registry itself has resolved the reference for this session, which proves access to its repository.
     ///
     /// An earlier resolution that stands in for the registry proves none: the repository may have become private.
-    package func proofs(of credentials: any CredentialSource, for reference: Reference) async -> [SourceID] {
-        guard let root = await resolutions.answer(to: credentials.session, reference) else { return [] }
-        guard hasMirrors(reference) else { return [.repository(reference)] }
-        let resolver = await resolutions.resolver(of: reference, for: credentials.session)
-        return [resolver, root.digest.hex].compactMap { $0.map { .repository(reference, part: $0) } }
-    }
-
-    private func hasMirrors(_ reference: Reference) -> Bool {
-        registry.repository(of: reference, credentials: NoCredentials(scope: .root)).hasMirrors
+    package func hasAdmitted(_ credentials: any CredentialSource, to reference: Reference) async -> Bool {
+        await resolutions.answer(to: credentials.session, reference) != nil
     }
 
     /// Whether a client without any credentials can pull an image, or once could; `reference` has its digest.
@@ -159,6 +146,11 @@ package final class RegistryImageSource: Sendable {
             progress: progress)
     }
 
+    /// See `Repository.hasMirrors`.
+    package func hasMirrors(_ reference: Reference) -> Bool {
+        registry.repository(of: reference, credentials: NoCredentials(scope: .root)).hasMirrors
+    }
+
     /// Whether the repository is known to have supplied the config and layers of an image; no layer is downloaded.
     package func hasSupplied(
         _ digest: Digest, of reference: Reference, platform: Platform, attributes: ImageAttributes,
@@ -169,7 +161,8 @@ package final class RegistryImageSource: Sendable {
         guard let image = try? await loader.load(ImageLoader.root(digest), for: platform, from: access.provider),
             let layers = try? image.layers(limit: attributes.layerLimit, of: reference.description)
         else { return false }
-        return await access.blobs.hasSupplied(documents: [image.manifest.config.digest], layers: layers)
+        let anonymous = self.access(reference, NoCredentials(scope: credentials.scope)) { _ in }
+        return await anonymous.blobs.hasSupplied(documents: [image.manifest.config.digest], layers: layers)
     }
 
     /// Whether the repository is known to have supplied a config or another document.
@@ -326,6 +319,7 @@ package final class RegistryImageSource: Sendable {
     func access(
         _ reference: Reference, _ credentials: any CredentialSource, _ progress: @escaping OperationContext.Progress
     ) -> Access {
+        let isAnonymous = credentials is NoCredentials
         let credentials = RecordingCredentials(credentials)
         let repository = registry.repository(of: reference, credentials: credentials) { text, isOver in
             progress(ProgressStatus(text, action: "waiting", isDone: isOver))
@@ -335,6 +329,7 @@ package final class RegistryImageSource: Sendable {
             reference: reference, provider: blobs, credentials: credentials, progress: progress)
         let shared = sharing.map { SharedBlobs(source: source, sharing: $0, loader: loader) }
         var check = BlobAccess(to: blobs, repository: repository, in: credentials.scope, loader: loader)
+        check.isAnonymous = isAnonymous
         check.cluster = sharing.map { ($0, source) }
         // A mirror may have private images under such names.
         check.isOfficial = reference.name.hasPrefix(Self.hub + "/library/") && !repository.hasMirrors
@@ -358,8 +353,7 @@ package final class RegistryImageSource: Sendable {
             let client = ResolutionCache.Client(
                 credentialHashes: access.credentials.credentialHashes, scope: access.credentials.scope,
                 hasNodeCredentials: access.repository.hasUsedNodeCredentials)
-            await resolutions.set(
-                reference, root, session: session, client: client, resolver: access.repository.resolver)
+            await resolutions.set(reference, root, session: session, client: client)
             return (root, nil)
         } catch let error as RegistryError where error.isTransient && mode != .pull {
             return try await recent(access, instead: error)

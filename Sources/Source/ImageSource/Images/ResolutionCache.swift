@@ -41,8 +41,6 @@ package actor ResolutionCache {
         var client: Client
         var descriptor: Descriptor
         var at: ContinuousClock.Instant
-        /// See `Repository.resolver`.
-        var resolver: String?
     }
 
     /// A manifest or blob that a registry host has served.
@@ -53,23 +51,15 @@ package actor ResolutionCache {
 
     private var entries: [Reference: [Entry]] = [:]
     private var order: [Reference] = []
-    private var sessions = SessionCache<Reference, Entry>()
+    private var sessions = SessionCache<Reference, Descriptor>()
     private var served: Set<ServedManifest> = []
 
     package init() {}
 
     /// Returns the resolution from this session.
     func answer(to session: (any AnyObject & Sendable)?, _ reference: Reference) -> Descriptor? {
-        sessions[session, reference]?.descriptor
+        sessions[session, reference]
     }
-
-    /// Returns the mirror or registry that has resolved the reference for this session.
-    func resolver(of reference: Reference, for session: (any AnyObject & Sendable)?) -> String? {
-        sessions[session, reference]?.resolver
-    }
-
-    /// Returns a mirror or registry that has the image; `reference` has its digest.
-    func resolver(of reference: Reference) -> String? { entries[reference]?.first?.resolver }
 
     /// Returns the latest resolution that needed no credentials other than the reader's.
     func known(_ reference: Reference, to reader: Client) -> Descriptor? {
@@ -95,18 +85,17 @@ package actor ResolutionCache {
 
     /// Records a resolution under both its tag and its digest.
     func set(
-        _ reference: Reference, _ descriptor: Descriptor, session: (any AnyObject & Sendable)?, client: Client,
-        resolver: String? = nil
+        _ reference: Reference, _ descriptor: Descriptor, session: (any AnyObject & Sendable)?, client: Client
     ) {
         var pinned = reference
         pinned.digest = descriptor.digest
         var bare = pinned
         bare.tag = nil
         for name in Set([reference, pinned, bare]) {
-            var answer = Entry(client: client, descriptor: descriptor, at: .now, resolver: resolver)
+            var answer = Entry(client: client, descriptor: descriptor, at: .now)
             // A digest resolves to the same image for everyone.
             if name.digest != nil { answer.client.scope = .root }
-            sessions[session, name] = answer
+            sessions[session, name] = descriptor
             record(answer, for: name)
         }
     }
