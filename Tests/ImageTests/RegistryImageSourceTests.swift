@@ -161,6 +161,13 @@ import Testing
                     credentials: main)
             }
             #expect(await !isPublic())
+            // Compressed login pages with the lengths of the layers.
+            for layer in base.layers {
+                documents.withLock {
+                    $0[layer.digest.hex] = [0x1F, 0x8B] + [UInt8](repeating: 0, count: Int(layer.size) - 2)
+                }
+            }
+            #expect(await !isPublic())
             for layer in base.layers {
                 try documents.withLock { $0[layer.digest.hex] = try node.content.read(layer.digest) }
             }

@@ -5,6 +5,7 @@ package import Interfaces
 package import OCI
 package import Registry
 internal import Snapshots
+internal import Synchronization
 internal import Tasks
 
 /// Decides whether a build may use the stored copies of the blobs that one source names.
@@ -185,10 +186,10 @@ package struct BlobAccess: Sendable {
         }
     }
 
-    /// A HEAD request is enough, because an administrator has chosen the hosts.
+    /// Compares the start of the response with the cluster's copy, because a login page may have any length and encoding.
     private func isOffered(_ layer: Descriptor, by repository: Repository) async -> Bool {
-        let size = (try? loader.content.size(of: layer.digest)) ?? layer.size
-        return (try? await repository.blob(layer.digest))?.size == size
+        _ = try? await fetchThroughCluster(layer) { _ in }
+        return await loader.isServed(layer.digest, by: repository)
     }
 
     private func arePublic(_ documents: [Digest], _ layers: [Descriptor]) async -> Bool {
@@ -258,5 +259,35 @@ package struct BlobAccess: Sendable {
             throw ImageError.malformed(provider.name, blob.digest, "its diff id is \(actual), not \(diffID)")
         }
         proofs.insert(proof)
+    }
+}
+
+extension ImageLoader {
+    /// The number of bytes that distinguish a blob from another response, such as a login page.
+    private static let comparedBytes = 4 << 10
+
+    /// Whether a repository answers with a stored blob; only the start of a large one is downloaded.
+    ///
+    /// A HEAD request is not enough: a login page may have status 200 and the blob's length.
+    func isServed(_ digest: Digest, by repository: Repository) async -> Bool {
+        guard let size = try? content.size(of: digest),
+            let start = try? content.reader(of: digest).bytes(at: 0, count: Self.comparedBytes)
+        else { return false }
+        let isLarge = size > Int64(start.count)
+        let received = Mutex<[UInt8]>([])
+        do {
+            let blob = Descriptor(mediaType: "application/octet-stream", digest: digest, size: size)
+            try await repository.download(blob) { piece in
+                let isDecided = received.withLock { received in
+                    received += piece
+                    // A page that is shorter than the blob would count as a broken download, and be retried.
+                    return !start.starts(with: received.prefix(start.count)) || isLarge && received.count >= start.count
+                }
+                if isDecided { throw CancellationError() }
+            }
+            return true
+        } catch {
+            return isLarge && received.withLock { $0.starts(with: start) }
+        }
     }
 }

@@ -3,7 +3,6 @@ internal import ContentStore
 package import Interfaces
 package import OCI
 package import Registry
-internal import Synchronization
 internal import Telemetry
 
 /// The registry image source (`docker-image://`): resolves references and pulls images.
@@ -98,35 +97,7 @@ package final class RegistryImageSource: Sendable {
     package func isPublic(blob: Digest, of reference: Reference, in scope: CacheScope) async -> Bool {
         guard loader.index.proofs.contains(.supplied(blob, by: reference.name)) else { return false }
         let anonymous = registry.repository(of: reference, credentials: NoCredentials(scope: scope))
-        return await isServed(blob, by: anonymous)
-    }
-
-    /// The number of bytes that distinguish a blob from another response, such as a login page.
-    private static let comparedBytes = 4 << 10
-
-    /// Whether a repository answers with a stored blob; only the start of a large one is downloaded.
-    ///
-    /// A HEAD request is not enough: a login page may have status 200 and the blob's length.
-    private func isServed(_ digest: Digest, by repository: Repository) async -> Bool {
-        guard let size = try? loader.content.size(of: digest),
-            let start = try? loader.content.reader(of: digest).bytes(at: 0, count: Self.comparedBytes)
-        else { return false }
-        let isLarge = size > Int64(start.count)
-        let received = Mutex<[UInt8]>([])
-        do {
-            let blob = Descriptor(mediaType: "application/octet-stream", digest: digest, size: size)
-            try await repository.download(blob) { piece in
-                let isDecided = received.withLock { received in
-                    received += piece
-                    // A page that is shorter than the blob would count as a broken download, and be retried.
-                    return !start.starts(with: received.prefix(start.count)) || isLarge && received.count >= start.count
-                }
-                if isDecided { throw CancellationError() }
-            }
-            return true
-        } catch {
-            return isLarge && received.withLock { $0.starts(with: start) }
-        }
+        return await loader.isServed(blob, by: anonymous)
     }
 
     /// Verifies that the repository has supplied all blobs of an image, and pulls those that it has not.
@@ -196,7 +167,7 @@ package final class RegistryImageSource: Sendable {
             let proof = BlobProof.supplied(blob, by: reference.name)
             let wasServed =
                 credentials.scope.isRoot ? await resolutions.hasServed(host, blob) : loader.index.proofs.contains(proof)
-            if wasServed, await isServed(blob, by: access.repository), try await loader.content.hasIntact(blob) {
+            if wasServed, await loader.isServed(blob, by: access.repository), try await loader.content.hasIntact(blob) {
                 return
             }
             let found = try await access.repository.blob(blob)
