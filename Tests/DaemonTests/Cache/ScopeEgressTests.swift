@@ -88,11 +88,6 @@ import Testing
                     #expect((server.requests.count > before) == (reason == nil), "\(name) in \(scope): \(error)")
                     if let reason, isFatal { #expect(error.contains(reason), "\(name) in \(scope): \(error)") }
                 }
-                for source in sources {
-                    try await expect(source) {
-                        try await Self.build(source, in: scope, cluster)
-                    }
-                }
                 try await expect("push") {
                     let push = ExporterRequest(type: .image, attributes: ["name": host + "/app:1", "push": "true"])
                     return try await Self.build(in: scope, cluster) { $0.exporters = [push] }
@@ -103,6 +98,12 @@ import Testing
                     }
                     try await expect("to \(cache.type)") {
                         try await Self.build(in: scope, cluster) { $0.cacheExports = [cache] }
+                    }
+                }
+                // These come last, because a request of a failed export can arrive after its build has ended.
+                for source in sources {
+                    try await expect(source) {
+                        try await Self.build(source, in: scope, cluster)
                     }
                 }
             }
