@@ -161,17 +161,40 @@ import Testing
                     credentials: main)
             }
             #expect(await !isPublic())
-            // Compressed login pages with the lengths of the layers.
+            // The registry knows all but the last byte of the large layers.
+            try #require(base.layers.contains { $0.size > 8 << 10 })
+            for layer in base.layers {
+                var bytes = try node.content.read(layer.digest)
+                if layer.size > 8 << 10 { bytes[bytes.count - 1] ^= 1 }
+                documents.withLock { $0[layer.digest.hex] = bytes }
+            }
+            #expect(await !isPublic())
+            let withoutMirror = RegistryImageSource(registry: node.registry, loader: node.loader)
+            for source in [source, withoutMirror] {
+                await #expect(throws: (any Error).self) {
+                    try await source.fetch(name, platform: .host, credentials: guest)
+                }
+                for layer in base.layers where layer.size > 8 << 10 {
+                    #expect(await !source.isPublic(blob: layer.digest, of: name, in: guest.scope))
+                    await #expect(throws: (any Error).self) {
+                        try await source.receive(layer.digest, of: name, credentials: guest) { _ in }
+                    }
+                }
+            }
+            for layer in base.layers {
+                try documents.withLock { $0[layer.digest.hex] = try node.content.read(layer.digest) }
+            }
+            #expect(await isPublic())
+
+            // A host that has sent the layers answers another reader with compressed login pages of their lengths.
             for layer in base.layers {
                 documents.withLock {
                     $0[layer.digest.hex] = [0x1F, 0x8B] + [UInt8](repeating: 0, count: Int(layer.size) - 2)
                 }
             }
-            #expect(await !isPublic())
-            for layer in base.layers {
-                try documents.withLock { $0[layer.digest.hex] = try node.content.read(layer.digest) }
+            await #expect(throws: (any Error).self) {
+                try await source.fetch(name, platform: .host, credentials: guest)
             }
-            #expect(await isPublic())
             try await server.stop()
         }
     }

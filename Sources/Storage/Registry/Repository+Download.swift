@@ -34,6 +34,18 @@ extension Repository {
         }
     }
 
+    /// Like `download`, with a single attempt at one of `locations`.
+    package func download(
+        _ descriptor: Descriptor, at location: String, _ piece: @escaping @Sendable ([UInt8]) async throws -> Void
+    ) async throws {
+        let subject = subject(of: descriptor.digest)
+        guard let endpoint = pullEndpoints.first(where: { self.location(at: $0) == location }) else {
+            throw RegistryError(.notSent, subject: subject, host: reference.host, detail: "\(location) is no mirror")
+        }
+        let transfer = BlobTransfer(descriptor: descriptor, piece: piece)
+        try await download(descriptor, from: pullTarget(endpoint, subject: subject), into: transfer)
+    }
+
     /// The maximum number of a foreign layer's URLs to try.
     private static let urlsMax = 4
 
@@ -87,6 +99,8 @@ extension Repository {
             _ = try await transport.exchange(ping, endpoint: endpoint, host: endpoint.host, subject: error.subject)
             try await get(usesBlobTimeout: true)
         }
+        guard hasMirrors, await transfer.sources.allSatisfy({ $0 == source }) else { return }
+        senders.withLock { $0[descriptor.digest] = location(at: endpoint) }
     }
 
     /// Receives the rest of a blob from the response to `send`.
@@ -168,7 +182,7 @@ private actor BlobTransfer {
     private let piece: @Sendable ([UInt8]) async throws -> Void
     private var hasher = DigestHasher()
     private(set) var received: Int64 = 0
-    private var sources: [Source] = []
+    private(set) var sources: [Source] = []
 
     init(descriptor: Descriptor, piece: @escaping @Sendable ([UInt8]) async throws -> Void) {
         self.descriptor = descriptor

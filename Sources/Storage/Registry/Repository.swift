@@ -19,6 +19,8 @@ package final class Repository: Sendable {
     let pushEndpoint: RegistryEndpoint
     /// The errors of mirrors that sent a corrupt blob, by URL.
     let corruptBlobs = Mutex<[String: RegistryError]>([:])
+    /// For each blob that came from a single one of `locations`, that location.
+    let senders = Mutex<[Digest: String]>([:])
     let logger: Logger
     private let hasAuthenticatedElsewhere = Atomic(false)
 
@@ -131,6 +133,21 @@ package final class Repository: Sendable {
     /// Whether the name stands for several repositories, each with its own content and its own readers.
     package var hasMirrors: Bool { pullEndpoints.count > 1 }
 
+    /// The names of those repositories, in the order of `hosts`; the last is that of the reference.
+    package var locations: [String] { pullEndpoints.map(location(at:)) }
+
+    func location(at endpoint: RegistryEndpoint) -> String {
+        endpoint.mirrors == nil ? reference.name : endpoint.url(repository: reference.repository, path: "")
+    }
+
+    /// Returns the one of `locations` that has shown that it has a blob, after the blob was read and verified.
+    ///
+    /// Nil if that is unknown, as when the registry has completed a download that a mirror began.
+    package func sender(of blob: Digest) -> String? {
+        guard !hasUsedForeignCredentials else { return nil }
+        return hasMirrors ? senders.withLock { $0[blob] } : reference.name
+    }
+
     /// Whether the build's egress rules let a stored resolution replace a request to one of `hosts`.
     package var maySkipRequest: Bool {
         pullEndpoints.contains { configuration.limits.maySkipRequest(to: $0.origin) }
@@ -163,6 +180,11 @@ package final class Repository: Sendable {
     /// Names a blob or manifest in messages.
     func subject(of digest: Digest) -> String { reference.name + "@" + digest.description }
 
+    func pullTarget(_ endpoint: RegistryEndpoint, subject: String) -> RequestTarget {
+        let scope = "repository:" + endpoint.scopeName(repository: reference.repository) + ":pull"
+        return RequestTarget(endpoint: endpoint, scopes: [scope], subject: subject)
+    }
+
     /// Runs `body` with each endpoint in turn until one succeeds.
     ///
     /// - Throws: the registry's error, with the mirrors' errors other than "not found".
@@ -170,21 +192,19 @@ package final class Repository: Sendable {
         subject: String, progress: @Sendable () async -> Int64 = { 0 },
         _ body: @Sendable (RequestTarget) async throws -> Result
     ) async throws -> Result {
-        @Sendable func target(_ endpoint: RegistryEndpoint) -> RequestTarget {
-            let scope = "repository:" + endpoint.scopeName(repository: reference.repository) + ":pull"
-            return RequestTarget(endpoint: endpoint, scopes: [scope], subject: subject)
-        }
         var mirrorErrors: [RegistryError] = []
         for endpoint in pullEndpoints.dropLast() {
             do {
-                return try await body(target(endpoint))
+                return try await body(pullTarget(endpoint, subject: subject))
             } catch let error as RegistryError {
                 logger.debug("mirror skipped", metadata: ["mirror": "\(endpoint.host)", "error": "\(error)"])
                 if error.kind != .notFound { mirrorErrors.append(error) }
             }
         }
         do {
-            return try await retrying(progress: progress) { [self] in try await body(target(pushEndpoint)) }
+            return try await retrying(progress: progress) { [self] in
+                try await body(pullTarget(pushEndpoint, subject: subject))
+            }
         } catch var error as RegistryError {
             error.mirrorErrors = mirrorErrors.map(\.reason)
             throw error

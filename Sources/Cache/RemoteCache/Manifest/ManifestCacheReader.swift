@@ -17,6 +17,7 @@ struct ManifestCacheReader: CacheReader {
     var name: String { blobs.name }
     var layerAnnotations: [String: String] { blobs.layerAnnotations }
     var hasUsedForeignCredentials: Bool { blobs.hasUsedForeignCredentials }
+    func sender(of blob: Digest) -> String? { blobs.sender(of: blob) }
 
     func document(_ descriptor: Descriptor, bytesMax: Int) async throws -> [UInt8] {
         let bytes = try await blobs.document(descriptor, bytesMax: bytesMax)

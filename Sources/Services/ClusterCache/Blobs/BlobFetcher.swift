@@ -348,9 +348,9 @@ package struct BlobFetcher: Sendable {
         } else {
             try await source.provider.read(blob) { try append($0) }
         }
-        guard !source.provider.hasUsedForeignCredentials else { return }
+        guard let sender = source.provider.sender(of: blob.digest) else { return }
         // A repository verifies the digest of what it alone has sent, which includes the skipped bytes.
-        proofs.insert(.supplied(blob.digest, by: source.reference.name))
+        proofs.insert(.supplied(blob.digest, by: sender))
     }
 
     private static func isManifest(_ type: String) -> Bool {

@@ -21,7 +21,8 @@ package struct BlobAccess: Sendable {
     private let loader: ImageLoader
     /// The source itself, without peers.
     private let provider: any BlobProvider
-    private let supplier: String
+    private let repository: Repository?
+    private let place: String?
     private let scope: CacheScope
     /// The cluster, for a source whose blobs are pulled through it.
     var cluster: (sharing: any ImageSharing, source: SharedSource)?
@@ -29,8 +30,6 @@ package struct BlobAccess: Sendable {
     var isOfficial = false
     /// Whether the source is read without any credentials.
     var isAnonymous = false
-    /// The source, if it is a repository with mirrors.
-    private let mirrored: Repository?
 
     /// Creates the check for a source.
     ///
@@ -43,11 +42,22 @@ package struct BlobAccess: Sendable {
         self.loader = loader
         self.provider = provider
         self.scope = scope
-        mirrored = repository?.hasMirrors == true ? repository : nil
-        supplier = repository?.reference.name ?? "scope " + scope.path + (place.map { " at " + $0 } ?? "")
+        self.repository = repository
+        self.place = place
     }
 
     private var proofs: BlobProofs { loader.index.proofs }
+    private var hasMirrors: Bool { repository?.hasMirrors == true }
+
+    /// The name of the source in the proofs that count for this build.
+    ///
+    /// A mirror may have other readers than the host that has admitted the build, so each scope needs its own proofs.
+    private var supplier: String {
+        guard let name = repository?.reference.name else {
+            return "scope " + scope.path + (place.map { " at " + $0 } ?? "")
+        }
+        return hasMirrors ? "\(name) or a mirror, to " + (isAnonymous ? "all" : "scope \(scope)") : name
+    }
 
     /// Requires proof of the documents and layers of an image.
     ///
@@ -59,8 +69,7 @@ package struct BlobAccess: Sendable {
     ) async throws -> Bool {
         guard !scope.isRoot else { return true }
         let selection = "\(platform) \(limit ?? 0)"
-        let proof = BlobProof.image(
-            root.digest, selection: selection, by: mirrored == nil ? supplier : supplierForReader)
+        let proof = BlobProof.image(root.digest, selection: selection, by: supplier)
         // What only this build's credentials could fetch counts for its scope alone.
         let scoped = BlobProof.image(root.digest, selection: selection, by: "\(supplier) for scope \(scope)")
         guard !proofs.contains(scoped) else { return false }
@@ -75,19 +84,16 @@ package struct BlobAccess: Sendable {
     /// Requires proof of a manifest, config or other document.
     func require(document: Descriptor) async throws {
         guard !scope.isRoot else { return }
-        func download() async throws {
+        guard await !has([.supplied(document.digest, by: supplier)], about: document.digest) else { return }
+        try await prove(document, progress: { _ in }) {
             let bytes = try await provider.document(document, bytesMax: ImageLoader.documentBytesMax)
             try loader.content.put(bytes, expected: document.digest)
         }
-        try await checkMirrors(for: document.digest) { _ in try await download() }
-        guard await !has([.supplied(document.digest, by: supplier)], about: document.digest) else { return }
-        try await prove(document, progress: { _ in }, download: download)
     }
 
     /// Requires proof of a blob, and downloads it if there is none.
     package func require(blob: Descriptor, progress: @escaping OperationContext.Progress) async throws {
         guard !scope.isRoot else { return }
-        try await checkMirrors(layer: blob, progress: progress)
         try await prove(blob, progress: progress) { try await loader.receive(blob, from: provider, progress: progress) }
     }
 
@@ -100,7 +106,6 @@ package struct BlobAccess: Sendable {
         var seen: Set<BlobProof> = []
         let distinct = layers.filter { seen.insert(.diffID($1, of: $0.digest)).inserted }
         _ = try await distinct.concurrentMap(limit: ImageLoader.parallelMax) { blob, diffID in
-            try await checkMirrors(layer: blob, progress: progress)
             let wanted = [BlobProof.supplied(blob.digest, by: supplier), .diffID(diffID, of: blob.digest)]
             guard await !has(wanted, about: blob.digest) else { return }
             try await require(blob: blob, progress: progress)
@@ -126,9 +131,10 @@ package struct BlobAccess: Sendable {
 
     /// Whether every reader of the source may have these blobs, because it or an official image has supplied them.
     ///
-    /// No layer is downloaded. With mirrors, which have different readers, the blobs must also be public.
+    /// With mirrors, which have different readers, the blobs must be public. Only that check may download a layer.
     package func hasSupplied(documents: [Digest] = [], layers: [(Descriptor, Digest)] = []) async -> Bool {
         guard !isOfficial else { return true }
+        guard !hasMirrors else { return isAnonymous ? await arePublic(documents, layers) : false }
         let blobs = Self.blobs(documents, layers)
         let answers: [Bool] = await blobs.concurrentMap(limit: ImageLoader.parallelMax) { blob in
             let supplied = suppliedProofs(of: blob.digest)
@@ -136,8 +142,7 @@ package struct BlobAccess: Sendable {
             if !isProven() { _ = await has(supplied + blob.diffID, about: blob.digest) }
             return isProven()
         }
-        guard !answers.contains(false) else { return false }
-        return mirrored == nil ? true : await arePublic(documents, layers.map(\.0))
+        return !answers.contains(false)
     }
 
     /// Shares the proofs that a pull has left on this node, for `hasSupplied` at any coordinator.
@@ -145,7 +150,7 @@ package struct BlobAccess: Sendable {
         guard scope.isRoot else { return }
         for blob in Self.blobs(documents, layers) {
             if isOfficial { proofs.insert(.supplied(blob.digest, by: Self.officialSupplier)) }
-            share(suppliedProofs(of: blob.digest) + blob.diffID, about: blob.digest)
+            share((hasMirrors ? senderProofs : suppliedProofs)(blob.digest) + blob.diffID, about: blob.digest)
         }
     }
 
@@ -162,52 +167,65 @@ package struct BlobAccess: Sendable {
         return blobs
     }
 
-    // MARK: Mirrors
+    // MARK: A repository and its mirrors
 
-    /// The name under which a repository with mirrors has offered something to this reader.
-    private var supplierForReader: String { "\(supplier) or a mirror, to " + (isAnonymous ? "all" : "scope \(scope)") }
-
-    /// Runs `check` once for each scope if the repository has mirrors.
-    ///
-    /// The host that has supplied the blob may have other readers than the one whose manifest names it.
-    private func checkMirrors(for blob: Digest, check: (Repository) async throws -> Void) async throws {
-        guard let mirrored else { return }
-        let proof = BlobProof.supplied(blob, by: supplierForReader)
-        guard await !has([proof], about: blob) else { return }
-        try await check(mirrored)
-        proofs.insert(proof)
-        share([proof], about: blob)
+    private func senderProofs(of blob: Digest) -> [BlobProof] {
+        (repository?.locations ?? []).map { .supplied(blob, by: $0) }
     }
 
-    private func checkMirrors(layer: Descriptor, progress: @escaping OperationContext.Progress) async throws {
-        try await checkMirrors(for: layer.digest) { repository in
-            guard await !isOffered(layer, by: repository) else { return }
-            try await loader.receive(layer, from: provider, progress: progress)
+    /// Keeps the proof of the repository or mirror that has just sent a whole blob.
+    func recordSender(of blob: Digest) {
+        if let sender = provider.sender(of: blob) { proofs.insert(.supplied(blob, by: sender)) }
+    }
+
+    /// The locations that cannot pretend to have a blob: those that have sent all of it, and Docker Hub.
+    private func trustedLocations(for blob: Digest) -> [String] {
+        (repository?.locations ?? []).filter {
+            $0.hasPrefix(RegistryImageSource.hub + "/") || proofs.contains(.supplied(blob, by: $0))
         }
     }
 
-    /// Compares the start of the response with the cluster's copy, because a login page may have any length and encoding.
-    private func isOffered(_ layer: Descriptor, by repository: Repository) async -> Bool {
-        _ = try? await fetchThroughCluster(layer) { _ in }
-        return await loader.isServed(layer.digest, by: repository)
+    /// Whether a location that is known to have a stored blob offers it to this reader; only its start is downloaded.
+    func isOffered(_ blob: Digest) async -> Bool {
+        guard let repository, loader.content.contains(blob) else { return false }
+        let wanted = senderProofs(of: blob)
+        if !wanted.contains(where: proofs.contains) { _ = await has(wanted, about: blob) }
+        for location in trustedLocations(for: blob) where await loader.isServed(blob, by: repository, at: location) {
+            return true
+        }
+        return false
     }
 
-    private func arePublic(_ documents: [Digest], _ layers: [Descriptor]) async -> Bool {
-        guard isAnonymous else { return false }
-        do {
-            for digest in documents {
-                try await checkMirrors(for: digest) { repository in
-                    guard (try? await repository.readBlob(ImageLoader.root(digest))) == nil else { return }
-                    _ = try await repository.manifest(digest)
-                }
+    /// Whether the anonymous reader gets all of these blobs, each from any location.
+    private func arePublic(_ documents: [Digest], _ layers: [(Descriptor, Digest)]) async -> Bool {
+        guard let repository else { return false }
+        let blobs = Self.blobs(documents, layers)
+        let answers: [Bool] = await blobs.concurrentMap(limit: ImageLoader.parallelMax) { digest, diffID in
+            let proof = BlobProof.supplied(digest, by: supplier)
+            guard await !has([proof] + diffID, about: digest) else { return true }
+            guard diffID.allSatisfy(proofs.contains) else { return false }
+            if let layer = layers.first(where: { $0.0.digest == digest }) {
+                guard await canRead(layer.0, from: repository) else { return false }
+            } else if (try? await repository.readBlob(ImageLoader.root(digest))) == nil {
+                guard (try? await repository.manifest(digest)) != nil else { return false }
             }
-            _ = try await layers.concurrentMap(limit: ImageLoader.parallelMax) { layer in
-                try await checkMirrors(for: layer.digest) { repository in
-                    if await !isOffered(layer, by: repository) { throw ContentStoreError.notFound(layer.digest) }
-                }
-            }
+            proofs.insert(proof)
+            share([proof] + senderProofs(of: digest), about: digest)
             return true
-        } catch { return false }
+        }
+        return !answers.contains(false)
+    }
+
+    private func canRead(_ layer: Descriptor, from repository: Repository) async -> Bool {
+        _ = try? await fetchThroughCluster(layer) { _ in }
+        if await isOffered(layer.digest) { return true }
+        let refused = loader.content.contains(layer.digest) ? trustedLocations(for: layer.digest) : []
+        for location in repository.locations where !refused.contains(location) {
+            guard (try? await repository.download(layer, at: location) { _ in }) != nil else { continue }
+            recordSender(of: layer.digest)
+            return true
+        }
+        return false
     }
 
     // MARK: Proofs
@@ -232,8 +250,12 @@ package struct BlobAccess: Sendable {
         guard !proofs.contains(proof) else { return }
         // If the blob is new to the cluster, its one pull leaves the proof with the node that made it.
         if try await fetchThroughCluster(blob, progress: progress), await has([proof], about: blob.digest) { return }
-        try await download()
-        if !provider.hasUsedForeignCredentials { proofs.insert(proof) }
+        if hasMirrors ? await !isOffered(blob.digest) : true { try await download() }
+        guard !provider.hasUsedForeignCredentials else { return }
+        proofs.insert(proof)
+        guard hasMirrors else { return }
+        recordSender(of: blob.digest)
+        share([proof] + senderProofs(of: blob.digest), about: blob.digest)
     }
 
     private func fetchThroughCluster(
@@ -266,10 +288,11 @@ extension ImageLoader {
     /// The number of bytes that distinguish a blob from another response, such as a login page.
     private static let comparedBytes = 4 << 10
 
-    /// Whether a repository answers with a stored blob; only the start of a large one is downloaded.
+    /// Whether a location answers with the start of a stored blob.
     ///
-    /// A HEAD request is not enough: a login page may have status 200 and the blob's length.
-    func isServed(_ digest: Digest, by repository: Repository) async -> Bool {
+    /// A HEAD request is not enough: a login page may have status 200 and the blob's length. The location must be
+    /// known to have the blob, because another one could copy the start from a similar blob, or learn it by trying.
+    fileprivate func isServed(_ digest: Digest, by repository: Repository, at location: String) async -> Bool {
         guard let size = try? content.size(of: digest),
             let start = try? content.reader(of: digest).bytes(at: 0, count: Self.comparedBytes)
         else { return false }
@@ -277,11 +300,10 @@ extension ImageLoader {
         let received = Mutex<[UInt8]>([])
         do {
             let blob = Descriptor(mediaType: "application/octet-stream", digest: digest, size: size)
-            try await repository.download(blob) { piece in
+            try await repository.download(blob, at: location) { piece in
                 let isDecided = received.withLock { received in
                     received += piece
-                    // A page that is shorter than the blob would count as a broken download, and be retried.
-                    return !start.starts(with: received.prefix(start.count)) || isLarge && received.count >= start.count
+                    return isLarge && received.count >= start.count
                 }
                 if isDecided { throw CancellationError() }
             }

@@ -9,6 +9,8 @@ package protocol BlobProvider: Sendable {
     var layerAnnotations: [String: String] { get }
     /// Whether content may have come from another host, with credentials for that host; it then proves no access.
     var hasUsedForeignCredentials: Bool { get }
+    /// Returns the repository that has sent all of a blob that was just read; see `Repository.sender(of:)`.
+    func sender(of blob: Digest) -> String?
     /// Reads a complete manifest, index or config.
     func document(_ descriptor: Descriptor, bytesMax: Int) async throws -> [UInt8]
     /// Streams a blob in order.
@@ -21,6 +23,7 @@ package protocol BlobProvider: Sendable {
 
 extension BlobProvider {
     package var hasUsedForeignCredentials: Bool { false }
+    package func sender(of blob: Digest) -> String? { nil }
 }
 
 /// The blobs of a registry repository.
@@ -31,6 +34,7 @@ package struct RegistryBlobs: BlobProvider {
 
     package var name: String { repository.reference.description }
     package var hasUsedForeignCredentials: Bool { repository.hasUsedForeignCredentials }
+    package func sender(of blob: Digest) -> String? { repository.sender(of: blob) }
 
     package var layerAnnotations: [String: String] {
         [BlobOrigin.annotationPrefix + repository.reference.host: repository.reference.repository]

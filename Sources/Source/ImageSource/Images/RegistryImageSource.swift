@@ -95,9 +95,7 @@ package final class RegistryImageSource: Sendable {
 
     /// Whether the repository has supplied a blob itself, and offers it to a client without any credentials.
     package func isPublic(blob: Digest, of reference: Reference, in scope: CacheScope) async -> Bool {
-        guard loader.index.proofs.contains(.supplied(blob, by: reference.name)) else { return false }
-        let anonymous = registry.repository(of: reference, credentials: NoCredentials(scope: scope))
-        return await loader.isServed(blob, by: anonymous)
+        await access(reference, NoCredentials(scope: scope)) { _ in }.blobs.isOffered(blob)
     }
 
     /// Verifies that the repository has supplied all blobs of an image, and pulls those that it has not.
@@ -152,7 +150,7 @@ package final class RegistryImageSource: Sendable {
 
     /// Fetches one blob of a repository into the content store, with the session's credentials.
     ///
-    /// If the registry has served the blob before, only access is checked.
+    /// If the repository has supplied the blob before, only access is checked.
     package func receive(
         _ blob: Digest, of reference: Reference, credentials: any CredentialSource,
         progress: @escaping OperationContext.Progress
@@ -163,17 +161,10 @@ package final class RegistryImageSource: Sendable {
         }
         try await Self.wrappingErrors(reference) {
             let access = access(reference, credentials, progress)
-            let host = reference.host
-            let proof = BlobProof.supplied(blob, by: reference.name)
-            let wasServed =
-                credentials.scope.isRoot ? await resolutions.hasServed(host, blob) : loader.index.proofs.contains(proof)
-            if wasServed, await loader.isServed(blob, by: access.repository), try await loader.content.hasIntact(blob) {
-                return
-            }
+            if await access.blobs.isOffered(blob), try await loader.content.hasIntact(blob) { return }
             let found = try await access.repository.blob(blob)
             try await loader.receive(found, from: RegistryBlobs(access.repository), progress: progress)
-            await resolutions.markServed(host, blob)
-            if !access.repository.hasUsedForeignCredentials { loader.index.proofs.insert(proof) }
+            access.blobs.recordSender(of: blob)
         }
     }
 
@@ -333,7 +324,7 @@ package final class RegistryImageSource: Sendable {
 
     /// Docker Hub is trusted without a download: no client controls it, and its rate limit counts GET but not HEAD
     /// requests.
-    private static let hub = "docker.io"
+    static let hub = "docker.io"
 
     /// Downloads a manifest once per host.
     ///
@@ -343,9 +334,7 @@ package final class RegistryImageSource: Sendable {
         guard host != Self.hub, await !resolutions.hasServed(host, manifest) else { return }
         let bytes = try await access.repository.manifest(manifest).bytes
         try loader.content.put(bytes, expected: manifest)
-        if !access.repository.hasUsedForeignCredentials {
-            loader.index.proofs.insert(.supplied(manifest, by: access.reference.name))
-        }
+        access.blobs.recordSender(of: manifest)
         await resolutions.markServed(host, manifest)
     }
 

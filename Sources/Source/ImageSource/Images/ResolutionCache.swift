@@ -43,7 +43,7 @@ package actor ResolutionCache {
         var at: ContinuousClock.Instant
     }
 
-    /// A manifest or blob that a registry host has served.
+    /// A manifest that a registry host has served.
     private struct ServedManifest: Hashable {
         var host: String
         var manifest: Digest
