@@ -25,6 +25,7 @@ internal import Testing
     func `only the computations of untrusted scopes have a low priority`(isUntrusted: Bool) async throws {
         try await DiskWrite.charging(Scope(isUntrusted: isUntrusted)) {
             let expected: Int32 = isUntrusted ? 10 : 0
+            #expect(isUntrusted || DiskWrite.hasTrustedWork(within: .zero))
             let calls = Mutex([[Int32]](repeating: [], count: 100))
             BlockingThread.forEach(100) { index in calls.withLock { $0[index].append(Self.nice) } }
             #expect(calls.withLock { Set($0) } == [[expected]])

@@ -39,6 +39,8 @@ package final class DiskWrite: Sendable {
     /// `BlockingThread` passes it on. Work that outlives its caller must clear it, as `TaskRegistry` does.
     @TaskLocal package static var account: (any DiskAccount)?
 
+    private static let trustedWork = Mutex<(running: Int, lastEnd: ContinuousClock.Instant?)>((0, nil))
+
     private let account = DiskWrite.account
     private let bytes = Mutex<Int64>(0)
 
@@ -51,7 +53,15 @@ package final class DiskWrite: Sendable {
         _ account: (any DiskAccount)?, _ body: () async throws -> Value
     ) async rethrows -> Value {
         if account?.scopePath != Self.account?.scopePath { await account?.refresh() }
+        let isTrusted = account?.isUntrusted == false
+        if isTrusted { trustedWork.withLock { $0.running += 1 } }
+        defer { if isTrusted { trustedWork.withLock { $0 = ($0.running - 1, .now) } } }
         return try await $account.withValue(account) { try await body() }
+    }
+
+    /// Whether this process works for a trusted account, or has done so within `period`.
+    package static func hasTrustedWork(within period: Duration) -> Bool {
+        trustedWork.withLock { $0.running > 0 || $0.lastEnd.map { .now - $0 < period } == true }
     }
 
     /// Throws unless the current account has room for `bytes`.

@@ -3,6 +3,7 @@ internal import ClusterModel
 internal import Files
 internal import Processes
 internal import Synchronization
+internal import Tasks
 
 /// Sets the limits of the parent cgroup of all steps, of the cgroups of teams and untrusted scopes, and of each step's.
 final class CgroupLimiter: Sendable {
@@ -11,6 +12,8 @@ final class CgroupLimiter: Sendable {
     /// Those of the parent while only untrusted steps run, if the kernel has no idle cgroups.
     private static let yieldingCPUShares: UInt64 = 64
     private static let defaultCPUShares: UInt64 = 1_024
+    /// How long the parent still yields after a team's work, because its next build may follow.
+    private static let yieldingPeriod = Duration.seconds(60)
 
     let limits: CgroupLimits
     /// The cgroup of all untrusted steps.
@@ -60,7 +63,6 @@ final class CgroupLimiter: Sendable {
         if account.isUntrusted { Self.setCPUShares(Self.untrustedCPUShares, of: untrusted) }
         Self.write(limits.pids(of: account), to: cgroup.pidsLimitFile)
         steps.withLock { $0.running[cgroup.path] = CgroupLimits.Usage(account: account, bytes: 0) }
-        weighParent()
         update(
             cgroup, unreclaimableBytes: 0, expectedBytes: expectedBytes ?? limits.totalMemoryBytes ?? 0,
             hasOwnMemoryLimit: hasOwnMemoryLimit)
@@ -79,6 +81,7 @@ final class CgroupLimiter: Sendable {
             return (step, Array(steps.running.values), victims)
         }
         guard let (step, others, victims) = found else { return }
+        weighParent()
         for victim in victims { Cgroup(path: victim).killAll() }
         if (others + [step]).contains(where: \.account.isUntrusted) || hasGitCgroup.withLock({ $0 }) {
             limitUntrusted(beside: others + [step])
@@ -132,9 +135,13 @@ final class CgroupLimiter: Sendable {
     }
 
     /// While only untrusted steps run, their parent yields to the node's own work for the teams.
+    ///
+    /// It then yields to all other programs too, so a node without such work keeps the default weight.
     private func weighParent() {
         isParentYielding.withLock { isYielding in
-            let yields = steps.withLock { !$0.running.isEmpty && $0.running.values.allSatisfy(\.account.isUntrusted) }
+            let yields =
+                DiskWrite.hasTrustedWork(within: Self.yieldingPeriod)
+                && steps.withLock { !$0.running.isEmpty && $0.running.values.allSatisfy(\.account.isUntrusted) }
             guard exchange(&isYielding, with: yields) != yields else { return }
             // A thread that wakes up preempts an idle cgroup at once (Linux 5.15), which a low weight does not ensure.
             let idleFile = parent.file("cpu.idle", of: "cpu")

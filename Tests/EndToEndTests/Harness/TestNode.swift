@@ -169,7 +169,8 @@ final class TestNode: @unchecked Sendable {  // Used by one test, which runs its
     }
 
     func build(_ context: String, base: BaseImage, _ more: [String] = []) async throws -> Command.Result {
-        try await startBuild(context, base: base, more).end()
+        // On a busy machine, the steps of an untrusted scope may wait for a CPU for a minute.
+        try await startBuild(context, base: base, more).end(within: 240)
     }
 
     /// Runs a build that must succeed.
