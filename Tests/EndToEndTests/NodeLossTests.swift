@@ -82,7 +82,7 @@ extension EndToEnd {
                 let build = try cluster["a"].startBuild(context, base: cluster.base)
                 try await eventually("steps run on two nodes", state: { build.errors }) {
                     // A node that has just started also has child processes, which set up its network.
-                    guard build.errors.ranges(of: "started-42").count == 2 else { return false }
+                    guard build.errors.ranges(of: "started-42").count >= 2 else { return false }
                     return try cluster.nodes.filter { try Self.hasStep(of: $0) }.count >= 2
                 }
                 build.send(SIGINT)

@@ -33,7 +33,7 @@ package struct WorkerStepRunner: StepRunner {
     let dialer: any PeerDialer
     let logger: Logger
     let usage: ScopeUsageCounters
-    package let cpuSpeed = CPUSpeed.measure()
+    package var cpuSpeed: Double { CPUSpeed.current }
     package let cpuCount = CPULimit.count
 
     package init(

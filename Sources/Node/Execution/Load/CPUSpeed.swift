@@ -1,5 +1,6 @@
 internal import ClusterModel
 internal import Glibc
+internal import Synchronization
 
 /// Measures the speed of one CPU, so that nodes can recognise a much slower peer before it has run a step.
 ///
@@ -8,6 +9,19 @@ enum CPUSpeed {
     /// All rounds together take about a millisecond.
     private static let rounds: UInt64 = 8
     private static let numbersPerRound: UInt64 = 2_048
+
+    private static let interval = Duration.seconds(2)
+    private static let measurements = Mutex((best: 0.0, remaining: 16, due: ContinuousClock.now))
+
+    /// The best of the first measurements, which are seconds apart.
+    ///
+    /// A single one can be half as high while another thread of the same core is busy.
+    static var current: Double {
+        measurements.withLock {
+            if $0.remaining > 0, $0.due <= .now { $0 = (max($0.best, measure()), $0.remaining - 1, .now + interval) }
+            return $0.best
+        }
+    }
 
     /// Returns the numbers sorted per second of CPU time in the best round, reduced by a quota of less than one CPU.
     static func measure() -> Double {
