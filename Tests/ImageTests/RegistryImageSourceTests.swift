@@ -2,6 +2,7 @@ import Archive
 import ClusterModel
 import ContentStore
 import Foundation
+import HTTP
 import Interfaces
 import Logging
 import OCI
@@ -197,6 +198,35 @@ import Testing
             }
             try await server.stop()
         }
+    }
+
+    @Test func `a session waits for an unavailable registry only once`() async throws {
+        final class Session: CredentialSource {
+            var session: (any AnyObject & Sendable)? { self }
+            func credentials(forHost host: String) -> RegistryCredentials? { nil }
+        }
+        let isDown = Mutex(false)
+        let server = try await LoopbackHTTPServer.start { _ in
+            LoopbackHTTPServer.Response(isDown.withLock { $0 } ? 503 : 200, body: Array(#"{"schemaVersion":2}"#.utf8))
+        }
+        try await ImageFixture.with { node in
+            var configuration = RegistryConfiguration()
+            configuration.limits.retryTimeout = .zero
+            let client = RegistryClient(configuration: configuration, logger: Logger(label: "test"))
+            defer { client.shutdown() }
+            let source = RegistryImageSource(registry: client, loader: node.loader)
+            let tag = try Reference(parsing: "\(server.host)/base:1")
+            let digest = try await source.digest(of: tag, credentials: Session())
+            isDown.withLock { $0 = true }
+
+            let (session, before) = (Session(), server.requests.count)
+            for name in [tag, tag, try Reference(parsing: "\(tag)@\(digest)")] {
+                #expect(try await source.digest(of: name, credentials: session) == digest)
+                #expect(await !source.hasAdmitted(session, to: name))
+            }
+            #expect(server.requests.count == before + 1)
+        }
+        try await server.stop()
     }
 
     @Test func `a layer with the wrong diff id is rejected, and its blob is kept`() async throws {

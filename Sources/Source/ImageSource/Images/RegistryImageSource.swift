@@ -303,6 +303,7 @@ package final class RegistryImageSource: Sendable {
     func root(_ mode: ImageResolveMode, _ access: Access) async throws -> (Descriptor, warning: String?) {
         let (reference, session) = (access.reference, access.credentials.session)
         if let known = await resolutions.answer(to: session, reference) { return (known, nil) }
+        if mode != .pull, let known = await resolutions.fallback(for: session, reference) { return known }
         if mode == .local, access.repository.maySkipRequest,
             let known = await resolutions.known(reference, to: try await access.client()),
             loader.content.contains(known.digest)
@@ -318,7 +319,9 @@ package final class RegistryImageSource: Sendable {
             await resolutions.set(reference, root, session: session, client: client)
             return (root, nil)
         } catch let error as RegistryError where error.isTransient && mode != .pull {
-            return try await recent(access, instead: error)
+            let known = try await recent(access, instead: error)
+            await resolutions.setFallback(known, for: session, reference)
+            return known
         }
     }
 

@@ -52,9 +52,21 @@ package actor ResolutionCache {
     private var entries: [Reference: [Entry]] = [:]
     private var order: [Reference] = []
     private var sessions = SessionCache<Reference, Descriptor>()
+    private var fallbacks = SessionCache<Reference, (Descriptor, warning: String?)>()
     private var served: Set<ServedManifest> = []
 
     package init() {}
+
+    /// Returns the earlier resolution that this session uses because the registry was unavailable.
+    func fallback(for session: (any AnyObject & Sendable)?, _ reference: Reference) -> (Descriptor, warning: String?)? {
+        fallbacks[session, reference]
+    }
+
+    func setFallback(
+        _ found: (Descriptor, warning: String?), for session: (any AnyObject & Sendable)?, _ reference: Reference
+    ) {
+        for name in Self.names(of: reference, found.0) { fallbacks[session, name] = found }
+    }
 
     /// Returns the resolution from this session.
     func answer(to session: (any AnyObject & Sendable)?, _ reference: Reference) -> Descriptor? {
@@ -87,17 +99,21 @@ package actor ResolutionCache {
     func set(
         _ reference: Reference, _ descriptor: Descriptor, session: (any AnyObject & Sendable)?, client: Client
     ) {
-        var pinned = reference
-        pinned.digest = descriptor.digest
-        var bare = pinned
-        bare.tag = nil
-        for name in Set([reference, pinned, bare]) {
+        for name in Self.names(of: reference, descriptor) {
             var answer = Entry(client: client, descriptor: descriptor, at: .now)
             // A digest resolves to the same image for everyone.
             if name.digest != nil { answer.client.scope = .root }
             sessions[session, name] = descriptor
             record(answer, for: name)
         }
+    }
+
+    private static func names(of reference: Reference, _ descriptor: Descriptor) -> Set<Reference> {
+        var pinned = reference
+        pinned.digest = descriptor.digest
+        var bare = pinned
+        bare.tag = nil
+        return [reference, pinned, bare]
     }
 
     private func record(_ answer: Entry, for reference: Reference) {
