@@ -16,6 +16,11 @@ import Testing
 @testable import ImageSource
 
 @Suite struct RegistryImageSourceTests {
+    private final class Session: CredentialSource {
+        var session: (any AnyObject & Sendable)? { self }
+        func credentials(forHost host: String) -> RegistryCredentials? { nil }
+    }
+
     @Test func `a pulled image has the expected files, digests and blob descriptors`() async throws {
         let registry = try await DockerRegistry.start()
         defer { registry.stop() }
@@ -146,6 +151,9 @@ import Testing
             }
             let (main, guest) = (clients[0], clients[1])
             _ = try await source.fetch(name, platform: .host, credentials: main)
+            let session = Session()
+            _ = try await source.digest(of: name, credentials: session)
+            #expect(await !source.hasAdmitted(session, to: name))
             mirror.stop()
 
             await #expect(throws: (any Error).self) {
@@ -201,10 +209,6 @@ import Testing
     }
 
     @Test func `a session waits for an unavailable registry only once`() async throws {
-        final class Session: CredentialSource {
-            var session: (any AnyObject & Sendable)? { self }
-            func credentials(forHost host: String) -> RegistryCredentials? { nil }
-        }
         let isDown = Mutex(false)
         let server = try await LoopbackHTTPServer.start { _ in
             LoopbackHTTPServer.Response(isDown.withLock { $0 } ? 503 : 200, body: Array(#"{"schemaVersion":2}"#.utf8))

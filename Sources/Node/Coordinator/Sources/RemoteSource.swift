@@ -77,11 +77,13 @@ extension SourceMetadata {
     private var scope: CacheScope { build?.scope ?? .root }
 
     /// Returns the source of an image with its digest, or the private images of the `saved` one that it names.
+    ///
+    /// A name with mirrors stands for several repositories, so such an image has only its content as a source.
     func remoteSources(ofImage pinned: Reference, saved: SavedImage?) -> [RemoteSource] {
-        (saved?.privateImages ?? [pinned]).map { image in
+        (saved?.privateImages ?? (images.hasMirrors(pinned) ? [] : [pinned])).map { image in
             // Builds share the vertex of an image, so each brings its own `proofs(ofImage:_:)`.
             RemoteSource(.repository(image), isProof: false, image: image) { [images, scope] in
-                await images.isPublic(image, in: scope)
+                images.hasMirrors(image) ? false : await images.isPublic(image, in: scope)
             }
         }
     }
@@ -119,7 +121,8 @@ extension SourceMetadata {
             return saved.isSecret ? [RemoteSource(nil)] : remoteSources(ofImage: pinned, saved: saved)
         }
         // Every reader of the repository gets the root, but that may only name the other documents.
-        let named: [RemoteSource] = documents.filter { $0 != digest }.map { document in
+        if !images.hasMirrors(pinned) { documents.removeAll { $0 == digest } }
+        let named: [RemoteSource] = documents.map { document in
             RemoteSource(.content(document)) { [images, scope] in
                 await images.hasSupplied(document: document, of: pinned, in: scope)
             }

@@ -3328,6 +3328,9 @@ package nonisolated struct Peerbuild_Peer_V1_ImageMessage: Sendable {
 
     package var scope: String = String()
 
+    /// The caller has mirrors for the registry, so it takes no resolution for a proof of access.
+    package var usesMirrors: Bool = false
+
     package var unknownFields = SwiftProtobuf.UnknownStorage()
 
     package init() {}
@@ -9408,7 +9411,7 @@ nonisolated extension Peerbuild_Peer_V1_ImageMessage.Token: SwiftProtobuf.Messag
 
 nonisolated extension Peerbuild_Peer_V1_ImageMessage.Resolve: SwiftProtobuf.Message, SwiftProtobuf._MessageImplementationBase, SwiftProtobuf._ProtoNameProviding {
   package static let protoMessageName: String = Peerbuild_Peer_V1_ImageMessage.protoMessageName + ".Resolve"
-  package static let _protobuf_nameMap = SwiftProtobuf._NameMap(bytecode: "\0\u{1}reference\0\u{3}credentials_hashes\0\u{1}scope\0")
+  package static let _protobuf_nameMap = SwiftProtobuf._NameMap(bytecode: "\0\u{1}reference\0\u{3}credentials_hashes\0\u{1}scope\0\u{3}uses_mirrors\0")
 
   package mutating func decodeMessage<D: SwiftProtobuf.Decoder>(decoder: inout D) throws {
     while let fieldNumber = try decoder.nextFieldNumber() {
@@ -9419,6 +9422,7 @@ nonisolated extension Peerbuild_Peer_V1_ImageMessage.Resolve: SwiftProtobuf.Mess
       case 1: try { try decoder.decodeSingularStringField(value: &self.reference) }()
       case 2: try { try decoder.decodeRepeatedBytesField(value: &self.credentialsHashes) }()
       case 3: try { try decoder.decodeSingularStringField(value: &self.scope) }()
+      case 4: try { try decoder.decodeSingularBoolField(value: &self.usesMirrors) }()
       default: break
       }
     }
@@ -9434,6 +9438,9 @@ nonisolated extension Peerbuild_Peer_V1_ImageMessage.Resolve: SwiftProtobuf.Mess
     if !self.scope.isEmpty {
       try visitor.visitSingularStringField(value: self.scope, fieldNumber: 3)
     }
+    if self.usesMirrors != false {
+      try visitor.visitSingularBoolField(value: self.usesMirrors, fieldNumber: 4)
+    }
     try unknownFields.traverse(visitor: &visitor)
   }
 
@@ -9441,6 +9448,7 @@ nonisolated extension Peerbuild_Peer_V1_ImageMessage.Resolve: SwiftProtobuf.Mess
     if lhs.reference != rhs.reference {return false}
     if lhs.credentialsHashes != rhs.credentialsHashes {return false}
     if lhs.scope != rhs.scope {return false}
+    if lhs.usesMirrors != rhs.usesMirrors {return false}
     if lhs.unknownFields != rhs.unknownFields {return false}
     return true
   }

@@ -52,6 +52,7 @@ package final class ImageShare: ImageSharing {
         var query = Peerbuild_Peer_V1_ImageMessage.Resolve()
         (query.reference, query.scope) = (reference.description, reader.scope.path)
         query.credentialsHashes = hashes.prefix(ShareMessage.credentialsHashesMax).map { Data($0.bytes) }
+        query.usesMirrors = hasMirrors(reference)
         let request = ShareMessage.resolve(query)
         let answers = await dialer.ask(
             dialer.livePeerIDs.filter(dialer.mayGetCredentials), .image, timeout: BlobFetcher.holderTimeout
@@ -64,6 +65,10 @@ package final class ImageShare: ImageSharing {
             return CachedResolution(
                 descriptor: blob, age: .seconds(Int64(found.ageSeconds)), node: "node " + dialer.name(of: peer))
         }.min { $0.age < $1.age }
+    }
+
+    private func hasMirrors(_ reference: Reference) -> Bool {
+        registry.repository(of: reference, credentials: AnonymousCredentials()).hasMirrors
     }
 
     package func fetchProofs(_ wanted: [BlobProof], about subject: Digest) async {
@@ -128,7 +133,11 @@ package final class ImageShare: ImageSharing {
         let scope = try PeerMessage.scope(query.scope)
         let reader = ResolutionCache.Client(
             credentialHashes: Set(hashes), scope: scope, hasNodeCredentials: registry.allowsNodeCredentials(in: scope))
-        guard let recent = await resolutions.recent(try Reference(parsing: query.reference), to: reader) else {
+        let reference = try Reference(parsing: query.reference)
+        guard query.usesMirrors || !hasMirrors(reference) else {
+            return try await stream.refuse("a mirror may have resolved the reference instead of the registry")
+        }
+        guard let recent = await resolutions.recent(reference, to: reader) else {
             return try await stream.refuse("it has not resolved the reference for these credentials")
         }
         var reply = Peerbuild_Peer_V1_ImageMessage()

@@ -72,15 +72,17 @@ package final class RegistryImageSource: Sendable {
     ) async throws -> SavedImageBlobs? {
         try await saved.open(reference, credentials) { [self] base in
             if isAuthorized { return true }
+            guard !hasMirrors(base) else { return false }
             return (try? await root(.pull, access(base, credentials) { _ in })) != nil
         }
     }
 
     /// Whether the registry itself has resolved the reference for this session, which proves access to its repository.
     ///
-    /// An earlier resolution that stands in for the registry proves none: the repository may have become private.
+    /// An earlier resolution that stands in for the registry proves none: the repository may have become private. Nor
+    /// does one that may have come from a mirror.
     package func hasAdmitted(_ credentials: any CredentialSource, to reference: Reference) async -> Bool {
-        await resolutions.answer(to: credentials.session, reference) != nil
+        await resolutions.answer(to: credentials.session, reference) != nil && !hasMirrors(reference)
     }
 
     /// Whether a client without any credentials can pull an image, or once could; `reference` has its digest.
@@ -120,13 +122,17 @@ package final class RegistryImageSource: Sendable {
         registry.repository(of: reference, credentials: NoCredentials(scope: .root)).hasMirrors
     }
 
-    /// Whether the repository is known to have supplied the config and layers of an image; no layer is downloaded.
+    /// Whether the repository is known to have supplied the config and layers of an image.
+    ///
+    /// With mirrors, the whole image must be public; see `BlobAccess.hasSupplied`.
     package func hasSupplied(
         _ digest: Digest, of reference: Reference, platform: Platform, attributes: ImageAttributes,
         credentials: any CredentialSource
     ) async -> Bool {
         let access = access(reference, credentials) { _ in }
         guard !access.blobs.isOfficial else { return true }
+        let pinned = Reference(host: reference.host, repository: reference.repository, digest: digest)
+        if access.repository.hasMirrors, await !isPublic(pinned, in: credentials.scope) { return false }
         guard let image = try? await loader.load(ImageLoader.root(digest), for: platform, from: access.provider),
             let layers = try? image.layers(limit: attributes.layerLimit, of: reference.description)
         else { return false }
@@ -134,9 +140,10 @@ package final class RegistryImageSource: Sendable {
         return await anonymous.blobs.hasSupplied(documents: [image.manifest.config.digest], layers: layers)
     }
 
-    /// Whether the repository is known to have supplied a config or another document.
+    /// Whether the repository is known to have supplied a config or another document of an image with its digest.
     package func hasSupplied(document: Digest, of reference: Reference, in scope: CacheScope) async -> Bool {
-        await access(reference, NoCredentials(scope: scope)) { _ in }.blobs.hasSupplied(documents: [document])
+        if hasMirrors(reference), await !isPublic(reference, in: scope) { return false }
+        return await access(reference, NoCredentials(scope: scope)) { _ in }.blobs.hasSupplied(documents: [document])
     }
 
     /// Whether there are credentials for the reference's registry or one of its mirrors.
