@@ -108,8 +108,6 @@ extension SimulatedCache: SourceResolver {
         SourceIdentity(key: BuildWorkload.key(ofSource: vertex.digest))
     }
 
-    func pinned(_ vertex: Vertex, key: CacheKey, session: (any ClientSession)?) -> Vertex { vertex }
-
     func revision(of vertex: Vertex, key: CacheKey, session: (any ClientSession)?) -> GitRevision? { nil }
 
     func digest(_ tree: Assignment.Input, _ selections: [ContentSelection]) async throws -> Digest {

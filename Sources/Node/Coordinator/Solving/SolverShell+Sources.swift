@@ -33,6 +33,7 @@ extension SolverShell {
                 try await sources.serving(client.identity).identify(vertex, for: reader) { broadcaster.status($0) }
             }
             if solver.vertex(id) != nil { remoteSources[id, default: []] += identity.remoteSources }
+            if let pinned = identity.pinnedIdentifier { pinnedIdentifiers[id, default: [:]][identity.key] = pinned }
             if identity.isSecret { handle(.secretSourceFound(id)) }
             if !identity.origins.runs.isEmpty { imageOrigins[id] = identity.origins }
             handle(.sourceIdentified(id, identity.key, result: identity.result))

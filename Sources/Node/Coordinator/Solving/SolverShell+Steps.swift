@@ -20,7 +20,8 @@ extension SolverShell {
         let id = assignment.vertex
         guard let vertex = solver.vertex(id), let client = owners(of: id).first?.1 else { return }
         let resolver = sources.serving(client.identity)
-        let pinned = await resolver.pinned(vertex, key: assignment.key, session: client.session)
+        var pinned = vertex
+        if let identifier = pinnedIdentifiers[id]?[assignment.key] { pinned.operation.source.identifier = identifier }
         let revision = await resolver.revision(of: vertex, key: assignment.key, session: client.session)
         // No build waits longer because it shares a step: the highest priority and the widest limit apply.
         let sharers = owners(of: id).map(\.1)

@@ -24,6 +24,8 @@ package actor SolverShell: NodeComponent, ResultUser {
     private(set) var offers: [VertexID: RemoteCacheHit] = [:]
     /// The places from which live source vertices were read.
     var remoteSources: [VertexID: [RemoteSource]] = [:]
+    /// See `SourceIdentity.pinnedIdentifier`.
+    var pinnedIdentifiers: [VertexID: [CacheKey: String]] = [:]
     /// For each build, the keys whose results had expired, with the generation of their replacements.
     var expiredKeys: [BuildID: [CacheKey: Int64]] = [:]
     /// The invalidations of refreshed steps, which are published together when a build with such steps ends.
@@ -109,6 +111,7 @@ package actor SolverShell: NodeComponent, ResultUser {
         broadcasters = broadcasters.filter { solver.vertex($0.key) != nil }
         imageOrigins = imageOrigins.filter { solver.vertex($0.key) != nil }
         offers = offers.filter { solver.vertex($0.key) != nil }
+        pinnedIdentifiers = pinnedIdentifiers.filter { solver.vertex($0.key) != nil }
         remoteSources = remoteSources.filter { solver.vertex($0.key) != nil }
         (lazyRequests[build], unpulledResults[build]) = (nil, nil)
         failRequests(of: build, with: CancellationError())

@@ -18,8 +18,6 @@ package protocol SourceResolver: Sendable {
     func identify(
         _ vertex: Vertex, for reader: SourceClients, progress: @escaping OperationContext.Progress
     ) async throws -> SourceIdentity
-    /// Returns the vertex with its image reference pinned to the version that `key` identifies.
-    func pinned(_ vertex: Vertex, key: CacheKey, session: (any ClientSession)?) async -> Vertex
     /// Returns the revision of a Git source that `key` identifies; nil for another vertex, or if the ref has moved.
     func revision(of vertex: Vertex, key: CacheKey, session: (any ClientSession)?) async -> GitRevision?
     /// Computes the content digest of parts of a snapshot; throws `LayersUnavailable` if no holder answers.
@@ -30,6 +28,8 @@ package protocol SourceResolver: Sendable {
 package struct SourceIdentity: Sendable {
     var key: CacheKey
     var result: VertexResult?
+    /// The identifier of an image with the digest that `key` was derived from, because its tag may move.
+    var pinnedIdentifier: String?
     /// Empty unless it is a saved image; see `SavedImage.origins`.
     var origins = Lineage()
     /// Whether it is a saved image that derives from a secret.

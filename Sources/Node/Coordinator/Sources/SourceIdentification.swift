@@ -96,6 +96,11 @@ struct SourceIdentification: SourceResolver {
         var found = SourceIdentity(key: CacheKeyDerivation.sourceKey(kind: kind, identity: identity))
         let pinned = Reference(host: reference.host, repository: reference.repository, digest: digest)
         let saved = try await metadata.images.savedImage(pinned, credentials: metadata.credentials(of: reader.owner))
+        var named = reference
+        named.digest = digest
+        // Other nodes may not know the host as the cluster's own.
+        if saved != nil { named.host = SavedImageSettings.builtInName }
+        if named != reference { found.pinnedIdentifier = Pb_SourceOp.registryScheme + named.description }
         found.isSecret = saved?.isSecret ?? false
         found.origins = try Lineage(decoding: saved?.origins ?? [])
         found.remoteSources = metadata.remoteSources(ofImage: pinned, saved: saved)
@@ -311,22 +316,6 @@ extension SourceIdentification {
             progress.complete(vertex.digest, isCached: false, error: "\(error)")
             throw SolveFailure(vertex: vertex.digest, failure: VertexFailure("\(error)"))
         }
-    }
-
-    /// Pins the vertex to the digest that its tag had when it got `key`, because the tag may have moved since.
-    func pinned(_ vertex: Vertex, key: CacheKey, session: (any ClientSession)?) async -> Vertex {
-        guard let name = vertex.source?.imageName, let original = try? Reference(parsing: name) else { return vertex }
-        var reference = original
-        if reference.digest == nil {
-            reference.digest = try? await metadata.images.digest(
-                of: original, credentials: metadata.credentials(of: session))
-        }
-        // Other nodes may not know the host as the cluster's own.
-        if metadata.images.saved.isOwn(host: reference.host) { reference.host = SavedImageSettings.builtInName }
-        guard reference != original else { return vertex }
-        var vertex = vertex
-        vertex.operation.source.identifier = Pb_SourceOp.registryScheme + reference.description
-        return vertex
     }
 }
 
