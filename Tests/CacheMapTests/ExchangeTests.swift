@@ -71,6 +71,16 @@ struct ExchangeTests {
         #expect(pair.reader.counters.fetches == (keys == 0 && isAnswered ? 0 : 1))
     }
 
+    @Test func `a new member that is too busy to answer gets no link for a minute`() throws {
+        var pair = try Pair(keys: 0..<0)
+        _ = pair.meet(clusterSize: 100)
+        for second in 1...70 {
+            _ = pair.reader.handle(.timer, at: start + .seconds(second))
+            if second == 60 { #expect(pair.reader.counters.fetches == 0) }
+        }
+        #expect(pair.reader.counters.fetches == 1)
+    }
+
     @Test func `changes are batched for a second, except for full packets and expensive results`() throws {
         var pair = try Pair(keys: 0..<0)
         let first = pair.owner.handle(.added([entry(1)]), at: start)

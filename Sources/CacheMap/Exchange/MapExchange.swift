@@ -45,9 +45,9 @@ package struct MapExchange: Sendable {
     /// The largest cluster in which a new member's digest is fetched at once.
     ///
     /// In a larger one, a datagram first asks for its position, because new nodes are mostly empty and each fetch needs
-    /// a link. The question is repeated after T / 2, T, 2 T and so on, since the member may not know this node yet.
+    /// a link. The question is repeated after T / 2, T, 2 T and so on: the member may be busy, or not know this node.
     static let immediateFetchMembers = 16
-    static let positionQueriesMax = 4
+    static let positionQueriesMax = 7
 
     package struct Peer: Sendable {
         var isLive = false
