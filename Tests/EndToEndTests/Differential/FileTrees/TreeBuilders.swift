@@ -73,7 +73,7 @@ final class TreeBuilders: Sendable {
         case .prune(let node):
             state.withLock { $0.prunes += 1 }
             let result = try await cluster.nodes[0].command(
-                ["prune", "--all"] + (node.map { ["--node", "n\($0)"] } ?? []))
+                ["prune", "--all"] + (node.map { ["--node", "n\($0)"] } ?? []), within: 300)
             guard result.status == 0 else { throw HarnessFailure("\(fault): \(result.errors)") }
         }
     }
