@@ -49,6 +49,25 @@ extension EndToEnd {
             }
         }
 
+        /// The other nodes are late by less than the quarter of a period at which they would discard their probes.
+        @Test func `overloaded nodes do not declare a paused member dead`() async throws {
+            try await withWorkspace { workspace in
+                let cluster = try await TestCluster.start(["a", "b", "c", "d"], in: workspace)
+                let (paused, others) = (try cluster["d"], try ["a", "b", "c"].map { try cluster[$0] })
+                paused.send(SIGSTOP)
+                defer { for node in others + [paused] { node.send(SIGCONT) } }
+                let end = ContinuousClock.now + .seconds(12)
+                while ContinuousClock.now < end {
+                    for (signal, milliseconds) in [(SIGSTOP, 220), (SIGCONT, 20)] {
+                        for node in others { node.send(signal) }
+                        try await Task.sleep(for: .milliseconds(milliseconds))
+                    }
+                }
+                for node in others { try await node.waitForMember("d", "suspect") }
+                #expect(!others.contains { $0.log.contains("member died") })
+            }
+        }
+
         @Test func `a node with another key is never a member and is logged once`() async throws {
             try await withWorkspace { workspace in
                 let cluster = try await TestCluster.start(["a", "b"], in: workspace)

@@ -109,8 +109,7 @@ package actor MembershipShell {
         case .send(let bytes, let address): send(bytes, to: address)
         case .wake(let instant): wake(at: instant)
         case .lookUpSeeds: jobs.start { await self.handle(.seedsResolved(self.lookUpSeeds())) }
-        case .connect(let token, let address, _, let within):
-            jobs.start { await self.connect(token, address, within) }
+        case .connect(let token, let address, _, let within): connect(token, address, within)
         case .exchange(let id, let address, let peer, let message):
             jobs.start { await self.exchange(id, address, peer, message) }
         case .answerExchange(let token, let answer): answers.removeValue(forKey: token)?.resume(returning: answer)
@@ -190,8 +189,17 @@ package actor MembershipShell {
     }
 
     /// Probes a member that does not answer datagrams over TCP.
-    private func connect(_ token: UInt64, _ address: PeerAddress, _ within: Duration) async {
-        handle(.connectFinished(token: token, await links.probeTCP(at: address, within: within)))
+    ///
+    /// The protocol learns of an accepted connection at once, and without a task. On an overloaded node, a later report
+    /// could miss the end of the probe, and a member that is only slow would get the short timeout of a lost machine.
+    private func connect(_ token: UInt64, _ address: PeerAddress, _ within: Duration) {
+        let report: @Sendable (TCPProbeResult) -> Void = { [weak self] result in
+            self?.assumeIsolated { $0.handle(.connectFinished(token: token, result)) }
+        }
+        // A probe that cannot start is no evidence.
+        _ = links.assumeIsolated {
+            $0.startProbe(at: address, within: within, connected: { report(.accepted) }, finished: report)
+        }
     }
 
     // MARK: Time

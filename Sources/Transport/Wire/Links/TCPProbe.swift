@@ -9,6 +9,21 @@ extension PeerLinks {
 
     /// Probes `address` with a new connection and returns the result within `wait`.
     package func probeTCP(at address: PeerAddress, within wait: Duration) async -> TCPProbeResult {
+        await withCheckedContinuation { continuation in
+            // The result must arrive before the requester's timeout, and timers and actor hops take time.
+            let failure = startProbe(
+                at: address, within: wait * 3 / 4, connected: {}, finished: { continuation.resume(returning: $0) })
+            if let failure { continuation.resume(returning: failure) }
+        }
+    }
+
+    /// Starts a probe whose callbacks run later, on the event loop's thread.
+    ///
+    /// If the probe cannot start, this returns its result, and no callback runs.
+    package func startProbe(
+        at address: PeerAddress, within wait: Duration, connected: @escaping @Sendable () -> Void,
+        finished: @escaping @Sendable (TCPProbeResult) -> Void
+    ) -> TCPProbeResult? {
         guard !isStopped, listener != nil, probes.count < Self.probesMax else { return .silent }
         let number = nextNumber()
         do {
@@ -21,7 +36,8 @@ extension PeerLinks {
             probes[number] = probe
             try probe.dial(address, within: wait, in: self)
             // The probe's callbacks run on this thread, so none of them precedes this line.
-            return await withCheckedContinuation { probe.waiter = $0 }
+            (probe.onConnected, probe.onFinished) = (connected, finished)
+            return nil
         } catch {
             probes[number] = nil
             return .unreachable
@@ -44,7 +60,8 @@ final class TCPProbe {
     private var connection: TCPConnection?
     private var timer: LoopTimer?
     private var isConnected = false
-    var waiter: CheckedContinuation<TCPProbeResult, Never>?
+    var onConnected: (() -> Void)?
+    var onFinished: ((TCPProbeResult) -> Void)?
 
     /// `timer` ends the probe without an outcome.
     init(number: UInt64, machine: LinkMachine, connection: consuming TCPConnection, timer: consuming LoopTimer) {
@@ -54,11 +71,10 @@ final class TCPProbe {
         self.timer = consume timer
     }
 
-    /// Starts the probe, which ends before `wait` has passed.
+    /// Starts the probe, which ends after `wait` at the latest.
     func dial(_ address: PeerAddress, within wait: Duration, in links: isolated PeerLinks) throws {
         let number = number
-        // The result must arrive before the requester's timeout, and timers and actor hops take time.
-        try timer?.start(after: wait * 3 / 4)
+        try timer?.start(after: wait)
         try connection?.connect(to: SocketAddress(address)) { [weak links] error in
             links?.assumeIsolated { $0.probes[number]?.connected(error, in: $0) }
         }
@@ -67,6 +83,7 @@ final class TCPProbe {
     private func connected(_ error: UVError?, in links: isolated PeerLinks) {
         if let error { return links.finishProbe(number, error.isConnectionRefused ? .refused : .unreachable) }
         isConnected = true
+        onConnected?()
         let number = number
         do {
             try connection?.startReading { [weak links] event in
@@ -97,7 +114,6 @@ final class TCPProbe {
     func finish(_ outcome: TCPProbeResult?) {
         connection = nil
         timer = nil
-        waiter?.resume(returning: outcome ?? (isConnected ? .accepted : .silent))
-        waiter = nil
+        onFinished.take()?(outcome ?? (isConnected ? .accepted : .silent))
     }
 }
