@@ -179,8 +179,8 @@ class Cluster:
             if kind == "plain":
                 self.record(READS, calls["replicatedMaps"])
             if kind == "no-cache":
-                self.record("... further `replicatedMaps` calls, for its invalidations", calls["replicatedMaps"] - self.cells[READS],
-                            self.size)
+                self.record("... `mapWrites` calls, for its invalidations", calls["mapWrites"], self.size)
+                self.record("... all nodes' anti-entropy meanwhile", calls["replicatedMaps"] - self.cells[READS])
 
     def measure_freezes(self):
         """Freezes a cordoned node just before each build, because one that is already suspect is avoided more easily."""

@@ -120,7 +120,8 @@ struct SavedImageIndexTests {
             let refusals = Atomic(0)
             for node in cluster.nodes { _ = try await Self.found(at: node) }
             await far.peers.links.setHandler { [server = far.server] service, peer, stream in
-                if service == PeerService.replicatedMaps.name, refusals.add(1, ordering: .relaxed).newValue <= 12 {
+                let isMaps = [PeerService.replicatedMaps.name, PeerService.mapWrites.name].contains(service)
+                if isMaps, refusals.add(1, ordering: .relaxed).newValue <= 12 {
                     return stream.reset()
                 }
                 await server.serve(service, from: peer, stream)

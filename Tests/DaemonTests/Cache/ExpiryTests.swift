@@ -69,7 +69,7 @@ import Wire
 
     private static func refuseMaps(at node: Node) async {
         await node.peers.links.setHandler { [server = node.server] service, peer, stream in
-            guard service != PeerService.replicatedMaps.name else { return stream.reset() }
+            if [PeerService.replicatedMaps.name, PeerService.mapWrites.name].contains(service) { return stream.reset() }
             await server.serve(service, from: peer, stream)
         }
     }

@@ -6,8 +6,10 @@ internal import Synchronization
 package import Tasks
 
 extension PeerService {
-    /// Replicates all maps; its messages are `MapMessage`.
+    /// Reads and compares all maps; its messages are `MapMessage`.
     package static let replicatedMaps = Self("replicatedMaps")
+    /// The same protocol for the calls of a writer, which have their own counters because they can go to every member.
+    package static let mapWrites = Self("mapWrites")
 }
 
 /// A node's replicated maps: the shell of `MapReplication` and `MapComparison`, and their peer service.
@@ -102,7 +104,9 @@ package final class ReplicatedMaps: NodeComponent {
     }
 
     package func register(in services: inout PeerServiceRegistry) {
-        services.register(.replicatedMaps) { stream, _ in try await self.serve(stream) }
+        for service in [PeerService.replicatedMaps, .mapWrites] {
+            services.register(service) { stream, _ in try await self.serve(stream) }
+        }
     }
 
     /// Starts periodic anti-entropy and repeats failed writes, until the task is cancelled.
@@ -249,7 +253,7 @@ package final class ReplicatedMaps: NodeComponent {
     }
 
     private func send(_ messages: [MapMessage], to peer: PeerID) async {
-        let isConfirmed = try? await call(peer) { exchange in
+        let isConfirmed = try? await call(peer, .mapWrites) { exchange in
             for message in messages {
                 guard case .stored = try await exchange(message) else { return false }
             }
@@ -299,10 +303,11 @@ package final class ReplicatedMaps: NodeComponent {
 
     /// Makes one call, in which `body` exchanges any number of requests for their replies.
     private func call(
-        _ peer: PeerID, _ body: (_ exchange: (MapMessage) async throws -> MapMessage) async throws -> Bool
+        _ peer: PeerID, _ service: PeerService = .replicatedMaps,
+        _ body: (_ exchange: (MapMessage) async throws -> MapMessage) async throws -> Bool
     ) async throws -> Bool {
-        let timeout = PeerCallError.timedOut(.replicatedMaps, peer)
-        return try await dialer.withStream(.replicatedMaps, to: peer) { stream in
+        let timeout = PeerCallError.timedOut(service, peer)
+        return try await dialer.withStream(service, to: peer) { stream in
             try await body { request in
                 let reply = try await withTimeout(PeerClient.defaultTimeout, orThrow: timeout, clock: clock) {
                     // A reset is what ends a wait for the stream.
