@@ -103,7 +103,7 @@ final class StoredReplica<Entry: ReplicatedEntry>: AnyStoredReplica {
     /// The calls of the observer in progress.
     private let observations = Mutex<[Promise<Void>]>([])
     private let state: Mutex<Replica<Entry>>
-    private let lastWrite = Mutex<Task<Void, any Error>?>(nil)
+    private let writeLock = KeyedLock<NoKey>()
     private let observer: ReplicatedMap<Entry>.Observer
     private let storage: any MapStorage
     private let logger: Logger
@@ -155,15 +155,7 @@ final class StoredReplica<Entry: ReplicatedEntry>: AnyStoredReplica {
     ///
     /// Cancelling the caller does not cancel one.
     func persist() async throws {
-        let write = lastWrite.withLock { last in
-            let write = Task { [previous = last] in
-                _ = await previous?.result
-                try await self.writeChanges()
-            }
-            last = write
-            return write
-        }
-        try await write.value
+        try await Task { try await writeLock.withLock { try await writeChanges() } }.value
     }
 
     private func writeChanges() async throws {
