@@ -22,8 +22,8 @@ struct LayerPacker: Sendable {
 
     /// Returns the blobs of a chain; base layers keep their original blobs, which need not be on this node.
     ///
-    /// `epoch`, in Unix seconds, clamps the file timestamps of all other layers. `base` lists the diff ids of the base
-    /// image.
+    /// `epoch`, in Unix seconds, clamps the file timestamps of all other layers; it is `SOURCE_DATE_EPOCH` if the
+    /// export has `rewrite-timestamp`. `base` lists the diff ids of the base image.
     func pack(_ chain: LayerChain, epoch: Int64?, base: [Digest]) async throws -> [ImageWriter.Blob] {
         let baseCount = zip(chain.layers, base).prefix { $0.diffID == $1 }.count
         return try await chain.layers.indices.concurrentMap(limit: ImageLoader.parallelMax) { index in

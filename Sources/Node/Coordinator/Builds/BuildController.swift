@@ -83,7 +83,7 @@ package final class BuildController: BuildBackend, NodeComponent {
         let scopeLimits = try admit(&request.identity)
         request.identity.secretSharingScopes = Set(
             request.identity.scope.readable.dropFirst().filter(coordinator.settings.scopes.sharesSecretResults))
-        // Devices need only the client's consent.
+        // `security.insecure` and `network.host` need a node that allows them; devices only the client's consent.
         for name in request.identity.entitlements.sorted()
         where !name.isDevice && !scheduler.isAllowed(name) {
             var constraints = PlacementConstraints()
