@@ -70,11 +70,11 @@ extension LayerManifest {
     }
 
     /// Returns the reason why `name` is not a valid path component, or nil if it is valid.
-    package static func validationError(inName name: some Collection<UInt8>) -> String? {
+    ///
+    /// It is not generic, because other modules call it for each component of each path, and could not specialize it.
+    package static func validationError(inName name: ArraySlice<UInt8>) -> String? {
         if name.isEmpty { return "a component is empty" }
-        if name.elementsEqual([UInt8(ascii: ".")]) || name.elementsEqual([UInt8(ascii: "."), UInt8(ascii: ".")]) {
-            return "a component is . or .."
-        }
+        if name.count <= 2, name.allSatisfy({ $0 == UInt8(ascii: ".") }) { return "a component is . or .." }
         if name.count > nameBytesMax { return "a component has more than \(nameBytesMax) bytes" }
         return name.contains(0) || name.contains(UInt8(ascii: "/")) ? "a component has a zero byte or /" : nil
     }

@@ -90,7 +90,7 @@ package struct ArchiveLayout {
         if name.starts(with: Self.metadataPrefix) { return }
         if name.starts(with: Self.whiteoutPrefix) {
             let target = Array(name.dropFirst(Self.whiteoutPrefix.count))
-            if let why = LayerManifest.validationError(inName: target) { throw refuse(member, why) }
+            if let why = LayerManifest.validationError(inName: target[...]) { throw refuse(member, why) }
             try child(target, of: parent, at: Self.pathBytes(path, target), for: member).isWhiteout = true
             return
         }
