@@ -66,6 +66,20 @@ struct FrozenPeerTests {
         }
     }
 
+    @Test func `an unanswered ping is reported until the peer answers`() async throws {
+        try await TestCluster.with(2) { cluster in
+            let (dialer, frozen) = (cluster.nodes[0].cluster, cluster.nodes[1])
+            try await frozen.whileFrozen {
+                await #expect(throws: PeerCallError.self) {
+                    try await dialer.whileResponsive(frozen.selfID) { try await Promise<Void>().value }
+                }
+                #expect(await Array(dialer.silentPeers().keys) == [frozen.selfID])
+            }
+            _ = await cluster.nodes[0].peers.stalls.echo(frozen.selfID)
+            #expect(await dialer.silentPeers().isEmpty)
+        }
+    }
+
     @Test func `a peer that answers pings is waited for, however long its work takes`() async throws {
         try await TestCluster.with(2) { cluster in
             let (dialer, peer) = (cluster.nodes[0].cluster, cluster.nodes[1].selfID)

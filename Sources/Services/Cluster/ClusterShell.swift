@@ -48,6 +48,10 @@ package actor ClusterShell: ClusterMembership {
     private let draining = Mutex(false)
     /// The last time at which a peer left a call unanswered, for at most `missTTL`.
     private var missedAt: [PeerID: ContinuousClock.Instant] = [:]
+    /// The time of the first ping since a peer was last heard.
+    private var pingedAt: [PeerID: ContinuousClock.Instant] = [:]
+    /// The ages of other nodes' unanswered pings, and when they were reported; for at most `reportTTL`.
+    private var reportedSilences: [PeerID: (age: Duration, at: ContinuousClock.Instant)] = [:]
     /// The last time at which this process continued after it was stopped or overloaded.
     private var resumedAt: ContinuousClock.Instant?
     /// The same, for a pause of a second or more, which is about the time that gossip takes to announce a member.
@@ -166,6 +170,7 @@ package actor ClusterShell: ClusterMembership {
             view.withLock { _ = $0.stalls.peers.remove(member.id) }
         }
         if change.kind == .restarted { missedAt[member.id] = nil }
+        if !member.isUp { pingedAt[member.id] = nil }
         if let before, before.isUp { reportStall(of: member, wasAllowed: stalls.allows(before)) }
         if change.kind != .load, change.kind != .cacheSummary {
             logger.info(
@@ -327,6 +332,8 @@ extension ClusterShell {
     private static let silenceStep = Duration.milliseconds(100)
     /// The time after a missed answer for which a peer is doubted; by then, gossip reports a frozen one as suspect.
     private static let doubtDuration = Duration.seconds(5)
+    /// The time for which another node's unanswered ping counts: enough for a step to claim its key.
+    private static let reportTTL = Duration.seconds(1)
     /// Longer than any command that names the peers which did not answer.
     private static let missTTL = Duration.seconds(120)
     /// The time after a pause in which this node reads what its peers have sent meanwhile.
@@ -365,6 +372,16 @@ extension ClusterShell {
         missedAt.filter { $0.value >= start }.map { name(of: $0.key) }.sorted()
     }
 
+    package func silentPeers() async -> [PeerID: Duration] {
+        pingedAt = pingedAt.filter { isUnanswered($0.key, since: $0.value) }
+        return pingedAt.mapValues { .now - $0 }
+    }
+
+    package func addSilentPeers(_ ages: [PeerID: Duration]) async {
+        reportedSilences = reportedSilences.filter { .now - $0.value.at < Self.reportTTL }
+        for (peer, age) in ages where livePeer(peer) != nil { reportedSilences[peer] = (age, .now) }
+    }
+
     package func hasJustResumed() async -> Bool { longPauseEnd.map { .now - $0 < Self.doubtDuration } ?? false }
 
     /// Waits briefly if this process has just continued after a pause.
@@ -374,7 +391,7 @@ extension ClusterShell {
     }
 
     private func waitUntilSilent(_ peer: PeerID, for timeout: Duration) async throws {
-        if !isDoubted(peer) { try await Task.sleep(for: Self.pingDelay) }
+        if !isDoubted(peer), reportedSilence(of: peer) == nil { try await Task.sleep(for: Self.pingDelay) }
         while try await answersPing(peer, within: timeout) { try await Task.sleep(for: Self.pingDelay) }
         recordMiss(of: peer)
     }
@@ -382,9 +399,11 @@ extension ClusterShell {
     /// A handshake that completes in time counts as an answer.
     private func answersPing(_ peer: PeerID, within timeout: Duration) async throws -> Bool {
         let start = ContinuousClock.now
+        if pingedAt[peer].map({ isUnanswered(peer, since: $0) }) != true { pingedAt[peer] = start }
+        let remaining = max(timeout / 5, timeout - (reportedSilence(of: peer) ?? .zero))
         await links.ping(peer)
         var waited = Duration.zero
-        while waited < (isDoubted(peer) ? timeout / 5 : timeout) {
+        while waited < (isDoubted(peer) ? timeout / 5 : remaining) {
             try await Task.sleep(for: Self.silenceStep)
             waited += Self.silenceStep
             if hasHeard(from: peer, since: start) { return true }
@@ -392,6 +411,16 @@ extension ClusterShell {
         // If this process was paused in the last step, the answer is read in the next turn of the event loop.
         try await Task.sleep(for: .milliseconds(5))
         return hasHeard(from: peer, since: start)
+    }
+
+    private func isUnanswered(_ peer: PeerID, since ping: ContinuousClock.Instant) -> Bool {
+        .now - ping < Self.doubtDuration && !hasHeard(from: peer, since: ping)
+    }
+
+    /// Returns the age of another node's unanswered ping, unless this node has heard from the peer since.
+    private func reportedSilence(of peer: PeerID) -> Duration? {
+        guard let (age, time) = reportedSilences[peer], .now - time < Self.reportTTL else { return nil }
+        return hasHeard(from: peer, since: time - age) ? nil : age
     }
 
     private func isDoubted(_ peer: PeerID) -> Bool {

@@ -50,6 +50,10 @@ package struct ExecutionService: NodeComponent {
     }
 
     private func serve(_ request: Peerbuild_Peer_V1_ExecuteRequest, on stream: any PeerStream) async throws {
+        if !request.silentPeers.isEmpty {
+            let ages = request.silentPeers.map { (PeerID(rawValue: $0.key), Duration.milliseconds($0.value)) }
+            await dialer.addSilentPeers(Dictionary(uniqueKeysWithValues: ages))
+        }
         let session = try await session(for: request)
         let link = RequesterConnection()
         // A request without an operation joins the run of the key.

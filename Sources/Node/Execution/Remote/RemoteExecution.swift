@@ -57,6 +57,10 @@ package final class RemoteExecution: NodeComponent {
         _ request: Peerbuild_Peer_V1_ExecuteRequest, on peer: PeerID, _ link: RequesterConnection?,
         _ observer: StepRequest.Observer, joined: @Sendable () -> Void = {}
     ) async throws -> StepRequest.Outcome? {
+        var request = request
+        for (silent, age) in await dialer.silentPeers() {
+            request.silentPeers[silent.rawValue] = UInt32(clamping: Int64(age / .milliseconds(1)))
+        }
         let stream = try await dialer.open(.execute, to: peer)
         return try await withTaskCancellationHandler {
             defer { if link?.isLost == true { detach(stream) } else { end(stream) } }

@@ -1280,6 +1280,12 @@ package nonisolated struct Peerbuild_Peer_V1_ExecuteRequest: @unchecked Sendable
     set {_uniqueStorage()._gitCredentials = newValue}
   }
 
+  /// The peers that have not answered the requester's ping, with its age in milliseconds.
+  package var silentPeers: Dictionary<UInt64,UInt32> {
+    get {_storage._silentPeers}
+    set {_uniqueStorage()._silentPeers = newValue}
+  }
+
   package var unknownFields = SwiftProtobuf.UnknownStorage()
 
   package init() {}
@@ -5340,7 +5346,7 @@ nonisolated extension Peerbuild_Peer_V1_Requester: SwiftProtobuf.Message, SwiftP
 
 nonisolated extension Peerbuild_Peer_V1_ExecuteRequest: SwiftProtobuf.Message, SwiftProtobuf._MessageImplementationBase, SwiftProtobuf._ProtoNameProviding {
   package static let protoMessageName: String = _protobuf_package + ".ExecuteRequest"
-  package static let _protobuf_nameMap = SwiftProtobuf._NameMap(bytecode: "\0\u{1}requester\0\u{1}coordinator\0\u{1}operation\0\u{1}name\0\u{1}key\0\u{1}aliases\0\u{1}inputs\0\u{1}resources\0\u{3}ignores_cache\0\u{3}has_session\0\u{1}build\0\u{1}debuggable\0\u{1}lineage\0\u{1}reads\0\u{1}generation\0\u{1}refreshes\0\u{3}reset_mounts\0\u{3}source_mark\0\u{3}proven_sources\0\u{1}prefetch\0\u{1}movable\0\u{3}excluded_nodes\0\u{1}constraints\0\u{1}estimate\0\u{3}key_in_build\0\u{4}\u{5}invalidations_checksum\0\u{4}\u{a}git_ref\0\u{3}git_object\0\u{3}git_credentials\0")
+  package static let _protobuf_nameMap = SwiftProtobuf._NameMap(bytecode: "\0\u{1}requester\0\u{1}coordinator\0\u{1}operation\0\u{1}name\0\u{1}key\0\u{1}aliases\0\u{1}inputs\0\u{1}resources\0\u{3}ignores_cache\0\u{3}has_session\0\u{1}build\0\u{1}debuggable\0\u{1}lineage\0\u{1}reads\0\u{1}generation\0\u{1}refreshes\0\u{3}reset_mounts\0\u{3}source_mark\0\u{3}proven_sources\0\u{1}prefetch\0\u{1}movable\0\u{3}excluded_nodes\0\u{1}constraints\0\u{1}estimate\0\u{3}key_in_build\0\u{4}\u{5}invalidations_checksum\0\u{4}\u{a}git_ref\0\u{3}git_object\0\u{3}git_credentials\0\u{3}silent_peers\0")
 
   fileprivate class _StorageClass {
     var _requester: Peerbuild_Peer_V1_Requester? = nil
@@ -5372,6 +5378,7 @@ nonisolated extension Peerbuild_Peer_V1_ExecuteRequest: SwiftProtobuf.Message, S
     var _gitRef: String = String()
     var _gitObject: String = String()
     var _gitCredentials: String = String()
+    var _silentPeers: Dictionary<UInt64,UInt32> = [:]
 
       // This property is used as the initial default value for new instances of the type.
       // The type itself is protecting the reference to its storage via CoW semantics.
@@ -5411,6 +5418,7 @@ nonisolated extension Peerbuild_Peer_V1_ExecuteRequest: SwiftProtobuf.Message, S
       _gitRef = source._gitRef
       _gitObject = source._gitObject
       _gitCredentials = source._gitCredentials
+      _silentPeers = source._silentPeers
     }
   }
 
@@ -5458,6 +5466,7 @@ nonisolated extension Peerbuild_Peer_V1_ExecuteRequest: SwiftProtobuf.Message, S
         case 40: try { try decoder.decodeSingularStringField(value: &_storage._gitRef) }()
         case 41: try { try decoder.decodeSingularStringField(value: &_storage._gitObject) }()
         case 42: try { try decoder.decodeSingularStringField(value: &_storage._gitCredentials) }()
+        case 43: try { try decoder.decodeMapField(fieldType: SwiftProtobuf._ProtobufMap<SwiftProtobuf.ProtobufFixed64,SwiftProtobuf.ProtobufUInt32>.self, value: &_storage._silentPeers) }()
         default: break
         }
       }
@@ -5557,6 +5566,9 @@ nonisolated extension Peerbuild_Peer_V1_ExecuteRequest: SwiftProtobuf.Message, S
       if !_storage._gitCredentials.isEmpty {
         try visitor.visitSingularStringField(value: _storage._gitCredentials, fieldNumber: 42)
       }
+      if !_storage._silentPeers.isEmpty {
+        try visitor.visitMapField(fieldType: SwiftProtobuf._ProtobufMap<SwiftProtobuf.ProtobufFixed64,SwiftProtobuf.ProtobufUInt32>.self, value: _storage._silentPeers, fieldNumber: 43)
+      }
     }
     try unknownFields.traverse(visitor: &visitor)
   }
@@ -5595,6 +5607,7 @@ nonisolated extension Peerbuild_Peer_V1_ExecuteRequest: SwiftProtobuf.Message, S
         if _storage._gitRef != rhs_storage._gitRef {return false}
         if _storage._gitObject != rhs_storage._gitObject {return false}
         if _storage._gitCredentials != rhs_storage._gitCredentials {return false}
+        if _storage._silentPeers != rhs_storage._silentPeers {return false}
         return true
       }
       if !storagesAreEqual {return false}

@@ -21,6 +21,10 @@ package protocol PeerDialer: AnyObject, Sendable {
     func whileResponsive<Value: Sendable>(
         _ peer: PeerID, timeout: Duration, _ body: @escaping @Sendable () async throws -> Value
     ) async throws -> Value
+    /// Returns the peers that have not answered a recent ping of `whileResponsive`, with the age of that ping.
+    func silentPeers() async -> [PeerID: Duration]
+    /// Counts another node's `silentPeers` toward the next timeouts, so that a build does not wait at each of its nodes.
+    func addSilentPeers(_ ages: [PeerID: Duration]) async
     /// Whether this process was paused so recently that its member list may be out of date.
     func hasJustResumed() async -> Bool
     /// The clock of the timeouts of calls.
@@ -80,6 +84,10 @@ extension PeerDialer {
             }
         }.compactMap { $0 }
     }
+
+    package func silentPeers() async -> [PeerID: Duration] { [:] }
+
+    package func addSilentPeers(_ ages: [PeerID: Duration]) async {}
 
     package func hasJustResumed() async -> Bool { false }
 
