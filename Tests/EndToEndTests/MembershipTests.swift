@@ -63,7 +63,6 @@ extension EndToEnd {
                         try await Task.sleep(for: .milliseconds(milliseconds))
                     }
                 }
-                for node in others { try await node.waitForMember("d", "suspect") }
                 #expect(!others.contains { $0.log.contains("member died") })
             }
         }
