@@ -69,7 +69,9 @@ import Wire
 
     private static func refuseMaps(at node: Node) async {
         await node.peers.links.setHandler { [server = node.server] service, peer, stream in
-            if [PeerService.replicatedMaps.name, PeerService.mapWrites.name].contains(service) { return stream.reset() }
+            if [PeerService.replicatedMaps.name, PeerService.mapWrites.name].contains(service) {
+                return stream.reset()
+            }
             await server.serve(service, from: peer, stream)
         }
     }
