@@ -31,14 +31,18 @@ package enum CacheEntryName {
     ///
     /// A name alone says too little: a tool may keep its state in a file that is named after the hash of a URL.
     package static func isEntry(_ path: [UInt8]) -> Bool {
-        let names = path.split(separator: slash)
-        guard let name = names.last, let parent = names.dropLast().last else { return false }
-        let suffix = name.lastIndex(of: dot).map { Array(name[($0 + 1)...]) }
-        if let suffix, recordExtensions.contains(suffix) { return names.dropLast().contains(where: isVersioned) }
+        // A step's commit may ask this for every file of a mount, so most paths must not allocate.
+        guard let end = path.lastIndex(of: slash) else { return false }
+        let (directory, name) = (path[..<end], path[(end + 1)...])
+        let suffix = name.lastIndex(of: dot).map { name[($0 + 1)...] }
+        if let suffix, recordExtensions.contains(where: { $0.elementsEqual(suffix) }) {
+            return directory.split(separator: slash).contains(where: isVersioned)
+        }
+        let parent = directory[(directory.lastIndex(of: slash).map { $0 + 1 } ?? 0)...]
+        guard (1...2).contains(parent.count), parent.allSatisfy(hexadecimalDigits.contains) else { return false }
         let digest = name.prefix { isDigit($0) || (UInt8(ascii: "a")...UInt8(ascii: "z")).contains($0) }
         return digest.count >= digestLengthMin && digest.contains(where: isDigit)
-            && suffix.map(entryExtensions.contains) ?? true
-            && parent.count <= 2 && parent.allSatisfy(hexadecimalDigits.contains)
+            && suffix.map { entryExtensions.contains(Array($0)) } ?? true
     }
 
     /// Whether a file is directly in a directory for temporary files or logs.

@@ -340,15 +340,18 @@ extension NetworkNamespace {
 
     /// Returns whether the kernel's counters (`/proc/net/snmp` followed by `snmp6`) show that nothing was sent.
     static func showsNoTraffic(_ counters: String) -> Bool {
-        let lines = counters.split(separator: "\n").map { $0.split(whereSeparator: \.isWhitespace) }
+        // This runs after every step, and splitting characters instead of bytes takes a millisecond.
+        let lines = Array(counters.utf8).split { $0 == UInt8(ascii: "\n") }.map { line in
+            line.split { $0 <= UInt8(ascii: " ") }.map { String(decoding: $0, as: UTF8.self) }
+        }
         let sent = ["Tcp:": ["ActiveOpens", "PassiveOpens"], "Udp:": ["OutDatagrams"], "Icmp:": ["OutMsgs"]]
         var checked = 0
         for (names, values) in zip(lines, lines.dropFirst()) {
             guard let protocolName = names.first, values.first == protocolName, names.count == values.count else {
                 continue
             }
-            for wanted in sent[String(protocolName)] ?? [] {
-                guard let place = names.firstIndex(of: Substring(wanted)), values[place] == "0" else { return false }
+            for wanted in sent[protocolName] ?? [] {
+                guard let place = names.firstIndex(of: wanted), values[place] == "0" else { return false }
                 checked += 1
             }
         }

@@ -112,7 +112,12 @@ enum SeccompProfile {
         ]
 
     /// The profile as `linux.seccomp` of the OCI runtime spec.
-    var specification: JSONValue {
+    var specification: JSONValue { .raw(self == .untrusted ? Self.untrustedText : Self.standardText) }
+
+    private static let standardText = standard.document.compact
+    private static let untrustedText = untrusted.document.compact
+
+    private var document: JSONValue {
         JSONValue([
             "defaultAction": Self.defaultAction.name, "defaultErrnoRet": Self.defaultAction.errorNumber,
             "architectures": Self.architectures.map { "SCMP_ARCH_" + $0.uppercased() },
