@@ -1,6 +1,7 @@
 internal import GoFormats
 package import HTTP
 package import OCI
+internal import Synchronization
 
 extension Repository {
     /// The result of an upload.
@@ -11,10 +12,17 @@ extension Repository {
         case uploaded
     }
 
+    /// An upload that the registry has begun, and the bytes that it has confirmed.
+    private struct UploadSession {
+        var url: String
+        var offset: Int64 = 0
+    }
+
     /// Uploads a blob unless it already exists or can be mounted from one of `mountSources`.
     ///
     /// `mountSources` are repositories of the same registry. `source` is called only if bytes must be sent. `progress`
-    /// receives the number of bytes sent so far.
+    /// receives the number of bytes sent so far. After a transient error, only the bytes that the registry lacks are
+    /// sent again, if it can resume uploads.
     @discardableResult
     package func upload(
         _ descriptor: Descriptor, mountSources: [String] = [],
@@ -22,9 +30,25 @@ extension Repository {
         from source: @escaping @Sendable () async throws -> HTTPBody
     ) async throws -> UploadOutcome {
         let target = pushTarget(subject(of: descriptor.digest))
-        return try await retrying { [self] in
+        let interrupted = Mutex<UploadSession?>(nil)
+        let confirmedMax = Mutex<Int64>(0)
+        @Sendable func complete(_ session: UploadSession) async throws -> UploadOutcome {
+            interrupted.withLock { $0 = session }
+            confirmedMax.withLock { $0 = max($0, session.offset) }
+            try await put(descriptor, source(), to: session, target, progress: progress)
+            return .uploaded
+        }
+        return try await retrying {
+            confirmedMax.withLock { $0 }
+        } _: { [self] in
             if try await unlessDenied({ try await has(descriptor.digest, at: target) }) == true {
                 return .alreadyExists
+            }
+            if let last = interrupted.withLock({ $0.take() }), let session = await status(of: last, target),
+                session.offset > last.offset, session.offset <= descriptor.size
+            {
+                // A registry may report an offset and still refuse to continue there; the upload then starts over.
+                do { return try await complete(session) } catch let error as RegistryError where error.cause == nil {}
             }
             var started: HTTPResponse?
             for other in mountSources where other != reference.repository && started == nil {
@@ -37,14 +61,29 @@ extension Repository {
             }
             let response = if let started { started } else { try await send("POST", "blobs/uploads/", to: target) }
             if response.status == 201 { return .alreadyExists }
-            guard (200..<300).contains(response.status), let location = response.header("Location") else {
+            guard (200..<300).contains(response.status), let url = uploadURL(in: response) else {
                 throw await response.error(target)
             }
             await response.discard()
-            let url = RegistryURL.absolute(location, origin: HTTPAddress(response.url)?.origin ?? pushEndpoint.origin)
-            try await put(descriptor, source(), at: url, target, progress: progress)
-            return .uploaded
+            return try await complete(UploadSession(url: url))
         }
+    }
+
+    private func uploadURL(in response: HTTPResponse) -> String? {
+        response.header("Location").map {
+            RegistryURL.absolute($0, origin: HTTPAddress(response.url)?.origin ?? pushEndpoint.origin)
+        }
+    }
+
+    /// Asks where an upload continues (distribution-spec, "Pushing a blob in chunks"); nil if it cannot.
+    private func status(of session: UploadSession, _ target: RequestTarget) async -> UploadSession? {
+        guard let response = try? await send(HTTPRequest("GET", url: session.url), to: target) else { return nil }
+        await response.discard()
+        // The range includes its end, but Distribution also reports an empty upload as "0-0".
+        guard response.status == 204, let range = response.header("Range"), range.hasPrefix("0-"),
+            let last = Int64(range.dropFirst(2)), (1..<Int64.max).contains(last)
+        else { return nil }
+        return UploadSession(url: uploadURL(in: response) ?? session.url, offset: last + 1)
     }
 
     /// Runs an optional request; returns nil if the account lacks permission, such as one that may push but not pull.
@@ -101,19 +140,22 @@ extension Repository {
         return response.isOK
     }
 
-    /// Sends the blob in one request (distribution-spec, "Pushing a blob monolithically", POST then PUT).
+    /// Sends the rest of the blob in the request that closes the upload.
     private func put(
-        _ descriptor: Descriptor, _ source: HTTPBody, at location: String, _ target: RequestTarget,
+        _ descriptor: Descriptor, _ source: HTTPBody, to session: UploadSession, _ target: RequestTarget,
         progress: @escaping @Sendable (Int64) -> Void
     ) async throws {
         let url = RegistryURL.adding(
-            query: "digest=" + PercentEncoding.encode(descriptor.digest.description), to: location)
+            query: "digest=" + PercentEncoding.encode(descriptor.digest.description), to: session.url)
         let body = HTTPBody(size: descriptor.size) { offset, count in
             let bytes = try source.read(offset, count)
             progress(offset + Int64(bytes.count))
             return bytes
         }
-        var request = HTTPRequest("PUT", url: url, body: body)
+        var request = HTTPRequest("PUT", url: url, body: body[session.offset..<descriptor.size])
+        if session.offset > 0, session.offset < descriptor.size {
+            request.set("Content-Range", "\(session.offset)-\(descriptor.size - 1)")
+        }
         request.set("Content-Type", "application/octet-stream")
         request.transfersBlob = true
         let response = try await send(request, to: target)
