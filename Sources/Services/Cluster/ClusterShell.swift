@@ -387,6 +387,8 @@ extension ClusterShell {
     /// Waits briefly if this process has just continued after a pause.
     package func waitAfterPause() async {
         guard let end = resumedAt?.advanced(by: Self.resumeDelay), end > .now else { return }
+        // A member that is listed as dead may have granted claims too.
+        guard view.withLock({ $0.members.keys.contains { $0 != selfID } }) else { return }
         try? await Task.sleep(until: end, clock: .continuous)
     }
 
