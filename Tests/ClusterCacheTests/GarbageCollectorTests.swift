@@ -81,6 +81,8 @@ final class GarbageCollectorTests: Sendable {
         let collector = disk.collector(in: jobs)
         // The first scan, which evicts the oldest result.
         await collector.reclaimSpace(for: 100 * Self.megabyte)
+        // The space can be free before the run has recorded the size of the cache.
+        await collector.scan(for: [:])
         #expect(await collector.stepLimit == StepDiskLimit(bytes: 300 * Self.megabyte))
         let exceeded = OperationError.limitExceeded(.disk(StepDiskLimit(bytes: 1)), arguments: [], code: nil)
         #expect(await !collector.isOutOfSpace(exceeded))
