@@ -228,7 +228,7 @@ let package = Package(
             "Contexts", in: "Sources/Services",
             [
                 "Authorization", "Cluster", "ClusterCache", "ClusterModel", "Files", "Gossip", "Interfaces", "OCI",
-                "Snapshots", "Solver", "Tasks", "Telemetry", "Transfer", "Worker", logging, protobuf,
+                "Snapshots", "Solver", "Tasks", "Telemetry", "Transfer", logging, protobuf,
             ]),
         target(
             "Dashboard", in: "Sources/Services",
@@ -395,7 +395,10 @@ let package = Package(
         tests("ContentStoreTests", ["ContentStore", "OCI", "Tasks"]),
         tests(
             "ContextsTests",
-            ["ClusterModel", "Contexts", "Files", "Interfaces", "NodeFixtures", "OCI", "Snapshots"]),
+            [
+                "ClusterModel", "Contexts", "Files", "Interfaces", "NodeFixtures", "OCI", "Protos", "Snapshots",
+                "Transfer", protobuf,
+            ]),
         tests(
             "ControlAPITests",
             [
@@ -419,7 +422,7 @@ let package = Package(
             "EndToEndTests",
             [
                 "Archive", "Client", "ClusterModel", "Files", "Interfaces", "OCI", "Protos", "Provenance",
-                "RegistryFixtures", "Transfer", grpcCore,
+                "RegistryFixtures", "Snapshots", "Transfer", grpcCore,
             ]),
         tests("FilesTests", ["Files", "Rootless"]),
         tests("FileSyncTests", ["Files", "FileSync", "Interfaces", "OCI", "Protos", protobuf]),
@@ -450,7 +453,7 @@ let package = Package(
             "ImageTests",
             [
                 "Archive", "ClusterModel", "ContentStore", "Exporters", "Files", "GoFormats", "HTTP", "ImageSource",
-                "Interfaces", "OCI", "Registry", "RegistryFixtures", "Snapshots", "Tasks", logging,
+                "Interfaces", "OCI", "Registry", "RegistryFixtures", "Snapshots", "Tasks", "Transfer", logging,
             ]),
         tests("LLBTests", ["LLB", "OCI", protobuf]),
         tests(
@@ -464,7 +467,8 @@ let package = Package(
             "NodeFixtures",
             [
                 "Authorization", "CacheMap", "CacheMounts", "CacheRecords", "Cluster", "ClusterCache", "ClusterModel",
-                "Contexts", "Coordinator", "Daemon", "Execution", "HTTP", "ImageSource", "Interfaces", "LLB", "OCI",
+                "Contexts", "Coordinator", "Daemon", "Execution", "FileSync", "HTTP", "ImageSource", "Interfaces",
+                "LLB", "OCI", "Protos",
                 "Registry", "RegistryFixtures", "Sodium", "Tasks", "Wire", "Worker", logging, protobuf,
             ]),
         tests("OCITests", ["GoFormats", "OCI"]),

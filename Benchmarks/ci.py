@@ -9,6 +9,9 @@
   7  a push after one file changed in Go's tree
   8  layer bytes downloaded when no step reads them
   9  the size of source-code layers
+  disk  the disk usage after 30 commits and 5 similar sets of Python packages, against one buildkitd
+  package  the disk usage that one small package adds to a layer of PyTorch
+  bake  a bake of 40 targets with shared directories
   soak  consecutive commits on three nodes with small disks; runs only if named
 
 Stock buildx drives a cluster of three nodes with default settings, and three separate buildkitd. In rows 1 and 2,
@@ -35,7 +38,7 @@ from pathlib import Path
 
 from daemon import compare_trees, run, tree_of, wait_for
 from images import REGISTRY, manifest_of, memory_megabytes, output, push_layout, start, start_registry
-from inputs import make_inputs
+from inputs import TORCH_WHEELS, download, make_inputs
 
 NODES = 3
 OURS, THEIRS, OLDER = "peerbuild", "buildkitd", "older"
@@ -48,7 +51,7 @@ SOAK_GROWTH_MAX = 1.1
 # A line for the log of a step, from which `clock_readings` takes the time.
 PRINT_CLOCK = "date +clock=%s.%N"
 
-Daemon = collections.namedtuple("Daemon", "builder process address peerbuild")
+Daemon = collections.namedtuple("Daemon", "builder process address root peerbuild")
 # A line of the table. The target is a bound on PeerBuild's figure, or on its ratio to buildkitd's.
 Kind = collections.namedtuple("Kind", "name ratio_max figure_max", defaults=[None, None])
 
@@ -61,6 +64,10 @@ def client_bytes():
     """Returns the bytes sent to the daemons' API ports so far, with their TCP and IP headers."""
     listing = json.loads(output("nft", "-j", "list", "counter", "ip", "bench", "clients"))
     return listing["nftables"][-1]["counter"]["bytes"]
+
+
+def disk_megabytes(daemons):
+    return sum(int(output("du", "-sx", "-B1", daemon.root).split()[0]) for daemon in daemons) / 1e6
 
 
 def resource_usage(daemons):
@@ -134,7 +141,7 @@ class Bench:
             run(self.options.buildx, "create", "--name", builder, "--driver", "remote", address)
             process = start(stack, folder / f"{name}.log", command + ["--root", root, "--addr", address],
                             self.options.buildx, "du", "--builder", builder)
-            daemons.append(Daemon(builder, process, address, None if side == THEIRS else peerbuild))
+            daemons.append(Daemon(builder, process, address, root, None if side == THEIRS else peerbuild))
             if side != THEIRS:
                 status = [peerbuild, "status", "-H", address, "--format", "json"]
                 wait_for(lambda: output(*status).count(b'"alive"') > number, "the meeting of the nodes")
@@ -323,16 +330,23 @@ class Bench:
                         self.push_and_compare(daemons, "cold")
 
     def copy_from(self):
+        def with_costs(side):
+            before = resource_usage(daemons[side])
+            seconds, _ = self.timed(daemons[side][0])
+            self.wait_for_disk()
+            return seconds, *(new - old for new, old in zip(resource_usage(daemons[side]), before))
+
         with self.daemons() as daemons:
             for number, is_warm_up in self.rounds():
                 self.dockerfile(f"FROM {self.base} AS base", "FROM base", f"COPY --from=base /usr/local/go /{number}")
                 self.measure([Kind("6: `COPY --from` of Go's tree, s", 0.3)],
                              lambda side: self.timed(daemons[side][0]), is_warm_up)
-            # A node writes the files in the background, and only a later step has to wait for them.
+            # A copy writes only a manifest, from which the next step makes a directory to mount.
             for number, is_warm_up in self.rounds():
                 self.dockerfile(f"FROM {self.base} AS base", "FROM base",
                                 f"COPY --from=base /usr/local/go /run{number}", "RUN true")
-                self.measure([Kind("... and a `RUN`, s")], lambda side: self.timed(daemons[side][0]), is_warm_up)
+                self.measure([Kind("... and a `RUN`, s"), Kind("... CPU time of the daemons, s", 0.25),
+                              Kind("... written, MB", 0.1)], with_costs, is_warm_up)
             self.push_and_compare(daemons, "copy")
 
     def one_change(self):
@@ -390,6 +404,80 @@ class Bench:
             folder = self.inputs / "go/src"
             self.measure([Kind("... of Go's sources, MB", 1.03)], size)
             self.compare("source")
+
+    def install_dockerfile(self, wheels):
+        self.dockerfile(f"FROM {self.base}", "RUN --mount=target=/mnt cd /mnt && pip install --no-index --no-deps "
+                        "--no-compile --target /app " + " ".join(wheel.name for wheel in wheels))
+
+    def disk(self):
+        def push(number, name, context):
+            for side in self.sides:
+                self.build(daemons[side][number % len(daemons[side])], *push_flags(f"{side}/{name}"), context=context)
+
+        folder = self.inputs / "packages/wheels"
+        wheels = sorted(folder.iterdir())
+        for _ in self.rounds(0):
+            with self.daemons() as daemons:
+                del daemons[THEIRS][1:]
+                self.job_dockerfile(self.base)
+                for number, commit in enumerate(self.commits(30)):
+                    with self.checkout(commit) as checkout:
+                        push(number, "job", checkout)
+                for number in range(5):
+                    self.install_dockerfile(wheels[:number] + wheels[number + 1:])
+                    push(number, "set", folder)
+                self.measure([Kind("disk: after 30 commits and 5 sets of packages, MB", 0.35)],
+                             lambda side: [disk_megabytes(daemons[side])])
+            for name in "job", "set":
+                self.compare(name)
+
+    def package(self):
+        def added(side):
+            before = disk_megabytes(daemons[side])
+            self.build(daemons[side][0], context=folder)
+            self.wait_for_disk()
+            return [disk_megabytes(daemons[side]) - before]
+
+        folder = self.inputs / "torch"
+        small, *large = sorted(folder.iterdir(), key=lambda wheel: wheel.stat().st_size)
+        for _ in self.rounds(0):
+            with self.daemons() as daemons:
+                for wheels in large, large + [small]:
+                    self.install_dockerfile(wheels)
+                    self.measure([Kind("package: added to a layer of PyTorch, MB", None, 50)], added, wheels is large)
+                with open(self.work / "Dockerfile", "a") as file:
+                    file.write("RUN find /app -type f -exec cksum {} + | sort >/listing\n"
+                               "FROM scratch\nCOPY --from=0 /listing /\n")
+                self.push_and_compare(daemons, "package", folder)
+
+    def bake(self):
+        def timed(side, *flags):
+            sent, began = client_bytes(), time.monotonic()
+            run("timeout", "600", self.options.buildx, "bake", "--builder", daemons[side][0].builder, "--allow=fs=*",
+                "--progress=plain", "--provenance=false", "--file", self.work / "bake.json", *flags)
+            return time.monotonic() - began, (client_bytes() - sent) / 1e6
+
+        with tempfile.TemporaryDirectory(dir=self.work) as folder:
+            # Each target has 1,000 shared files of Go's sources, and 100 of its own.
+            sources = sorted(path for path in (self.inputs / "go/src").rglob("*.go") if path.is_file())
+            for number, source in enumerate(sources[:5000]):
+                part = "shared" if number % 5 == 0 else f"t{number // 125}"
+                copy = Path(folder, part, source.relative_to(self.inputs / "go/src"))
+                copy.parent.mkdir(parents=True, exist_ok=True)
+                shutil.copy(source, copy)
+            self.dockerfile(f"FROM {self.debian}", "COPY shared /shared", "ARG PART", "COPY $PART /app",
+                            "RUN find /shared /app -type f | wc -l >/count")
+            targets = {f"t{number}": {"context": folder, "dockerfile": str(self.work / "Dockerfile"),
+                                      "args": {"PART": f"t{number}"}} for number in range(40)}
+            (self.work / "bake.json").write_text(
+                json.dumps({"group": {"default": {"targets": list(targets)}}, "target": targets}))
+            for _ in self.rounds(0):
+                with self.daemons() as daemons:
+                    self.measure([Kind("bake: 40 targets, cold, s", 0.35), Kind("... sent, MB", None, 80)], timed)
+                    self.measure([Kind("... unchanged, s", 0.6), Kind("... sent again, MB", None, 80)], timed)
+                    for side in self.sides:
+                        timed(side, "--push", "--set", f"t7.tags={REGISTRY}/{side}/bake", "t7")
+                self.compare("bake")
 
     def soak_build(self, nodes, number, folder):
         """Returns the seconds of a build, and the nodes' CPU seconds and written megabytes."""
@@ -457,7 +545,7 @@ class Bench:
 
 ROWS = {"1": Bench.next_commit, "2": Bench.same_commit, "3": Bench.cache_mount, "4": Bench.between_steps,
         "5": Bench.cold_node, "6": Bench.copy_from, "7": Bench.one_change, "8": Bench.unread_layers,
-        "9": Bench.layer_size}
+        "9": Bench.layer_size, "disk": Bench.disk, "package": Bench.package, "bake": Bench.bake}
 
 
 def print_cells(*cells):
@@ -487,7 +575,8 @@ def parse_options():
     options = parser.parse_args()
     options.peerbuild = os.environ["PEERBUILD_BINARY"]
     if not set(options.rows) <= {*ROWS, "soak"} or options.rounds < 1 or options.commits < 10:
-        parser.error("the rows are 1 to 9 and soak; --rounds must be at least 1, and --commits at least 10")
+        parser.error("the rows are 1 to 9, disk, package, bake and soak; "
+                     "--rounds must be at least 1, and --commits at least 10")
     for program in [options.buildx, options.buildkitd, options.runtime, options.older or options.peerbuild,
                     "docker-registry", "skopeo", "curl", "git", "nft", "tc", "mmdebstrap", "pip"]:
         if not shutil.which(program):
@@ -499,7 +588,10 @@ def main():
     options = parse_options()
     signal.signal(signal.SIGTERM, lambda *_: sys.exit(143))
     if options.prepare:
-        return make_inputs(options.inputs)
+        make_inputs(options.inputs)
+        if "package" in options.rows:
+            download(TORCH_WHEELS, options.inputs / "torch")
+        return
     with contextlib.ExitStack() as stack:
         work = Path(tempfile.mkdtemp(prefix="peerbuild-", dir=os.environ.get("TMPDIR", "/var/tmp")))
         stack.callback(shutil.rmtree, work, ignore_errors=True)

@@ -45,7 +45,7 @@ struct StoreFill {
             let directory = "\(source)/\(number)"
             try FileManager.default.createDirectory(atPath: directory, withIntermediateDirectories: true)
             try write("\(run) \(number)\n", to: directory + "/file-\(number)")
-            chain = chain.appending(try snapshots.importDirectory(directory).layer)
+            chain = chain.appending(try snapshots.importDirectory(directory))
             try FileManager.default.removeItem(atPath: directory)
             let key = CacheKey(Digest.of("\(run) \(number)".utf8))
             waiting.append(

@@ -16,13 +16,14 @@ internal import Wire
 /// transfer-bench serve STORE KEY HOST            Print the port and serve layers until killed
 /// transfer-bench pull STORE KEY LAYER HOST:PORT… Pull a layer; print time, bytes, CPU time and RSS
 /// transfer-bench small STORE KEY LAYER HOST:PORT Like pull, while timing small requests on the same link
+/// transfer-bench mount STORE LAYER               Mount a layer and print the path; the caller unmounts it
 /// transfer-bench fill ROOT LAYERS                Fill a node's root directory with layers and records
 /// ```
 @main
 enum TransferBench {
     static func main() async throws {
         let arguments = CommandLine.arguments
-        guard arguments.count >= 4 else { fail("usage: transfer-bench commit|serve|pull|small|fill STORE ...") }
+        guard arguments.count >= 4 else { fail("usage: transfer-bench commit|serve|pull|small|mount|fill STORE ...") }
         if arguments[1] == "fill" {
             guard let count = Int(arguments[3]), count > 0 else { fail("no number of layers: \(arguments[3])") }
             let start = ContinuousClock.now
@@ -32,6 +33,9 @@ enum TransferBench {
         let store = try SnapshotStore(root: arguments[2])
         switch (arguments[1], arguments.count) {
         case ("commit", 4): try commit(store, arguments[3])
+        case ("mount", 4):
+            guard let layer = Digest(hex: arguments[3]) else { fail("no layer: \(arguments[3])") }
+            print(try store.prepare(over: LayerChain([store.descriptor(of: layer)])).path)
         case ("serve", 5): try await serve(store, key: arguments[3], host: arguments[4])
         case ("pull", 6...), ("small", 6):
             try await pull(
@@ -52,7 +56,7 @@ enum TransferBench {
 
     private static func commit(_ store: SnapshotStore, _ directory: String) throws {
         let start = ContinuousClock.now
-        let layer = try store.importDirectory(directory).layer
+        let layer = try store.importDirectory(directory)
         print("\(layer.id.hex) \(layer.bytes) \(seconds(start))")
     }
 

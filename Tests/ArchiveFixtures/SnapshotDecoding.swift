@@ -22,7 +22,7 @@ package enum SnapshotDecoding {
     package static func layer(ofArchive bytes: [UInt8]) throws -> LayerManifest {
         let stream = ArchiveStream(ArchiveBytes(bytes), maximum: archiveBytesMax)
         var layout = ArchiveLayout(over: lower)
-        try layout.add(ArchiveEntries(stream) { member, reader, _ in try chunks(of: member, from: &reader) })
+        try layout.add(ArchiveEntries(stream) { member, reader in try chunks(of: member, from: &reader) })
         try stream.finish()
         let manifest = try layout.finish()
         for entry in manifest.entries { _ = TarWriter.header(TarEntry(entry, name: entry.path)) }

@@ -65,7 +65,7 @@ extension ClusterMountTests {
         other: String? = nil, shown: Output = Output()
     ) async throws -> String {
         let node = cluster.nodes[number]
-        let root = LayerChain([try node.stores.snapshots.importDirectory(cluster.context).layer])
+        let root = LayerChain([try node.stores.snapshots.importDirectory(cluster.context)])
         var op = step(script, id: id, sharing: sharing)
         op.mounts[0].output = -1
         if let from { (op.mounts[1].input, op.mounts[1].selector) = (0, from) }

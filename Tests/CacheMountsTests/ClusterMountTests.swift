@@ -58,7 +58,7 @@ struct ClusterMountTests {
             _ = try? await Self.run("echo > failed; exit 1", at: 0, cluster)
             _ = try? await Self.during("echo > cancelled", at: 0, cluster) { throw CancellationError() }
             let (node, mounts) = (cluster.nodes[1], Self.step("").mounts)
-            let root = LayerChain([try node.stores.snapshots.importDirectory(cluster.context).layer])
+            let root = LayerChain([try node.stores.snapshots.importDirectory(cluster.context)])
             let container = try await node.steps.openContainer(
                 ContainerRequest(mounts: mounts.map { .init($0, tree: .none) }), trees: [root, nil],
                 context: OperationContext())
@@ -293,9 +293,8 @@ struct ClusterMountTests {
         try await Self.with(2) { cluster in
             try await Self.run("echo right > f", at: 0, cluster)
             let layer = try await Self.version(at: cluster.nodes[0])
-            let damaged = try FileHandle(
-                forWritingTo: URL(
-                    fileURLWithPath: cluster.nodes[0].stores.snapshots.contentPath(of: layer) + "/" + file))
+            let path = try #require(try cluster.nodes[0].stores.snapshots.storedPath(of: file, in: layer))
+            let damaged = try FileHandle(forWritingTo: URL(fileURLWithPath: path))
             try damaged.write(contentsOf: Data("wrong".utf8))
             #expect(try await Self.run("cat f", at: 1, cluster) == "right\n")
         }

@@ -59,7 +59,7 @@ struct ScopedMountTests {
         }
 
         var root: LayerChain {
-            get throws { LayerChain([try node.stores.snapshots.importDirectory(cluster.context).layer]) }
+            get throws { LayerChain([try node.stores.snapshots.importDirectory(cluster.context)]) }
         }
 
         /// Returns `NAME:CONTENT` for each file of a mount.

@@ -21,10 +21,9 @@ final class GarbageCollectorTests: Sendable {
 
     deinit { Task { [jobs] in await jobs.stop() } }
 
-    private final class Disk: CollectedStorage, LayerSpace {
+    private final class Disk: CollectedStorage {
         let entries: Mutex<[CacheUsage]>
         let reports = Mutex(0)
-        let bytes: Int64 = 0
         private let beforeRemoval = Mutex<(@Sendable () async -> Void)?>(nil)
 
         /// Creates entries of 300 MB, the least recently used first.
@@ -48,9 +47,9 @@ final class GarbageCollectorTests: Sendable {
             var limits = DiskLimits()
             limits.collects = appliesPolicies
             let logger = Logger(label: "test") { _ in SwiftLogNoOpLogHandler() }
-            let collector = GarbageCollector(limits, at: "/root", logger: logger, layers: self) {
-                (self.free, 1_000 * GarbageCollectorTests.megabyte)
-            }
+            let collector = GarbageCollector(
+                limits, at: "/root", logger: logger, layerBytes: { 0 },
+                disk: { (self.free, 1_000 * GarbageCollectorTests.megabyte) })
             beforeRemoval.withLock { $0 = removing }
             jobs.start { await collector.performRuns(on: self) }
             return collector
@@ -61,8 +60,6 @@ final class GarbageCollectorTests: Sendable {
             return DiskUsageReport(
                 records: entries.withLock(\.self), freeBytes: free, diskBytes: 1_000 * GarbageCollectorTests.megabyte)
         }
-
-        func recycle(_ layer: Digest) -> RecycledLayer? { nil }
 
         func leaseAtHolders(_ entries: [CacheUsage]) -> Set<String> { Set(entries.map(\.id)) }
 

@@ -142,7 +142,7 @@ struct LayerFetcherTests {
                 let store = executor.parts.snapshots
                 func made() throws -> Digest? {
                     try store.list().first {
-                        FileManager.default.fileExists(atPath: store.contentPath(of: $0) + "/quick")
+                        (try? store.storedPath(of: "quick", in: $0)) != nil
                     }
                 }
                 try await TestCluster.wait("the quick branch is kept") {

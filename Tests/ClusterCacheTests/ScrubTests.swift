@@ -72,7 +72,7 @@ struct ScrubTests {
             }
             let (good, bad) = (try blobs.put([1, 2, 3]), try blobs.put([4, 5, 6]))
             try Data([4, 5, 7]).write(to: URL(fileURLWithPath: blobs.path(of: bad)))
-            try FileManager.default.removeItem(atPath: snapshots.contentPath(of: layers[0]) + "/file")
+            try FileManager.default.removeItem(atPath: #require(try snapshots.storedPath(of: "file", in: layers[0])))
             let integrity = node.integrity
             try await TestCluster.wait("the scrub has read everything") {
                 integrity.corruption.counts.found == [.layer: 1, .blob: 1]

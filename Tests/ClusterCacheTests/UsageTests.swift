@@ -101,7 +101,7 @@ struct UsageTests {
                 if [1, 7].contains(number) {
                     try await TestCluster.wait("a new second") { UnixTime.now() / 1_000_000_000 > second }
                 }
-                let script = "/bin/busybox dd if=/dev/zero of=/\(number) bs=1M count=4"
+                let script = "/bin/busybox dd if=/dev/urandom of=/\(number) bs=1M count=4"
                 try await build([script], at: node, "b\(number)", cluster)
                 let bytes = try await node.cache.diskUsage().records.reduce(Int64(0)) { $0 + $1.size }
                 #expect(bytes < 32 << 20)

@@ -349,7 +349,7 @@ struct DirectoryReceiverStub: RegistrableRPCService {
             serializer: PacketCoding()
         ) { request, _ in
             StreamingServerResponse { writer in
-                _ = try await DirectoryReceiver(root: root, merging: true).run(
+                try await DirectoryReceiver(root: root, merging: true).run(
                     packets: request.messages, send: { try await writer.write($0) })
                 return [:]
             }

@@ -19,13 +19,11 @@ struct RealClientTests {
             .init(
                 frontend: { build, _, attributes in
                     let session = try #require(build.request.session)
-                    let root = NSTemporaryDirectory() + "pbctx-" + UUID().uuidString.prefix(8)
-                    try FileManager.default.createDirectory(atPath: root, withIntermediateDirectories: true)
-                    defer { try? FileManager.default.removeItem(atPath: root) }
-                    _ = try await session.receiveDirectory(
-                        DirectoryRequest(name: "dockerfile", followPaths: ["Dockerfile"]), into: root
+                    let sink = MemorySink()
+                    try await session.receiveDirectory(
+                        DirectoryRequest(name: "dockerfile", followPaths: ["Dockerfile"]), into: sink
                     ) { _ in }
-                    let text = try #require(FileManager.default.contents(atPath: root + "/Dockerfile"))
+                    let text = Data(try #require(sink.files["Dockerfile"]))
                     var vertex = VertexProgress(digest: Digest.of([1]), inputs: [], name: "RUN the thing")
                     vertex.started = 1_700_000_000_000_000_000
                     build.emit(.vertex(vertex))

@@ -28,7 +28,7 @@ struct SessionTests {
                     == RegistryCredentials(username: "u", secret: "r.example"))
             #expect(try await session.credentials(forHost: "anonymous") == nil)
             let error = await #expect(throws: (any Error).self) {
-                try await session.receiveDirectory(DirectoryRequest(name: "context"), into: "/tmp") { _ in }
+                try await session.receiveDirectory(DirectoryRequest(name: "context"), into: MemorySink()) { _ in }
             }
             #expect(error.map { "\($0)" } == "no local sources enabled")
         }
@@ -186,16 +186,13 @@ struct SessionTests {
         try await run(methods: ["/moby.filesync.v1.FileSync/DiffCopy"], services: [source]) { session in
             let request = DirectoryRequest(
                 name: "context", includePatterns: ["sub", "a ü.txt"], excludePatterns: ["ignored"])
-            let first = try await session.receiveDirectory(request, into: base + "/out") { _ in }
-            #expect(first.bytes == 2_000_005)
-            #expect(FileManager.default.contents(atPath: base + "/out/sub/big") == big)
-            #expect(FileManager.default.contents(atPath: base + "/out/a ü.txt") == Data("hello".utf8))
-            let second = try await session.receiveDirectory(request, into: base + "/out") { _ in }
-            #expect(second == DirectoryChanges(entries: 0, bytes: 0))
-            #expect(source.names == ["context", "context"])
+            let sink = MemorySink()
+            try await session.receiveDirectory(request, into: sink) { _ in }
+            #expect(sink.files == ["sub/big": Array(big), "a ü.txt": Array("hello".utf8)])
+            #expect(source.names == ["context"])
             #expect(source.includes.first == ["sub", "a ü.txt"])
             let error = await #expect(throws: (any Error).self) {
-                try await session.receiveDirectory(DirectoryRequest(name: "secret"), into: base + "/out") { _ in }
+                try await session.receiveDirectory(DirectoryRequest(name: "secret"), into: sink) { _ in }
             }
             #expect(error.map { "\($0)" }?.contains("no access allowed to dir \"secret\"") == true)
         }

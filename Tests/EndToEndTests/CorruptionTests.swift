@@ -1,4 +1,5 @@
 internal import Foundation
+internal import OCI
 internal import Testing
 
 /// Builds after files in a node's root directory were corrupted.
@@ -153,11 +154,11 @@ extension EndToEnd {
                 let dockerfile = "FROM base\nCOPY . /c/\nRUN cat /c/kept > /out\nFROM scratch\nCOPY --from=0 /out /\n"
                 let context = try test.workspace.context(dockerfile, ["kept": content])
                 #expect(try await test.export("out", of: context, at: a) == content)
-                try test.damage(test.stored("kept", at: a, in: "contexts"))
+                try test.damage(test.stored("kept", at: a))
                 #expect(try await test.export("out", of: context, at: a, ["--no-cache"]) == content)
                 // Another file changes, so the directory is imported again.
                 for restarts in [false, true] {
-                    try test.damage(test.stored("kept", at: a, in: "contexts"))
+                    try test.damage(test.stored("kept", at: a))
                     if restarts {
                         try await a.crash()
                         try await a.start()
@@ -166,7 +167,7 @@ extension EndToEnd {
                     #expect(try await test.export("out", of: context, at: a) == content, "\(restarts)")
                 }
                 // Corrupt the cached Dockerfile, which the frontend reads.
-                try test.damage(test.stored("Dockerfile", at: a, in: "contexts"), at: 0)
+                try test.damage(test.stored("Dockerfile", at: a), at: 0)
                 #expect(try await test.export("out", of: context, at: a) == content)
             }
         }
@@ -178,7 +179,7 @@ extension EndToEnd {
                 for (number, place) in ["layer name", "syntax", "time", "page header", "cut"].enumerated() {
                     let name = "file\(number)"
                     let context = try await test.make(name, at: a)
-                    let layer = try #require(try test.stored(name, at: a).first?.split(separator: "/").dropLast(2).last)
+                    let layer = try #require(try a.layers(with: name).first?.hex)
                     try await a.stop()
                     // A process that opens and closes the store moves the journal into the database.
                     try await test.workspace.check(
@@ -208,7 +209,7 @@ extension EndToEnd {
             try await CorruptibleCluster.with(["a", "b"]) { test in
                 let (a, b) = (try test.cluster["a"], try test.cluster["b"])
                 let context = try await test.make("f", at: b)
-                let manifest = try test.stored("f", at: b).map { $0.replacing("/fs/f", with: "/manifest") }
+                let manifest = try b.layers(with: "f").map { "\(b.root)/snapshots/layers/\($0.hex)/manifest" }
                 try await b.stop()
                 let state = try ["members.json", "cache-map", "boot", "savings", "history"].flatMap {
                     try test.files(below: b.root + "/" + $0)

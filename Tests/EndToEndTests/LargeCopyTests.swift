@@ -1,7 +1,7 @@
 internal import Foundation
 internal import Testing
 
-/// A build can end before the files of its last `COPY` are written.
+/// A `COPY` writes only a manifest.
 extension EndToEnd {
     @Suite struct LargeCopies {
         private static let dockerfile = """
@@ -39,7 +39,7 @@ extension EndToEnd {
                 try await node.mustBuild(
                     workspace.context(Self.dockerfile), base: cluster.base, ["-o", "type=cacheonly"])
                 #expect(try await node.command(["prune", "--all"]).status == 0)
-                #expect(try await workspace.check(["find", node.root + "/snapshots/layers", "-name", "tree"]) == "")
+                #expect(try await workspace.check(["find", node.root + "/snapshots/files", "-type", "f"]) == "")
                 #expect(try await cluster.stopAndFindLeftovers(in: workspace) == [])
             }
         }

@@ -44,8 +44,7 @@ extension EndToEnd {
                     }
                 }
                 func results(at node: TestNode) async throws -> Int {
-                    try await workspace.check(["find", node.root + "/snapshots/layers", "-name", node.name + "[0-3]"])
-                        .split(separator: "\n").count
+                    try (0...3).flatMap { try node.layers(with: "\(node.name)\($0)") }.count
                 }
                 let (a, b) = (try cluster["a"], try cluster["b"])
                 #expect(try await [results(at: a), results(at: b)] == [4, 4])

@@ -142,11 +142,7 @@ extension EndToEnd {
 
         /// The large file in the node's store.
         private static func file(of node: TestNode) throws -> String {
-            let layers = node.root + "/snapshots/layers"
-            for name in try FileManager.default.contentsOfDirectory(atPath: layers) {
-                let file = layers + "/" + name + "/fs/large"
-                if FileManager.default.fileExists(atPath: file) { return file }
-            }
+            if let file = try node.storedFiles("large").first { return file }
             throw HarnessFailure("no layer of \(node.name) has /large")
         }
 

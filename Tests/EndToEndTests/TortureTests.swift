@@ -1,4 +1,7 @@
+internal import ClusterModel
 internal import Foundation
+internal import OCI
+internal import Snapshots
 internal import Testing
 
 /// A file tree with every feature of a layer, transferred between real nodes and through archives.
@@ -75,14 +78,8 @@ extension EndToEnd {
         }
 
         /// Returns the image's layers on a node, recognized by a file that each of them has.
-        private static func layers(of node: TestNode) throws -> Set<String> {
-            let layers = node.root + "/snapshots/layers"
-            return Set(
-                try FileManager.default.contentsOfDirectory(atPath: layers).filter { name in
-                    ["marker", "sparse", "opaque/2", "step"].contains {
-                        FileManager.default.fileExists(atPath: "\(layers)/\(name)/fs/\($0)")
-                    }
-                })
+        private static func layers(of node: TestNode) throws -> [Digest] {
+            try ["marker", "sparse", "opaque/2", "step"].flatMap(node.layers)
         }
 
         /// An OCI layout of three layers, made by GNU tar: busybox, the tree, and a layer of deletions.
@@ -143,15 +140,14 @@ extension EndToEnd {
         /// Mounts the layers with overlayfs, and writes all metadata and contents of the merged tree to a file.
         private static func dump(_ node: TestNode, _ name: String, _ workspace: Workspace) async throws -> String {
             let file = workspace.path + "/dump-\(name)"
+            // Only one process may mount from a store.
+            try await workspace.check(["cp", "-a", node.root + "/snapshots", file + "-store"])
+            let store = try SnapshotStore(root: file + "-store")
+            let view = try store.view(of: LayerChain(layers(of: node).map(store.descriptor)))
+            defer { view.release() }
             let script = """
                 set -euo pipefail; export LC_ALL=C
-                cd \(node.root)/snapshots/layers
-                # The order of the image: what has busybox, then the tree, the deletions, the step.
-                low=$(echo */fs/marker) tree=$(echo */fs/sparse) gone=$(echo */fs/opaque/2) top=$(echo */fs/step)
-                mkdir \(file)-m
-                mount -t overlay overlay -o ro,lowerdir=${top%%/*}/fs:${gone%%/*}/fs:${tree%%/*}/fs:${low%%/*}/fs \(file)-m
-                trap 'cd /; umount \(file)-m' EXIT
-                cd \(file)-m
+                cd \(view.path)
                 { find . -mindepth 1 -printf '%p %y %m %U %G %T@ %l %s\\n' | sort
                   find . -type f -printf '%p %n\\n' | sort
                   find . \\( -type b -o -type c \\) -exec stat -c '%n %t %T' {} + | sort

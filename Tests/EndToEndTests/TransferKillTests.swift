@@ -13,7 +13,6 @@ extension EndToEnd {
             1...(ProcessInfo.processInfo.environment["PEERBUILD_E2E_ROUNDS"].flatMap(UInt64.init) ?? 3)
         /// The layer has random bytes, which do not compress.
         private static let layerBytes = 48_000_000
-        private static let rateLimit = "16MB"
 
         private static let large = "RUN head -c \(layerBytes) /dev/urandom > /large"
         private static let sum = "RUN sha256sum /large > /sum"
@@ -94,7 +93,8 @@ extension EndToEnd {
         @Test(arguments: rounds)
         func `if the only holder is killed, the step is rerun on another node`(seed: UInt64) async throws {
             try await withWorkspace { workspace in
-                let cluster = try await Self.start(["holder", "home"], in: workspace)
+                // On a busy machine, a faster transfer can end before the kill.
+                let cluster = try await Self.start(["holder", "home"], in: workspace, rateLimit: "4MB")
                 let (holder, coordinator) = (try cluster["holder"], try cluster["home"])
                 try await Self.make(at: ["holder"], cluster, workspace)
                 try await coordinator.drain([holder])
@@ -118,7 +118,9 @@ extension EndToEnd {
 
         // MARK: Helpers
 
-        private static func start(_ names: [String], in workspace: Workspace) async throws -> TestCluster {
+        private static func start(
+            _ names: [String], in workspace: Workspace, rateLimit: String = "16MB"
+        ) async throws -> TestCluster {
             let file = try workspace.write("[transfer]\nrate-limit = \"\(rateLimit)\"\n", to: "config.toml")
             return try await TestCluster.start(names, in: workspace, namespaces: true, more: ["--config", file])
         }

@@ -33,21 +33,13 @@ internal import Testing
         return tree
     }
 
-    @Test(arguments: [false, true])
-    func `a torture tree arrives intact, and a second sync requests nothing`(isPrivate: Bool) async throws {
+    @Test func `a torture tree arrives intact`() async throws {
         let (source, target) = (try Self.torture(), try TestTree())
         let sender = DirectorySender(root: source.path)
-        let first = try await Exchange.run(sender, DirectoryReceiver(root: target.path, isPrivate: isPrivate))
+        let first = try await Exchange.run(sender, DirectoryReceiver(root: target.path))
         #expect(try target.listing() == source.listing())
-        #expect(first.outcome.bytes > 100_000)
         let order = first.listed.filter { $0.hasPrefix("a") }
         #expect(order == ["a", "a/b", "a-b", "a.txt"])
-
-        let second = try await Exchange.run(sender, DirectoryReceiver(root: target.path))
-        #expect(second.backward.count(of: .packetReq) == 0)
-        #expect(second.outcome.entries == 0)
-        #expect(second.outcome.bytes == 0)
-        #expect(try target.listing() == source.listing())
     }
 
     @Test func `a sync applies deletions and changes`() async throws {
@@ -61,75 +53,12 @@ internal import Testing
         try source.file("a/b", "changed")
         unlink(source.path + "/link")
         source.symlink("link", to: "elsewhere")
-        let exchange = try await Exchange.run(sender, DirectoryReceiver(root: target.path))
+        _ = try await Exchange.run(sender, DirectoryReceiver(root: target.path))
         #expect(try target.listing() == source.listing())
-        #expect(exchange.backward.count(of: .packetReq) == 2)
-    }
-
-    enum Change: CaseIterable {
-        case directoryMode, directoryOwner, directoryTime, directoryAttribute, removedDirectoryAttribute
-        case fileAttribute, removedFileAttribute, linkOwner, linkTarget, device
-
-        /// Changes nothing else, not even a time.
-        func apply(to tree: TestTree) throws {
-            let (directory, file, link, node) = (tree.path + "/a", tree.path + "/a/b", "link", "null")
-            let times = [link, node].compactMap { name in tree.stat(name).map { (name, $0.st_mtim) } }
-            switch self {
-            case .directoryMode: chmod(directory, 0o777)
-            case .directoryOwner: chown(directory, 5, 6)
-            case .directoryTime: utimensat(AT_FDCWD, directory, nil, 0)
-            case .directoryAttribute: try ExtendedAttributes.set("user.k", to: [2], at: directory, shown: "")
-            case .removedDirectoryAttribute: try ExtendedAttributes.remove("user.k", at: directory, shown: "")
-            case .fileAttribute: try ExtendedAttributes.set("user.k", to: [2], at: file, shown: "")
-            case .removedFileAttribute: try ExtendedAttributes.remove("user.k", at: file, shown: "")
-            case .linkOwner: lchown(tree.path + "/" + link, 5, 6)
-            case .linkTarget:
-                unlink(tree.path + "/" + link)
-                tree.symlink(link, to: "a-b")
-            case .device:
-                unlink(tree.path + "/" + node)
-                mknod(tree.path + "/" + node, S_IFCHR | 0o666, 0x105)
-            }
-            for (name, time) in times {
-                utimensat(AT_FDCWD, tree.path + "/" + name, [time, time], AT_SYMLINK_NOFOLLOW)
-            }
-        }
-    }
-
-    @Test(arguments: Change.allCases)
-    func `a change of metadata alone arrives, and counts as a change`(_ change: Change) async throws {
-        let (source, target) = (try Self.torture(), try TestTree())
-        func attributes(_ tree: TestTree) throws -> [[UInt8]?] {
-            try ["/a", "/a/b"].map { try ExtendedAttributes.value(of: "user.k", at: tree.path + $0, shown: $0) }
-        }
-        for name in ["/a", "/a/b"] { try ExtendedAttributes.set("user.k", to: [1], at: source.path + name, shown: "") }
-        let (sender, receiver) = (
-            DirectorySender(root: source.path), DirectoryReceiver(root: target.path, isPrivate: true)
-        )
-        _ = try await Exchange.run(sender, receiver)
-        try change.apply(to: source)
-        for expected in [1, 0] {
-            #expect(try await Exchange.run(sender, receiver).outcome.entries == expected)
-            #expect(try target.listing() == source.listing())
-            #expect(try attributes(target) == attributes(source))
-        }
-    }
-
-    /// BuildKit 0.32 sets a file's owner after its attributes, and Linux then removes the capabilities.
-    @Test func `a context has no file capabilities`() async throws {
-        let (source, target) = (try TestTree(), try TestTree())
-        try source.file("tool", "x")
-        let capability: [UInt8] = [1, 0, 0, 2, 0, 4] + [UInt8](repeating: 0, count: 14)
-        try ExtendedAttributes.set("security.capability", to: capability, at: source.path + "/tool", shown: "")
-        let receiver = DirectoryReceiver(root: target.path, isPrivate: true)
-        for bytes: Int64 in [1, 0] {
-            #expect(try await Exchange.run(DirectorySender(root: source.path), receiver).outcome.bytes == bytes)
-        }
-        #expect(try ExtendedAttributes.value(of: "security.capability", at: target.path + "/tool", shown: "") == nil)
     }
 
     @Test func `a stored digest is used until its file is rewritten, even with the same size and time`() async throws {
-        let (source, target, cache) = (try TestTree(), try TestTree(), try TestTree())
+        let (source, cache) = (try TestTree(), try TestTree())
         func write(_ text: String) throws {
             try source.file("small", text)
             utimensat(
@@ -137,7 +66,7 @@ internal import Testing
         }
         func listed() async throws -> Digest? {
             let sender = DirectorySender(root: source.path, digests: .listed(cacheDirectory: cache.path))
-            let exchange = try await Exchange.run(sender, DirectoryReceiver(root: target.path, wanted: ["small"]))
+            let exchange = try await Exchange.run(sender, DirectoryReceiver(into: ListSink()))
             return exchange.forward.sent.first { $0.stat.path == "small" }.flatMap { Digest(bytes: $0.data) }
         }
         try source.file("large", "")
@@ -159,16 +88,6 @@ internal import Testing
         #expect(try await listed() == Digest.of("two".utf8))
     }
 
-    @Test func `a half-written file is replaced without changing its other hard link`() async throws {
-        let (source, target, layer) = (try TestTree(), try TestTree(), try TestTree())
-        try source.file("a", "whole")
-        try target.file("a", "wh\0\0\0", mode: 0o600)
-        link(target.path + "/a", layer.path + "/a")
-        _ = try await Exchange.run(
-            DirectorySender(root: source.path), DirectoryReceiver(root: target.path, isPrivate: true))
-        #expect(target.text("a") == "whole" && layer.text("a") == "wh\0\0\0")
-    }
-
     /// fsutil's sender reads no requests while its responses go unread.
     @Test func `a list that runs far ahead of the content leaves at most 4,096 requests open`() async throws {
         let (target, forward, backward) = (try TestTree(), PacketWire(), PacketWire())
@@ -179,7 +98,7 @@ internal import Testing
         forward.end()
         var (requested, ended, openMax) = (0, 0, 0)
         let (packets, recordEnd) = (forward.packets, PacketWire())
-        _ = try await DirectoryReceiver(root: target.path, isPrivate: true).run(
+        try await DirectoryReceiver(root: target.path).run(
             packets: packets.map { packet in
                 if packet.type == .packetData { recordEnd.send(packet) }
                 return packet
@@ -191,46 +110,6 @@ internal import Testing
             openMax = max(openMax, requested - ended)
         }
         #expect(openMax == 4_096 && requested == count && backward.count(of: .packetFin) == 1)
-    }
-
-    /// Returns the paths in a receiver's metadata file.
-    private static func noted(in tree: TestTree) throws -> [String] {
-        var rest = try Data(contentsOf: URL(fileURLWithPath: tree.path + "/.fsutil-metadata"))[...]
-        var paths: [String] = []
-        while !rest.isEmpty {
-            let count = rest.prefix(4).reversed().reduce(0) { $0 << 8 | Int($1) }
-            rest = rest.dropFirst(4)
-            paths.append(try Fsutil_Types_Stat(serializedBytes: Data(rest.prefix(count))).path)
-            rest = rest.dropFirst(count)
-        }
-        return paths
-    }
-
-    @Test func `entries outside the wanted patterns are recorded as metadata only`() async throws {
-        let (source, target) = (try TestTree(), try TestTree())
-        for name in ["dir/deep", "other"] { try source.directory(name) }
-        for name in ["data", "dir/deep/a1", "dir/deep/a2", "dir/file1", "foo", "other/b1"] {
-            try source.file(name, "in " + name)
-        }
-        source.hardLink("zlink", to: "data")
-        try source.file(".fsutil-metadata", "not ours")
-        let receiver = DirectoryReceiver(root: target.path, wanted: ["dir/**/*1", "foo", "zlink"])
-        let sender = DirectorySender(root: source.path)
-        let first = try await Exchange.run(sender, receiver)
-        let made = ["dir/deep/a1", "dir/file1", "foo"]
-        for name in made { #expect(target.text(name) == "in " + name) }
-        // Its other hard link was not selected.
-        #expect(target.text("zlink") == "in data")
-        for name in ["data", "dir/deep/a2", "other"] { #expect(target.stat(name) == nil, "\(name)") }
-        #expect(try Self.noted(in: target) == first.listed.filter { $0 != ".fsutil-metadata" })
-        #expect(first.backward.count(of: .packetReq) == 4)
-
-        try FileManager.default.removeItem(atPath: source.path + "/dir/deep")
-        try source.file("dir/file1", "changed")
-        let second = try await Exchange.run(sender, receiver)
-        #expect(target.text("dir/file1") == "changed")
-        #expect(target.stat("dir/deep") == nil)
-        #expect(try Self.noted(in: target) == second.listed.filter { $0 != ".fsutil-metadata" })
     }
 
     @Test func `updating a file keeps the old content under its other hard links`() async throws {
@@ -256,48 +135,6 @@ internal import Testing
         target.hardLink("two", to: "one")
         _ = try await Exchange.run(sender, DirectoryReceiver(root: target.path))
         #expect(target.stat("one")?.st_ino != target.stat("two")?.st_ino)
-    }
-
-    @Test func `a different directory is detected although sizes and times match`() async throws {
-        let (one, other, target) = (try TestTree(), try TestTree(), try TestTree())
-        for (tree, text) in [(one, "from-web"), (other, "from-api")] {
-            try tree.file("f", text)
-            try tree.file("same", "same")
-            for name in ["f", "same"] {
-                var times = [timespec](repeating: timespec(tv_sec: 1_000_000, tv_nsec: 7), count: 2)
-                utimensat(AT_FDCWD, "\(tree.path)/\(name)", &times, 0)
-            }
-        }
-        let receiver = DirectoryReceiver(root: target.path, comparison: .checkedMetadata)
-        _ = try await Exchange.run(DirectorySender(root: one.path), receiver)
-        let again = try await Exchange.run(DirectorySender(root: one.path), receiver)
-        #expect(again.outcome.entries == 0 && again.outcome.bytes == 0 && !again.outcome.isDifferentDirectory)
-        #expect(try await Exchange.run(DirectorySender(root: other.path), receiver).outcome.isDifferentDirectory)
-        let whole = DirectoryReceiver(root: target.path, comparison: .none)
-        _ = try await Exchange.run(DirectorySender(root: other.path), whole)
-        #expect(target.text("f") == "from-api")
-    }
-
-    /// The difference between two directories of 200 files, apart from the content of the last file.
-    enum Twin: CaseIterable { case lastFileIsNewest, timesAreWholeSeconds, mostTimesDiffer }
-
-    @Test(arguments: Twin.allCases)
-    func `without a key, one differing file reveals a large lookalike directory`(_ twin: Twin) async throws {
-        let (one, other, target) = (try TestTree(), try TestTree(), try TestTree())
-        for (tree, text) in [(one, "from-web"), (other, "from-api")] {
-            for number in 100..<300 {
-                try tree.file("f\(number)", number == 299 ? text : "the same")
-                var time = timespec(tv_sec: twin == .lastFileIsNewest ? number : 1000 - number, tv_nsec: 7)
-                if twin == .timesAreWholeSeconds { time.tv_nsec = 0 }
-                if twin == .mostTimesDiffer, text == "from-api", number < 210 { time.tv_nsec = 8 }
-                utimensat(AT_FDCWD, "\(tree.path)/f\(number)", [time, time], 0)
-            }
-        }
-        let receiver = DirectoryReceiver(root: target.path, comparison: .untrustedMetadata)
-        _ = try await Exchange.run(DirectorySender(root: one.path), receiver)
-        let again = try await Exchange.run(DirectorySender(root: one.path), receiver).outcome
-        #expect(again.entries == 0 && !again.isDifferentDirectory)
-        #expect(try await Exchange.run(DirectorySender(root: other.path), receiver).outcome.isDifferentDirectory)
     }
 
     @Test func `merging keeps existing entries and applies the given owner`() async throws {

@@ -39,7 +39,7 @@ internal import Testing
         for packet in Self.sequences[index] { forward.send(packet) }
         forward.end()
         await #expect(throws: FileSyncError.self) {
-            _ = try await DirectoryReceiver(root: outer.path + "/root").run(packets: forward.packets) {
+            try await DirectoryReceiver(root: outer.path + "/root").run(packets: forward.packets) {
                 backward.send($0)
             }
         }
@@ -50,16 +50,23 @@ internal import Testing
         #expect(!left.contains { $0.hasPrefix(".peerbuild-") })
     }
 
-    @Test(arguments: [false, true]) func `a sender that disconnects leaves no partial file`(
-        isPrivate: Bool
-    ) async throws {
+    @Test(arguments: sequences.indices) func `the sender of a build context must keep the same rules`(index: Int) async
+    {
+        let (forward, backward) = (PacketWire(), PacketWire())
+        for packet in Self.sequences[index] { forward.send(packet) }
+        forward.end()
+        try? await DirectoryReceiver(into: ListSink()).run(packets: forward.packets) { backward.send($0) }
+        #expect(backward.count(of: .packetErr) == 1)
+    }
+
+    @Test func `a sender that disconnects leaves no partial file`() async throws {
         let (target, forward) = (try TestTree(), PacketWire())
         for packet: Fsutil_Types_Packet in [.entry("a", size: 10), .of(.packetData, id: 0, "half")] {
             forward.send(packet)
         }
         forward.end()
         await #expect(throws: FileSyncError.endedEarly) {
-            _ = try await DirectoryReceiver(root: target.path, isPrivate: isPrivate).run(packets: forward.packets) {
+            try await DirectoryReceiver(root: target.path).run(packets: forward.packets) {
                 _ in
             }
         }
@@ -78,7 +85,7 @@ internal import Testing
             .of(.packetData, id: 2), .of(.packetFin),
         ] { forward.send(packet) }
         forward.end()
-        _ = try await DirectoryReceiver(root: target.path).run(packets: forward.packets) { backward.send($0) }
+        try await DirectoryReceiver(root: target.path).run(packets: forward.packets) { backward.send($0) }
         #expect(outside.text("victim") == "untouched")
         #expect(target.text("d/victim") == "new")
         #expect(target.stat("f").map { $0.st_mode & S_IFMT } == S_IFREG)
@@ -90,7 +97,7 @@ internal import Testing
         entry.stat.xattrs = ["trusted.overlay.opaque": Data("y".utf8)]
         for packet in [entry, Fsutil_Types_Packet(), .of(.packetFin)] { forward.send(packet) }
         forward.end()
-        _ = try await DirectoryReceiver(root: target.path).run(packets: forward.packets) { _ in }
+        try await DirectoryReceiver(root: target.path).run(packets: forward.packets) { _ in }
         let copy = try TestTree()
         let back = try await Exchange.run(
             DirectorySender(root: target.path), DirectoryReceiver(root: copy.path))

@@ -1,4 +1,5 @@
 internal import FileSync
+internal import Interfaces
 internal import Protos
 internal import Synchronization
 
@@ -22,7 +23,6 @@ final class PacketWire: Sendable {
 
 /// The record of one exchange.
 struct Exchange {
-    let outcome: DirectoryReceiver.Outcome
     /// From sender to receiver.
     let forward: PacketWire
     /// From receiver to sender.
@@ -37,9 +37,8 @@ struct Exchange {
             defer { forward.end() }
             try await sender.run(packets: backward.packets) { forward.send($0) }
         }()
-        let outcome: DirectoryReceiver.Outcome
         do {
-            outcome = try await receiver.run(packets: forward.packets) { backward.send($0) }
+            try await receiver.run(packets: forward.packets) { backward.send($0) }
             backward.end()
         } catch {
             backward.end()
@@ -47,8 +46,15 @@ struct Exchange {
             throw error
         }
         try await sending
-        return Exchange(outcome: outcome, forward: forward, backward: backward)
+        return Exchange(forward: forward, backward: backward)
     }
+}
+
+/// Takes a list, and requests no file.
+struct ListSink: DirectorySink {
+    func receive(_ entries: [ListedEntry]) {}
+    func nextRequests() -> [Int] { [] }
+    func receive(_ bytes: UnsafeRawBufferPointer, of index: Int) {}
 }
 
 extension Fsutil_Types_Packet {

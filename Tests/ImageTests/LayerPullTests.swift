@@ -8,6 +8,7 @@ import Snapshots
 import Synchronization
 import Tasks
 import Testing
+import Transfer
 
 @testable import ImageSource
 
@@ -28,15 +29,16 @@ import Testing
 
     private struct Broken: Error {}
 
-    private static func entry(_ name: String, _ kind: TarEntry.Kind, link: String = "") -> [UInt8] {
+    private static func entry(_ name: String, _ kind: TarEntry.Kind, link: String = "", size: Int64 = 0) -> [UInt8] {
         var entry = TarEntry(name: Array(name.utf8), kind: kind)
-        (entry.mode, entry.linkName) = (0o755, Array(link.utf8))
+        (entry.mode, entry.linkName, entry.size) = (0o755, Array(link.utf8), size)
         return TarWriter.header(entry)
     }
 
-    /// Returns an archive with one empty file, which follows `others`.
+    /// Returns an archive with one file, whose content is its name and which follows `others`.
     private static func archive(_ file: String, after others: [UInt8] = []) -> [UInt8] {
-        others + entry(file, .file) + TarWriter.endMark
+        let size = Int64(file.utf8.count)
+        return others + entry(file, .file, size: size) + Array(file.utf8) + TarWriter.padding(size) + TarWriter.endMark
     }
 
     private static func layer(_ archive: [UInt8]) -> (Descriptor, Digest) {
@@ -47,7 +49,7 @@ import Testing
     private static func stagedPaths(of node: ImageFixture) -> [String] {
         let staging = node.snapshots.root + "/staging"
         func names(_ path: String) -> [String] { (try? FileManager.default.contentsOfDirectory(atPath: path)) ?? [] }
-        return names(staging).flatMap { name in [name] + names("\(staging)/\(name)/data").map { "\(name)/data/\($0)" } }
+        return names(staging).flatMap { name in [name] + names("\(staging)/\(name)").map { "\(name)/\($0)" } }
     }
 
     /// Sends all but the last byte, and keeps the download alive until the node has unpacked `count` files.
@@ -55,7 +57,7 @@ import Testing
         of archive: [UInt8], to piece: Sender, until node: ImageFixture, hasFiles count: Int
     ) async throws {
         try await piece(Array(archive.dropLast()))
-        while stagedPaths(of: node).count(where: { $0.contains("/data/") }) < count {
+        while stagedPaths(of: node).count(where: { $0.contains("/") }) < count {
             try await piece([])
             try await Task.sleep(for: .milliseconds(2))
         }
@@ -81,8 +83,8 @@ import Testing
             let chain = try await node.loader.layers(wanted, from: slow, progress: { _ in })
             #expect(waiting.withLock { $0 } == 3)
             #expect(Self.stagedPaths(of: node).isEmpty)
-            let top = try node.snapshots.contentPath(of: #require(chain.layers.last).id)
-            #expect(FileManager.default.fileExists(atPath: top + "/usr/h"))
+            let top = try node.snapshots.manifest(of: #require(chain.layers.last).id)
+            #expect(top.entry(at: Array("usr/h".utf8)) != nil)
             try await ImageFixture.with { other in
                 let fast = Blobs { blob, piece in try await piece(bytes[blob.digest] ?? []) }
                 for count in 1...wanted.count {
@@ -114,9 +116,9 @@ import Testing
             #expect((chain == nil) == claimsForgedDiffID)
             #expect(loader.index.proofs.contains(.diffID(diffID, of: blob.digest)) == !claimsForgedDiffID)
             let names = try node.snapshots.list().flatMap {
-                try FileManager.default.contentsOfDirectory(atPath: node.snapshots.contentPath(of: $0))
+                try node.snapshots.manifest(of: $0).entries.map(\.displayPath)
             }
-            #expect(names == (claimsForgedDiffID ? [] : ["real"]))
+            #expect(names == (claimsForgedDiffID ? [] : ["/real"]))
             #expect(Self.stagedPaths(of: node).isEmpty)
         }
     }

@@ -1,19 +1,14 @@
+import FileSync
 import Foundation
 import Interfaces
 import LLB
 import OCI
+import Protos
 import Synchronization
 
 /// A client with one directory and some secrets, in this process.
 final class DirectorySession: ClientSession {
     private struct NotServed: Error {}
-
-    /// One sync of the directory, by its top-level names.
-    struct Sync: Sendable, Equatable {
-        /// The names that the receiver already had.
-        var found: Set<String>
-        var sent: Set<String>
-    }
 
     let id: String
     let sharedKey: String
@@ -22,17 +17,19 @@ final class DirectorySession: ClientSession {
     private let registryCredentials: RegistryCredentials?
     /// The source policy; nil for a client without one.
     private let policy: Policy?
-    private let log = Mutex<[Sync]>([])
+    private let listsDigests: Bool
+    private let log = Mutex<[Set<String>]>([])
 
     typealias Policy = @Sendable (Pb_SourceOp, ResolvedSource?) async throws -> PolicyDecision
 
-    /// All syncs so far, in order.
-    var syncs: [Sync] { log.withLock { $0 } }
+    /// The paths of the files that each sync has sent.
+    var syncs: [Set<String>] { log.withLock { $0 } }
 
     init(
         id: String, directory: String, secrets: [String: String] = [:], sharedKey: String = "",
-        registryCredentials: RegistryCredentials? = nil, policy: Policy? = nil
+        registryCredentials: RegistryCredentials? = nil, listsDigests: Bool = true, policy: Policy? = nil
     ) {
+        self.listsDigests = listsDigests
         self.policy = policy
         self.id = id
         self.sharedKey = sharedKey
@@ -51,32 +48,33 @@ final class DirectorySession: ClientSession {
         guard let policy else { throw NotServed() }
         return try await policy(source, known)
     }
-    func serves(_ method: String) -> Bool { true }
+    func serves(_ method: String) -> Bool { listsDigests || method != DirectoryRequest.digestsMethod }
 
     func receiveDirectory(
-        _ request: DirectoryRequest, into target: String, progress: @escaping @Sendable (Int64) -> Void
-    ) async throws -> DirectoryChanges {
-        let files = FileManager.default
-        let found = Set(try files.contentsOfDirectory(atPath: target))
-        // Patterns are plain names here.
-        let wanted = Set(try files.contentsOfDirectory(atPath: directory)).filter { name in
-            request.includePatterns.isEmpty || request.includePatterns.contains(name)
+        _ request: DirectoryRequest, into sink: any DirectorySink, progress: @escaping @Sendable (Int64) -> Void
+    ) async throws {
+        let forward = AsyncStream.makeStream(of: Fsutil_Types_Packet.self)
+        let backward = AsyncStream.makeStream(of: Fsutil_Types_Packet.self)
+        let sender =
+            listsDigests
+            ? DirectorySender(root: directory, include: request.includePatterns, digests: .listed(cacheDirectory: nil))
+            : DirectorySender(root: directory, include: request.includePatterns)
+        let sending = Task {
+            defer { forward.continuation.finish() }
+            try await sender.run(packets: backward.stream) { forward.continuation.yield($0) }
         }
-        let same = wanted.intersection(found).filter { name in
-            request.comparison == .metadata
-                && files.contentsEqual(atPath: directory + "/" + name, andPath: target + "/" + name)
+        defer { sending.cancel() }
+        let paths = Mutex<[String]>([])
+        let packets = forward.stream.map { packet in
+            if packet.hasStat { paths.withLock { $0.append(packet.stat.path) } }
+            return packet
         }
-        let (stale, sent) = (found.subtracting(same), wanted.subtracting(same))
-        for name in stale { try files.removeItem(atPath: target + "/" + name) }
-        for name in sent {
-            let (source, copy) = (directory + "/" + name, target + "/" + name)
-            try files.copyItem(atPath: source, toPath: copy)
-            // Preserve the time, as real clients do.
-            let modified = try files.attributesOfItem(atPath: source)[.modificationDate] as Any
-            try files.setAttributes([.modificationDate: modified], ofItemAtPath: copy)
+        var sent: Set<String> = []
+        try await DirectoryReceiver(into: sink, wanted: request.contentPatterns).run(packets: packets) { packet in
+            if packet.type == .packetReq { sent.insert(paths.withLock { $0[Int(packet.id)] }) }
+            backward.continuation.yield(packet)
         }
-        log.withLock { $0.append(Sync(found: found, sent: sent)) }
-        return DirectoryChanges(entries: stale.union(sent).count, bytes: 0)
+        log.withLock { [sent] in $0.append(sent) }
     }
 
     func sendFile(

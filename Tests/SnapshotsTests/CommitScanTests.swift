@@ -49,7 +49,8 @@ internal import Transfer
     @Test func `reading a file for its digest keeps its access time`() throws {
         let store = try TestStore()
         let layer = try store.layer("echo 1 > a; touch -a -d @1000 a").layers[0].id
-        let status = try #require(stat.of(store.snapshots.contentPath(of: layer) + "/a"))
+        let path = try store.stored("a", in: layer)
+        let status = try #require(stat.of(path))
         #expect(status.st_atim.tv_sec == 1_000)
     }
 

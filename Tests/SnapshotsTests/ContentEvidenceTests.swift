@@ -9,7 +9,7 @@ internal import Transfer
 
 @testable internal import Snapshots
 
-/// Size and modification time never stand for content, and the hard links that save space stay hidden from steps.
+/// Size and modification time never stand for content, and the sharing of content stays hidden from steps.
 @Suite struct ContentEvidenceTests {
     /// Rewrites a file in place and restores its time, fast enough to stay within one tick of the kernel's clock.
     private static func rewrite(_ path: String, with byte: UInt8) throws {
@@ -62,31 +62,11 @@ internal import Transfer
         #expect(Self.digest(of: "file", in: manifest) == Digest.of("b".utf8))
     }
 
-    @Test(arguments: ["", "ln d/a d/twin"])
-    func `a mounted context has the link counts of the client's directory`(linking: String) throws {
-        let store = try TestStore()
-        let context = store.root + "/context"
-        shell(
-            "mkdir -p \(context)/d/e; cd \(context); echo 1 > d/a; echo 2 > d/e/b; echo 3 > d-c; ln -s d l; \(linking)")
-        func listing(_ path: String) -> String { output("find -H \(path) -type f -printf '%P %n %s %T@\\n' | sort") }
-        let selectors = ["", "d", "d/a", "d/e/b", "l", "l/e"]
-        let expected = selectors.map { listing(context + "/" + $0) }
-        let chain = LayerChain([try store.snapshots.importDirectory(context).layer])
-        for (selector, files) in zip(selectors, expected) {
-            let view = try store.snapshots.view(of: chain, mounted: Array(selector.utf8))
-            let work = try store.snapshots.prepare(over: chain, mounted: Array(selector.utf8))
-            for root in [view.path, work.path] { #expect(listing(root + "/" + selector) == files, "\(selector)") }
-            view.release()
-            store.snapshots.discard(work)
-        }
-        #expect(output("ls \(store.snapshots.root)/work").isEmpty)
-    }
-
     @Test func `a derived layer shares no file with its origin`() throws {
         let store = try TestStore()
         let (lower, upper) = (try store.layer("echo 1 > old"), try store.layer("echo 2 > new"))
         for chain in [try DerivedSnapshots(in: store.snapshots).diff(lower: lower, upper: upper), upper] {
-            let view = try store.snapshots.view(of: chain, mounted: [])
+            let view = try store.snapshots.view(of: chain)
             #expect(output("stat -c %h \(view.path)/new") == "1\n")
         }
     }

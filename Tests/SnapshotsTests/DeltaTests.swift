@@ -72,10 +72,10 @@ internal import Transfer
         let versions = try await versions(holderHasOld: holderHasOld)
         let layer = versions.new.layers[0].id
         // The lengths are unchanged, so pieces of the damaged data are either requested or fail to match.
-        shell(
+        try versions.puller.damage(
+            versions.old.layers[0].id,
             """
-            cd \(versions.puller.snapshots.contentPath(of: versions.old.layers[0].id))
-            dd if=/dev/urandom of=d/big bs=1M seek=2 count=4 conv=notrunc status=none; truncate -s 100 moved; rm small3
+            dd if=/dev/urandom of=%d/big bs=1M seek=2 count=4 conv=notrunc status=none; truncate -s 100 %moved; rm %small3
             """)
         let tally = PullTally()
         try await versions.puller.puller.pull(
@@ -94,7 +94,9 @@ internal import Transfer
             head -c 4500000 /dev/urandom | base64 -w0 > v1.9/libx-57aca189.so.6
             """)
         _ = try await transfer(old.layers[0].id, from: holder.snapshots, to: puller.puller)
-        let from = holder.snapshots.contentPath(of: old.layers[0].id)
+        let view = try holder.snapshots.view(of: old)
+        defer { view.release() }
+        let from = view.path
         let new = try holder.layer(
             "cp \(from)/LICENSE .; mkdir v1.10; tr A B < \(from)/v1.9/libx-57aca189.so.6 > v1.10/libx-0fe1b2d4.so.7")
         let packs = Counter()
@@ -118,7 +120,9 @@ internal import Transfer
         let (holder, puller) = (try TestStore(), try TestStore())
         let old = try holder.layer("seq 9999 > LICENSE; head -c 4500000 /dev/urandom | base64 -w 500 > program")
         _ = try await transfer(old.layers[0].id, from: holder.snapshots, to: puller.puller)
-        let from = holder.snapshots.contentPath(of: old.layers[0].id)
+        let view = try holder.snapshots.view(of: old)
+        defer { view.release() }
+        let from = view.path
         let new = try holder.layer("cp \(from)/LICENSE .; sed \"s/^/$(printf %0500d 0)/\" \(from)/program > program")
         let (layer, tally) = (new.layers[0].id, PullTally())
         try await puller.puller.pull(layer, from: [memoryHolder(1, layer, holder.snapshots)], observer: tally.observer)

@@ -2,6 +2,7 @@ internal import ContentStore
 internal import Files
 internal import Glibc
 internal import Synchronization
+internal import Transfer
 
 @testable internal import Snapshots
 
@@ -116,9 +117,18 @@ final class DiskJournal: Sendable {
             state.marked.insert(to)
             return
         }
-        for path in all(below: from) where !path.hasSuffix("/chunks") && !isSynced(path, state) {
+        for path in all(below: from) + storedFiles(of: from, movingTo: to)
+        where !path.hasSuffix("/chunks") && !isSynced(path, state) {
             state.violations.append("\(to) appears, and \(path) is not on the disk")
         }
+    }
+
+    /// The content of a layer's files, and the directories that name it.
+    private static func storedFiles(of layer: String, movingTo target: String) -> [String] {
+        guard let manifest = try? LayerManifest(decoding: readFile(layer + "/manifest") ?? []),
+            let store = try? FileStore(root: parent(parent(target)))
+        else { return [] }
+        return store.keys(of: manifest).flatMap { [store.path(of: $0), parent(store.path(of: $0))] }
     }
 
     /// Whether the current state of a file or directory is on disk.

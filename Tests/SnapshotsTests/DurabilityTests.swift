@@ -36,7 +36,7 @@ internal import Transfer
         let (_, puller, layer) = try await pulled(files: 40)
         _ = mark(layer, in: puller, "cat /proc/sys/kernel/random/boot_id")
         // Verification would detect this change.
-        shell("echo other > \(puller.snapshots.contentPath(of: layer))/f7")
+        try puller.damage(layer, "echo other > %f7")
         let again = try SnapshotStore(root: puller.root + "/store")
         #expect(again.contains(layer))
         try await becomesDurable(again)
@@ -50,7 +50,7 @@ internal import Transfer
         #expect(whole.contains(layer))
         try await becomesDurable(whole)
         _ = mark(layer, in: puller, "echo another-boot")
-        shell("cd \(puller.snapshots.contentPath(of: layer)); : > f7; truncate -s 100000 big; rm f9")
+        try puller.damage(layer, ": > %f7; truncate -s 100000 %big; rm %f9")
         let torn = try SnapshotStore(root: puller.root + "/store")
         #expect(!torn.contains(layer))
         let tally = PullTally()
@@ -68,8 +68,8 @@ internal import Transfer
             let layer = chain.layers[0].id
             let manifest = try holder.snapshots.manifest(of: layer)
             let directory = puller.root + "/staged\(files)"
-            let target = try PulledLayer(manifest, in: directory)
-            try target.mark(puller.snapshots.disk)
+            let target = try PulledLayer(manifest, in: directory, of: puller.snapshots)
+            try target.mark()
             #expect((access(directory + "/layer/unsynced", F_OK) == 0) == isMarked)
         }
     }

@@ -51,7 +51,7 @@ internal import Transfer
         let header = TarWriter.header(TarEntry(name: Array("0123456789".utf8), kind: .fifo))
         func read(entriesMax: Int, bytesMax: Int) throws -> Int {
             let stream = ArchiveStream(ArchiveBytes(header + header + header))
-            return try ArchiveEntries(stream, entriesMax: entriesMax, metadataBytesMax: bytesMax) { _, _, _ in .empty }
+            return try ArchiveEntries(stream, entriesMax: entriesMax, metadataBytesMax: bytesMax) { _, _ in .empty }
                 .members.count
         }
         #expect(try read(entriesMax: 3, bytesMax: 30) == 3)

@@ -34,8 +34,9 @@ func tortureChain(_ store: TestStore) throws -> LayerChain {
 }
 
 @Suite struct LayerTests {
-    @Test func `a tree with every kind of entry survives commit, pull and archive`() async throws {
-        let (holder, puller) = (try TestStore(), try TestStore())
+    @Test(arguments: LayerMount.allCases)
+    func `a tree with every kind of entry survives commit, pull and archive`(mount: LayerMount) async throws {
+        let (holder, puller) = (try TestStore(mount: mount), try TestStore())
         let chain = try tortureChain(holder)
         #expect(chain.layers.count == 2)
         let before = try holder.dump(chain)
@@ -52,7 +53,7 @@ func tortureChain(_ store: TestStore) throws -> LayerChain {
             #expect(moved.wire < 200_000)
         }
         expectSame(try puller.dump(chain), before)
-        #expect(try allocatedBlocks(puller.snapshots.contentPath(of: chain.layers[1].id) + "/sparse") < 512)
+        #expect(try allocatedBlocks(puller.stored("sparse", in: chain.layers[1].id)) < 512)
         let third = try TestStore()
         for layer in chain.layers {
             let archive = try holder.exported(layer.id)
@@ -73,8 +74,9 @@ func tortureChain(_ store: TestStore) throws -> LayerChain {
             over: base, "t=$(stat -c %y a/b); touch a/b/new; rm a/b/new; touch -d \"$t\" a/b")
         #expect(touched == base)
         let moved = try store.layer(
-            over: base, "t=$(stat -c %y a/b); mv a/b/c x; mv x a/b/c; : >> a/b/c; touch -d \"$t\" a/b")
+            over: base, "t=$(stat -c %y a/b); mv a/b/c x; mv x a/b/c; touch -d \"$t\" a/b")
         #expect(moved == base)
+        #expect(try store.layer(over: base, ": >> a/b/c") == base)
         #expect(try store.layer(over: base, "chmod 700 .") != base)
     }
 
@@ -99,13 +101,12 @@ func tortureChain(_ store: TestStore) throws -> LayerChain {
         }
     }
 
-    @Test(arguments: [nil, []] as [[UInt8]?])
-    func `a layer does not bring the root directory of the chain that it was made on`(mounted: [UInt8]?) throws {
+    @Test func `a layer does not bring the root directory of the chain that it was made on`() throws {
         let store = try TestStore()
         let base = try store.layer("chmod 777 .; chown 7:7 .; setfattr -n user.r -v 1 .")
         let top = try #require(try store.layer(over: base, "echo 2 > b").layers.last)
         for below in [[], try store.layer("echo 1 > a").layers] {
-            let view = try store.snapshots.view(of: LayerChain(below + [top]), mounted: mounted)
+            let view = try store.snapshots.view(of: LayerChain(below + [top]))
             defer { view.release() }
             #expect(output("stat -c '%a %u %Y' '\(view.path)'; getfattr -d '\(view.path)'") == "755 0 0\n")
         }
@@ -140,18 +141,19 @@ func tortureChain(_ store: TestStore) throws -> LayerChain {
         #expect(try store.scanned(chain).map(\.modified) == [FileTime(seconds: 7)])
     }
 
-    @Test func `the snapshot of a cache mount is neither recycled nor the layer of a build`() throws {
+    @Test func `the snapshot of a cache mount is not the layer of a build`() throws {
         let store = try TestStore()
         let mount = store.root + "/mount"
         shell("mkdir -m 755 '\(mount)'; touch -d @0 '\(mount)'")
         let scan = try DirectoryScan(of: mount, known: FileDigests()) { false }
         var replica = MountReplica()
         _ = replica.record(scan.manifest, at: .initial, always: true)
-        let layer = try store.snapshots.store(replica, from: [], and: [scan]) { false }.id
+        let layer = try store.snapshots.store(replica, from: [scan]) { false }.id
         let manifest = try store.snapshots.manifest(of: layer)
         #expect(manifest.entries.first == SnapshotStore.defaultRoot)
-        #expect(!manifest.isRecyclable)
-        let files = store.snapshots.contentPath(of: layer)
+        let view = try store.snapshots.view(of: LayerChain([manifest.layerDescriptor]))
+        defer { view.release() }
+        let files = view.path
         #expect(throws: SnapshotError.self) { try store.snapshots.importDirectory(files) }
         #expect(throws: SnapshotError.self) { try store.layer("cp -a '\(files)/.' .") }
     }

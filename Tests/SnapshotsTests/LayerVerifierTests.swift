@@ -23,15 +23,17 @@ internal import Transfer
     }
 
     private static let contentDamages = [
-        overwrite("large", at: 0), overwrite("large", at: 8_999_000), overwrite("medium", at: 4_000),
-        overwrite("d/small", at: 0), keepingTime(of: "large", "truncate -s 5000000 large"), "rm medium",
+        overwrite("%large", at: 0), overwrite("%large", at: 8_999_000), overwrite("%medium", at: 4_000),
+        overwrite("%d/small", at: 0), "truncate -s 5000000 %large", "rm %medium",
     ]
 
     private static let otherDamages = [
-        overwrite("sparse", at: 1_000_000), overwrite("zeros", at: 70_000), "chmod 600 medium", "chown 7 d/e",
+        keepingTime(of: "large", "truncate -s 5 large"), "rm medium",
+        "setfattr -x trusted.overlay.metacopy medium", "setfattr -n trusted.overlay.redirect -v /x medium",
+        overwrite("%sparse", at: 1_000_000), overwrite("%zeros", at: 70_000), "chmod 600 medium", "chown 7 d/e",
         "touch -d 2001-01-01 medium", "setfattr -n user.a -v 2 medium", "setfattr -n trusted.overlay.opaque -v y d/e",
         keepingTime(of: "link", "ln -sf d/smalm link"), "cp -p hard x; mv x hard", "rm fifo; mkdir fifo", ": > extra",
-        keepingTime(of: "d/e", ": > d/e/extra"), keepingTime(of: "empty", "echo >> empty"), "echo >> ../manifest",
+        keepingTime(of: "d/e", ": > d/e/extra"), keepingTime(of: "empty", "echo >> empty"), "echo >> $layer/manifest",
     ]
 
     private func isCorrupt(_ body: () throws -> Void) -> Bool {
@@ -43,20 +45,30 @@ internal import Transfer
     func `damage is found with and without cached checksums`(damage: String) throws {
         let store = try TestStore()
         let layer = try store.layer(Self.script).layers[0].id
+        try store.damage(layer, "true")
         let stores = [store.snapshots, try SnapshotStore(reading: store.snapshots.root)]
         try LayerVerifier(of: store.snapshots).verify(layer)
-        shell("cd \(store.snapshots.contentPath(of: layer)); \(damage)")
+        try store.damage(layer, damage)
         for snapshots in stores {
             #expect(isCorrupt { try LayerVerifier(of: snapshots).verify(layer) })
             #expect(isCorrupt { try LayerVerifier(of: snapshots).verify(layer) { _ in } })
         }
     }
 
+    @Test(arguments: ["large", "sparse"]) func `damage to a mounted copy is found`(file: String) throws {
+        let store = try TestStore(mount: .copy)
+        let layer = try store.layer(Self.script).layers[0].id
+        try store.damage(layer, "true")
+        try LayerVerifier(of: store.snapshots).verify(layer)
+        try store.damage(layer, Self.overwrite(file, at: 1_000_000))
+        #expect(isCorrupt { try LayerVerifier(of: store.snapshots).verify(layer) })
+    }
+
     @Test(arguments: contentDamages)
     func `a damaged layer is not packed`(damage: String) throws {
         let store = try TestStore()
         let layer = try store.layer(Self.script).layers[0].id
-        shell("cd \(store.snapshots.contentPath(of: layer)); \(damage)")
+        try store.damage(layer, damage)
         #expect(isCorrupt { _ = try LayerArchives(of: store.snapshots).exportTar(layer) { _ in } })
     }
 
@@ -67,7 +79,7 @@ internal import Transfer
         let (sparse, large) = (try #require(tree.lookup("sparse")), try #require(tree.lookup("large")))
         #expect(try verifier.read(sparse, range: (4 << 20) - 2..<(4 << 20) + 2) == [0, 0] + Array("da".utf8))
         #expect(try verifier.read(try #require(tree.lookup("hard")), range: 1..<5) == Array("mall".utf8))
-        shell("cd \(store.snapshots.contentPath(of: chain.layers[0].id)); \(Self.overwrite("large", at: 5_000_000))")
+        try store.damage(chain.layers[0].id, Self.overwrite("%large", at: 5_000_000))
         #expect(try verifier.read(large, range: 0..<1_000_000).count == 1_000_000)
         #expect(isCorrupt { _ = try verifier.read(large, range: 4_999_999..<5_000_001) })
     }
@@ -78,7 +90,7 @@ internal import Transfer
         let layer = chain.layers[0].id
         _ = try await transfer(layer, from: holder.snapshots, to: store.puller)
         try LayerVerifier(of: store.snapshots).verify(layer)
-        shell("cd \(store.snapshots.contentPath(of: layer)); \(Self.overwrite("large", at: 5_000_000))")
+        try store.damage(layer, Self.overwrite("%large", at: 5_000_000))
         let work = try store.snapshots.prepare(over: chain)
         try await store.inspector.quarantine(layer)
         store.snapshots.discard(work)

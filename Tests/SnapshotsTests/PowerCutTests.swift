@@ -87,6 +87,16 @@ internal import Transfer
         #expect(journal.violations == [] && journal.unsafeNames == [])
     }
 
+    @Test func `a layer syncs the files that it shares with an unsynced one`() async throws {
+        let journal = DiskJournal()
+        var disk = journal.calls
+        disk.syncFileSystem = { _ in -1 }
+        let (holder, store) = (try TestStore(), try TestStore(disk: disk))
+        _ = try await transfer(holder.layer(Self.many).layers[0].id, from: holder.snapshots, to: store.puller)
+        _ = try store.layer("echo 7 > shared")
+        #expect(journal.renames == 2 && journal.violations == [] && store.storedFiles == 40)
+    }
+
     @Test func `a blob is synced before it is named, and its name before the commit returns`() throws {
         let journal = DiskJournal()
         let root = TestStore.freshDirectory()

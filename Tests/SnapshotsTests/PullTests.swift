@@ -80,11 +80,12 @@ internal import Transfer
                     sent.value.load(ordering: .relaxed) > 9_000_000 ? nil : $0
                 }
             ])
-        let staged = puller.root + "/store/pulls/\(layer.hex)/layer/fs"
+        let manifest = try holder.snapshots.manifest(of: layer)
+        let names = ["big", "many/300", "many/301", "many/302"].map { manifest.lowerBound(of: Array($0.utf8)) }
         shell(
             """
-            cd \(staged); printf TORN | dd of=big bs=1 seek=70000 conv=notrunc status=none
-            truncate -s 5 many/300; rm -f many/301; ln -s /etc/passwd many/301; echo long >> many/302
+            cd \(puller.root)/store/pulls/\(layer.hex)/0; printf TORN | dd of=\(names[0]) bs=1 seek=70000 conv=notrunc status=none
+            truncate -s 5 \(names[1]); ln -sf /nowhere \(names[2]); echo long >> \(names[3])
             """)
         let tally = PullTally()
         let again = try SnapshotStore(root: puller.root + "/store")
@@ -165,13 +166,12 @@ internal import Transfer
         // Damaged chunks of the old layer are not reused.
         let third = try TestStore()
         _ = try await transfer(old.layers[0].id, from: holder.snapshots, to: third.puller)
-        shell(
-            "cd \(third.snapshots.contentPath(of: old.layers[0].id)); dd if=/dev/urandom of=big bs=1M count=8 conv=notrunc status=none"
-        )
+        try third.damage(old.layers[0].id, "dd if=/dev/urandom of=%big bs=1M count=8 conv=notrunc status=none")
         let damaged = PullTally()
         try await third.puller.pull(
             new.layers[0].id, from: [memoryHolder(1, new.layers[0].id, holder.snapshots)], observer: damaged.observer)
-        expectSame(try third.dump(new), try holder.dump(new))
+        // The unchanged file shares the damage, which a verification of either layer finds.
+        #expect(try third.inspector.verify(new.layers[0].id).map { display($0.path) } == ["/copy"])
         #expect(damaged.values.content > 6_000_000)
     }
 

@@ -12,7 +12,7 @@ internal import Transfer
 /// Random changes in real overlay mounts, compared with `MergedTree` and after each kind of transfer.
 @Suite struct RandomTreeTests {
     /// Changes a mounted tree at random, using few names so that they often collide.
-    private func scramble(_ path: String, _ random: inout SplitMix64, steps: Int) {
+    private func scramble(_ path: String, _ random: inout SplitMix64, steps: Int, actions: [Int] = Array(0..<9)) {
         func name() -> String {
             let depth = Int.random(in: 1...3, using: &random)
             return path + "/"
@@ -21,7 +21,7 @@ internal import Transfer
         }
         for _ in 0..<steps {
             let target = name()
-            switch Int.random(in: 0..<9, using: &random) {
+            switch actions[Int.random(in: actions.indices, using: &random)] {
             case 0, 1: mkdir(target, [0o755, 0o700, 0o1777].randomElement(using: &random) ?? 0o755)
             case 2, 3:
                 let file = open(target, O_WRONLY | O_CREAT | O_NOFOLLOW, 0o644)
@@ -58,6 +58,20 @@ internal import Transfer
         let store = try TestStore()
         let chain = try chain(store, &random, over: .scratch, layers: 4)
         #expect(try store.merged(chain) == store.scanned(chain))
+    }
+
+    @Test(arguments: UInt64(400)..<440, LayerMount.allCases)
+    func `a commit keeps the tree that the step saw`(seed: UInt64, mount: LayerMount) throws {
+        var random = SplitMix64(seed: seed)
+        let store = try TestStore(mount: mount)
+        var chain = try store.layer("for d in a/a a/b b/a b/b c; do mkdir -p $d; echo $d > $d/c; done")
+        for _ in 0..<3 {
+            let work = try store.snapshots.prepare(over: chain)
+            scramble(work.path, &random, steps: 30, actions: [0, 2, 4, 5, 5, 5, 5, 5, 7, 8])
+            let seen = try TestStore.scanned(work.path)
+            if let layer = try store.snapshots.commit(work) { chain = chain.appending(layer) }
+            #expect(try store.scanned(chain) == seen)
+        }
     }
 
     @Test(arguments: UInt64(100)..<116)
@@ -117,13 +131,14 @@ internal import Transfer
             let archive = try store.exported(layer.id)
             #expect(try await other.archives.importLayer(tar: Bytes(archive)).id == layer.id)
             try other.snapshots.remove(layer.id)
+            try other.snapshots.collectFiles()
             _ = try await transfer(layer.id, from: store.snapshots, to: other.puller)
             #expect(try other.exported(layer.id) == archive)
         }
         #expect(try other.scanned(chain) == store.scanned(chain))
         let view = try store.snapshots.view(of: chain)
         defer { view.release() }
-        let flat = LayerChain([try store.snapshots.importDirectory(view.path).layer])
+        let flat = LayerChain([try store.snapshots.importDirectory(view.path)])
         let everything = [ContentSelector(path: "/")]
         #expect(
             try store.snapshots.tree(of: flat).contentDigest(of: everything)

@@ -16,11 +16,12 @@ internal import Transfer
         let layer = chain.layers[0].id
         _ = try await transfer(layer, from: holder.snapshots, to: store.puller)
         #expect(try store.inspector.verify(layer).isEmpty)
-        shell("cd \(store.snapshots.contentPath(of: layer)); \(damage)")
+        try store.damage(layer, damage)
         let damages = try store.inspector.verify(layer)
         let found = Set(damages.map { "\(String(decoding: $0.path, as: UTF8.self)) \($0.kind)" })
         #expect(found.isSuperset(of: expected), "\(found)")
-        try store.inspector.quarantineUnpinned(damages)
+        try store.inspector.quarantineNow(layer)
+        try store.snapshots.collectFiles()
         #expect(!store.snapshots.contains(layer))
         #expect(output("ls \(store.root)/store/staging") == "")
         let tally = PullTally()
@@ -47,14 +48,14 @@ internal import Transfer
     @Test(arguments: [500_000, 3_900_000])
     func `a sparse file with data in a hole is recreated`(offset: Int) async throws {
         let values = try await expectRepair(
-            of: Self.sparse, damagedBy: write("BAD", to: "sparse", at: offset), naming: ["sparse hole"])
+            of: Self.sparse, damagedBy: write("BAD", to: "%sparse", at: offset), naming: ["sparse content"])
         // The other file is kept.
         #expect(values.resumed == 1_000_000 && values.content >= 1_500_000, "\(values)")
     }
 
     @Test func `a sparse file that is damaged elsewhere keeps its other chunks`() async throws {
         let values = try await expectRepair(
-            of: "\(Self.sparse); rm big", damagedBy: write("BAD", to: "sparse", at: 2_000_000),
+            of: "\(Self.sparse); rm big", damagedBy: write("BAD", to: "%sparse", at: 2_000_000),
             naming: ["sparse content"])
         #expect(values.resumed > 900_000 && values.content <= 2 * Int64(FastCDC.chunkBytesMax), "\(values)")
     }
@@ -81,15 +82,14 @@ internal import Transfer
                 ln -f one two; echo more > extra
                 """,
             naming: [
-                "e type", "e/inside missing", "a type", "a/inside unexpected", "link type", "two type",
-                "extra unexpected",
+                "e content", "a type", "link type", "extra unexpected",
             ])
     }
 
     @Test func `a layer with a damaged manifest is pulled again in full`() async throws {
         let values = try await expectRepair(
             of: "head -c 100000 /dev/urandom > a; echo 2 > b",
-            damagedBy: "echo x >> ../manifest; echo more > surplus; setfattr -n user.more -v 1 b",
+            damagedBy: "echo x >> $layer/manifest; echo more > surplus; setfattr -n user.more -v 1 b",
             naming: [" manifest"])
         #expect(values.resumed == 0 && values.content == 100_002, "\(values)")
     }

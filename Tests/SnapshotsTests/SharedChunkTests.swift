@@ -14,34 +14,32 @@ internal import Transfer
     private static let contentBytes: Int64 = 3_040_000
 
     /// Creates a layer with the content of `chain` at another path.
-    private func moved(_ chain: LayerChain, to name: String, in store: TestStore) throws -> Digest {
+    private func moved(_ chain: LayerChain, to name: String, in store: TestStore, then script: String = "") throws -> Digest {
         let view = try store.snapshots.view(of: chain)
         defer { view.release() }
-        return try store.layer("cp -a \(view.path)/d \(name)").layers[0].id
+        return try store.layer("cp -a \(view.path)/d \(name); \(script)").layers[0].id
     }
 
-    @Test func `garbage collection cannot evict a layer that a pull copies from`() async throws {
+    @Test func `garbage collection cannot delete the stored files that a pull relies on`() async throws {
         let (holder, puller) = (try TestStore(), try TestStore())
         let chain = try holder.layer(Self.content)
         let old = chain.layers[0].id
         let new = try moved(chain, to: "e", in: holder)
         _ = try await transfer(old, from: holder.snapshots, to: puller.puller)
-        let refused = Counter()
         let tally = PullTally()
         var observer = tally.observer
         observer.deduplicated = { bytes in
             tally.observer.deduplicated(bytes)
-            do { try puller.snapshots.remove(old) } catch SnapshotError.layerInUse {
-                refused.value.add(1, ordering: .relaxed)
+            do {
+                try puller.snapshots.remove(old)
+                try puller.snapshots.collectFiles()
             } catch { Issue.record(error) }
         }
         try await puller.puller.pull(
             new, from: [memoryHolder(1, new, holder.snapshots)], observer: observer)
         #expect(tally.values.deduplicated == Self.contentBytes && tally.values.content == 0, "\(tally.values)")
-        #expect(refused.value.load(ordering: .relaxed) == 1)
-        #expect(puller.snapshots.contains(old))
-        // After the pull, the layer is no longer pinned.
-        try puller.snapshots.remove(old)
+        #expect(!puller.snapshots.contains(old))
+        try puller.snapshots.collectFiles()
         #expect(try puller.inspector.verify(new).isEmpty)
     }
 
@@ -81,7 +79,8 @@ internal import Transfer
         let puller = try TestStore()
         let chain = try holder.layer(Self.content)
         let other = try moved(chain, to: "e", in: holder)
-        let wanted = try moved(chain, to: "f", in: holder)
+        // Only a changed file needs the index.
+        let wanted = try moved(chain, to: "f", in: holder, then: "echo >> f/big")
         for layer in [chain.layers[0].id, other] {
             _ = try await transfer(layer, from: holder.snapshots, to: puller.puller)
         }
@@ -119,7 +118,7 @@ internal import Transfer
         let (puller, first, wanted) = try await twice(holder)
         try spoil(first, at: Self.lengthOffset, [1, 2, 0, 0], in: puller)
         let values = try await pull(wanted, to: puller, from: holder)
-        #expect(values.content == 0 && values.deduplicated == Self.contentBytes, "\(values)")
+        #expect((1...Int64(FastCDC.chunkBytesMax)).contains(values.content), "\(values)")
     }
 
     @Test func `an index record for a missing entry only causes its chunk to be transferred`() async throws {
@@ -127,7 +126,7 @@ internal import Transfer
         let (puller, first, wanted) = try await twice(holder)
         try spoil(first, at: Self.entryOffset, [0, 0, 0, 0x7F], in: puller)
         let values = try await pull(wanted, to: puller, from: holder)
-        #expect(values.content == Self.contentBytes && values.deduplicated == 0, "\(values)")
+        #expect(values.content == 3_000_001 && values.deduplicated == 40_000, "\(values)")
     }
 
     @Test(arguments: [1, 23, 8 + 24 + 1, 8 + 24 * 2 - 1])
@@ -144,7 +143,7 @@ internal import Transfer
         ChunkIndexFile.search(path, keys: keys) { _, _ in found += 1 }
         #expect(found == 0)
         let values = try await pull(wanted, to: puller, from: holder)
-        #expect(values.content == 0 && values.deduplicated == Self.contentBytes, "\(values)")
+        #expect((1...Int64(FastCDC.chunkBytesMax)).contains(values.content), "\(values)")
         try write(Array("OTHER...".utf8) + index.dropFirst(Self.headBytes), to: path)
         ChunkIndexFile.search(path, keys: keys) { _, _ in found += 1 }
         #expect(found == 0)

@@ -46,7 +46,7 @@ internal import Transfer
             mkdir(work.path + "/kept", 0o755)
             let base = try store.commit(work)
             _ = try store.prepare(over: LayerChain(base.map { [$0] } ?? []))
-            _ = try store.makeStaging()
+            _ = try StagedLayer(in: store)
             kill(getpid(), SIGKILL)
         }
         #expect(try MountTable.mounts(below: root).count == 1)
@@ -57,28 +57,6 @@ internal import Transfer
             output("ls \(root)/work \(root)/staging \(root)/trash | grep '^[0-9]'; ls \(root)/layers | wc -l") == "1\n")
         let kept = try store.list()
         #expect(try store.manifest(of: kept[0]).entries.map(\.displayPath) == ["/kept"])
-    }
-
-    @Test func `an unchanged directory is imported without reading a file`() throws {
-        let store = try TestStore()
-        let context = store.root + "/context"
-        shell(
-            "mkdir -p \(context)/sub; cd \(context); for i in 1 2 3 4 5; do echo $i > f$i; done; echo x > sub/y; ln -s f1 l"
-        )
-        let first = try store.snapshots.importDirectory(context)
-        #expect(first.filesRead == 6)
-        let again = try store.snapshots.importDirectory(context, previous: first.digests)
-        #expect(again.filesRead == 0 && again.layer == first.layer)
-        shell("cd \(context); echo new > t; mv t f2")
-        let changed = try store.snapshots.importDirectory(context, previous: again.digests)
-        #expect(changed.filesRead == 1 && changed.layer.id != first.layer.id)
-        // The layer still has the old file, because it links the inode rather than the name.
-        #expect(output("cat \(store.snapshots.contentPath(of: first.layer.id))/f2") == "2\n")
-        #expect(output("cat \(store.snapshots.contentPath(of: changed.layer.id))/f2") == "new\n")
-        let some = try store.snapshots.importDirectory(context, including: { path, _ in path != Array("sub".utf8) })
-        // Five files, the symbolic link and the root directory.
-        #expect(try store.snapshots.manifest(of: some.layer.id).entries.count == 7)
-        #expect(throws: SnapshotError.self) { try store.snapshots.importDirectory(context + "/none") }
     }
 
     @Test func `concurrent pulls of a layer transfer it once`() async throws {

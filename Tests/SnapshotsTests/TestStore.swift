@@ -19,9 +19,11 @@ final class TestStore: Sendable {
     let puller: LayerPuller
     private static let numbers = Atomic<Int>(0)
 
-    init(disk: DiskCalls = .system, transferLimits: TransferLimits = TransferLimits()) throws {
+    init(
+        disk: DiskCalls = .system, transferLimits: TransferLimits = TransferLimits(), mount: LayerMount = .metacopy
+    ) throws {
         root = Self.freshDirectory()
-        snapshots = try SnapshotStore(root: root + "/store", disk: disk)
+        snapshots = try SnapshotStore(root: root + "/store", disk: disk, mount: mount)
         puller = LayerPuller(into: snapshots, limits: transferLimits)
     }
 
@@ -49,6 +51,22 @@ final class TestStore: Sendable {
         return chain.appending(layer)
     }
 
+    /// Returns where the content of a layer's file is stored.
+    func stored(_ path: String, in layer: Digest) throws -> String {
+        try #require(try snapshots.storedPath(of: path, in: layer))
+    }
+
+    /// The number of files in the store.
+    var storedFiles: Int { output("find \(root)/store/files -type f").split(separator: "\n").count }
+
+    /// Runs a script in a layer's lower directory; `%PATH` is the stored content of a file, and `$layer` has the manifest.
+    func damage(_ layer: Digest, _ script: String) throws {
+        try snapshots.view(of: LayerChain([snapshots.descriptor(of: layer)])).release()
+        let lower = try #require(snapshots.lowerDirectories.existing(of: layer).first).path
+        let script = try script.replacing(/%([a-z][a-z0-9\/]+)/) { try stored(String($0.1), in: layer) }
+        shell("cd \(lower); layer=\(snapshots.path(of: layer)); \(script)")
+    }
+
     /// Describes a tree completely with find, getfattr and sha256sum.
     func dump(_ chain: LayerChain) throws -> String {
         let view = try snapshots.view(of: chain)
@@ -60,8 +78,12 @@ final class TestStore: Sendable {
     func scanned(_ chain: LayerChain) throws -> [LayerEntry] {
         let view = try snapshots.view(of: chain)
         defer { view.release() }
+        return try Self.scanned(view.path)
+    }
+
+    static func scanned(_ path: String) throws -> [LayerEntry] {
         var scanner = TreeScanner(form: .plain)
-        try scanner.scan(FileDescriptor.file(view.path, O_RDONLY | O_DIRECTORY))
+        try scanner.scan(FileDescriptor.file(path, O_RDONLY | O_DIRECTORY))
         var files: [[UInt8]: LayerEntry.Kind] = [:]
         for entry in scanner.entries { files[entry.path] = entry.kind }
         return scanner.entries.filter { !$0.path.isEmpty }.map { entry in

@@ -16,21 +16,21 @@ internal import Transfer
         let layer = chain.layers[0].id
         _ = try await transfer(layer, from: holder.snapshots, to: store.puller)
         #expect(try store.inspector.verify(layer).isEmpty)
-        shell(
+        try store.damage(
+            layer,
             """
-            cd \(store.snapshots.contentPath(of: layer)); t=$(stat -c %y d/big)
-            printf BAD | dd of=d/big bs=1 seek=1500000 conv=notrunc status=none; touch -d "$t" d/big
-            rm gone; chmod 600 mode; echo more > surplus; mkdir d/other; rm link; ln -s y link
+            printf BAD | dd of=%d/big bs=1 seek=1500000 conv=notrunc status=none
+            rm %gone; chmod 600 mode; echo more > surplus; mkdir d/other; rm link; ln -s y link
             """)
         let damages = try store.inspector.verify(layer)
         let found = Set(damages.map { "\(String(decoding: $0.path, as: UTF8.self)) \($0.kind)" })
         #expect(
             found.isSuperset(of: [
                 "d/big content", "gone missing", "mode metadata", "surplus unexpected", "d/other unexpected",
-                "link metadata",
+                "link type",
             ]), "\(found)")
         #expect(!found.contains { $0.hasPrefix("small") || $0.hasPrefix("null") })
-        try store.inspector.quarantineUnpinned(damages)
+        try store.inspector.quarantineNow(layer)
         #expect(!store.snapshots.contains(layer))
         let tally = PullTally()
         try await store.puller.pull(
@@ -40,26 +40,29 @@ internal import Transfer
         #expect(tally.values.content <= Int64(FastCDC.chunkBytesMax) + 2 && tally.values.resumed > 2_500_000)
     }
 
-    @Test func `a pinned layer cannot be quarantined offline or removed`() throws {
+    @Test func `a damaged file quarantines every layer that names it, and no other`() throws {
         let store = try TestStore()
-        let chain = try store.layer("echo 1 > a")
-        let layer = chain.layers[0].id
-        shell("echo 2 > \(store.snapshots.contentPath(of: layer))/a")
-        let view = try store.snapshots.view(of: chain)
-        #expect(throws: SnapshotError.self) { try store.inspector.quarantineUnpinned(store.inspector.verify(layer)) }
-        #expect(throws: SnapshotError.self) { try store.snapshots.remove(layer) }
-        view.release()
-        try store.snapshots.remove(layer)
-        #expect(!store.snapshots.contains(layer))
+        let layers = try ["echo 1 > one; echo 2 > two", "echo 1 > same", "echo 2 > other"].map {
+            try store.layer($0).layers[0].id
+        }
+        try store.damage(layers[0], "echo 3 > %one")
+        var announced: Set<Digest> = []
+        #expect(try Set(store.inspector.quarantineNow(layers[0]) { announced.insert($0) }) == Set(layers[...1]))
+        #expect(announced == Set(layers[...1]) && layers.map(store.snapshots.contains) == [false, false, true])
+        try store.snapshots.collectFiles()
+        for layer in [layers[2], try store.layer("echo 1 > again").layers[0].id] {
+            #expect(try store.inspector.verify(layer).isEmpty)
+        }
     }
 
-    @Test func `layers of another format are dropped once, at startup`() throws {
+    @Test(arguments: ["echo 2 > format", "rm salt"])
+    func `layers of another format, or without the names of their files, are dropped once`(change: String) throws {
         let store = try TestStore()
         let layer = try store.layer("echo 1 > a").layers[0].id
         #expect(try SnapshotStore(root: store.root + "/store").droppedLayers == 0)
-        shell("echo 1 > \(store.root)/store/format")
+        shell("cd \(store.root)/store; \(change)")
         let again = try SnapshotStore(root: store.root + "/store")
-        #expect(again.droppedLayers == 1 && !again.contains(layer))
+        #expect(again.droppedLayers == 1 && !again.contains(layer) && store.storedFiles == 0)
         #expect(try SnapshotStore(root: store.root + "/store").droppedLayers == 0)
     }
 }

@@ -4,21 +4,6 @@ internal import Snapshots
 internal import Testing
 
 extension FileOperationsTests {
-    /// GNU gzip 1.12 rejects a file with a second hard link; files that BuildKit v0.33 copies have one link.
-    @Test func `files copied from a build context are complete and have one hard link`() async throws {
-        let files = try Files()
-        defer { files.close() }
-        let made = try files.tree("for n in $(seq 300); do seq $n 9000 > f$n; done; ln f1 f300b")
-        let source = files.snapshots.contentPath(of: made.layers[0].id)
-        let context = LayerChain([try files.snapshots.importDirectory(source).layer])
-        let copied = try await files.run([Self.copy("/", "/") { $0.dirCopyContents = true }], [.scratch, context])
-        #expect(try files.look(copied, "cat f* | md5sum") == files.look(made, "cat f* | md5sum"))
-        let plain = try files.tree("mkdir d; echo text > d/f")
-        let inner = try files.snapshots.importDirectory(files.snapshots.contentPath(of: plain.layers[0].id) + "/d")
-        let one = try await files.run([Self.copy("/f", "/")], [.scratch, LayerChain([inner.layer])])
-        #expect(try files.look(one, "stat -c %h f") == "1\n")
-    }
-
     /// Files of 1.3 MB with different contents, so that a mixed-up digest is detected.
     private static let equalSizes = """
         mkdir a b; for f in a/f a/g b/f b/g b/h; do head -c 1300000 /dev/urandom > $f; done; ln a/g a/twin; ln -s a link
@@ -26,7 +11,7 @@ extension FileOperationsTests {
         """
 
     @Test(arguments: ["one copy", "through links", "copy over copy", "archive over copy", "file over copy"])
-    func `the manifest of a copy matches the files on disk`(kind: String) async throws {
+    func `the manifest of a copy has the content that was written last`(kind: String) async throws {
         let files = try Files()
         defer { files.close() }
         let written = made(Pb_FileAction()) {
@@ -46,6 +31,9 @@ extension FileOperationsTests {
         let result = try #require(try await files.run(actions, inputs))
         #expect(result.layers.count == 2)
         #expect(try LayerInspector(of: files.snapshots).verify(result.layers[1].id).isEmpty)
+        let (copy, source) = ["one copy": ("x/a/twin", "a/g"), "through links": ("x/g", "a/f")][kind] ?? ("x/f", "b/f")
+        let expected = kind == "file over copy" ? "head -c 1300000 /dev/zero | tr '\\0' '\\7'" : "cat \(source)"
+        #expect(try files.look(result, "cksum < \(copy)") == files.look(inputs[1], "\(expected) | cksum"))
     }
 
     @Test func `a copy keeps the digests of its source, so corruption remains detectable`()
@@ -54,8 +42,8 @@ extension FileOperationsTests {
         let files = try Files()
         defer { files.close() }
         let source = try files.tree(Self.equalSizes)
-        let stored = files.snapshots.contentPath(of: source.layers[0].id)
-        _ = try files.look(source, "printf damage | dd of='\(stored)/a/f' conv=notrunc status=none")
+        let stored = try #require(try files.snapshots.storedPath(of: "a/f", in: source.layers[0].id))
+        _ = try files.look(source, "printf damage | dd of='\(stored)' conv=notrunc status=none")
         let result = try #require(try await files.run([Self.copy("/a", "/x")], [.scratch, source]))
         #expect(try LayerInspector(of: files.snapshots).verify(result.layers[0].id).count == 1)
     }

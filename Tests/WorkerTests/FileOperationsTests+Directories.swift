@@ -99,25 +99,26 @@ extension FileOperationsTests {
         let files = try Files()
         defer { files.close() }
         let source = try files.tree(Self.mixed)
-        let view = try files.snapshots.view(of: source)
-        defer { view.release() }
         let work = try files.snapshots.prepare(over: .scratch)
         defer { files.snapshots.discard(work) }
-        let result = try FileActions(tree: RootedTree(work.path), quota: WriteQuota(nil)).copy(
-            Self.copy("/t", "/").copy, from: RootedTree(view.path), listing: files.snapshots.tree(of: source),
-            owner: nil, work.writes)
-        let paths = result?.copies.map { String(decoding: $0.target, as: UTF8.self) }
-        #expect(paths?.sorted() == ["late/e", "links/a", "marked/c", "top", "twin/a"])
+        var copied = CopiedContents()
+        try FileActions(tree: RootedTree(work.path), quota: WriteQuota(nil)).copy(
+            Self.copy("/t", "/").copy, from: files.snapshots.tree(of: source), in: files.snapshots, owner: nil,
+            before: .nothing, copied: &copied)
+        let paths = copied.files.keys.map { String(decoding: $0, as: UTF8.self) }
+        #expect(paths.sorted() == ["late/e", "links/a", "marked/c", "top", "twin/a"])
     }
 
-    @Test(arguments: ["rm d/f", "truncate -s 1 d/f", "rm d/f; mkdir d/f"])
-    func `a missing or truncated file in a copied directory is reported as damage`(damage: String) async throws {
+    @Test(arguments: ["rm $f", "truncate -s 1 $f", "rm $f; mkdir $f"])
+    func `a missing or truncated file that ADD reads is reported as damage`(damage: String) async throws {
         let files = try Files()
         defer { files.close() }
         let source = try files.tree("mkdir d; echo text > d/f")
-        _ = try files.look(source, "cd '\(files.snapshots.contentPath(of: source.layers[0].id))' && { \(damage); }")
+        let stored = try #require(try files.snapshots.storedPath(of: "d/f", in: source.layers[0].id))
+        _ = try files.look(source, "f=\(stored); \(damage)")
         do {
-            _ = try await files.run([Self.copy("/", "/x")], [.scratch, source])
+            _ = try await files.run(
+                [Self.copy("/d/f", "/x") { $0.attemptUnpackDockerCompatibility = true }], [.scratch, source])
             Issue.record("the copy succeeded")
         } catch SnapshotError.corruptLayer(let layer, _) {
             #expect(layer == source.layers[0].id)

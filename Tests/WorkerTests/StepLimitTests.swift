@@ -160,15 +160,14 @@ internal import Testing
         }
     }
 
-    @Test(arguments: ["/large", "/large.tar.gz"])
-    func `a file operation stops at the disk limit`(source: String) async throws {
+    @Test func `unpacking an archive stops at the disk limit`() async throws {
         try await StepFixture.with { fixture in
             let run = try await fixture.run(
                 "head -c 20000000 /dev/zero >/large; busybox tar cf - large | busybox gzip >/large.tar.gz")
             let input = try #require(run.results.first ?? nil)
             let action = made(Pb_FileAction()) { action in
                 action.input = -1
-                (action.copy.src, action.copy.dest, action.copy.mode) = (source, "/out", -1)
+                (action.copy.src, action.copy.dest, action.copy.mode) = ("/large.tar.gz", "/out", -1)
                 action.copy.attemptUnpackDockerCompatibility = true
             }
             await #expect(throws: OperationError.limitExceeded(.disk(Self.diskLimit), arguments: [], code: nil)) {

@@ -7,6 +7,7 @@ internal import OCI
 internal import Processes
 internal import Snapshots
 internal import Testing
+internal import Transfer
 
 @testable import Worker
 
@@ -70,10 +71,13 @@ internal import Testing
             let tree = try RootedTree(work.path)
             try tree.makeDirectories("/d/e", mode: 0o755, owner: nil)
             for number in 0..<20 { #expect(symlink(".", "\(work.path)/d/e/\(number)") == 0) }
+            let source = try fixture.snapshots.tree(
+                of: LayerChain([fixture.snapshots.importDirectory(work.path + "/d")]))
             try tree.makeDirectories("/copy", mode: 0o755, owner: nil)
             let quota = WriteQuota(StepDiskLimit(bytes: 10 * DiskUsageMeter.entryBytes))
             #expect(throws: SystemError.self) {
-                try TreeCopier(.init(), quota: quota).copyContents(of: work.path + "/d", into: work.path + "/copy")
+                var copier = TreeCopier(.init(), from: fixture.snapshots, to: tree, quota: quota)
+                try copier.copy(source.root, to: tree.resolve("/copy"), overwritesMetadata: true)
             }
             #expect(quota.exceededLimit != nil)
         }
@@ -107,7 +111,7 @@ internal import Testing
             try #require(try ChildProcess(["/bin/sh", "-c", script], directory: fixture.root).wait() == 0)
             func unpack(_ name: String, isUntrusted: Bool) throws -> Bool {
                 try ArchiveUnpacker(tree: tree, owner: nil, quota: quota, isUntrusted: isUntrusted)
-                    .unpack(tree, tree.resolve(name), into: "/to")
+                    .unpack(tree.open(name, O_RDONLY), named: name, into: "/to")
             }
             #expect(try unpack("small", isUntrusted: true))
             #expect(try unpack("large", isUntrusted: false))

@@ -118,18 +118,15 @@ extension DirectoryHandle {
     /// Applies the owner and the metadata of `entry` to an entry that the caller created or checked.
     ///
     /// The owner is set first, because changing it clears set-uid bits and capabilities. The time is set last. A file
-    /// passed as `open` is not looked up again, and keeps the owner and mode that it was `found` to have if they fit.
+    /// passed as `open` is not looked up again.
     func setMetadata(
-        _ name: String, of entry: Fsutil_Types_Stat, owner: (uid: uid_t, gid: gid_t), open: OpenFile? = nil,
-        found: Glibc.stat? = nil
+        _ name: String, of entry: Fsutil_Types_Stat, owner: (uid: uid_t, gid: gid_t), open: OpenFile? = nil
     ) throws(SystemError) {
         let mode = GoFileMode.toStat(entry.mode)
         var times = [timespec.omit, timespec(nanoseconds: entry.modTime)]
         if let open, entry.xattrs.isEmpty {
-            if found.map({ ($0.st_uid, $0.st_gid, $0.st_mode) == (owner.uid, owner.gid, mode) }) != true {
-                try check(fchown(open.descriptor.number, owner.uid, owner.gid), "chown", name)
-                try check(fchmod(open.descriptor.number, mode & 0o7777), "chmod", name)
-            }
+            try check(fchown(open.descriptor.number, owner.uid, owner.gid), "chown", name)
+            try check(fchmod(open.descriptor.number, mode & 0o7777), "chmod", name)
             return try check(futimens(open.descriptor.number, &times), "utimensat", name)
         }
         try check(fchownat(descriptor, name, owner.uid, owner.gid, AT_SYMLINK_NOFOLLOW), "chown", name)
@@ -152,7 +149,7 @@ extension DirectoryHandle {
 
     /// Sets extended attributes as far as the file system and the process's privileges allow.
     ///
-    /// Skips the names that overlayfs and the node interpret, because this tree may become a layer.
+    /// Skips the names that overlayfs and the node interpret.
     private func setExtendedAttributes(_ name: String, _ attributes: [String: [UInt8]]) {
         for (key, value) in attributes where !Self.reservedPrefixes.contains(where: key.hasPrefix) {
             try? ExtendedAttributes.set(key, to: value, at: processPath(name), shown: name)
@@ -178,14 +175,6 @@ extension DirectoryHandle {
         key != "security.capability" && !reservedPrefixes.contains(where: key.hasPrefix)
             && !labelPrefixes.contains(where: key.hasPrefix)
             && (!key.hasPrefix("system.") || key.hasPrefix("system.posix_acl_"))
-    }
-
-    func contextAttributes(_ name: String) -> [String: [UInt8]] {
-        extendedAttributes(name).filter { Self.isContextAttribute($0.key) }
-    }
-
-    func removeExtendedAttribute(_ key: String, of name: String) throws(SystemError) {
-        try ExtendedAttributes.remove(key, at: processPath(name), shown: SyncPath.join(path, name))
     }
 
     /// Removes an entry recursively.

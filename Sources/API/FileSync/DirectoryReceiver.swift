@@ -3,24 +3,9 @@ package import Interfaces
 internal import OCI
 package import Protos
 
-/// Receives a directory tree over the fsutil protocol and updates a local directory to match it.
-///
-/// Files are written under a temporary name and then renamed, so other hard links to an old file keep their content.
-/// The receiver never touches anything outside the root or follows a symbolic link, whatever the sender lists.
+/// Receives a directory tree over the fsutil protocol, into a local directory or a `DirectorySink`.
 package struct DirectoryReceiver: Sendable {
     package typealias Packet = Fsutil_Types_Packet
-
-    /// The method that decides whether an existing file is unchanged.
-    package enum Comparison: Sendable {
-        /// Compares type, mode, owner, size, modification time, device, link target and extended attributes.
-        case metadata
-        /// Also compares the content of some small files; a mismatch sets `isDifferentDirectory`.
-        case checkedMetadata
-        /// For a tree of unknown origin: compares the content of more files, including all with weak metadata.
-        case untrustedMetadata
-        /// Treats every file as changed.
-        case none
-    }
 
     /// The owner of the received entries.
     package enum Ownership: Sendable, Hashable {
@@ -29,103 +14,90 @@ package struct DirectoryReceiver: Sendable {
         case fixed(uid: UInt32, gid: UInt32)
     }
 
-    /// Statistics of one transfer.
-    package struct Outcome: Sendable, Hashable {
-        /// Entries created, replaced or removed.
-        package var entries = 0
-        /// Bytes of content received.
-        package var bytes: Int64 = 0
-        /// Entries in the sender's list.
-        package var listed = 0
-        /// Whether the old tree came from a different directory with equal metadata, and must be received again in
-        /// full.
-        package var isDifferentDirectory = false
-
-        package init() {}
-    }
-
+    /// Limits the entries of a tree, since each uses memory until the end.
+    private static let entriesMax: UInt32 = 10_000_000
+    /// Limits the files whose content is interleaved; senders read four at a time.
+    private static let filesAtOnceMax = 64
     /// Bytes of content between progress reports.
     private static let progressBytes: Int64 = 256 << 10
 
-    private let root: String
-    let comparison: Comparison
-    let isMerging: Bool
-    let isPrivate: Bool
-    let ownership: Ownership
-    let keeps: ListedFile.Check?
-    let findCheckout: EarlierCheckout.Search?
-    private let wanted: [String]?
+    private let makeTarget: @Sendable () throws -> any ReceiverTarget
 
-    /// Creates a receiver for `root`, an existing directory.
+    /// Creates a receiver that makes the existing directory `root` match the tree; `merging` keeps unlisted entries.
     ///
-    /// `merging` keeps unlisted entries and requests every file, as the `local` exporter does. If `wanted` has
-    /// patterns, only matching entries are created, and the full list is written to `.fsutil-metadata`. `isPrivate`
-    /// marks a node's copy of a context: nothing reads it until a run has succeeded, so new files need no temporary
-    /// name, and it gets only the extended attributes of a context. A file with unchanged metadata is requested too if
-    /// `keeps` rejects it. With `findCheckout`, no content is requested until the list has ended and that search has
-    /// returned.
-    package init(
-        root: String, comparison: Comparison = .metadata, merging: Bool = false, ownership: Ownership = .asSent,
-        wanted: [String]? = nil, isPrivate: Bool = false, keeps: ListedFile.Check? = nil,
-        findCheckout: EarlierCheckout.Search? = nil
-    ) {
-        self.root = root
-        self.wanted = wanted
-        self.keeps = keeps
-        self.findCheckout = findCheckout
-        self.comparison = comparison
-        isMerging = merging
-        self.isPrivate = isPrivate
-        self.ownership = ownership
+    /// It never touches anything outside the root or follows a symbolic link, whatever the sender lists. Every file is
+    /// requested, because with `SOURCE_DATE_EPOCH` all have the same time. After an error the directory holds a mix of
+    /// complete old and new files.
+    package init(root: String, merging: Bool = false, ownership: Ownership = .asSent) {
+        makeTarget = { ReceivedTree(root: try .openRoot(root), isMerging: merging, ownership: ownership) }
+    }
+
+    /// Creates a receiver for a build context.
+    ///
+    /// If `wanted` has patterns, `sink` gets only the matching entries, and the full list as `.fsutil-metadata`.
+    package init(into sink: any DirectorySink, wanted: [String]? = nil) {
+        makeTarget = { ReceivedList(sink: sink, filter: try wanted.map { try MetadataOnlyFilter(wanting: $0) }) }
     }
 
     /// Receives one tree, and calls `progress` with the bytes of content received so far.
-    ///
-    /// After an error the directory holds a mix of complete old and new files, which the next run repairs.
     package func run<Packets: AsyncSequence>(
         packets: Packets, send: (Packet) async throws -> Void, progress: (Int64) -> Void = { _ in }
-    ) async throws -> Outcome where Packets.Element == Packet {
+    ) async throws where Packets.Element == Packet {
         try await FileSyncError.reporting(to: send) { try await receive(packets, send, progress) }
     }
 
     private func receive<Packets: AsyncSequence>(
         _ packets: Packets, _ send: (Packet) async throws -> Void, _ progress: (Int64) -> Void
-    ) async throws -> Outcome where Packets.Element == Packet {
-        let tree = ReceivedTree(root: try DirectoryHandle.openRoot(root), options: self)
-        defer { tree.removeUnfinished() }
-        var list = try wanted.map { try MetadataOnlyFilter(wanting: $0) }
+    ) async throws where Packets.Element == Packet {
+        let target = try makeTarget()
+        defer { target.removeUnfinished() }
         var iterator = packets.makeAsyncIterator()
-        var isFinished = false
-        var reported: Int64 = 0
+        var (window, arriving) = (RequestWindow(), Set<UInt32>())
+        var (isListed, isFinished) = (false, false)
+        var (listed, bytes, reported) = (UInt32(0), Int64(0), Int64(0))
         while let packet = try await Self.next(&iterator, endsQuietly: isFinished) {
             switch packet.type {
+            case .packetStat where isListed: throw FileSyncError.protocolViolation("the list continues after its end")
             case .packetStat where packet.hasStat:
-                let id = try tree.nextID()
-                let digest = Digest(bytes: packet.data)
-                for entry in try list?.take(packet.stat) ?? [packet.stat] { try tree.add(entry, id, digest: digest) }
-            case .packetStat: try await tree.endList()
+                guard listed < Self.entriesMax else {
+                    throw FileSyncError.protocolViolation("more than \(Self.entriesMax) entries")
+                }
+                if try target.add(packet.stat, listed, digest: Digest(bytes: packet.data)) { window.enqueue(listed) }
+                listed += 1
+            case .packetStat:
+                isListed = true
+                try await target.endList()
             case .packetData:
-                try packet.data.withUnsafeBytes { try tree.receive($0, for: packet.id) }
-                if tree.outcome.bytes >= reported + Self.progressBytes || reported == 0 {
-                    reported = tree.outcome.bytes
+                guard window.isRequested(packet.id) else {
+                    throw FileSyncError.protocolViolation("content of file \(packet.id) was not requested")
+                }
+                guard !arriving.insert(packet.id).inserted || arriving.count <= Self.filesAtOnceMax else {
+                    throw FileSyncError.protocolViolation("content of more than \(Self.filesAtOnceMax) files at once")
+                }
+                try packet.data.withUnsafeBytes { try target.receive($0, for: packet.id) }
+                if packet.data.isEmpty {
+                    arriving.remove(packet.id)
+                    window.recordEnd(of: packet.id)
+                }
+                bytes += Int64(packet.data.count)
+                if bytes >= reported + Self.progressBytes || reported == 0 {
+                    reported = bytes
                     progress(reported)
                 }
             case .packetErr: throw FileSyncError.remote(packet.failureText)
-            case .packetFin where isFinished: return tree.outcome
+            case .packetFin where isFinished: return
             default:
                 throw FileSyncError.protocolViolation("a sender sent packet type \(packet.type.rawValue) too early")
             }
-            while let id = try tree.nextRequest() { try await send(.request(id)) }
-            if tree.isComplete, !isFinished {
-                if tree.outcome.bytes > reported { progress(tree.outcome.bytes) }
-                try tree.finish()
-                if let list { try tree.write(list) }
-                try await send(.finish)
-                isFinished = true
+            if isListed, window.isEmpty {
+                if bytes > reported { progress(bytes) }
+                for id in try await target.finish() { window.enqueue(id) }
+                isFinished = window.isEmpty
+                if isFinished { try await send(.finish) }
             }
+            while let id = window.next() { try await send(.request(id)) }
         }
-        guard tree.isComplete else { throw FileSyncError.endedEarly }
-        return tree.outcome
+        guard isFinished else { throw FileSyncError.endedEarly }
     }
 
     /// Returns the next packet.
@@ -143,6 +115,19 @@ package struct DirectoryReceiver: Sendable {
     }
 }
 
+/// Where a `DirectoryReceiver` puts a tree; the id of an entry is its position in the sender's list.
+protocol ReceiverTarget: AnyObject {
+    /// Takes the next entry, and returns whether to request its content now.
+    func add(_ entry: Fsutil_Types_Stat, _ id: UInt32, digest: Digest?) throws -> Bool
+    func endList() async throws
+    /// Takes a chunk of a requested file; an empty chunk ends the file.
+    func receive(_ bytes: UnsafeRawBufferPointer, for id: UInt32) throws
+    /// Completes the tree once all requested files have arrived, or else returns more files to request.
+    func finish() async throws -> [UInt32]
+    /// Removes files whose content is incomplete.
+    func removeUnfinished()
+}
+
 /// Paces a receiver's file requests so that sending one never blocks.
 ///
 /// fsutil's sender stops reading requests while its responses go unread, so a receiver that blocked on a request would
@@ -158,6 +143,8 @@ struct RequestWindow {
     private var requested: Set<UInt32> = []
     /// A full window reopens when it is half empty, so that requests are sent in batches.
     private var isFull = false
+
+    var isEmpty: Bool { wanted.isEmpty && requested.isEmpty }
 
     mutating func enqueue(_ id: UInt32) { wanted.append(id) }
 

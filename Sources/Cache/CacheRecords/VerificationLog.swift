@@ -51,17 +51,6 @@ package struct VerificationLog: Sendable {
         try digests("SELECT DISTINCT layer FROM unverified_reads")
     }
 
-    /// Returns the unverified inputs of the steps that created `layer`: steps whose results contain it and that did not
-    /// read it.
-    package func sources(of layer: Digest) throws(RecordStoreError) -> [Digest] {
-        try digests(
-            """
-            SELECT DISTINCT layer FROM unverified_reads
-            WHERE key IN (SELECT key FROM record_layers WHERE layer = ?1)
-            AND key NOT IN (SELECT key FROM unverified_reads WHERE layer = ?1)
-            """, [.blob(layer.bytes)])
-    }
-
     // MARK: Verifications
 
     /// Records that layers or blobs were intact at `time` (Unix seconds), which clears their reads up to `lastRead`.

@@ -63,6 +63,15 @@ package struct GCPlan: Sendable {
         self.now = now
     }
 
+    /// The indices of the report's entries, least recently used first; those that are in use come last.
+    package var evictionOrder: [Int] {
+        let (kept, order) = (
+            graph.withAncestors(of: records.indices.filter { records[$0].isInUse }),
+            records.indices.sorted(by: isEvictedBefore)
+        )
+        return order.filter { !kept.contains($0) } + order.filter(kept.contains)
+    }
+
     /// Adds evictions until the policy is satisfied.
     ///
     /// - Throws: `FilterError` if one of its filters is invalid.

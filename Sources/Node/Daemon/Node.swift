@@ -99,8 +99,7 @@ package final class Node: Sendable {
             dialer: cluster, counters: counters, logger: logger)
         let disk = GarbageCollector(
             settings.disk, at: stores.root, logger: logger, meters: counters.meters, scopes: scopes,
-            layers: StoredLayerSpace(stores: stores, records: records, users: resultUsers)
-        ) { FileSystem.space(at: stores.root) }
+            layerBytes: { stores.snapshots.totals.bytes }, disk: { FileSystem.space(at: stores.root) })
         let integrity = try StoreIntegrity(
             stores: stores, records: records, dialer: cluster, jobs: jobs, logger: logger)
         let leases = LeaseRenewal(dialer: cluster, interval: settings.process.leaseRenewalInterval, logger: logger)
@@ -137,8 +136,7 @@ package final class Node: Sendable {
         let contexts = try LocalSources(
             root: stores.root + "/contexts", snapshots: snapshots,
             cluster: .init(
-                replicator: contextReplicator, usesReplicas: settings.cluster.replicatesContexts,
-                recycle: { await disk.recycle($0) }),
+                replicator: contextReplicator, usesReplicas: settings.cluster.replicatesContexts),
             integrity: integrity, scopes: scopes)
         let exports = PeerExportService(
             runner: ExportRunner(
@@ -224,7 +222,7 @@ package final class Node: Sendable {
             settings: settings, stores: stores, peers: peers, builds: builds, executor: executor, steps: steps,
             health: health, disk: disk, counters: counters, drain: drain)
         let dashboard = DashboardService(node: status, builds: shownBuilds, dialer: cluster, shares: shares, jobs: jobs)
-        let doctor = Doctor(settings, peers: peers, health: health, steps: steps)
+        let doctor = Doctor(settings, peers: peers, health: health, steps: steps, snapshots: snapshots)
         let activities = ActivityService(executor.activities, dialer: cluster)
         let recordServer = RecordServer(records: records) { slots.current }
 
@@ -234,7 +232,6 @@ package final class Node: Sendable {
             ShutdownAction { registry.shutdown() },
             BackgroundTask { snapshots.backgroundRemover.begin() },
             ShutdownAction { snapshots.backgroundRemover.finish() },
-            ShutdownAction { snapshots.waitForBackgroundCopies() },
             ShutdownAction { steps.shutdown() },
             ShutdownAction { await peers.links.stop() },
 

@@ -212,7 +212,7 @@ struct MountSnapshotter: Sendable {
         var replica = applied.replica
         replica.sources = state.sources
         let layer = try snapshots.store(
-            replica, from: previous.map { [$0.layer.id] } ?? [], and: scans, isStopped: isStopped)
+            replica, from: scans, isStopped: isStopped)
         guard held.hold([layer.id]) else { throw SnapshotError.unknownLayer(layer.id) }
         return TrackedMount.Snapshot(layer: layer, vector: replica.vector)
     }
@@ -304,7 +304,7 @@ struct MountSnapshotter: Sendable {
             held.release()
             if let stored, stored != mount.state.snapshot?.layer.id { layers.discard(stored) }
         }
-        let previous = mount.snapshot(pinnedIn: held)
+        _ = mount.snapshot(pinnedIn: held)
         let (old, merged, missing) = try await BlockingThread.run {
             var merged = own.merging(other.replica)
             if let winner {
@@ -325,10 +325,10 @@ struct MountSnapshotter: Sendable {
         let bytes = 2 * missing.values.reduce(0, +)
         await disk.reclaimSpace(for: bytes)
         try checkSpace(for: bytes)
-        let fetched = missing.isEmpty ? [] : [try await other.fetch { missing[$1] != nil }]
+        if !missing.isEmpty { _ = try await other.fetch { missing[$1] != nil } }
         let layer = try await BlockingThread.runCancellable { isStopped in
             try snapshots.store(
-                merged, from: (previous.map { [$0.layer.id] } ?? []) + fetched, and: [], isStopped: isStopped)
+                merged, from: [], isStopped: isStopped)
         }
         stored = layer.id
         guard held.hold([layer.id]) else { throw SnapshotError.unknownLayer(layer.id) }
@@ -348,9 +348,9 @@ struct MountSnapshotter: Sendable {
         }
     }
 
-    /// Whether a local layer differs from its manifest; reads the whole layer.
+    /// Whether a local layer differs from its manifest; it is then quarantined, so that no later one shares the damage.
     func isDamaged(_ layer: Digest) async -> Bool {
-        (try? await BlockingThread.run { try LayerInspector(of: snapshots).verify(layer).isEmpty }) != true
+        (try? await fetcher.integrity.verify([layer])) != true
     }
 
     private func load(_ snapshot: TrackedMount.Snapshot?) throws -> MountReplica {

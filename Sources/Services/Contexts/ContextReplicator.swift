@@ -108,23 +108,19 @@ package final class ContextReplicator: NodeComponent {
         }
     }
 
-    /// Fills the empty directory `path` from a replica, if some node has one.
+    /// Fetches the replica of a directory, if some node has one, and pins it.
     ///
     /// `progress` shows the wait. Returns the replica's layer, or nil.
     @discardableResult
     func restore(
-        _ directory: Digest, into path: String, _ progress: @escaping OperationContext.Progress
+        _ directory: Digest, held: LayerPins, _ progress: @escaping OperationContext.Progress
     ) async -> Digest? {
         guard let (layer, holder) = await find(directory) else { return nil }
-        let held = LayerPins(snapshots)
-        defer { held.release() }
         let reason = "fetching the build context from its replica on \(dialer.name(of: holder))"
         do {
             try await WaitNotice.during(reason, progress) { _ in
                 try await fetch(layer, from: holder, in: held, timeout: Self.restoreTimeout)
             }
-            // A running step may have mounted the layer, and would see new hard links.
-            try await BlockingThread.run { [snapshots] in try snapshots.copy(layer.id, into: path) }
             return layer.id
         } catch {
             // The client will send everything.
@@ -202,10 +198,9 @@ package final class ContextReplicator: NodeComponent {
 
     // MARK: The last sync of a source
 
-    /// Returns the manifest of the source's last sync at any node, which may be the `known` one; nil if it is unknown.
-    func lastSync(of source: Digest, known: LayerManifest) async -> LayerManifest? {
+    /// Returns the manifest of the source's last sync at any node; nil if it is unknown.
+    func lastSync(of source: Digest) async -> LayerManifest? {
         guard let (layer, holder) = try? await exchangeSync(nil, of: source) else { return nil }
-        if layer.id == known.id { return known }
         if snapshots.contains(layer.id) || holder == dialer.selfID {
             return try? await BlockingThread.runPooled { [snapshots] in try snapshots.manifest(of: layer.id) }
         }
@@ -214,10 +209,16 @@ package final class ContextReplicator: NodeComponent {
         }
     }
 
-    /// Reports a sync in the background.
-    func recordSync(_ layer: LayerDescriptor, of source: Digest) {
-        guard owner(of: source) != dialer.selfID else { return record((layer, dialer.selfID), of: source) }
-        jobs.start(for: .current) { [self] in _ = try? await exchangeSync(layer, of: source) }
+    /// Reports a sync in the background, and then calls `done`.
+    func recordSync(_ layer: LayerDescriptor, of source: Digest, done: @escaping @Sendable () -> Void) {
+        guard owner(of: source) != dialer.selfID else {
+            record((layer, dialer.selfID), of: source)
+            return done()
+        }
+        jobs.start(for: .current) { [self] in
+            _ = try? await exchangeSync(layer, of: source)
+            done()
+        }
     }
 
     private func owner(of source: Digest) -> PeerID {

@@ -1,6 +1,6 @@
 package import ClusterModel
 internal import LLB
-package import OCI
+internal import OCI
 
 extension Solver {
     /// Returns the segment of the vertex's primary input, if the vertex is that input's only consumer.
@@ -66,11 +66,6 @@ extension Solver {
             current = primary
         }
         return nil
-    }
-
-    /// Whether the layer is part of the result of any vertex of a running build.
-    package func hasResult(with layer: Digest) -> Bool {
-        live.values.contains { $0.result?.outputs.layers.contains { $0.id == layer } == true }
     }
 
     /// The results that must be kept: inputs of wanted, unfinished vertices, the ends of graphs, and results delivered

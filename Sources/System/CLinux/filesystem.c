@@ -44,3 +44,7 @@ ssize_t linux_copy_file_range(int from, off_t *from_offset, int to, off_t *to_of
 }
 
 int linux_clone_file(int from, int to) { return ioctl(to, FICLONE, from); }
+
+int linux_rename_exclusive(int from, const char *from_path, int to, const char *to_path) {
+    return (int)syscall(SYS_renameat2, from, from_path, to, to_path, RENAME_NOREPLACE);
+}

@@ -19,11 +19,16 @@ enum { detach = 2, no_follow = 8 };
 
 // `volatile`: the upper directory is thrown away after a crash and made durable by the commit itself, so that neither
 // fsync inside a step nor the unmount have to write back the whole file system.
-// `redirect_dir=nofollow`: neither makes nor follows redirects, so that no layer's attribute can point elsewhere.
-static const char *const settings[][2] = {
-    {"index", "off"}, {"metacopy", "off"}, {"redirect_dir", "nofollow"}, {"xino", "off"}, {"nfs_export", "off"},
+// Each setting has its value without and with `has_metacopy`. The kernel has no metacopy without redirects of directories.
+static const char *const settings[][3] = {
+    {"index", "off", "off"}, {"metacopy", "off", "on"}, {"redirect_dir", "nofollow", "on"}, {"xino", "off", "off"},
+    {"nfs_export", "off", "off"},
 };
 enum { settings_count = sizeof settings / sizeof settings[0] };
+
+static const char *value_of(const struct linux_overlay *overlay, int setting) {
+    return settings[setting][overlay->has_metacopy ? 2 : 1];
+}
 
 static int fs_config(int context, unsigned command, const char *key, const char *value) {
     return (int)syscall(SYS_fsconfig, context, command, key, value, 0);
@@ -52,7 +57,7 @@ static int mount_by_parameters(const struct linux_overlay *overlay, const char *
     }
     // A setting that this kernel was built without is off anyway.
     for (int index = 0; index < settings_count && !error; index++)
-        if (fs_config(context, FSCONFIG_SET_STRING, settings[index][0], settings[index][1]) && errno != EINVAL)
+        if (fs_config(context, FSCONFIG_SET_STRING, settings[index][0], value_of(overlay, index)) && errno != EINVAL)
             error = errno;
     if (!error) {
         *stage = "fsconfig(create)";
@@ -104,7 +109,7 @@ static int mount_by_links(const struct linux_overlay *overlay, const char **stag
     size_t plain = used;
     for (int index = 0; index < settings_count && used < sizeof options; index++)
         used += (size_t)snprintf(
-            options + used, sizeof options - used, ",%s=%s", settings[index][0], settings[index][1]);
+            options + used, sizeof options - used, ",%s=%s", settings[index][0], value_of(overlay, index));
     if (used >= sizeof options) options[plain] = 0;
     if (!error) {
         snprintf(target, sizeof target, "../../../%s", overlay->target);

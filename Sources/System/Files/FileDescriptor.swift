@@ -94,6 +94,17 @@ package final class FileDescriptor: Sendable {
         return buffer[..<length].map { UInt8(bitPattern: $0) }
     }
 
+    /// Moves the trusted `path` below this directory to `name` in `target`; returns false if that name exists.
+    package func move(
+        _ path: UnsafePointer<CChar>, to name: UnsafePointer<CChar>, in target: FileDescriptor,
+        shown: @autoclosure () -> String
+    ) throws(SystemError) -> Bool {
+        guard linux_rename_exclusive(number, path, target.number, name) != 0 else { return true }
+        let code = errno
+        guard code == EEXIST else { throw SystemError("rename", shown(), code: code) }
+        return false
+    }
+
     /// Waits until the descriptor is readable or at end of file; returns false if the timeout expires first.
     package func isReadable(withinMilliseconds timeout: Int32 = 0) -> Bool {
         var request = pollfd(fd: number, events: Int16(POLLIN), revents: 0)

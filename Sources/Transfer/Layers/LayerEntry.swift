@@ -88,3 +88,21 @@ package struct ExtendedAttribute: Sendable, Hashable, Comparable {
         left.name.lexicographicallyPrecedes(right.name)
     }
 }
+
+extension [LayerEntry] {
+    /// Sorts the entries by path, and turns the later files of an inode into hard links to its first.
+    ///
+    /// `inodes` has a value for the path of each file that may have hard links.
+    package mutating func linkFiles<Inode: Hashable>(by inodes: [[UInt8]: Inode]) {
+        sort { $0.path.lexicographicallyPrecedes($1.path) }
+        var firstPaths: [Inode: [UInt8]] = [:]
+        for index in indices where !inodes.isEmpty {
+            guard let inode = inodes[self[index].path] else { continue }
+            if let first = firstPaths[inode] {
+                self[index].kind = .hardlink(target: first)
+            } else {
+                firstPaths[inode] = self[index].path
+            }
+        }
+    }
+}

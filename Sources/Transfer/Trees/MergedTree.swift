@@ -39,6 +39,12 @@ package struct MergedTree: Sendable {
         /// The layer that contains `entry`; nil for a root that no layer lists.
         package var layer: Digest? { source?.manifest.id }
 
+        /// The identity of a regular file; nil for other types.
+        package var inode: Inode? {
+            guard case .file = kind, let layer else { return nil }
+            return Inode(layer: layer, path: entry.linkTarget ?? path)
+        }
+
         package var isDirectory: Bool { directory >= 0 }
 
         /// The children, sorted bytewise by name; empty unless this is a directory.
@@ -89,6 +95,12 @@ package struct MergedTree: Sendable {
             guard low < children.endIndex, children[low].path[nameStart...].elementsEqual(name) else { return nil }
             return resolving(children[low])
         }
+    }
+
+    /// The identity of a regular file, which its hard links share.
+    package struct Inode: Sendable, Hashable {
+        fileprivate let layer: Digest
+        fileprivate let path: [UInt8]
     }
 
     package struct Child: Sendable {

@@ -1,24 +1,8 @@
-package import OCI
-
 /// The layer that turns one tree into another.
 package struct TreeDiff: Sendable {
-    /// The source of a file's content.
-    package struct Origin: Sendable, Hashable {
-        package let layer: Digest
-        /// The path in that layer.
-        package let path: [UInt8]
-
-        package init(layer: Digest, path: [UInt8]) {
-            self.layer = layer
-            self.path = path
-        }
-    }
-
     package private(set) var entries: [LayerEntry] = []
-    /// The origin of each file in `entries`, by path.
-    package private(set) var origins: [[UInt8]: Origin] = [:]
-    /// The first path of each hard link group in the diff.
-    private var firstPaths: [Origin: [UInt8]] = [:]
+    /// The inode of each file of `entries` in the upper tree, by path.
+    private var inodes: [[UInt8]: MergedTree.Inode] = [:]
 
     /// Compares two trees.
     ///
@@ -27,7 +11,7 @@ package struct TreeDiff: Sendable {
         compareChildren(lower.root, upper.root, at: [])
         let (old, new) = (lower.root.entry, upper.root.entry)
         if Self.metadata(old) != Self.metadata(new) { entries.append(new.at([])) }
-        linkTogether()
+        entries.linkFiles(by: inodes)
     }
 
     private mutating func compareChildren(_ lower: MergedTree.Node?, _ upper: MergedTree.Node, at path: [UInt8]) {
@@ -66,26 +50,8 @@ package struct TreeDiff: Sendable {
         }
         var entry = upper.entry.at(path)
         entry.kind = upper.kind
-        if case .file = upper.kind, let layer = upper.layer {
-            var source = upper.entry.path
-            if case .hardlink(let target) = upper.entry.kind { source = target }
-            origins[path] = Origin(layer: layer, path: source)
-        }
+        inodes[path] = upper.inode
         entries.append(entry)
-    }
-
-    /// Turns files that share an inode in the upper tree into hard links in the diff.
-    private mutating func linkTogether() {
-        entries.sort { $0.path.lexicographicallyPrecedes($1.path) }
-        for index in entries.indices {
-            guard let origin = origins[entries[index].path] else { continue }
-            if let first = firstPaths[origin] {
-                entries[index].kind = .hardlink(target: first)
-                origins[entries[index].path] = nil
-            } else {
-                firstPaths[origin] = entries[index].path
-            }
-        }
     }
 
     private static func join(_ path: [UInt8], _ name: [UInt8]) -> [UInt8] {

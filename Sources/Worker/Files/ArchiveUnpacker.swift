@@ -21,18 +21,17 @@ struct ArchiveUnpacker {
     private static let signatureBytes = 6
 
     /// Unpacks the file into the directory `target`; returns false without changes if it is not an archive.
-    func unpack(_ source: RootedTree, _ location: RootedTree.Location, into target: String) throws -> Bool {
-        let file = try source.open(location, O_RDONLY | O_NONBLOCK)
+    func unpack(_ file: FileDescriptor, named name: String, into target: String) throws -> Bool {
         var head = [UInt8](repeating: 0, count: Self.signatureBytes)
         let count = pread(file.number, &head, head.count, 0)
         do {
             switch ArchiveCompression(startOf: head.prefix(max(0, count))) {
-            case .gzip, .zstd, nil: return try extract(OpenFile(file, path: location.text), .detected, into: target)
-            case .bzip2: return try extract(file, by: "bzip2", location.text, into: target)
-            case .xz: return try extract(file, by: "xz", location.text, into: target)
+            case .gzip, .zstd, nil: return try extract(OpenFile(file, path: name), .detected, into: target)
+            case .bzip2: return try extract(file, by: "bzip2", name, into: target)
+            case .xz: return try extract(file, by: "xz", name, into: target)
             }
         } catch let error as ArchiveError {
-            throw OperationError.invalid(error.text(for: location.text))
+            throw OperationError.invalid(error.text(for: name))
         }
     }
 

@@ -71,46 +71,54 @@ struct FileActions {
         }
     }
 
-    /// Copies files; returns the regular files created, or nil if an archive was unpacked, whose files are not tracked.
-    ///
-    /// With `listing`, the tree of `source`, new directories may be left empty for the commit to fill.
+    /// What may happen to a snapshot between a copy and its commit.
+    enum Sequel {
+        case nothing
+        /// Further actions, which write no file content.
+        case otherEntries
+        case anything
+    }
+
+    /// Copies files from pinned layers, and leaves as much to the commit as `sequel` allows, which it adds to `copied`.
     func copy(
-        _ action: Pb_FileActionCopy, from source: RootedTree, listing: MergedTree?, owner: Owner?,
-        _ writes: PendingWrites
-    ) throws -> (copies: [CopiedContents.Copy], deferred: DirectoryCopyPlan?)? {
+        _ action: Pb_FileActionCopy, from source: MergedTree, in snapshots: SnapshotStore, owner: Owner?,
+        before sequel: Sequel, copied: inout CopiedContents
+    ) throws {
         let paths = action.allowWildcard ? try source.expand(action.src) : [action.src]
         if paths.isEmpty {
             guard action.allowEmptyWildcard else { throw OperationError.notFound(path: action.src) }
-            return ([], nil)
+            return
         }
-        var copier = TreeCopier(try options(action, owner), writes: writes, quota: quota)
-        var hasUnpacked = false
+        // An archive could overwrite a placeholder.
+        let writesContent = sequel == .anything || (action.attemptUnpackDockerCompatibility && paths.count > 1)
+        var copier = TreeCopier(
+            try options(action, owner), from: snapshots, to: tree, placeholders: writesContent ? nil : copied,
+            quota: quota)
+        defer { if !writesContent { copied = copier.copied } }
         var made: [RootedTree.Location] = []
         for path in paths {
-            let location = try source.resolve(path, followsLast: action.followSymlink)
-            guard location.exists, let status = source.status(location) else {
+            guard let node = try source.find(path, followsLast: action.followSymlink) else {
                 throw OperationError.notFound(path: path)
             }
             // Required paths are relative to the source root, whichever part is copied (BuildKit's `COPY --parents`).
-            for required in action.requiredPaths where try source.resolve(required).exists == false {
+            for required in action.requiredPaths where try source.find(required) == nil {
                 throw OperationError.notFound(path: required.hasPrefix("/") ? required : "/\(required)")
             }
-            if action.attemptUnpackDockerCompatibility, status.isRegularFile,
-                try ArchiveUnpacker(tree: tree, owner: owner, quota: quota).unpack(source, location, into: action.dest)
+            if action.attemptUnpackDockerCompatibility, let file = try snapshots.open(node),
+                try ArchiveUnpacker(tree: tree, owner: owner, quota: quota).unpack(
+                    file, named: node.entry.displayPath, into: action.dest)
             {
-                hasUnpacked = true
                 continue
             }
-            let isDirectory = status.isDirectory
+            let isDirectory = node.isDirectory
             let target = try prepareTarget(action, name: path, isDirectory: isDirectory, owner: owner, made: &made)
             // Several sources may share target directories.
             try copier.copy(
-                source, location, to: tree, target, overwritesMetadata: false,
-                listing: paths.count == 1 ? listing : nil)
+                node, to: target, overwritesMetadata: false,
+                listing: paths.count == 1 && sequel == .nothing ? source : nil)
         }
         // Set the times again, because copying into the directories changed them.
         if let time = Self.time(action.timestamp) { try tree.setTimes(of: made, to: time) }
-        return hasUnpacked ? nil : (copier.copies, copier.deferred)
     }
 
     /// Returns the destination of one source, and creates its parent directories.

@@ -25,13 +25,16 @@ final class FileOperationRun {
     private var results: [Result] = []
     private var uses: [Int]
     private var open: [ActiveSnapshot] = []
-    /// The known file contents of each open snapshot; an action drops the entry unless it keeps it accurate.
+    /// What the commit has to add to each open snapshot.
     private var copied: [ObjectIdentifier: CopiedContents] = [:]
-    /// The source layers of deferred copies.
+    /// The source layers of copies.
     private var pinned: [Digest] = []
     /// The index of the running action; `current` is the snapshot that it modifies.
     private(set) var position = 0
     private var current: ActiveSnapshot?
+
+    /// The index of the last action that may write the content of a file; -1 if there is none.
+    private let lastWriter: Int
 
     private static let outputsMax = 1024
 
@@ -41,6 +44,10 @@ final class FileOperationRun {
         self.inputs = inputs
         self.snapshots = snapshots
         self.quota = quota
+        lastWriter =
+            op.actions.lastIndex {
+                if case .mkfile = $0.action { true } else { $0.copy.attemptUnpackDockerCompatibility }
+            } ?? -1
         uses = Array(repeating: 0, count: op.actions.count)
         for (number, action) in op.actions.enumerated() {
             for index in Self.references(action) {
@@ -112,7 +119,6 @@ final class FileOperationRun {
 
     private func perform(_ action: Pb_FileAction, in work: ActiveSnapshot) throws {
         let tree = FileActions(tree: try RootedTree(work.path), quota: quota)
-        var contents = copied.removeValue(forKey: ObjectIdentifier(work)) ?? CopiedContents()
         switch action.action {
         case .mkfile(let file): try tree.makeFile(file, owner: try owner(file.owner))
         case .mkdir(let directory): try tree.makeDirectory(directory, owner: try owner(directory.owner))
@@ -120,31 +126,20 @@ final class FileOperationRun {
         case .rm(let removal): try tree.remove(removal)
         case .copy(let copy):
             let owner = try owner(copy.owner)
-            let view = try snapshots.view(of: try chain(action.secondaryInput))
-            defer { view.release() }
-            // Only an output is committed before another action can see it.
-            let listing = action.output >= 0 ? try snapshots.tree(of: view.chain) : nil
-            let source = try RootedTree(view.path)
-            guard let made = try tree.copy(copy, from: source, listing: listing, owner: owner, work.writes) else {
-                return
-            }
-            try contents.add(made.copies, from: view.chain, in: snapshots)
-            contents.deferred = try made.deferred.map { try deferredCopy($0, from: view.chain) }
-            copied[ObjectIdentifier(work)] = contents
+            let (source, sequel) = (try chain(action.secondaryInput), sequel)
+            try snapshots.pin(source.layers.map(\.id))
+            pinned += source.layers.map(\.id)
+            try tree.copy(
+                copy, from: snapshots.tree(of: source), in: snapshots, owner: owner, before: sequel,
+                copied: &copied[ObjectIdentifier(work), default: CopiedContents()])
         case nil: throw OperationError.unsupported("this version does not support the type of a file action")
         }
     }
 
-    /// Prepares the part of a copy that the commit performs, and pins its source until `release`.
-    private func deferredCopy(
-        _ plan: DirectoryCopyPlan, from source: LayerChain
-    ) throws -> DirectoryCopy {
-        let layers = source.layers.map(\.id)
-        try snapshots.pin(layers)
-        pinned += layers
-        return DirectoryCopy(plan, in: snapshots, fitsQuota: quota.hasRoom(for: plan.cost)) { [quota] bytes in
-            (try? quota.charge(bytes, for: "")) != nil
-        }
+    private var sequel: FileActions.Sequel {
+        // Only an output is committed before another action can see it.
+        guard op.actions[position].output < 0 else { return .nothing }
+        return position < lastWriter ? .anything : .otherEntries
     }
 
     /// Returns a mounted snapshot that an action may modify.

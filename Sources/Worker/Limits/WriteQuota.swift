@@ -23,8 +23,6 @@ final class WriteQuota: Sendable {
 
     func checkCancellation() throws { if isCancelled.load(ordering: .relaxed) { throw CancellationError() } }
 
-    func hasRoom(for count: Int64) -> Bool { limit.map { bytes.load(ordering: .relaxed) <= $0.bytes - count } ?? true }
-
     /// Counts `count` bytes before they are written to `path`.
     ///
     /// - Throws: `EDQUOT` if they exceed the limit.

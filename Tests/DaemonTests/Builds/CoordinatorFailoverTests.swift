@@ -109,21 +109,19 @@ struct CoordinatorFailoverTests {
         try await TestCluster.with(3) { cluster in
             let coordinator = cluster.nodes[0]
             let directory = Digest.of([1])
-            let layer = try coordinator.root.stores.snapshots.importDirectory(cluster.context).layer
+            let layer = try coordinator.root.stores.snapshots.importDirectory(cluster.context)
             await coordinator.contextReplicator.replicate(layer, of: directory)
             try await TestCluster.wait("another node has a copy") {
                 cluster.nodes[1...].contains { $0.contextReplicator.replica(of: directory) != nil }
             }
             await coordinator.peers.links.stop()
-            for (number, node) in cluster.nodes[1...].enumerated() {
-                let path = "\(cluster.root)/brought\(number)"
-                try FileManager.default.createDirectory(atPath: path, withIntermediateDirectories: true)
-                await node.contextReplicator.restore(directory, into: path) { _ in }
-                #expect(FileManager.default.contentsEqual(atPath: path, andPath: cluster.context))
+            for node in cluster.nodes[1...] {
+                let held = LayerPins(node.root.stores.snapshots)
+                defer { held.release() }
+                #expect(await node.contextReplicator.restore(directory, held: held) { _ in } == layer.id)
+                #expect(node.root.stores.snapshots.isPinned(layer.id))
                 // No node has a replica of another directory.
-                try FileManager.default.createDirectory(atPath: path + "-other", withIntermediateDirectories: true)
-                await node.contextReplicator.restore(Digest.of([2]), into: path + "-other") { _ in }
-                #expect(try FileManager.default.contentsOfDirectory(atPath: path + "-other").isEmpty)
+                #expect(await node.contextReplicator.restore(Digest.of([2]), held: held) { _ in } == nil)
             }
         }
     }

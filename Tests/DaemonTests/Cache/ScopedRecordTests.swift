@@ -262,7 +262,7 @@ import Testing
                 let directory = "\(cluster.root)/result\(layers.count)"
                 try FileManager.default.createDirectory(atPath: directory, withIntermediateDirectories: true)
                 try Data(directory.utf8).write(to: URL(fileURLWithPath: directory + "/o"))
-                var layer = try node.stores.snapshots.importDirectory(directory).layer
+                var layer = try node.stores.snapshots.importDirectory(directory)
                 layers.append(layer.id)
                 layer.created = Int64(layers.count)
                 var record = CacheRecord(

@@ -20,7 +20,7 @@ internal import Testing
         }
         try await TestCluster.with(3, change: change) { cluster in
             let (coordinator, far) = (cluster.nodes[0], cluster.nodes[1])
-            let layer = try coordinator.root.stores.snapshots.importDirectory(cluster.context).layer
+            let layer = try coordinator.root.stores.snapshots.importDirectory(cluster.context)
             // The hash alone would send half of them to the third node.
             for number in UInt8(0)..<8 {
                 let (directory, reference) = (Digest.of([number]), "b\(number)")
@@ -41,7 +41,7 @@ internal import Testing
             let (coordinator, cordoned, directory) = (cluster.nodes[0], cluster.nodes[1], Digest.of([1]))
             try await cordoned.setDraining(node: "n1", true)
             try await TestCluster.wait("the cordon is known") { coordinator.cluster.peersInService.isEmpty }
-            let layer = try coordinator.root.stores.snapshots.importDirectory(cluster.context).layer
+            let layer = try coordinator.root.stores.snapshots.importDirectory(cluster.context)
             var entry = HistoryEntry(reference: "b", created: UnixTime.now())
             entry.completed = entry.created
             try await coordinator.history.finishReplicated(entry)

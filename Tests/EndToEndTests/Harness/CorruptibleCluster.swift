@@ -82,8 +82,8 @@ struct CorruptibleCluster {
     }
 
     /// The node's stored files of that name; there is at least one.
-    func stored(_ name: String, at node: TestNode, in directory: String = "snapshots/layers") throws -> [String] {
-        let found = try files(below: node.root + "/" + directory).filter { $0.hasSuffix("/" + name) }
+    func stored(_ name: String, at node: TestNode) throws -> [String] {
+        let found = try node.storedFiles(name)
         try #require(!found.isEmpty, "\(node.name) has no \(name)")
         return found
     }

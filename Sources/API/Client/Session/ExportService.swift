@@ -51,12 +51,11 @@ struct ExportService: RegistrableRPCService {
             throw RPCError(code: .notFound, message: "exporter \(exporter.type) has no destination on the client")
         case .directory(let path):
             try OutputError.makeDirectory(path)
-            // Do not compare by time and size, because with SOURCE_DATE_EPOCH all files have the same time.
             let receiver = DirectoryReceiver(
-                root: path, comparison: .none, merging: exporter.attributes["mode"] != "delete",
+                root: path, merging: exporter.attributes["mode"] != "delete",
                 ownership: .fixed(uid: getuid(), gid: getgid()))
             let packets = messages.map { try Fsutil_Types_Packet(serializedBytes: $0) }
-            _ = try await receiver.run(packets: packets) { try await writer.write($0.serializedBytes()) }
+            try await receiver.run(packets: packets) { try await writer.write($0.serializedBytes()) }
         case .file(let path):
             if let slash = path.lastIndex(of: "/") { try OutputError.makeDirectory(String(path[..<slash])) }
             try await write(messages, to: AtomicFileOutput(path))

@@ -62,8 +62,8 @@ final class MissingSession: ClientSession {
     func hasSSHAgent(_ id: String) async throws -> Bool { throw error }
 
     func receiveDirectory(
-        _ request: DirectoryRequest, into directory: String, progress: @escaping @Sendable (Int64) -> Void
-    ) async throws -> DirectoryChanges { throw error }
+        _ request: DirectoryRequest, into sink: any DirectorySink, progress: @escaping @Sendable (Int64) -> Void
+    ) async throws { throw error }
 
     func sendFile(
         exporter index: Int, metadata: [String: String],

@@ -14,30 +14,21 @@ extension TunneledSession {
     private static var pieceBytesMax: Int { 64 << 10 }
 
     func receiveDirectory(
-        _ request: DirectoryRequest, into directory: String, progress: @escaping @Sendable (Int64) -> Void
-    ) async throws -> DirectoryChanges {
+        _ request: DirectoryRequest, into sink: any DirectorySink, progress: @escaping @Sendable (Int64) -> Void
+    ) async throws {
         guard serves("/moby.filesync.v1.FileSync/DiffCopy") else { throw SessionError("no local sources enabled") }
-        let comparison: DirectoryReceiver.Comparison =
-            switch request.comparison {
-            case .none: .none
-            case .metadata where serves(DirectoryRequest.digestsMethod): .metadata
-            case .metadata: sharedKey.isEmpty ? .untrustedMetadata : .checkedMetadata
-            }
-        let receiver = DirectoryReceiver(
-            root: directory, comparison: comparison, wanted: request.contentPatterns, isPrivate: true,
-            keeps: request.keeps, findCheckout: request.comparison == .none ? nil : request.findCheckout)
+        let receiver = DirectoryReceiver(into: sink, wanted: request.contentPatterns)
         let timedOut = SessionError.timedOut("the directory \(request.name)", after: Self.filesTimeout)
-        let outcome = try await translatingErrors {
+        try await translatingErrors {
             try await withIdleTimeout(Self.filesTimeout, orThrow: timedOut) { [transport] recordActivity in
                 try await transport.withBulkCall(
                     Moby_Filesync_V1_FileSync.Method.DiffCopy.descriptor, metadata: SyncMetadata.of(request)
                 ) { call in
                     let packets = PacketCall(call, recordActivity: recordActivity)
                     do {
-                        let outcome = try await receiver.run(packets: packets, send: packets.send, progress: progress)
+                        try await receiver.run(packets: packets, send: packets.send, progress: progress)
                         // The client's FIN is the last packet; the stream's status after it is irrelevant.
                         await call.finish()
-                        return outcome
                     } catch {
                         await packets.flush()
                         throw error
@@ -45,12 +36,6 @@ extension TunneledSession {
                 }
             }
         }
-        guard outcome.isDifferentDirectory else {
-            return DirectoryChanges(entries: outcome.entries, bytes: outcome.bytes)
-        }
-        var whole = request
-        whole.comparison = .none
-        return try await receiveDirectory(whole, into: directory, progress: progress)
     }
 
     func sendFile(

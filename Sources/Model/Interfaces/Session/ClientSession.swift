@@ -10,12 +10,11 @@ package protocol ClientSession: StepSession {
     /// Whether the client serves `/package.Service/Method`, ignoring case.
     func serves(_ method: String) -> Bool
 
-    /// Syncs `directory` with the client's directory that `request` names, transferring only the differences.
-    ///
-    /// Files are replaced, never rewritten in place, so that hard links to the old content stay intact.
+    /// Passes the client's directory that `request` names to `sink`; `progress` gets the bytes received so far.
     func receiveDirectory(
-        _ request: DirectoryRequest, into directory: String, progress: @escaping @Sendable (_ bytes: Int64) -> Void
-    ) async throws -> DirectoryChanges
+        _ request: DirectoryRequest, into sink: any DirectorySink,
+        progress: @escaping @Sendable (_ bytes: Int64) -> Void
+    ) async throws
 
     /// Streams an exporter's file to the client (`FileSend` with byte messages).
     ///

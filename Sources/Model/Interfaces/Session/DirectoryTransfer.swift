@@ -13,10 +13,6 @@ package struct DirectoryRequest: Sendable {
     /// If set, only matching entries are transferred; the others are only listed, in the file `.fsutil-metadata`.
     package var contentPatterns: [String]?
     package var comparison: Comparison
-    /// If set, it decides whether a regular file with unchanged metadata stays.
-    package var keeps: ListedFile.Check?
-    /// If set, it is asked once for another source of the changed files, before the client sends any.
-    package var findCheckout: EarlierCheckout.Search?
 
     /// The pseudo-method by which a session announces that it lists the digest of each file on request.
     package static let digestsMethod = "/peerbuild.v1.FileSync/ContentDigests"
@@ -43,53 +39,48 @@ package struct DirectoryRequest: Sendable {
     }
 }
 
-/// A regular file as a client lists it.
-package struct ListedFile: Sendable, Hashable {
-    package typealias Check = @Sendable (ListedFile) -> Bool
+/// An entry of a directory as a client lists it.
+package struct ListedEntry: Sendable, Hashable {
+    package enum Kind: Sendable, Hashable {
+        case directory
+        /// Only PeerBuild's client lists a `digest`, which is that of the content in a layer's manifest.
+        case file(size: Int64, digest: Digest?)
+        /// A file that the session has made, and that cannot be requested.
+        case generated([UInt8])
+        /// Another name of the `file` at this earlier index of the list.
+        case hardlink(Int)
+        case symlink([UInt8])
+        case device(isBlock: Bool, major: UInt32, minor: UInt32)
+        case fifo
+    }
 
-    package let path: String
-    package let size: Int64
+    /// Relative to the directory, and clean.
+    package var path: [UInt8]
+    package var kind: Kind
+    /// Permission bits with setuid, setgid and sticky.
+    package var mode: UInt16
+    package var uid: UInt32 = 0
+    package var gid: UInt32 = 0
     /// Unix nanoseconds.
-    package let modified: Int64
-    /// The digest of its content as in a layer's manifest; only PeerBuild's client lists one.
-    package let digest: Digest?
+    package var modified: Int64
+    /// The extended attributes that belong to a build context.
+    package var attributes: [String: [UInt8]] = [:]
 
-    package init(path: String, size: Int64, modified: Int64, digest: Digest?) {
-        self.digest = digest
-        self.path = path
-        self.size = size
-        self.modified = modified
+    package init(path: [UInt8], kind: Kind, mode: UInt16, modified: Int64) {
+        (self.path, self.kind, self.mode, self.modified) = (path, kind, mode, modified)
     }
 }
 
-/// Directories of the node that may have the content of some of a client's files, at the same paths.
+/// Receives a client's directory: first its list, and then the content of the files that it asks for.
 ///
-/// A file is used only if its content has the digest that the client lists.
-package struct EarlierCheckout: Sendable {
-    package typealias Search = @Sendable ([ListedFile]) async -> EarlierCheckout?
-
-    /// A directory that is only read.
-    package let path: String?
-    /// A directory that is tried first, and whose files may be reused with new metadata if nothing else links to them.
-    package let recycledPath: String?
-
-    package init(path: String?, recycledPath: String? = nil) {
-        self.recycledPath = recycledPath
-        self.path = path
-    }
-}
-
-/// The changes that a directory sync made.
-package struct DirectoryChanges: Sendable, Hashable {
-    /// Entries created, replaced or removed.
-    package var entries: Int
-    /// Bytes of file content received.
-    package var bytes: Int64
-
-    package init(entries: Int, bytes: Int64) {
-        self.entries = entries
-        self.bytes = bytes
-    }
+/// A session calls it from one task at a time.
+package protocol DirectorySink: Sendable {
+    /// Takes the complete list, in which directories precede their entries.
+    func receive(_ entries: [ListedEntry]) async throws
+    /// Returns the indices of more files to request, once all earlier ones have arrived; none ends the transfer.
+    func nextRequests() async throws -> [Int]
+    /// Takes the next bytes of a requested file; empty `bytes` end it, whatever size was listed.
+    func receive(_ bytes: UnsafeRawBufferPointer, of index: Int) throws
 }
 
 /// A result that is exported to a client's directory.

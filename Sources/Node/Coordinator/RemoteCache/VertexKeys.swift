@@ -135,33 +135,17 @@ actor VertexKeys {
     }
 
     /// The read buffer size.
-    private static let pieceBytes = 1 << 20
+    private static let pieceBytes = 8 << 20
 
-    private static func digest(
-        of node: MergedTree.Node, header: [UInt8], in snapshots: SnapshotStore
-    ) throws -> Digest {
-        guard case .file(let size, _) = node.kind, size > 0, let layer = node.layer else { return Digest.of(header) }
-        guard
-            let found = try digest(
-                of: node.entry.path, in: snapshots.contentPath(of: layer), size: size, header: header)
-        else { throw SnapshotError.corruptLayer(layer, "\(node.entry.displayPath) is not a file of \(size) bytes") }
-        return found
-    }
-
-    /// Hashes a header and a file below `root`; nil unless that is a regular file with at least `size` bytes.
-    ///
-    /// The path stays in bytes: as a text, a name that is not UTF-8 would name another entry, such as a link.
-    static func digest(of path: [UInt8], in root: String, size: Int64, header: [UInt8]) throws -> Digest? {
-        let directory = try FileDescriptor.open(root, O_RDONLY | O_DIRECTORY)
-        guard let file = try directory.openRegularFile(beneath: path, shown: root) else { return nil }
+    /// Hashes a header and the content of a file.
+    static func digest(of node: MergedTree.Node, header: [UInt8], in snapshots: SnapshotStore) throws -> Digest {
+        guard case .file(let size, _) = node.kind else { return Digest.of(header) }
         var hasher = DigestHasher()
         hasher.update(header)
         for offset in stride(from: 0, to: size, by: pieceBytes) {
             try Task.checkCancellation()
-            let count = Int(min(size - offset, Int64(pieceBytes)))
-            let piece = try file.bytes(at: offset, count: count, name: root)
-            guard piece.count == count else { return nil }
-            hasher.update(piece)
+            let range = offset..<min(size, offset + Int64(pieceBytes))
+            hasher.update(try LayerVerifier(of: snapshots).read(node, range: range))
         }
         return hasher.finish()
     }

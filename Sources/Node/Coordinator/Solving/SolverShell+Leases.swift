@@ -40,9 +40,6 @@ extension SolverShell {
         return Set(results.flatMap(\.outputs.layers).map(\.id))
     }
 
-    /// Whether the layer is part of any result of a running build, even one that no step awaits.
-    package func hasResult(with layer: Digest) -> Bool { solver.hasResult(with: layer) }
-
     func startRenewingLeases() {
         guard !isRenewingLeases else { return }
         isRenewingLeases = true

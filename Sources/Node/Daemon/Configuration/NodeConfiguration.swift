@@ -12,6 +12,7 @@ package import History
 package import Interfaces
 package import OCI
 package import Registry
+package import Snapshots
 package import Sodium
 package import Telemetry
 internal import Wire
@@ -251,6 +252,7 @@ package struct NodeConfiguration: Sendable {
         package var runtimePath: String?
         package var forbidsNewPrivileges = false
         package var sharesPIDNamespace = false
+        package var layerMount = LayerMount.metacopy
         package var networkMode = StepNetworkMode.automatic
         package var networkRange: IPv4Subnet?
         package var allowsCloudMetadata = false
@@ -295,6 +297,9 @@ package struct NodeConfiguration: Sendable {
             Setting(
                 \.worker.sharesPIDNamespace, .boolean, .flag("no-process-sandbox"), key: "worker.oci.noProcessSandbox",
                 help: "Run steps in the PID namespace of a rootless node, for unprivileged containers"),
+            Setting(
+                \.worker.layerMount, .choice("mode"), .flag("layer-mount"), key: "worker.oci.layer-mount",
+                help: "Mount layers with metacopy, where the kernel allows it, or as a copy"),
             Setting(
                 \.worker.networkMode, .choice("mode"), .flag("network-mode"), key: "worker.oci.networkMode",
                 help: "Set the network of steps: auto, bridge, host or none"),

@@ -6,6 +6,7 @@ internal import Files
 internal import Foundation
 internal import Gossip
 internal import Interfaces
+internal import Snapshots
 internal import Synchronization
 internal import Tasks
 internal import Wire
@@ -49,11 +50,16 @@ final class Doctor: NodeComponent {
     let peers: PeerNetwork
     private let health: RuntimeHealth
     private let steps: ContainerExecutor
+    private let snapshots: SnapshotStore
     /// The latest UDP probes of each member.
     let probes = Mutex<[PeerID: (id: UInt8, bytes: Int)]>([:])
     let nextProbe = Atomic<UInt8>(0)
 
-    init(_ settings: NodeConfiguration, peers: PeerNetwork, health: RuntimeHealth, steps: ContainerExecutor) {
+    init(
+        _ settings: NodeConfiguration, peers: PeerNetwork, health: RuntimeHealth, steps: ContainerExecutor,
+        snapshots: SnapshotStore
+    ) {
+        self.snapshots = snapshots
         (self.settings, self.peers, self.health, self.steps) = (settings, peers, health, steps)
     }
 
@@ -90,8 +96,10 @@ final class Doctor: NodeComponent {
     private func diagnoseContainers() async -> [Finding] {
         var findings = [diagnoseDisk()].compactMap(\.self)
         guard let lack = await health.check() else {
+            let mounting = try? await BlockingThread.run { [snapshots] in try snapshots.mounting() }
+            let way = mounting.map { " (\($0.mount.rawValue): \($0.reason))" } ?? ""
             return findings + [
-                Finding(.ok, .overlayfs, "layers can be mounted"), Finding(.ok, .runtime, "a container starts"),
+                Finding(.ok, .overlayfs, "layers can be mounted" + way), Finding(.ok, .runtime, "a container starts"),
             ]
         }
         let checks: [NodeFault: Finding.Check] = [.overlay: .overlayfs, .disk: .disk, .cgroups: .cgroups]

@@ -46,10 +46,9 @@ package final class StoreVerification: Sendable {
 
     /// Rehashes a layer, and returns one line for each corrupt path.
     ///
-    /// With `quarantining`, a corrupt layer is taken out of use. When the node needs it, it fetches only the corrupt
-    /// parts from a peer.
+    /// With `quarantining`, a corrupt layer is taken out of use, with all that share its corrupt files. When the node
+    /// needs it, it fetches only the corrupt parts from a peer.
     package func verify(_ layer: Digest, quarantining: Bool) throws -> [String] {
-        guard lock != nil || !snapshots.isIncomplete(layer) else { return [] }
         let damages: [LayerDamage]
         do { damages = try inspector.verify(layer) } catch {
             // The node has evicted the layer meanwhile.
@@ -59,8 +58,8 @@ package final class StoreVerification: Sendable {
         guard snapshots.contains(layer) else { return [] }
         if quarantining, !damages.isEmpty {
             // The node revokes the results that were built on the layer at its next start.
-            try VerificationLog(in: RecordStore(path: root + "/records.sqlite")).scheduleRevocations(for: layer)
-            try inspector.quarantineUnpinned(damages)
+            let log = try VerificationLog(in: RecordStore(path: root + "/records.sqlite"))
+            try inspector.quarantineNow(layer) { try log.scheduleRevocations(for: $0) }
         }
         return damages.map(\.description)
     }

@@ -95,8 +95,8 @@ final class RemoteClient: ClientSession {
     func serves(_ method: String) -> Bool { false }
 
     func receiveDirectory(
-        _ request: DirectoryRequest, into directory: String, progress: @escaping @Sendable (Int64) -> Void
-    ) async throws -> DirectoryChanges { throw CoordinatorOnlyError() }
+        _ request: DirectoryRequest, into sink: any DirectorySink, progress: @escaping @Sendable (Int64) -> Void
+    ) async throws { throw CoordinatorOnlyError() }
 
     func relayDirectory(
         exporter index: Int, metadata: [String: String], from sender: any ByteDuplex

@@ -59,7 +59,7 @@ package struct CachedLayers: Sendable {
         (self.probeLayer, self.hasPeerCalls) = (probeLayer, hasPeerCalls)
     }
 
-    /// Returns an entry for each layer, whose id is the hex digits of its digest.
+    /// Returns an entry for each layer, whose id is the hex digits of its digest; `withSizes` completes them.
     func usage() async throws -> [CacheUsage] {
         let keepers = try await preferredHolders()
         let awaited = await users.neededLayers()
@@ -102,6 +102,17 @@ package struct CachedLayers: Sendable {
         return entries
     }
 
+    /// Gives each layer the space that its eviction frees once the less recently used layers are gone.
+    func withSizes(_ entries: [CacheUsage]) throws -> [CacheUsage] {
+        let order = GCPlan(DiskUsageReport(records: entries, freeBytes: 0), now: UnixTime.now()).evictionOrder
+        let layers = order.reversed().filter { entries[$0].component == nil }
+            .compactMap { index in Digest(hex: entries[index].id).map { (index: index, id: $0) } }
+        let sizes = try stores.snapshots.diskBytes(of: layers.map { ($0.id, entries[$0.index].scope) })
+        var entries = entries
+        for layer in layers { entries[layer.index].size = sizes[layer.id] ?? 0 }
+        return entries
+    }
+
     private func layerUsage(awaited: Set<Digest>, keepers: [Digest: [PeerID]]) throws -> [CacheUsage] {
         let snapshots = stores.snapshots
         let facts = try stores.records.layers()
@@ -110,7 +121,7 @@ package struct CachedLayers: Sendable {
             guard let created = facts[layer]?.created ?? snapshots.created(layer) else { return nil }
             let known = facts[layer] ?? LayerMetadata(bytes: 0, created: created)
             var usage = CacheUsage(
-                id: layer.hex, kind: known.kind.rawValue, size: snapshots.diskBytes(of: layer),
+                id: layer.hex, kind: known.kind.rawValue, size: 0,
                 created: created * CacheUsage.second)
             usage.lastUsed = known.lastUsed * CacheUsage.second
             usage.useCount = known.uses
@@ -200,6 +211,7 @@ extension CachedLayers {
         guard !layers.isEmpty else { return }
         try await remove(layers, leasedUntil, removed)
         try await BlockingThread.run {
+            try stores.snapshots.collectFiles()
             blobIndex.prune { stores.snapshots.contains($0) }
             // The cached manifests and trees of these layers have been freed.
             Heap.trim()
@@ -296,6 +308,7 @@ extension CachedLayers {
             // On a full disk, the database can change only after space is freed. Lookups skip records whose layers are
             // gone.
             for layer in layers { try? stores.snapshots.remove(layer) }
+            try stores.snapshots.collectFiles()
             try stores.records.delete(keys, layers: layers)
         }
         var gone: [Digest] = []

@@ -8,8 +8,7 @@ package import GarbageCollection
 internal import Glibc
 package import Interfaces
 package import Logging
-package import OCI
-package import Snapshots
+internal import Snapshots
 internal import Synchronization
 package import Tasks
 package import Telemetry
@@ -54,7 +53,8 @@ package actor GarbageCollector {
     private let meters: MetricCounters
     /// Returns the free and total size of the file system; nil if they are unavailable.
     let disk: @Sendable () -> (free: Int64, total: Int64)?
-    private let layers: any LayerSpace
+    /// Returns the size of the layers, without reading the disk.
+    private let layerBytes: @Sendable () -> Int64
     private var tracker = DiskUsageTracker()
     private let scopes: ScopePolicies
     nonisolated let ledger = Mutex(DiskLedger())
@@ -75,7 +75,7 @@ package actor GarbageCollector {
     /// Messages use `path` to name the disk that `disk` measures.
     package init(
         _ limits: DiskLimits, at path: String, logger: Logger, meters: MetricCounters = MetricCounters(),
-        scopes: ScopePolicies = ScopePolicies(), layers: any LayerSpace,
+        scopes: ScopePolicies = ScopePolicies(), layerBytes: @escaping @Sendable () -> Int64,
         disk: @escaping @Sendable () -> (free: Int64, total: Int64)?
     ) {
         self.limits = limits
@@ -83,12 +83,9 @@ package actor GarbageCollector {
         self.logger = logger
         self.meters = meters
         self.scopes = scopes
-        self.layers = layers
+        self.layerBytes = layerBytes
         self.disk = disk
     }
-
-    /// Evicts an unused layer of a build context ahead of time, and returns its files; nil if it must stay.
-    package nonisolated func recycle(_ layer: Digest) async -> RecycledLayer? { await layers.recycle(layer) }
 
     /// Shortens the time until the next periodic run.
     package func recordActivity() { tracker.recordActivity() }
@@ -160,7 +157,7 @@ package actor GarbageCollector {
     private var nodeStepLimit: StepDiskLimit? {
         guard let (free, total) = disk() else { return limits.stepLimit(on: 0, share: 0) }
         // The first scan of a large store takes a while.
-        let cache = tracker.total(whenFree: free) ?? layers.bytes
+        let cache = tracker.total(whenFree: free) ?? layerBytes()
         return limits.stepLimit(on: total, share: min(total, cache + free))
     }
 
@@ -214,7 +211,7 @@ package actor GarbageCollector {
     /// Whether something must be evicted before `bytes` can be written.
     package func needsSpace(for bytes: Int64) -> Bool {
         guard let (free, total) = disk(), (0...total).contains(bytes) else { return false }
-        tracker.record(layerBytes: layers.bytes)
+        tracker.record(layerBytes: layerBytes())
         let hardLimit = limits.hardLimit(on: total, share: tracker.total(whenFree: free).map { $0 + free } ?? total)
         return tracker.needsGC(for: bytes, free: free, below: hardLimit, now: Self.now)
     }
@@ -268,20 +265,20 @@ package actor GarbageCollector {
     private func reclaimSpace(_ request: SpaceRequest, _ backend: any CollectedStorage) async throws -> Bool {
         var (entries, freed, hasSpace) = (0, Int64(0), true)
         for round in 0..<Self.roundsMax {
-            tracker.record(layerBytes: layers.bytes)
+            tracker.record(layerBytes: layerBytes())
             tracker.beginScan()
             var report = try await scan(backend)
             if round == 0, try await enforceScopeLimits(report, backend) { report = try await scan(backend) }
             // Computed before the first lease request, so every lease lasts longer than this.
             let leasedUntil = ContinuousClock.now + Self.peerLeaseTTL
             let (plan, canReclaim) = try await Self.plan(limits, report, request, backend)
-            tracker.record(layerBytes: layers.bytes)
+            tracker.record(layerBytes: layerBytes())
             if !plan.removals.isEmpty {
                 tracker.beginEviction(of: plan.free - report.freeBytes)
                 currentPlan.take()?.fulfil(())
                 try await backend.removeUsage(plan.removals, leasedUntil: leasedUntil) { _ in }
             }
-            tracker.record(layerBytes: layers.bytes)
+            tracker.record(layerBytes: layerBytes())
             let free = disk()?.free ?? plan.free
             let total = plan.total(whenFree: free)
             tracker.record(total: total, free: free)

@@ -38,8 +38,7 @@ package struct NodeCache: LocalCache, CollectedStorage, NodeComponent {
     package func run() async { await disk.run(on: self) }
 
     package func diskUsage() async throws -> DiskUsageReport {
-        // Otherwise, the layers of a build that has just ended would be in use, and a prune would keep them.
-        try await BlockingThread.run { layers.stores.snapshots.waitForBackgroundCopies() }
+        try await BlockingThread.run { try layers.stores.snapshots.trim() }
         var entries = try await layers.usage()
         for (position, owner) in owners.enumerated() {
             for var entry in try await owner.cacheUsage() {
@@ -47,7 +46,7 @@ package struct NodeCache: LocalCache, CollectedStorage, NodeComponent {
                 entries.append(entry)
             }
         }
-        entries = try await BlockingThread.run { [entries] in try layers.withScopes(entries) }
+        entries = try await BlockingThread.run { [entries] in try layers.withSizes(layers.withScopes(entries)) }
         for owner in owners { entries = await owner.folding(entries) }
         let space = disk.disk()
         let report = DiskUsageReport(records: entries, freeBytes: space?.free ?? 0, diskBytes: space?.total ?? 0)

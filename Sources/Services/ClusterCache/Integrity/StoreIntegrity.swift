@@ -156,26 +156,26 @@ package final class StoreIntegrity: NodeComponent {
 
     /// Returns the keys of the steps that have read the quarantined layers.
     private func quarantine(_ suspects: [Digest]) async -> Set<CacheKey> {
-        var (queue, seen, readers) = (suspects, Set<Digest>(), Set<CacheKey>())
-        while let layer = queue.popLast() {
-            guard seen.insert(layer).inserted, (try? snapshots.pin([layer])) != nil else { continue }
+        let readers = Mutex<Set<CacheKey>>([])
+        @Sendable func revokeReaders(of layer: Digest) {
+            let keys = scheduleRevocations(for: layer)
+            readers.withLock { $0.formUnion(keys) }
+        }
+        for layer in suspects where (try? snapshots.pin([layer])) != nil {
             defer { snapshots.unpin([layer]) }
             do {
                 // Verify again now that it is pinned: an earlier repair may have replaced the corrupt layer.
                 guard let damage = try await BlockingThread.run({ [self] in try findDamage(in: [layer]) }).first
                 else { continue }
-                // A copied file keeps the digests of its source, so the corruption may have come from there.
-                queue += (try? log.sources(of: layer)) ?? []
-                readers.formUnion(scheduleRevocations(for: layer))
-                try await LayerInspector(of: snapshots).quarantine(layer)
+                let layers = try await LayerInspector(of: snapshots).quarantine(layer, willRemove: revokeReaders)
                 // Include steps that finished in the meantime.
-                readers.formUnion(scheduleRevocations(for: layer))
+                layers.forEach(revokeReaders)
                 corruption.record(.layer, damage.description)
             } catch {
                 logger.error("cannot quarantine a layer", metadata: ["layer": "\(layer)", "error": "\(error)"])
             }
         }
-        return readers
+        return readers.withLock { $0 }
     }
 
     /// Returns the readers of a layer, so that they are revoked even if the disk is too full to schedule that.

@@ -66,7 +66,7 @@ package struct LayerFetcher: Sendable {
         self.integrity = integrity
         self.disk = disk
         self.logger = logger
-        puller = LayerPuller(into: snapshots) { await disk.recycle($0) }
+        puller = LayerPuller(into: snapshots)
     }
 
     /// A fetcher for replicas that no build is waiting for.

@@ -6,8 +6,6 @@ internal import Synchronization
 package protocol ResultUser: AnyObject, Sendable {
     /// The local layers that its builds still need.
     var neededLocalLayers: Set<Digest> { get async }
-    /// Whether the layer is part of any of its results, even one that no step awaits.
-    func hasResult(with layer: Digest) async -> Bool
     /// Applies new invalidations; this node's later builds wait for it.
     func invalidated(_ invalidations: [Invalidation]) async
     /// Keeps later builds from sharing its results, which `cache revoke` may have selected.

@@ -30,9 +30,6 @@ struct DirectoryEntry {
         try perform("fstatat") { fstatat($0, $1, &status, AT_SYMLINK_NOFOLLOW) }
         return status
     }
-
-    /// Opens the entry for reading, without following a symbolic link.
-    func open() throws(SnapshotError) -> FileDescriptor { try directory.file(beneath: name, O_RDONLY | O_NONBLOCK) }
 }
 
 /// Finds entries below a root, and keeps the last parent directory open because consecutive entries share it.

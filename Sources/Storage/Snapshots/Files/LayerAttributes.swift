@@ -7,6 +7,21 @@ enum LayerAttributes {
     /// overlayfs' marker of an opaque directory.
     static let opaque = ExtendedAttribute(name: Array("trusted.overlay.opaque".utf8), value: [UInt8(ascii: "y")])
 
+    /// overlayfs' marker of a file whose content is in a lower directory.
+    static let metacopyName = Array("trusted.overlay.metacopy".utf8)
+    /// The path of a file or directory in the lower directories: absolute, or a name in its parent.
+    static let redirectName = Array("trusted.overlay.redirect".utf8)
+
+    /// Returns the attributes of a file whose content is in the store.
+    static func redirecting(to key: FileKey) -> [ExtendedAttribute] {
+        [
+            ExtendedAttribute(name: metacopyName, value: []),
+            ExtendedAttribute(name: redirectName, value: redirectPrefix + key.path),
+        ]
+    }
+
+    private static let redirectPrefix = Array("/\(FileStore.name)/".utf8)
+
     /// Reads all attributes, unsorted; empty if the file system does not support them.
     static func read(_ entry: DirectoryEntry) throws(SnapshotError) -> [ExtendedAttribute] {
         // The path is only valid while the directory is open.
@@ -49,11 +64,5 @@ enum LayerAttributes {
             throw .failed("setxattr", shown(), code: EPERM)
         }
         return AttributeNames.current.stored(name)
-    }
-
-    static func remove(_ name: [UInt8], at entry: DirectoryEntry) throws(SnapshotError) {
-        defer { withExtendedLifetime(entry) {} }
-        let (stored, path) = (AttributeNames.current.stored(name).cString, entry.procPath.cString)
-        try SnapshotError.converting(ExtendedAttributes.remove(stored, at: path, shown: display(entry.path)))
     }
 }

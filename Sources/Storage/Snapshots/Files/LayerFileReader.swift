@@ -1,8 +1,8 @@
 internal import ContentStore
-internal import Files
+package import Files
 internal import Glibc
 internal import OCI
-internal import Transfer
+package import Transfer
 
 /// Reads the files of a stored layer and verifies each chunk before passing it on.
 ///
@@ -11,23 +11,13 @@ final class LayerFileReader {
     /// Errors that mean that a stored file is missing, has another type or cannot be read back.
     private static let damageCodes = [ENOENT, ENOTDIR, EISDIR, ELOOP, ENXIO, EIO, EBADMSG, EUCLEAN]
 
-    let root: FileDescriptor
+    private let files: FileStore
     private let layer: Digest
     private let checksums: ChecksumCache
-    private var pending: (copy: BackgroundCopy, nodes: [[UInt8]: MergedTree.Node], sources: SourceFiles)?
     private let buffer = UnsafeMutableRawBufferPointer.allocate(byteCount: FastCDC.chunkBytesMax, alignment: 64)
 
-    /// With `readsSources`, files that a background copy is writing are read from their sources instead of awaited.
-    init(_ layer: Digest, in store: SnapshotStore, readsSources: Bool = false) throws(SnapshotError) {
-        if readsSources, let copy = store.backgroundCopies[layer], copy.isWriting {
-            let nodes = Dictionary(copy.plan.items.lazy.map { ($0.entry.path, $0.source) }) { first, _ in first }
-            pending = (copy, nodes, SourceFiles(store: store))
-        } else {
-            try store.waitForFiles(of: [layer])
-        }
-        do { root = try FileDescriptor.directory(store.directory(of: layer).contentPath) } catch {
-            throw Self.asDamage(error, of: layer)
-        }
+    init(_ layer: Digest, in store: SnapshotStore) {
+        files = store.files
         self.layer = layer
         checksums = store.checksums
     }
@@ -40,18 +30,6 @@ final class LayerFileReader {
         return .corruptLayer(layer, "\(error)")
     }
 
-    func open(_ path: [UInt8]) throws(SnapshotError) -> FileDescriptor {
-        if let copy = pending?.copy, let node = pending?.nodes[path] {
-            // The sources may be evicted as soon as the copy has ended.
-            if copy.isWriting, let file = try? pending?.sources.open(node).file { return file }
-            do { try copy.waitForFiles() } catch { throw .corruptLayer(layer, "\(error)") }
-            pending = nil
-        }
-        do { return try root.file(beneath: path, O_RDONLY | O_NONBLOCK) } catch {
-            throw Self.asDamage(error, of: layer)
-        }
-    }
-
     /// Passes a byte range of a file to `sink`, without reading holes.
     ///
     /// - Throws: `.corruptLayer` before any corrupt byte is passed on; the errors of `sink`.
@@ -60,7 +38,10 @@ final class LayerFileReader {
         to sink: (UnsafeRawBufferPointer) throws -> Void
     ) throws {
         guard !range.isEmpty else { return }
-        let file = try open(path)
+        let file: FileDescriptor
+        do { file = try files.open(.file(size: size, content: content), shown: path) } catch {
+            throw Self.asDamage(error, of: layer)
+        }
         var offset: Int64 = 0
         for piece in content.allPieces(size: size) {
             defer { offset += piece.length }
@@ -97,14 +78,15 @@ final class LayerFileReader {
             for start in stride(from: data.lowerBound, to: data.upperBound, by: buffer.count) {
                 let bytes = try fill(Int(min(Int64(buffer.count), data.upperBound - start)), at: start, of: file, path)
                 guard bytes.isAllZeros else {
-                    throw .corruptLayer(layer, "\(display(path)): \(LayerDamage.Kind.hole.rawValue)")
+                    throw .corruptLayer(layer, "\(display(path)): it has nonzero bytes in a hole")
                 }
             }
             position = data.upperBound
         }
     }
 
-    private func fill(
+    /// Unverified bytes of a file; valid until the next call.
+    func fill(
         _ length: Int, at offset: Int64, of file: FileDescriptor, _ path: [UInt8]
     ) throws(SnapshotError) -> UnsafeRawBufferPointer {
         let bytes = UnsafeMutableRawBufferPointer(start: buffer.baseAddress, count: length)
@@ -114,6 +96,25 @@ final class LayerFileReader {
         }
         guard isFilled else { throw .corruptLayer(layer, "\(display(path)) is too short") }
         return UnsafeRawBufferPointer(bytes)
+    }
+}
+
+extension SnapshotStore {
+    /// Opens the unverified content of a regular file of a pinned tree; nil if it is empty or has another type.
+    ///
+    /// - Throws: `SnapshotError.corruptLayer` if the content is missing or has the wrong size.
+    package func open(_ node: MergedTree.Node) throws -> FileDescriptor? {
+        guard case .file(1..., _) = node.kind, let layer = node.layer else { return nil }
+        return try open(node.kind, at: node.entry.path, of: layer)
+    }
+
+    func open(_ kind: LayerEntry.Kind, at path: [UInt8], of layer: Digest) throws(SnapshotError) -> FileDescriptor {
+        let file: FileDescriptor
+        do { file = try files.open(kind, shown: path) } catch { throw LayerFileReader.asDamage(error, of: layer) }
+        guard let status = file.status, status.isRegularFile, case .file(Int64(status.st_size), _) = kind else {
+            throw .corruptLayer(layer, "\(display(path)): its content has the wrong size")
+        }
+        return file
     }
 }
 

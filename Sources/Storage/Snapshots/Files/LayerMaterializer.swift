@@ -1,122 +1,87 @@
 internal import Files
 internal import Glibc
+internal import OCI
 internal import Transfer
 
 /// Creates the entries of a manifest in an empty directory, in overlayfs format.
 ///
 /// No other process uses the directory, and parents are opened without following symbolic links, so nothing outside it
-/// can be reached. Call `makeDirectories`, then `makeFile` or `place` for each file, then `finish`.
-struct LayerMaterializer: ~Copyable {
+/// can be reached.
+struct LayerMaterializer: Sendable {
+    /// The number of adjacent entries that one thread creates; threads contend only within a directory.
+    private static let batchEntries = 128
+
     let manifest: LayerManifest
-    private var finder: EntryFinder
+    /// The pinned layer that names the files.
+    let layer: Digest
+    let store: SnapshotStore
+    let mount: LayerMount
+    /// Whether copies are hashed and compared with the manifest.
+    var verifies = false
+    var isStopped: @Sendable () -> Bool = { false }
 
-    init(_ manifest: LayerManifest, at path: String) throws(SnapshotError) {
-        self.manifest = manifest
-        finder = EntryFinder(try FileDescriptor.directory(path))
-    }
-
-    mutating func makeDirectories() throws(SnapshotError) {
-        for entry in manifest.entries where entry.isDirectory && !entry.path.isEmpty {
-            // The directory exists when a pull is resumed; opening it as a parent rejects any other file type.
-            try finder.entry(at: entry.path).perform("mkdirat") {
-                mkdirat($0, $1, 0o700) == 0 || errno == EEXIST ? 0 : -1
-            }
+    /// Fills the directory `path` on all CPUs, and gives it the metadata of the manifest's root.
+    func make(in path: String) throws(SnapshotError) {
+        let (root, entries) = (try FileDescriptor.directory(path), manifest.entries)
+        let directories = entries.filter(\.isDirectory)
+        var finder = EntryFinder(root)
+        for entry in directories where !entry.path.isEmpty {
+            try finder.entry(at: entry.path).perform("mkdirat") { mkdirat($0, $1, 0o700) }
         }
-    }
-
-    /// Creates an empty file for `entry`; `finish` sets its metadata.
-    mutating func makeFile(_ entry: LayerEntry) throws(SnapshotError) -> FileDescriptor {
-        let flags = O_RDWR | O_CREAT | O_EXCL | O_NOFOLLOW | O_CLOEXEC
-        return FileDescriptor(try finder.entry(at: entry.path).perform("openat") { openat($0, $1, flags, 0o600) })
-    }
-
-    /// Opens the file of `entry` for writing, and creates it if necessary.
-    mutating func openFile(_ entry: LayerEntry) throws(SnapshotError) -> FileDescriptor {
-        let flags = O_WRONLY | O_CREAT | O_NOFOLLOW | O_CLOEXEC | O_NONBLOCK
-        // A damaged layer may have a symbolic link in place of the file.
-        return FileDescriptor(try create(entry, "openat", replacingOn: ELOOP) { openat($0, $1, flags, 0o600) })
-    }
-
-    /// Moves a file from elsewhere on the same file system to the path of `entry`.
-    mutating func place(_ file: String, as entry: LayerEntry) throws(SnapshotError) {
-        try finder.entry(at: entry.path).perform("renameat") { renameat(AT_FDCWD, file, $0, $1) }
-    }
-
-    /// Creates `entry` as a hard link to a file that already has the entry's metadata.
-    mutating func link(_ source: DirectoryEntry, as entry: LayerEntry) throws(SnapshotError) {
-        try finder.entry(at: entry.path).perform("linkat") { directory, name in
-            withCPath(source.name) { linkat(source.directory.number, $0, directory, name, 0) }
+        try ParallelWork.forEach(entries.count, inBatchesOf: Self.batchEntries) { batch throws(SnapshotError) in
+            guard !isStopped() else { throw .unsupported(path: path, "the operation was cancelled") }
+            var finder = EntryFinder(root)
+            for entry in entries[batch] where !entry.isDirectory { try make(entry, at: finder.entry(at: entry.path)) }
         }
-    }
-
-    /// Like `link`, but copies a file that is on another file system or has too many links; returns whether it linked.
-    mutating func linkOrCopy(_ source: DirectoryEntry, size: Int64, as entry: LayerEntry) throws(SnapshotError) -> Bool
-    {
-        do { try link(source, as: entry) } catch {
-            guard case .system("linkat", _, let code) = error, code == EXDEV || code == EMLINK else { throw error }
-            try FileContent.copy(from: source.open(), to: makeFile(entry), size: size, entry.path)
-            return false
-        }
-        return true
-    }
-
-    /// Creates all entries other than files and directories, and sets all metadata.
-    ///
-    /// Directories come last, because creating their children changes their times. `isSettled` tells, by index, whether
-    /// an entry's metadata is already correct.
-    mutating func finish(isSettled: (Int) -> Bool = { _ in false }) throws(SnapshotError) {
-        for (index, entry) in manifest.entries.enumerated() {
-            switch entry.kind {
-            case .directory, .hardlink: continue
-            case .file:
-                if isSettled(index) { continue }
-            default:
-                try makeSpecial(entry)
-                if entry.isWhiteout { continue }
-            }
-            try Self.setMetadata(of: entry, at: finder.entry(at: entry.path))
-        }
-        for entry in manifest.entries {
+        for entry in entries {
             guard let target = entry.linkTarget else { continue }
-            let source = try finder.root.entry(beneath: target)
-            try create(entry, "linkat") { directory, name in
+            let source = try root.entry(beneath: target)
+            try finder.entry(at: entry.path).perform("linkat") { directory, name in
                 withCPath(source.name) { linkat(source.directory.number, $0, directory, name, 0) }
             }
         }
-        let root = manifest.entries.first?.path.isEmpty == true ? [] : [SnapshotStore.defaultRoot]
-        for entry in (root + manifest.entries.filter(\.isDirectory)).reversed() {
+        // Directories come last, because creating their children changes their times.
+        let implied = entries.first?.path.isEmpty == true ? [] : [SnapshotStore.defaultRoot]
+        for entry in (implied + directories).reversed() {
             try Self.setMetadata(of: entry, at: finder.entry(at: entry.path))
         }
     }
 
-    private mutating func makeSpecial(_ entry: LayerEntry) throws(SnapshotError) {
-        let (mode, device): (mode_t, UInt)
-        switch entry.kind {
-        case .directory, .file, .hardlink: return
-        case .symlink(let target):
-            try create(entry, "mknodat") { directory, name in symlinkat(target.cString, directory, name) }
-            return
-        case .characterDevice(let major, let minor):
-            (mode, device) = (S_IFCHR | 0o600, DeviceNumber(major: major, minor: minor).encoded)
-        case .blockDevice(let major, let minor):
-            (mode, device) = (S_IFBLK | 0o600, DeviceNumber(major: major, minor: minor).encoded)
-        case .fifo: (mode, device) = (S_IFIFO | 0o600, 0)
-        case .whiteout: (mode, device) = (S_IFCHR, 0)
+    private func make(_ entry: LayerEntry, at target: DirectoryEntry) throws(SnapshotError) {
+        func makeNode(_ mode: mode_t, _ major: UInt32 = 0, _ minor: UInt32 = 0) throws(SnapshotError) {
+            try target.perform("mknodat") { mknodat($0, $1, mode, DeviceNumber(major: major, minor: minor).encoded) }
         }
-        try create(entry, "mknodat") { [mode, device] in mknodat($0, $1, mode, device) }
+        switch entry.kind {
+        case .directory, .hardlink: return
+        case .whiteout: return try makeNode(S_IFCHR)
+        case .file(let size, let content): return try makeFile(entry, size: size, content, at: target)
+        case .symlink(let destination): try target.perform("symlinkat") { symlinkat(destination.cString, $0, $1) }
+        case .characterDevice(let major, let minor): try makeNode(S_IFCHR | 0o600, major, minor)
+        case .blockDevice(let major, let minor): try makeNode(S_IFBLK | 0o600, major, minor)
+        case .fifo: try makeNode(S_IFIFO | 0o600)
+        }
+        try Self.setMetadata(of: entry, at: target)
     }
 
-    /// Calls `body` to create `entry`; if that fails with `code`, replaces what an interrupted pull left there.
-    @discardableResult
-    private mutating func create(
-        _ entry: LayerEntry, _ call: String, replacingOn code: Int32 = EEXIST,
-        _ body: (_ directory: Int32, _ name: UnsafePointer<CChar>) -> Int32
-    ) throws(SnapshotError) -> Int32 {
-        try finder.entry(at: entry.path).perform(call) { directory, name in
-            let result = body(directory, name)
-            guard result < 0, errno == code, unlinkat(directory, name, 0) == 0 else { return result }
-            return body(directory, name)
+    private func makeFile(
+        _ entry: LayerEntry, size: Int64, _ content: ChunkedContent, at target: DirectoryEntry
+    ) throws(SnapshotError) {
+        let flags = O_RDWR | O_CREAT | O_EXCL | O_CLOEXEC
+        let file = FileDescriptor(try target.perform("openat") { openat($0, $1, flags, 0o600) })
+        defer { withExtendedLifetime(file) {} }
+        if mount == .metacopy, let key = store.files.key(of: entry.kind) {
+            guard ftruncate(file.number, off_t(size)) == 0 else { throw .last("ftruncate", entry.displayPath) }
+            for mark in LayerAttributes.redirecting(to: key) {
+                try LayerAttributes.set(mark, on: file, entry.displayPath)
+            }
+        } else if size > 0 {
+            try FileContent.copy(
+                from: store.open(entry.kind, at: entry.path, of: layer), to: file, size: size, entry.path)
+            if verifies, try FileContent.chunked(file, size: size, entry.path) != content {
+                throw .corruptLayer(layer, "\(entry.displayPath) does not match its digest")
+            }
         }
+        try Self.setMetadata(of: entry, on: file, isNew: true)
     }
 
     /// Sets the metadata of an open file.
@@ -143,10 +108,6 @@ struct LayerMaterializer: ~Copyable {
         if !isLink { try target.perform("fchmodat") { fchmodat($0, $1, mode_t(entry.mode), 0) } }
         for attribute in entry.attributes { try LayerAttributes.set(attribute, at: target) }
         if entry.kind == .directory(isOpaque: true) { try LayerAttributes.set(LayerAttributes.opaque, at: target) }
-        try setTimes(of: entry, at: target)
-    }
-
-    static func setTimes(of entry: LayerEntry, at target: DirectoryEntry) throws(SnapshotError) {
         let time = timespec(tv_sec: Int(entry.modified.seconds), tv_nsec: Int(entry.modified.nanoseconds))
         try target.perform("utimensat") { utimensat($0, $1, [time, time], AT_SYMLINK_NOFOLLOW) }
     }

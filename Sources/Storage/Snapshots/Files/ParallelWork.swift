@@ -22,6 +22,15 @@ enum ParallelWork {
         if let failure = failure.withLock({ $0 }) { throw failure }
     }
 
+    /// Like `forEach`, for ranges of adjacent indices.
+    static func forEach(
+        _ count: Int, inBatchesOf size: Int, _ body: @Sendable (Range<Int>) throws(SnapshotError) -> Void
+    ) throws(SnapshotError) {
+        try forEach((count + size - 1) / size) { turn throws(SnapshotError) in
+            try body((turn * size)..<min(count, (turn + 1) * size))
+        }
+    }
+
     /// Hashes ranges of a buffer.
     static func hash(_ bytes: UnsafeRawBufferPointer, _ ranges: [Range<Int>]) -> [Digest] {
         guard ranges.count >= rangesMin else {

@@ -2,12 +2,11 @@ package import ClusterModel
 internal import Files
 internal import Glibc
 package import OCI
-internal import Synchronization
 package import Transfer
 
-/// Verifies stored layers against their manifests while the node runs, and stops at the first difference.
+/// Verifies stored layers against their manifests: the content of their files, and their lower directories.
 ///
-/// Unlike `LayerInspector.verify`, it is fast enough to run before every export. It ignores metadata that a file system
+/// It is fast enough to run before every export. It ignores metadata that a file system
 /// may legitimately store differently, because such a difference would recur each time the layer is rebuilt.
 package struct LayerVerifier: Sendable {
     /// Bytes that one thread verifies at a time.
@@ -36,29 +35,40 @@ package struct LayerVerifier: Sendable {
     /// not pinned: one that is removed meanwhile appears damaged.
     /// - Throws: `SnapshotError.corruptLayer` for damage, other cases when it cannot check; what `pause` throws.
     package func verify(_ layer: Digest, pause: ((Int64) throws -> Void)? = nil) throws {
-        do throws(SnapshotError) {
-            guard try store.directory(of: layer).encodedManifest(of: layer) != nil else {
-                throw .corruptLayer(layer, LayerDamage.Kind.manifest.rawValue)
-            }
-        } catch {
-            throw LayerFileReader.asDamage(error, of: layer)
+        try compare(layer, pause: pause) { damage throws(SnapshotError) in
+            throw .corruptLayer(layer, "\(display(damage.path)): \(damage.kind.rawValue)")
+        }
+    }
+
+    /// Receives each difference, and may end the comparison with an error.
+    typealias Report = @Sendable (LayerDamage) throws(SnapshotError) -> Void
+
+    func compare(_ layer: Digest, pause: ((Int64) throws -> Void)? = nil, report: Report) throws {
+        guard try store.directory(of: layer).encodedManifest(of: layer) != nil else {
+            return try report(LayerDamage(layer: layer, path: [], kind: .manifest))
         }
         let manifest = try store.manifest(of: layer)
         let batches = Self.batches(of: manifest)
-        let names = Atomic(0)
-        if let pause {
-            for batch in batches {
-                names.add(try check(batch, of: manifest), ordering: .relaxed)
-                try pause(batch.bytes)
-            }
-        } else {
-            try ParallelWork.forEach(batches.count) { index throws(SnapshotError) in
-                names.add(try check(batches[index], of: manifest), ordering: .relaxed)
+        guard let pause else {
+            return try ParallelWork.forEach(batches.count) { index throws(SnapshotError) in
+                try check(batches[index], of: manifest, report)
             }
         }
-        let expected = manifest.entries.count - (manifest.entries.first?.path.isEmpty == true ? 1 : 0)
-        guard names.load(ordering: .relaxed) == expected else {
-            throw SnapshotError.corruptLayer(layer, "it has files that its manifest does not list")
+        for batch in batches {
+            try check(batch, of: manifest, report)
+            try pause(batch.bytes)
+        }
+    }
+
+    /// Whether a stored file of a layer is missing or has a ctime after `time`, in Unix nanoseconds.
+    ///
+    /// This finds the damage that another program has done without reading any content, but not that of a disk.
+    package func hasChangedFiles(_ layer: Digest, since time: Int64) throws -> Bool {
+        let directory = try FileDescriptor.directory(store.files.path)
+        return try store.files.keys(of: store.manifest(of: layer)).contains { key in
+            guard let changed = directory.status(of: key.path.cString)?.st_ctim else { return true }
+            return FileTime(seconds: Int64(changed.tv_sec), nanoseconds: UInt32(changed.tv_nsec)).nanosecondsSince1970
+                > time
         }
     }
 
@@ -117,41 +127,72 @@ package struct LayerVerifier: Sendable {
         return batches
     }
 
-    /// Verifies a batch and returns the number of names in its directories.
-    private func check(_ batch: Batch, of manifest: LayerManifest) throws(SnapshotError) -> Int {
-        let reader = try LayerFileReader(manifest.id, in: store)
-        var names = 0
-        do throws(SnapshotError) {
-            for index in batch.entries {
-                let entry = manifest.entries[index]
-                if let kind = try difference(entry, batch, reader) {
-                    throw .corruptLayer(manifest.id, "\(entry.displayPath): \(kind.rawValue)")
-                }
-                guard entry.isDirectory else { continue }
-                names += try reader.root.directory(beneath: entry.path).names(entry.displayPath).count
+    private func check(_ batch: Batch, of manifest: LayerManifest, _ report: Report) throws(SnapshotError) {
+        let (layer, reader) = (manifest.id, LayerFileReader(manifest.id, in: store))
+        for entry in manifest.entries[batch.entries] {
+            guard case .file(1..., _) = entry.kind else { continue }
+            let kind = try Self.damage(of: layer) { () throws(SnapshotError) in
+                try Self.difference(inContentOf: store.files.open(entry.kind, shown: entry.path), entry, batch, reader)
             }
-            if batch.listsRoot { names += try reader.root.names("/").count }
-        } catch {
-            throw LayerFileReader.asDamage(error, of: manifest.id)
+            guard let kind else { continue }
+            try report(LayerDamage(layer: layer, path: entry.path, kind: kind, file: store.files.key(of: entry.kind)))
         }
-        return names
+        for (mount, path) in store.lowerDirectories.existing(of: layer) {
+            guard let root = try? FileDescriptor.directory(path) else { continue }
+            var found: [(path: [UInt8], kind: LayerDamage.Kind)] = []
+            for entry in manifest.entries[batch.entries] + (batch.listsRoot ? [SnapshotStore.defaultRoot] : []) {
+                let kind = try Self.damage(of: layer) { () throws(SnapshotError) in
+                    for name in try entry.isDirectory ? root.directory(beneath: entry.path).names(path) : [] {
+                        let child = entry.path.isEmpty ? name : entry.path + [UInt8(ascii: "/")] + name
+                        if manifest.entry(at: child) == nil { found.append((child, .unexpected)) }
+                    }
+                    return try difference(entry, below: root, for: mount, batch, reader)
+                }
+                if let kind { found.append((entry.path, kind)) }
+            }
+            // The directory may have been evicted meanwhile.
+            guard stat.of(path)?.st_ino == root.status?.st_ino else { continue }
+            for (path, kind) in found { try report(LayerDamage(layer: layer, path: path, kind: kind)) }
+        }
     }
 
-    private func difference(
-        _ entry: LayerEntry, _ batch: Batch, _ reader: LayerFileReader
+    /// Runs a comparison, and turns the errors that indicate damage into its result.
+    private static func damage(
+        of layer: Digest, _ compare: () throws(SnapshotError) -> LayerDamage.Kind?
     ) throws(SnapshotError) -> LayerDamage.Kind? {
-        guard case .file(let size, let content) = entry.kind else {
-            let status = try DirectoryEntry(directory: reader.root, name: entry.path[...], path: entry.path).status()
-            return try Self.difference(entry, status, root: reader.root)
+        do { return try compare() } catch {
+            if case .system(_, _, ENOENT) = error { return .missing }
+            guard case .corruptLayer = LayerFileReader.asDamage(error, of: layer) else { throw error }
+            return .content
         }
-        let file = try reader.open(entry.path)
+    }
+
+    /// Compares an entry with that of a lower directory.
+    private func difference(
+        _ entry: LayerEntry, below root: FileDescriptor, for mount: LayerMount, _ batch: Batch,
+        _ reader: LayerFileReader
+    ) throws(SnapshotError) -> LayerDamage.Kind? {
+        let status = try DirectoryEntry(directory: root, name: entry.path[...], path: entry.path).status()
+        if let kind = try Self.difference(entry, status, root: root) { return kind }
+        guard case .file(let size, _) = entry.kind else { return nil }
+        let file = try root.file(beneath: entry.path, O_RDONLY | O_NONBLOCK)
+        guard mount == .metacopy, let key = store.files.key(of: entry.kind) else {
+            return try Self.difference(inContentOf: file, entry, batch, reader)
+        }
+        let redirects = LayerAttributes.redirecting(to: key).allSatisfy {
+            ExtendedAttributes.has($0.name.cString, value: $0.value, on: file)
+        }
+        return redirects && Int64(status.st_size) == size ? nil : .content
+    }
+
+    private static func difference(
+        inContentOf file: FileDescriptor, _ entry: LayerEntry, _ batch: Batch, _ reader: LayerFileReader
+    ) throws(SnapshotError) -> LayerDamage.Kind? {
         guard let status = file.status else { throw .last("fstat", entry.displayPath) }
-        if let kind = try Self.difference(entry, status, root: reader.root) { return kind }
-        guard Int64(status.st_size) == size else { return .content }
-        let pieces = content.allPieces(size: size)
+        guard status.isRegularFile, case .file(Int64(status.st_size), let content) = entry.kind else { return .content }
+        let pieces = content.allPieces(size: Int64(status.st_size))
         var offset = batch.offset
-        for index in batch.pieces ?? pieces.indices {
-            let piece = pieces[index]
+        for piece in pieces[batch.pieces ?? pieces.indices] {
             if let digest = piece.digest {
                 _ = try reader.chunk(digest, length: Int(piece.length), at: offset, of: file, entry.path)
             } else {
@@ -206,6 +247,7 @@ package struct LayerVerifier: Sendable {
         let found = try LayerAttributes.read(root.entry(beneath: entry.path))
         let isOpaque = found.contains(LayerAttributes.opaque)
         guard entry.path.isEmpty || isOpaque == (entry.kind == .directory(isOpaque: true)) else { return false }
-        return entry.attributes.allSatisfy { !$0.name.starts(with: "user.".utf8) || found.contains($0) }
+        let isUsers = { (attribute: ExtendedAttribute) in attribute.name.starts(with: "user.".utf8) }
+        return entry.attributes.filter(isUsers) == found.filter(isUsers).sorted()
     }
 }

@@ -1,5 +1,4 @@
 package import ClusterModel
-internal import Files
 internal import OCI
 internal import Transfer
 
@@ -64,7 +63,7 @@ package struct DerivedSnapshots: Sendable {
         // Keep the root entry even if it equals that of an empty tree.
         let root = try layers.compactMap { try store.manifest(of: $0.id).entries.first }.last { $0.path.isEmpty }
         let entries = (root.map { [$0] } ?? []) + difference.entries.filter { !$0.path.isEmpty }
-        var layer = try build(entries) { difference.origins[$0.path] }
+        var layer = try build(entries)
         layer.created = layers.last?.created
         return layer
     }
@@ -84,7 +83,7 @@ package struct DerivedSnapshots: Sendable {
         defer { store.unpin(pinned) }
         let difference = TreeDiff(from: try store.tree(of: lower), to: try store.tree(of: upper))
         guard !difference.entries.isEmpty else { return .scratch }
-        return LayerChain([try build(difference.entries) { difference.origins[$0.path] }])
+        return LayerChain([try build(difference.entries)])
     }
 
     private func withoutTouchedDirectories(_ chain: LayerChain, from start: Int) throws -> LayerChain {
@@ -104,35 +103,20 @@ package struct DerivedSnapshots: Sendable {
             }
             let kept = manifest.entries.enumerated().filter { !touched.contains($0.offset) }.map(\.element)
             guard !kept.isEmpty else { continue }
-            var layer = try build(kept) { TreeDiff.Origin(layer: manifest.id, path: $0.path) }
+            var layer = try build(kept)
             layer.created = chain.layers[position].created
             layers.append(layer)
         }
         return LayerChain(layers)
     }
 
-    /// Creates a layer whose files all exist in other local layers.
-    ///
-    /// They are copied, because steps would see hard links in both layers.
-    func build(_ entries: [LayerEntry], from origin: (LayerEntry) -> TreeDiff.Origin?) throws -> LayerDescriptor {
+    /// Creates a layer whose files all belong to pinned layers.
+    func build(_ entries: [LayerEntry]) throws -> LayerDescriptor {
         let manifest = try layerManifest(entries)
         guard !store.contains(manifest.id) else { return manifest.layerDescriptor }
-        let staging = try store.makeStaging()
-        defer { staging.remove() }
-        var builder = try LayerMaterializer(manifest, at: staging.layer.contentPath)
-        try builder.makeDirectories()
-        for entry in manifest.entries {
-            guard case .file(let size, let content) = entry.kind, let origin = origin(entry) else { continue }
-            let source = try FileDescriptor.directory(store.contentPath(of: origin.layer))
-            let target = try builder.makeFile(entry)
-            try FileContent.copy(from: source.entry(beneath: origin.path).open(), to: target, size: size, entry.path)
-            guard try FileContent.chunked(target, size: size, entry.path) == content else {
-                throw SnapshotError.corruptLayer(origin.layer, "\(display(origin.path)) does not match its digest")
-            }
-        }
-        try builder.finish()
-        try store.seal(staging.layer, as: manifest, staging.writes)
-        return manifest.layerDescriptor
+        let staged = try StagedLayer(in: store)
+        defer { staged.remove() }
+        return try staged.seal(manifest)
     }
 
     /// Returns the chain's layers in a form that overlayfs can mount, lowest first.
@@ -145,12 +129,15 @@ package struct DerivedSnapshots: Sendable {
         var layers = chain.layers.reversed().map(\.id).filter { seen.insert($0).inserted }
         guard layers.count < SnapshotStore.layersMax else { throw SnapshotError.tooManyLayers(layers.count) }
         layers.reverse()
+        let pinned = layers
+        try store.pin(pinned)
+        defer { store.unpin(pinned) }
         let manifests = try layers.map { try store.manifest(of: $0) }
         for (position, manifest) in manifests.enumerated() where !manifest.deletions.isEmpty {
             let stray = LayerStack(manifests[..<position]).strayWhiteouts(of: manifest)
             guard !stray.isEmpty else { continue }
             let entries = manifest.entries.enumerated().filter { !stray.contains($0.offset) }.map(\.element)
-            layers[position] = try build(entries) { TreeDiff.Origin(layer: manifest.id, path: $0.path) }.id
+            layers[position] = try build(entries).id
         }
         return layers
     }

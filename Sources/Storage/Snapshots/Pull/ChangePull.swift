@@ -101,7 +101,7 @@ struct ChangePull: Sendable {
     }
 
     private func write(_ batch: ChangedChunks, _ bytes: UnsafeRawBufferPointer) throws -> [Int] {
-        var writer = try ChunkWriter(of: target)
+        var writer = ChunkWriter(of: target)
         var end = 0
         return try batch.ownOrdinals(part).filter { ordinal in
             let start = end
@@ -147,7 +147,7 @@ struct ChangePull: Sendable {
 
     private func write(_ batch: ChangedChunks, _ merge: ChunkMerge, _ new: ReceivedPack?) throws -> [Int] {
         let chunks = merge.chunks(with: ReceivedPack.concatenated(try new?.plainParts() ?? []))
-        var writer = try ChunkWriter(of: target)
+        var writer = ChunkWriter(of: target)
         return try zip(batch.ownOrdinals(part), chunks).compactMap { ordinal, chunk in
             try chunk.withUnsafeBytes { try writer.store(ordinal, $0) } ? ordinal : nil
         }
@@ -161,7 +161,7 @@ extension SnapshotStore {
         defer { unpin([base.layer]) }
         guard let manifest = try? manifest(of: base.layer), base.fits(manifest) else { return false }
         do throws(SnapshotError) {
-            var reader = try ChunkReader(manifest, at: contentPath(of: base.layer))
+            var reader = ChunkReader(manifest, in: self)
             var start = 0
             for stretch in base.extents {
                 let destination = UnsafeMutableRawBufferPointer(rebasing: buffer[start..<start + stretch.length])

@@ -69,9 +69,8 @@ struct DeltaBases: Sendable {
     /// Splits the readable chunks of a base into pieces.
     func pieces(of base: PatchBase, in store: SnapshotStore) -> KnownPieces {
         var known = KnownPieces()
-        guard let manifest = manifests[base.layer],
-            var reader = try? ChunkReader(manifest, at: store.contentPath(of: base.layer))
-        else { return known }
+        guard let manifest = manifests[base.layer] else { return known }
+        var reader = ChunkReader(manifest, in: store)
         let buffer = UnsafeMutableRawBufferPointer.allocate(byteCount: FastCDC.chunkBytesMax, alignment: 64)
         defer { buffer.deallocate() }
         for stretch in base.extents {

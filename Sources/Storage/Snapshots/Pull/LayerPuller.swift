@@ -16,18 +16,15 @@ package final class LayerPuller: Sendable {
     private let store: SnapshotStore
     /// The timeouts for holders.
     private let limits: TransferLimits
-    private let recycle: RecycledLayer.Provider?
     /// Recently fetched manifests of layers that are not on this node.
     private let manifestCache = Mutex(FIFOCache<LayerManifest>(costMax: cachedEntriesMax))
 
     /// Creates a puller.
     ///
-    /// Pullers of one store never pull the same layer at once; each has its own manifest cache. With `recycle`, a
-    /// build context replaces an earlier version, and reuses its files.
+    /// Pullers of one store never pull the same layer at once; each has its own manifest cache.
     package init(
-        into store: SnapshotStore, limits: TransferLimits = TransferLimits(), recycle: RecycledLayer.Provider? = nil
+        into store: SnapshotStore, limits: TransferLimits = TransferLimits()
     ) {
-        self.recycle = recycle
         self.store = store
         self.limits = limits
     }
@@ -112,15 +109,14 @@ package final class LayerPuller: Sendable {
         }
         defer { first?.stream.reset() }
         let answered = ContinuousClock.now
-        let isRecycled = try await recycleEarlierVersion(of: manifest, in: directory)
         let target = try await BlockingThread.runPooled { [store] in
-            let target = try PulledLayer(manifest, in: directory, checksums: store.checksums)
+            let target = try PulledLayer(manifest, in: directory, of: store)
             try target.layer.write(manifest)
             return target
         }
-        async let marked: Void = BlockingThread.runPooled { [store] in try target.mark(store.disk) }
+        async let marked: Void = BlockingThread.runPooled { try target.mark() }
         var (missing, old) = try await BlockingThread.runPooled { [self] in
-            try reuseLocalChunks(target, isRecycled: isRecycled, observer)
+            try reuseLocalChunks(target, observer)
         }
         if let idle = first, ContinuousClock.now - answered > limits.servingIdleTimeout / 2 {
             // The holder's idle timeout for this stream may be about to expire.
@@ -147,9 +143,8 @@ package final class LayerPuller: Sendable {
         }
         first.take()?.stream.reset()
         try await marked
-        try await BlockingThread.runPooled { [store] in
-            try target.finish()
-            try store.seal(target)
+        try await BlockingThread.runPooled {
+            try target.seal()
             FileTree.remove(directory)
         }
     }
@@ -194,42 +189,28 @@ package final class LayerPuller: Sendable {
 
     /// Reads the manifest that an interrupted pull left, if any.
     private func stagedManifest(_ id: Digest, in directory: String) -> LayerManifest? {
-        guard let bytes = try? LayerDirectory(path: directory + "/layer").encodedManifest(of: id) else { return nil }
-        return try? LayerManifest(decoding: bytes)
-    }
-
-    /// Starts a new pull with the unchanged files of an earlier version; returns whether there was one to recycle.
-    ///
-    /// They are verified like those of an interrupted pull.
-    private func recycleEarlierVersion(of manifest: LayerManifest, in directory: String) async throws -> Bool {
-        let layer = LayerDirectory(path: directory + "/layer")
-        guard let recycle, manifest.isRecyclable, access(layer.contentPath, F_OK) != 0 else { return false }
-        for old in try await BlockingThread.runPooled({ [store] in RecyclingCandidates.of(manifest, in: store) }) {
-            guard let recycled = await recycle(old.id) else { continue }
-            try await BlockingThread.runPooled {
-                for path in [directory, layer.path] { try makeDirectory(path) }
-                try recycled.move(to: layer.contentPath, for: manifest) { entry, status in
-                    status.st_nlink == 1 && old.entry(at: entry.path)?.kind == entry.kind
-                }
-            }
-            return true
-        }
-        return false
+        try? LayerDirectory(path: directory + "/layer").manifest(of: id)
     }
 
     /// Reuses local chunks; returns the ordinals that are still missing, and their delta bases.
     private func reuseLocalChunks(
-        _ target: PulledLayer, isRecycled: Bool, _ observer: PullObserver
+        _ target: PulledLayer, _ observer: PullObserver
     ) throws -> (missing: [Int], old: DeltaBases) {
-        var isPresent = try target.present()
-        let resumed = isPresent.indices.reduce(0) { $0 + (isPresent[$1] ? Int64(target.table.chunks[$1].length) : 0) }
-        if resumed > 0 { (isRecycled ? observer.deduplicated : observer.resumed)(resumed) }
-        let local = try LocalChunks(target.table, isMissing: isPresent.map { !$0 }, in: store)
+        let isResumed = try target.resume()
+        var isPresent = isResumed.indices.map { isResumed[$0] || !target.needs($0) }
+        func bytes(_ flags: [Bool]) -> Int64 {
+            zip(flags, target.table.chunks).reduce(0) { $0 + ($1.0 ? Int64($1.1.length) : 0) }
+        }
+        let (resumed, stored) = (bytes(isResumed), bytes(isPresent) - bytes(isResumed))
+        if resumed > 0 { observer.resumed(resumed) }
+        // The chunks of stored files show which layers are earlier versions.
+        let isIncomplete = isPresent.contains(false)
+        let local = try LocalChunks(target.table, isSelected: isResumed.map { isIncomplete && !$0 }, in: store)
         let layers = Array(Set(local.sources.map(\.layer))).filter { (try? store.pin([$0])) != nil }
         defer { store.unpin(layers) }
         let copied = try local.copy(to: target, in: store)
         for ordinal in copied.ordinals { isPresent[ordinal] = true }
-        if copied.bytes > 0 { observer.deduplicated(copied.bytes) }
+        if stored + copied.bytes > 0 { observer.deduplicated(stored + copied.bytes) }
         return (isPresent.indices.filter { !isPresent[$0] }, DeltaBases(local, of: target, in: store))
     }
 

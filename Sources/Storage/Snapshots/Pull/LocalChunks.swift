@@ -3,7 +3,7 @@ internal import OCI
 internal import Synchronization
 internal import Transfer
 
-/// The missing chunks of a layer that exist in other local layers.
+/// The chunks of a layer that exist in other local layers.
 struct LocalChunks: Sendable {
     struct Source: Sendable {
         var ordinal: Int
@@ -14,9 +14,9 @@ struct LocalChunks: Sendable {
     /// Sorted by layer and file, so that adjacent chunks are read together.
     let sources: [Source]
 
-    /// Looks up the missing chunks of `table` in the indexes of the most recently used layers.
-    init(_ table: ChunkTable, isMissing: [Bool], in store: SnapshotStore) throws {
-        var wanted = table.chunks.indices.filter { isMissing[$0] }
+    /// Looks up the selected chunks of `table` in the indexes of the most recently used layers.
+    init(_ table: ChunkTable, isSelected: [Bool], in store: SnapshotStore) throws {
+        var wanted = table.chunks.indices.filter { isSelected[$0] }
             .map { (key: ChunkIndexFile.key(table.chunks[$0].digest), ordinal: $0) }.sorted { $0.key < $1.key }
         var sources: [Source] = []
         for layer in store.withInventory(\.recent).prefix(LayerInventory.recentMax) {
@@ -38,10 +38,11 @@ struct LocalChunks: Sendable {
         }
     }
 
-    /// Copies the chunks that match their digests into `target`; returns their ordinals and total size.
+    /// Copies the chunks that `target` needs, if they match their digests; returns their ordinals and total size.
     func copy(
         to target: PulledLayer, in store: SnapshotStore
     ) throws(SnapshotError) -> (ordinals: [Int], bytes: Int64) {
+        let sources = sources.filter { target.needs($0.ordinal) }
         var batches: [ArraySlice<Source>] = []
         var start = 0
         // A batch is at most as large as a pack, and comes from one layer.
@@ -71,12 +72,11 @@ struct LocalChunks: Sendable {
     private static func copy(
         _ sources: ArraySlice<Source>, to target: PulledLayer, in store: SnapshotStore
     ) throws(SnapshotError) -> [Int] {
-        guard let layer = sources.first?.layer, let manifest = try? store.manifest(of: layer),
-            var reader = try? ChunkReader(manifest, at: store.contentPath(of: layer))
-        else { return [] }
+        guard let layer = sources.first?.layer, let manifest = try? store.manifest(of: layer) else { return [] }
+        var reader = ChunkReader(manifest, in: store)
         let buffer = UnsafeMutableRawBufferPointer.allocate(byteCount: FastCDC.chunkBytesMax, alignment: 64)
         defer { buffer.deallocate() }
-        var chunks = try ChunkWriter(of: target)
+        var chunks = ChunkWriter(of: target)
         var copied: [Int] = []
         for source in sources where source.place.entry < manifest.entries.count {
             let length = target.table.chunks[source.ordinal].length

@@ -59,7 +59,7 @@ package struct DirectoryScan: Sendable {
     /// Returns the content of a small file that the scan has read; nil for other entries.
     package func content(of entry: LayerEntry) -> [UInt8]? {
         guard case .file(let size, let content) = entry.kind else { return nil }
-        return size == 0 ? [] : files.read(content, size: size)
+        return size == 0 ? [] : try? files.open(content, shown: entry.path).readAll(bytesMax: Int(size), name: "")
     }
 
     private static func rejectionReason(
@@ -73,5 +73,27 @@ package struct DirectoryScan: Sendable {
             if entriesLeft <= 0 { return "the directory exceeds the limit of \(entriesMax) entries" }
             return isStopped() ? "the operation was cancelled" : nil
         }
+    }
+}
+
+/// The paths of files outside the store, by content.
+struct FileLocations: Sendable {
+    private var files: [ChunkedContent: (root: String, path: [UInt8])] = [:]
+
+    mutating func add(_ content: ChunkedContent, at path: [UInt8], in root: String) { files[content] = (root, path) }
+
+    /// Adds the files of the tree at `root`.
+    mutating func add(_ manifest: LayerManifest, at root: String) {
+        for entry in manifest.entries {
+            if case .file(_, let content) = entry.kind { add(content, at: entry.path, in: root) }
+        }
+    }
+
+    mutating func add(_ others: FileLocations) { files.merge(others.files) { _, other in other } }
+
+    /// Opens the file that had a content when it was scanned.
+    func open(_ content: ChunkedContent, shown: [UInt8]) throws(SnapshotError) -> FileDescriptor {
+        guard let (root, path) = files[content] else { throw .failed("open", display(shown), code: ENOENT) }
+        return try FileDescriptor.directory(root).contents(beneath: path, isMount: true)
     }
 }

@@ -48,7 +48,13 @@ enum FileContent {
     static func copy(
         from source: FileDescriptor, to target: FileDescriptor, size: Int64, _ path: [UInt8]
     ) throws(SnapshotError) {
-        do { try source.copy(to: target, size: size, name: display(path)) } catch {
+        do throws(SystemError) {
+            // One read and write cost no more than seeking holes or cloning.
+            guard size > denseBytesMax else {
+                return try source.copyBuffered(0..<size, to: target, name: display(path))
+            }
+            try source.copy(to: target, size: size, name: display(path))
+        } catch {
             guard error.code == ENODATA else { throw SnapshotError(error) }
             throw .unsupported(path: display(path), "it became shorter while being read")
         }

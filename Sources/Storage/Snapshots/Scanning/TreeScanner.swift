@@ -10,7 +10,7 @@ struct TreeScanner {
     enum Form {
         /// The upper directory of an unmounted overlay.
         ///
-        /// Whiteouts and opaque markers are interpreted, and other overlayfs attributes are removed from the disk.
+        /// Whiteouts and opaque markers are interpreted, and `redirects` and `metacopies` are reported.
         case overlayUpper
         /// An ordinary directory.
         case plain
@@ -26,7 +26,7 @@ struct TreeScanner {
     ///
     /// It is called before any file is read, so the entry may lack its content and attributes.
     var rejectionReason: ((LayerEntry) -> String?)?
-    /// Called during the directory walk for each file that will be read.
+    /// Called during the directory walk for each file with data that will be read.
     var willRead: ((_ path: [UInt8], _ size: Int64) -> Void)?
     /// Digests known from an earlier scan.
     var known = FileDigests()
@@ -51,8 +51,10 @@ struct TreeScanner {
     private(set) var digests = FileDigests()
     /// The paths of sockets, which layers cannot store.
     private(set) var sockets: [[UInt8]] = []
-    /// The number of files that were read because no digest was known.
-    private(set) var filesRead = 0
+    /// The lower paths of renamed and linked entries, as overlayfs has recorded them.
+    private(set) var redirects: [[UInt8]: [UInt8]] = [:]
+    /// The files whose content is in a lower layer; their entries have zeros instead.
+    private(set) var metacopies: Set<[UInt8]> = []
     /// The entries of hard-linked files, by device and inode number.
     private var groups: [SIMD2<UInt64>: [Int]] = [:]
     /// The files whose content is unknown; they are read on all CPUs after the directory walk.
@@ -254,7 +256,7 @@ struct TreeScanner {
     /// Returns the file's content if it is known, and otherwise queues the file for reading.
     private mutating func file(at path: [UInt8], _ status: stat) -> LayerEntry.Kind {
         let size = Int64(status.st_size)
-        if let content = copied.content(at: path, size: size) { return .file(size: size, content: content) }
+        if size == 0, let kind = copied.files[path] { return kind }
         let stamp = FileDigests.Stamp(status)
         if let content = digests[stamp] ?? known[stamp] {
             digests[stamp] = content
@@ -267,14 +269,13 @@ struct TreeScanner {
         } else {
             if mayRecur { unreadLinks[stamp] = unread.count }
             unread.append(Unread(entry: entries.count, path: path, size: size, stamp: stamp))
-            willRead?(path, size)
+            if status.st_blocks > 0 { willRead?(path, size) }
         }
         return .file(size: size, content: .empty)
     }
 
     /// Reads, chunks and hashes the queued files; returns the entries of those that may have extended attributes.
     private mutating func readFiles(_ root: FileDescriptor) throws(SnapshotError) -> [Int] {
-        filesRead = unread.count
         guard !unread.isEmpty else { return [] }
         let (files, checksums, isMount) = (unread, checksums, form == .exact && spool == nil)
         let contents = Mutex([ChunkedContent?](repeating: nil, count: files.count))
@@ -325,8 +326,10 @@ struct TreeScanner {
             guard form == .overlayUpper else { continue }
             if attribute == LayerAttributes.opaque {
                 isOpaque = true
-            } else {
-                try LayerAttributes.remove(attribute.name, at: child)
+            } else if attribute.name == LayerAttributes.redirectName {
+                redirects[child.path] = attribute.value
+            } else if attribute.name == LayerAttributes.metacopyName {
+                metacopies.insert(child.path)
             }
         }
         try charge(kept.reduce(0) { $0 + $1.name.count + $1.value.count }, for: child.path)

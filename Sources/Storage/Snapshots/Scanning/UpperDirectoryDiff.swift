@@ -4,9 +4,7 @@ internal import Glibc
 internal import Transfer
 
 /// Converts the upper directory of an overlay into a layer.
-///
-/// Each operation updates the entries and the files together, so that they stay consistent.
-struct UpperDirectoryDiff: ~Copyable {
+struct UpperDirectoryDiff {
     /// Less data is hashed in about the time that a second `syncfs` would add.
     private static let writeBackBytesMin: Int64 = 8 << 20
     /// The least that a file adds to the write-back.
@@ -15,31 +13,36 @@ struct UpperDirectoryDiff: ~Copyable {
     /// The entries, without the root directory.
     private(set) var entries: [LayerEntry]
     /// The upper directory itself.
-    let root: LayerEntry
-    private let sockets: [[UInt8]]
-    private let upper: FileDescriptor
+    private(set) var root: LayerEntry
+    /// The files whose content is in the upper directory.
+    private(set) var files: NewFiles
     private let lowers: LayerStack
 
     /// Scans the upper directory at `path`, which must be unmounted.
     ///
-    /// The entries include those of a deferred copy, whose files are created only with `deferredWrites`.
+    /// `tree` returns the lower chain's tree, and is called only if directories were replaced or renamed.
     init(
-        at path: String, over lowers: LayerStack, knowing copied: CopiedContents, checksums: ChecksumCache,
-        writeBack: WriteBack, deferredWrites: PendingWrites?
+        at path: String, over lowers: LayerStack, knowing copied: CopiedContents, in store: SnapshotStore,
+        tree: () throws -> MergedTree
     ) throws {
-        let upper = try FileDescriptor.directory(path)
         var scanner = TreeScanner(form: .overlayUpper)
         scanner.copied = copied
-        scanner.checksums = checksums
-        scanner.willRead = Self.startingWriteBack(writeBack, over: lowers)
-        try scanner.scan(upper)
-        let deferred = try copied.deferred?.entries() ?? []
-        if let deferredWrites { try copied.deferred?.write(in: upper, reporting: deferredWrites) }
-        entries = deferred + scanner.entries
+        scanner.checksums = store.checksums
+        scanner.willRead = Self.startingWriteBack(store.writeBack, over: lowers)
+        try scanner.scan(FileDescriptor.directory(path))
+        (self.lowers, files, entries) = (lowers, NewFiles(root: path), scanner.entries)
         root = entries.removeLast()
-        sockets = scanner.sockets
-        self.upper = upper
-        self.lowers = lowers
+        root.kind = .directory(isOpaque: false)
+        for entry in entries where copied.files[entry.path] == nil && !scanner.metacopies.contains(entry.path) {
+            if case .file(_, let content) = entry.kind { files.paths[content] = entry.path }
+        }
+        if !scanner.redirects.isEmpty || !scanner.metacopies.isEmpty { try followRedirects(of: scanner, tree) }
+        // Layers cannot store sockets, but one may hide a lower entry.
+        entries += copied.entries + scanner.sockets.filter { lowers.entry(at: $0) != nil }.map(LayerEntry.whiteout)
+        if entries.contains(where: { $0.kind == .directory(isOpaque: true) }) {
+            entries = ExplicitWhiteouts.of(entries, over: try tree())
+        }
+        dropUnchanged()
     }
 
     /// Returns a handler for scanned files that starts write-back once the layer is known to need a long `syncfs`.
@@ -56,50 +59,52 @@ struct UpperDirectoryDiff: ~Copyable {
         }
     }
 
-    /// Removes sockets from the disk; a socket that hides a lower entry becomes a whiteout.
-    mutating func removeSockets() throws(SnapshotError) {
-        for path in sockets {
-            let socket = try upper.entry(beneath: path)
-            try socket.perform("unlinkat") { unlinkat($0, $1, 0) }
-            guard lowers.entry(at: path) != nil else { continue }
-            try socket.perform("mknodat") { mknodat($0, $1, S_IFCHR, 0) }
-            entries.append(.whiteout(path))
+    /// Takes the content of metadata-only files, and the entries of renamed directories, from the lower layers.
+    private mutating func followRedirects(of scan: TreeScanner, _ tree: () throws -> MergedTree) throws {
+        let slash = [UInt8(ascii: "/")]
+        // The lower path of each directory that is not opaque or below an opaque one.
+        var origins: [[UInt8]: [UInt8]] = [[]: []]
+        var moved: Set<[UInt8]> = []
+        // The scan lists parents first.
+        for (index, entry) in entries.enumerated() {
+            let (parent, redirect) = (LayerEntry.parent(of: entry.path), scan.redirects[entry.path])
+            let name = redirect ?? Array(split(entry.path).name)
+            let origin =
+                name.starts(with: slash)
+                ? Array(name.dropFirst()) : origins[parent].map { $0.isEmpty ? name : $0 + slash + name }
+            if entry.kind == .directory(isOpaque: false) {
+                origins[entry.path] = origin
+                if redirect != nil || moved.contains(parent) { moved.insert(entry.path) }
+                if redirect != nil { entries[index].kind = .directory(isOpaque: true) }
+            } else if case .file(let size, _) = entry.kind, scan.metacopies.contains(entry.path) {
+                guard let kind = origin.flatMap(lowers.entry)?.kind, case .file(size, _) = kind else {
+                    throw SnapshotError.unsupported(path: entry.displayPath, "no lower layer has its content")
+                }
+                entries[index].kind = kind
+            }
         }
-        try restoreTimes(of: Set(sockets.map { [UInt8](split($0).parent) }))
-    }
-
-    /// Replaces overlayfs' opaque markers with a whiteout for each name that they hid.
-    ///
-    /// `tree` returns the lower chain's tree, and is called only if there are such markers.
-    mutating func expandOpaqueDirectories(over tree: () throws -> MergedTree) throws {
-        let marked = entries.filter { $0.kind == .directory(isOpaque: true) }
-        guard !marked.isEmpty else { return }
-        let count = entries.count
-        entries = ExplicitWhiteouts.of(entries, over: try tree())
-        for entry in marked {
-            try LayerAttributes.remove(LayerAttributes.opaque.name, at: upper.entry(beneath: entry.path))
+        guard !moved.isEmpty else { return }
+        let (tree, named) = (try tree(), Set(entries.map(\.path) + scan.sockets))
+        entries.removeAll { $0.isWhiteout && moved.contains(LayerEntry.parent(of: $0.path)) }
+        var pending = moved.compactMap { path in origins[path].flatMap(tree.node).map { (path: path, node: $0) } }
+        var inodes: [[UInt8]: MergedTree.Inode] = [:]
+        while let directory = pending.popLast() {
+            for child in directory.node.children where !named.contains(directory.path + slash + child.name) {
+                var entry = child.node.entry
+                (entry.path, entry.kind) = (directory.path + slash + child.name, child.node.kind)
+                entries.append(entry)
+                inodes[entry.path] = child.node.inode
+                if entry.isDirectory { pending.append((entry.path, child.node)) }
+            }
         }
-        var touched: Set<[UInt8]> = []
-        for entry in entries[count...] {
-            try upper.entry(beneath: entry.path).perform("mknodat") { mknodat($0, $1, S_IFCHR, 0) }
-            touched.insert([UInt8](split(entry.path).parent))
-        }
-        try restoreTimes(of: touched)
-    }
-
-    /// Restores the times of directories in which entries were created or removed.
-    private func restoreTimes(of touched: Set<[UInt8]>) throws(SnapshotError) {
-        guard !touched.isEmpty else { return }
-        for entry in entries where entry.isDirectory && touched.contains(entry.path) {
-            try LayerMaterializer.setTimes(of: entry, at: upper.entry(beneath: entry.path))
-        }
+        entries.linkFiles(by: inodes)
     }
 
     /// Removes entries that overlayfs copied up but that are identical to the lower layers.
     ///
     /// Examples are files that were only opened for writing or moved away and back, and directories without changes.
     /// Files with hard links in this layer are kept, because the link itself is a change.
-    mutating func dropUnchanged() throws(SnapshotError) {
+    private mutating func dropUnchanged() {
         guard !lowers.isEmpty else { return }
         // In path order, children follow their parents.
         entries.sort { $0.path.lexicographicallyPrecedes($1.path) }
@@ -115,21 +120,15 @@ struct UpperDirectoryDiff: ~Copyable {
             if entry.isDirectory, below.isDirectory { merged.insert(entry.path[...]) }
             if entry.isUnchanged(from: below), !linked.contains(entry.path) { dropped.insert(entry.path) }
         }
-        var touched: Set<[UInt8]> = []
         for entry in entries.reversed() where dropped.contains(entry.path) {
             guard children[entry.path[...], default: 0] == 0 else {
                 dropped.remove(entry.path)
                 continue
             }
-            let flags = entry.isDirectory ? AT_REMOVEDIR : 0
-            try upper.entry(beneath: entry.path).perform("unlinkat") { unlinkat($0, $1, flags) }
-            let parent = split(entry.path).parent
-            children[parent, default: 1] -= 1
-            touched.insert([UInt8](parent))
+            children[split(entry.path).parent, default: 1] -= 1
         }
         guard !dropped.isEmpty else { return }
         entries.removeAll { dropped.contains($0.path) }
-        try restoreTimes(of: touched)
     }
 }
 

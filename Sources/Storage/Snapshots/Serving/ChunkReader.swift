@@ -7,12 +7,12 @@ internal import Transfer
 /// Layer order is fastest, because adjacent chunks share open files and reads.
 struct ChunkReader: ~Copyable {
     private let manifest: LayerManifest
-    private var finder: EntryFinder
+    private let files: FileStore
     private var file: (entry: Int, descriptor: FileDescriptor)?
 
-    init(_ manifest: LayerManifest, at path: String) throws(SnapshotError) {
+    init(_ manifest: LayerManifest, in store: SnapshotStore) {
         self.manifest = manifest
-        finder = EntryFinder(try FileDescriptor.directory(path))
+        files = store.files
     }
 
     /// Fills `buffer` with unverified bytes from a file of the layer.
@@ -102,7 +102,7 @@ struct ChunkReader: ~Copyable {
 
     private mutating func open(_ entry: Int) throws(SnapshotError) -> FileDescriptor {
         if let file, file.entry == entry { return file.descriptor }
-        let descriptor = try finder.entry(at: manifest.entries[entry].path).open()
+        let descriptor = try files.open(manifest.entries[entry].kind, shown: manifest.entries[entry].path)
         file = (entry, descriptor)
         return descriptor
     }

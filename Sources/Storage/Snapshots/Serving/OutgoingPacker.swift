@@ -68,7 +68,7 @@ final class OutgoingPacker: Sendable {
         let served = try chunks()
         let chunks = try served.wanted(ranges)
         let bytes = chunks.reduce(0) { $0 + $1.length }
-        var reader = try ChunkReader(served.manifest, at: store.contentPath(of: id))
+        var reader = ChunkReader(served.manifest, in: store)
         guard let level = choice.withLock({ $0.nextLevel() }) else {
             let head = Self.head(request, .plain, plain: bytes, encoded: bytes)
             let messages = try reader.messages(of: chunks, bytesMax: TransferMessage.payloadBytesMax) {
@@ -88,7 +88,7 @@ final class OutgoingPacker: Sendable {
         let served = try chunks()
         let chunks = try served.wanted(ranges)
         let bytes = chunks.reduce(0) { $0 + $1.length }
-        var reader = try ChunkReader(served.manifest, at: store.contentPath(of: id))
+        var reader = ChunkReader(served.manifest, in: store)
         do {
             return try coder.encode(bytes, level: Self.patchLevel, prefixBytes: base.bytes) { buffer in
                 guard store.read(base, into: .init(rebasing: buffer[..<base.bytes])) else { throw MissingBase() }
@@ -127,7 +127,7 @@ final class OutgoingPacker: Sendable {
     private func outlined(_ ranges: [Range<Int>], _ body: (UnsafeRawBufferPointer) -> Void) throws -> [UInt8] {
         let served = try chunks()
         let chunks = try served.outlined(ranges)
-        var reader = try ChunkReader(served.manifest, at: store.contentPath(of: id))
+        var reader = ChunkReader(served.manifest, in: store)
         let bytesMax = chunks.reduce(0) { $0 + $1.length }
         let plain = try reader.messages(of: chunks, bytesMax: bytesMax) { _ in [] }[0]
         plain.withUnsafeBytes { bytes in

@@ -9,15 +9,33 @@ struct CrashRecovery {
     /// The maximum age of an interrupted pull; a build that needs the layer is retried soon or never.
     private static let partialPullMaxAgeSeconds = 3 * 24 * 3_600
 
+    /// The layout of a store; it changes with `LayerManifest.formatVersion` too.
+    static let format = 3
+
     let root: String
     let disk: DiskCalls
 
-    /// Creates the store's directories and removes stale content; returns the number of layers dropped for their
-    /// format.
-    func run() throws(SnapshotError) -> Int {
+    /// Unmounts everything and creates the store's directories; returns the number of layers dropped for their format.
+    func prepare() throws(SnapshotError) -> Int {
         for mount in try MountTable.mounts(below: root) { try SnapshotError.converting(MountTable.unmount(mount)) }
-        for name in ["layers", "work", "staging", "trash", "pulls"] { try makeDirectory(root + "/" + name) }
-        let dropped = try dropOtherFormats()
+        try makeDirectories()
+        return try dropOtherFormats()
+    }
+
+    private func makeDirectories() throws(SnapshotError) {
+        for name in ["layers", "lower", "mask", "work", "staging", "removed", "trash", "pulls"] + FileStore.directories
+        {
+            try makeDirectory(root + "/" + name)
+        }
+    }
+
+    /// Whether a process has ended while it was making a layer, and may have left files that no layer names.
+    func findsUnfinishedLayers() throws -> Bool {
+        try ["work", "staging", "pulls"].contains { try !listDirectory(root + "/" + $0).isEmpty }
+    }
+
+    /// Removes stale content.
+    func clean() throws(SnapshotError) {
         for name in ["work", "staging", "trash"] { try empty(name) }
         // Remove entries that are not named by a digest. A partly deleted layer is replaced when it is rebuilt.
         let layers = root + "/layers"
@@ -29,18 +47,18 @@ struct CrashRecovery {
             let isFresh = stat(path, &status) == 0 && status.st_mtim.tv_sec > time(nil) - Self.partialPullMaxAgeSeconds
             if !isFresh || access(path + "/layer/manifest", F_OK) != 0 { FileTree.remove(path) }
         }
-        return dropped
     }
 
-    /// Drops all layers if the format has changed.
-    ///
-    /// Layer ids are digests of manifests, so the old ids are never requested again.
+    /// Drops all layers if the format has changed, or if the names of their files are lost.
     private func dropOtherFormats() throws(SnapshotError) -> Int {
         let path = root + "/format"
-        let format = Array("\(LayerManifest.formatVersion)\n".utf8)
-        if try readFile(path) == format { return 0 }
+        let (format, salt) = (Array("\(Self.format)\n".utf8), root + "/salt")
+        if try readFile(path) == format, try readFile(salt)?.count == FileStore.saltBytes { return 0 }
         let dropped = try empty("layers")
-        try empty("pulls")
+        for name in ["pulls", "lower", "removed"] + FileStore.directories.dropFirst(2) { try empty(name) }
+        let random = (0..<FileStore.saltBytes).map { _ in UInt8.random(in: 0 ... .max) }
+        try FileDescriptor.create(salt, content: random).sync(salt, disk)
+        for name in ["layers", "."] + FileStore.directories.prefix(2) { try syncDirectory(root + "/" + name, disk) }
         try FileDescriptor.create(path, content: format).sync(path, disk)
         return dropped
     }
@@ -60,7 +78,7 @@ struct CrashRecovery {
 extension SnapshotStore {
     /// Describes a newer or unknown layer format, with a remedy; opening such a store drops layers that may be valid.
     package static func formatProblem(at root: String) -> String? {
-        let (path, known) = (root + "/format", Int(LayerManifest.formatVersion))
+        let (path, known) = (root + "/format", CrashRecovery.format)
         // A new store has no such file.
         guard access(path, F_OK) == 0 else { return nil }
         let text = String(decoding: (try? readFile(path)) ?? [], as: UTF8.self)

@@ -1,6 +1,7 @@
 internal import Files
 internal import Glibc
 package import OCI
+internal import Synchronization
 internal import Transfer
 
 /// An in-memory list of this node's layers and their sizes, so that totals, as in load reports, need no disk access.
@@ -80,19 +81,13 @@ extension SnapshotStore {
         return bytes
     }
 
-    /// Returns a layer's total disk usage, counting a proportional share of hard-linked files.
+    /// The number of layers and the size of their content, without disk access.
     ///
-    /// The first call walks the whole layer; later calls do so only if it shares files.
-    package func diskBytes(of layer: Digest) -> Int64 {
-        try? waitForFiles(of: [layer])
-        return TreeDiskUsage.cachedBytes(directory(of: layer).path)
+    /// Shared files count once after the first call of `diskBytes`.
+    package var totals: (layers: Int, bytes: Int64) {
+        let stored = files.bytes.withLock { $0 ?? .max }
+        return withInventory { ($0.count, min($0.bytes, stored)) }
     }
-
-    /// Invalidates a layer's cached disk usage after its files were hard-linked into another tree.
-    package func invalidateDiskUsage(of layer: Digest) { TreeDiskUsage.invalidate(directory(of: layer).path) }
-
-    /// The number of layers and the total of their known content sizes, without disk access.
-    package var totals: (layers: Int, bytes: Int64) { withInventory { ($0.count, $0.bytes) } }
 
     /// Sets the sizes of layers, given in creation order, so that their manifests need not be read.
     package func setSizes(_ sizes: [(layer: Digest, bytes: Int64)]) {
@@ -114,7 +109,6 @@ extension SnapshotStore {
 
     /// Returns the time at which the layer was stored on this node, in Unix seconds; nil if it is missing.
     package func created(_ layer: Digest) -> Int64? {
-        // Use the manifest's time, because the root directory's time is part of the layer's content.
         var status = stat()
         return stat(directory(of: layer).manifestPath, &status) == 0 ? Int64(status.st_mtim.tv_sec) : nil
     }

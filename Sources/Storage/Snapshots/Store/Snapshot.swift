@@ -6,7 +6,7 @@ internal import Transfer
 /// A writable overlay mount on top of a chain, which `SnapshotStore.commit` turns into a layer.
 package final class ActiveSnapshot: Sendable {
     package let chain: LayerChain
-    /// The directory `work/<n>`, with `layer/fs` (upper), `work` and `merged`; before Linux 6.5 also `links`.
+    /// The directory `work/<n>`, with `upper`, `work` and `merged`; before Linux 6.5 also `links`.
     let directory: String
     /// The root directory's metadata when the snapshot was prepared.
     let rootEntry: LayerEntry
@@ -21,7 +21,7 @@ package final class ActiveSnapshot: Sendable {
     /// The upper directory, in overlayfs format.
     ///
     /// It may only be read, and only while no process uses the snapshot.
-    package var upperPath: String { layer.contentPath }
+    package var upperPath: String { directory + "/upper" }
     var layer: LayerDirectory { LayerDirectory(path: directory + "/layer") }
 
     init(chain: LayerChain, directory: String, rootEntry: LayerEntry, pinned: [Digest], writes: PendingWrites) {
@@ -41,8 +41,6 @@ package final class ActiveSnapshot: Sendable {
 /// It is released by `release` or when it is deallocated.
 package final class ViewSnapshot: Sendable {
     /// The root directory.
-    ///
-    /// It must not be written to, because it may be the layer's own directory.
     package let path: String
     package let chain: LayerChain
     private let end: Mutex<(@Sendable () -> Void)?>

@@ -1,62 +1,86 @@
+package import ClusterModel
 internal import Files
+internal import Glibc
 package import OCI
 internal import Tasks
 internal import Transfer
 
+/// Files that the node has hashed, and that nothing writes to any more.
+struct NewFiles: Sendable {
+    let root: String
+    /// Their paths below `root`.
+    var paths: [ChunkedContent: [UInt8]] = [:]
+}
+
 /// Atomic publication of layers.
 extension SnapshotStore {
-    /// Creates a staging directory for a new layer; the caller removes it.
-    func makeStaging() throws(SnapshotError) -> StagedLayer {
-        try StagedLayer(at: stagingPath(), writes: PendingWrites(in: root, writeBack))
-    }
-
-    /// Writes the manifest beside `fs` in `directory`, syncs everything, and moves it into the store.
+    /// Moves a layer's `new` files into the store, syncs them, and publishes its manifest from `directory`.
     ///
-    /// `writes` may be omitted only for a small layer, whose files are synced individually.
+    /// Its other files must be leased, or belong to pinned layers. `writes` began before the files were written.
+    /// Without it, the layer must be one that can be recreated, and many files are synced later.
     func seal(
-        _ directory: LayerDirectory, as manifest: LayerManifest, _ writes: PendingWrites? = nil
+        _ manifest: LayerManifest, in directory: LayerDirectory, new: NewFiles, _ writes: PendingWrites?,
+        table: ChunkTable? = nil
     ) throws(SnapshotError) {
         guard !contains(manifest.id) else {
-            FileTree.remove(directory.path)
             DiskWrite.account?.used(path(of: manifest.id))
-            cache(manifest)
-            return
+            return cache(manifest)
         }
-        try directory.write(manifest)
-        try ChunkIndexFile.write(ChunkTable(manifest), to: directory.chunksPath)
-        if LayerDirectory.isSyncedSingly(manifest) {
-            try directory.syncSingly(manifest, disk)
-        } else {
-            guard let writes else { preconditionFailure("layer \(manifest.id) is large and needs its pending writes") }
-            try writes.sync(directory.path, disk)
+        var (keys, moved, rest) = ([FileKey](), [(key: FileKey, size: Int64, path: [UInt8])](), new.paths)
+        for entry in manifest.entries {
+            guard case .file(let size, let content) = entry.kind, let key = files.key(of: entry.kind) else { continue }
+            keys.append(key)
+            if let path = rest.removeValue(forKey: content) { moved.append((key, size, path)) }
         }
-        try publish(directory, as: manifest)
+        do throws(SnapshotError) {
+            let lease = FileStore.Lease(keys, in: files)
+            defer { withExtendedLifetime(lease) {} }
+            try makeDirectory(directory.path)
+            // A pull has written it at its start.
+            if access(directory.manifestPath, F_OK) != 0 { try directory.write(manifest) }
+            try ChunkIndexFile.write(table ?? ChunkTable(manifest), to: directory.chunksPath)
+            try files.insert(moved, from: new.root)
+            let unsynced = files.unsynced(among: keys)
+            let isDurable = try sync(unsynced, of: directory, writes)
+            if isDurable { files.markSynced(unsynced) }
+            try publish(directory, as: manifest, isDurable: isDurable)
+            if !isDurable { startWriteBack(of: manifest.id, files: unsynced) }
+        } catch {
+            // The disk may be full.
+            files.release(moved.map(\.key))
+            try? collectFiles()
+            throw error
+        }
         cache(manifest)
     }
 
-    /// Moves a pulled layer into the store; a large one is synced later.
-    func seal(_ pulled: PulledLayer) throws(SnapshotError) {
-        let manifest = pulled.manifest
-        guard !LayerDirectory.isSyncedSingly(manifest) else { return try seal(pulled.layer, as: manifest) }
-        try publishUnsynced(pulled.layer, as: manifest, pulled.table)
+    /// Syncs a layer's files and its directory, or else marks it as unsynced; returns which.
+    private func sync(
+        _ unsynced: Set<FileKey>, of directory: LayerDirectory, _ writes: PendingWrites?
+    ) throws(SnapshotError) -> Bool {
+        guard directory.unsyncedMark == nil else { return false }
+        guard unsynced.count <= LayerDirectory.filesSyncedSinglyMax else {
+            if let writes { try writes.sync(directory.path, disk) } else { try directory.markUnsynced(disk) }
+            return writes != nil
+        }
+        let manifest = try FileDescriptor.file(directory.manifestPath, O_RDONLY)
+        manifest.startWriteback()
+        try files.sync(unsynced, disk)
+        try manifest.sync(directory.manifestPath, disk)
+        try syncDirectory(directory.path, disk)
+        return true
     }
 
-    /// Moves a layer that can be recreated into the store; a large one is synced later.
-    func sealDeferringSync(_ directory: LayerDirectory, as manifest: LayerManifest) throws(SnapshotError) {
-        guard !LayerDirectory.isSyncedSingly(manifest) else { return try seal(directory, as: manifest) }
-        try directory.write(manifest)
-        try directory.markUnsynced(disk)
-        try publishUnsynced(directory, as: manifest, ChunkTable(manifest))
-    }
-
-    private func publishUnsynced(
-        _ directory: LayerDirectory, as manifest: LayerManifest, _ table: ChunkTable
-    ) throws(SnapshotError) {
-        guard !contains(manifest.id) else { return cache(manifest) }
-        try ChunkIndexFile.write(table, to: directory.chunksPath)
-        try publish(directory, as: manifest, isDurable: false)
-        cache(manifest)
-        startWriteBack([manifest.id])
+    /// Creates a layer from copies of a directory's files, without its sockets and its own metadata.
+    package func importDirectory(_ path: String) throws -> LayerDescriptor {
+        var scanner = TreeScanner(form: .plain)
+        try scanner.scan(FileDescriptor.file(path, O_RDONLY | O_DIRECTORY))
+        let (manifest, staged) = (try buildLayerManifest(scanner.entries.dropLast()), try StagedLayer(in: self))
+        defer { staged.remove() }
+        var sources = FileLocations()
+        sources.add(manifest, at: path)
+        try staged.copyMissing(of: manifest, from: sources) { false }
+        return try staged.seal(manifest)
     }
 
     // MARK: Unsynced layers
@@ -68,51 +92,29 @@ extension SnapshotStore {
 
     /// Checks the layers that an earlier process left unsynced; damaged ones become partial pulls.
     func recoverUnsynced(_ layers: [Digest]) throws {
-        let inspector = LayerInspector(of: self)
-        var whole: [Digest] = []
-        for layer in layers where directory(of: layer).unsyncedMark != nil {
-            if let sources = directory(of: layer).markedSources {
-                if try recoverCopy(into: layer, from: sources) { whole.append(layer) }
-                continue
-            }
-            // Without a reboot, the page cache still has everything that the earlier process wrote.
-            let damages = try directory(of: layer).isInPageCache() ? [] : inspector.verify(layer)
-            if damages.isEmpty { whole.append(layer) } else { try inspector.quarantineUnpinned(damages) }
+        let (inspector, unsynced) = (LayerInspector(of: self), layers.filter { directory(of: $0).unsyncedMark != nil })
+        // Without a reboot, the page cache still has everything that the earlier process wrote.
+        for layer in unsynced where try contains(layer) && !directory(of: layer).isInPageCache() {
+            try inspector.quarantineNow(layer)
         }
-        if !whole.isEmpty { startWriteBack(whole) }
+        if quarantineCount > 0 {
+            // The files of a layer with a torn manifest, and of one that shared a torn file, were not verified.
+            try files.releaseAll()
+            try collectFiles()
+        }
+        for layer in unsynced {
+            let keys = Set(try fileList(of: layer).files.map(\.key))
+            files.markUnsynced(keys)
+            startWriteBack(of: layer, files: keys)
+        }
     }
 
-    private func startWriteBack(_ layers: [Digest]) {
-        let items = layers.compactMap { layer in
-            directory(of: layer).unsyncedMark.map { WriteBack.Item(layer: layer, mark: $0) }
-        }
-        writeBack.start(items) { [self] item in
+    private func startWriteBack(of layer: Digest, files keys: Set<FileKey>) {
+        guard let mark = directory(of: layer).unsyncedMark else { return }
+        writeBack.start([WriteBack.Item(layer: layer, mark: mark, files: keys)]) { [self] item in
+            // If the layer was removed, its files may have been collected and written again.
+            if directory(of: item.layer).unsyncedMark == item.mark { files.markSynced(item.files) }
             withRemovalsBlocked { directory(of: item.layer).removeMark(item.mark, disk) }
         }
-    }
-}
-
-/// The staging directory of a new layer: `layer`, and `data` for file content until the tree is known.
-struct StagedLayer: Sendable {
-    private let path: String
-    let writes: PendingWrites
-    /// The bytes that are unpacked into it, until it is removed.
-    let charged = DiskWrite()
-
-    /// Creates the directories; any that a crash leaves are removed at the next start.
-    init(at path: String, writes: PendingWrites) throws(SnapshotError) {
-        self.writes = writes
-        self.path = path
-        for directory in [path, layer.path, layer.contentPath, path + "/data"] { try makeDirectory(directory) }
-    }
-
-    var layer: LayerDirectory { LayerDirectory(path: path + "/layer") }
-
-    /// Returns the temporary path for the content of an archive entry.
-    func filePath(_ number: Int) -> String { path + "/data/\(number)" }
-
-    func remove() {
-        FileTree.remove(path)
-        charged.end()
     }
 }

@@ -1,33 +1,25 @@
 package import ClusterModel
 internal import Files
+internal import Glibc
 internal import OCI
+internal import Synchronization
 internal import Transfer
 
 extension SnapshotStore {
     /// Mounts a writable snapshot on top of `chain`.
     ///
-    /// End it with `commit` or `discard`. A snapshot for a step names the path that the step sees as `mounted`, with
-    /// the effect that `view` describes.
+    /// End it with `commit` or `discard`.
     ///
     /// - Throws: `SnapshotError` if a layer is missing, the disk is full or the mount fails.
-    package func prepare(over chain: LayerChain, mounted: [UInt8]? = nil) throws -> ActiveSnapshot {
+    package func prepare(over chain: LayerChain) throws -> ActiveSnapshot {
         let stack = try DerivedSnapshots(in: self).stackable(chain)
         let pinned = chain.layers.map(\.id) + stack
         try pin(pinned)
         let relative = "work/\(nextNumber())"
         let directory = root + "/" + relative
         do {
-            try waitForFiles(of: stack)
-            let (rootEntry, writes) = (try rootEntry(of: chain), try beginWrites())
-            try makeDirectory(directory)
-            for name in ["layer", "layer/fs", "work", "merged"] { try makeDirectory(directory + "/" + name) }
-            let layers = try directories(of: stack, mounted: mounted, in: relative)
-            try LayerMaterializer.setMetadata(ofRoot: directory + "/layer/fs", to: rootEntry)
-            if layers.isEmpty {
-                // overlayfs requires a lower directory, and scratch has none.
-                try makeDirectory(directory + "/empty")
-            }
-            try mount(layers.isEmpty ? [relative + "/empty"] : layers, in: relative, isWritable: true)
+            let (rootEntry, writes) = (try rootEntry(of: chain), try PendingWrites(in: root, writeBack))
+            try mount(lowers(of: stack), in: relative, under: rootEntry, isWritable: true)
             return ActiveSnapshot(
                 chain: chain, directory: directory, rootEntry: rootEntry, pinned: pinned, writes: writes)
         } catch {
@@ -41,15 +33,77 @@ extension SnapshotStore {
         if work.close() { release(work.directory, work.pinned) }
     }
 
-    /// Mounts an overlay at `merged` in a snapshot's directory.
-    ///
-    /// All paths are relative to `root`; `lowers` starts with the uppermost.
-    private func mount(_ lowers: [String], in directory: String, isWritable: Bool) throws(SnapshotError) {
+    /// Lower directories relative to `root`, uppermost first.
+    private typealias Lowers = (paths: [String], mount: LayerMount)
+
+    /// Creates a snapshot's directory, which is relative to `root`, and mounts an overlay at `merged` in it.
+    private func mount(
+        _ lowers: Lowers, in relative: String, under rootEntry: LayerEntry, isWritable: Bool
+    ) throws(SnapshotError) {
+        let (directory, upper, hasMetacopy) = (root + "/" + relative, relative + "/upper", lowers.mount == .metacopy)
+        for name in ["", "/upper", "/merged"] + (isWritable ? ["/work"] : []) { try makeDirectory(directory + name) }
+        // The uppermost directory provides the root's metadata.
+        try LayerMaterializer.setMetadata(ofRoot: directory + "/upper", to: rootEntry)
+        var paths = lowers.paths
+        // overlayfs requires a lower directory, and scratch has none.
+        if hasMetacopy || paths.isEmpty {
+            // The whiteout hides the store from the mount, but not from the redirects of the layers below it.
+            let whiteout = root + "/mask/" + FileStore.name
+            guard mknod(whiteout, S_IFCHR, 0) == 0 || errno == EEXIST else { throw .last("mknod c 0 0", whiteout) }
+            paths = ["mask"] + paths + (hasMetacopy ? ["files"] : [])
+        }
         try SnapshotError.converting(
             MountTable.mountOverlay(
-                base: root, lowers: lowers, upper: isWritable ? directory + "/layer/fs" : nil,
-                work: isWritable ? directory + "/work" : nil, target: directory + "/merged", links: directory + "/links"
-            ))
+                base: root, lowers: isWritable ? paths : [upper] + paths, upper: isWritable ? upper : nil,
+                work: isWritable ? relative + "/work" : nil, target: relative + "/merged", links: relative + "/links",
+                hasMetacopy: hasMetacopy))
+    }
+
+    /// Returns the directories of pinned layers, which are given lowest first.
+    private func lowers(of layers: [Digest]) throws -> Lowers {
+        let manifests = try layers.reversed().map(manifest)
+        // A metacopy mount has up to three directories of its own.
+        let fits = (1...Self.layersMax - 3).contains(layers.count) && manifests.allSatisfy(\.allowsMetacopy)
+        let mount = fits ? try mounting().mount : .copy
+        return (try manifests.map { try lowerDirectories.directory(of: $0, for: mount, in: self) }, mount)
+    }
+
+    /// Returns how this node mounts layers, and why; the first call tries a metacopy mount.
+    ///
+    /// - Throws: `SnapshotError.diskFull`.
+    package func mounting() throws -> (mount: LayerMount, reason: String) {
+        try chosenMount.withLock { chosen in
+            if let chosen { return chosen }
+            var result = (mount: LayerMount.copy, reason: "Linux allows no metacopy mounts in a user namespace")
+            do {
+                if UserNamespace.current == nil {
+                    try probeMetacopy()
+                    result = (.metacopy, "the kernel and the file system support it")
+                }
+            } catch {
+                if case SnapshotError.diskFull = error { throw error }
+                result.reason = "a metacopy mount failed (\(error))"
+            }
+            chosen = result
+            return result
+        }
+    }
+
+    private func probeMetacopy() throws {
+        let (relative, text) = ("work/\(nextNumber())", Array("text".utf8))
+        let directory = root + "/" + relative
+        defer { release(directory, []) }
+        for name in ["", "/metadata", "/data"] { try makeDirectory(directory + name) }
+        try FileDescriptor.create(directory + "/data/content", content: text)
+        let file = try FileDescriptor.create(directory + "/metadata/file", content: text.map { _ in 0 })
+        for (name, value) in [(LayerAttributes.metacopyName, ""), (LayerAttributes.redirectName, "/content")] {
+            try LayerAttributes.set(ExtendedAttribute(name: name, value: Array(value.utf8)), on: file, directory)
+        }
+        let lowers = [relative + "/metadata", relative + "/data"]
+        try mount((lowers, .metacopy), in: relative, under: Self.defaultRoot, isWritable: true)
+        guard try readFile(directory + "/merged/file") == text else {
+            throw SnapshotError.unsupported(path: root, "overlayfs does not follow redirects")
+        }
     }
 
     /// Unmounts and removes a snapshot's directory as far as it exists, and unpins its layers.
@@ -62,50 +116,20 @@ extension SnapshotStore {
 
     /// Returns a read-only snapshot of `chain`.
     ///
-    /// A snapshot for a step names the path that the step sees as `mounted`; an empty one is the root. The files there
-    /// then have no hard links outside the snapshot, and other paths may be missing.
-    ///
     /// - Throws: `SnapshotError` if a layer is missing, the disk is full or the mount fails.
-    package func view(of chain: LayerChain, mounted: [UInt8]? = nil) throws -> ViewSnapshot {
+    package func view(of chain: LayerChain) throws -> ViewSnapshot {
         let stack = try DerivedSnapshots(in: self).stackable(chain)
         let pinned = chain.layers.map(\.id) + stack
         try pin(pinned)
         let relative = "work/\(nextNumber())"
         let directory = root + "/" + relative
         do {
-            try waitForFiles(of: stack)
-            let rootEntry = try rootEntry(of: chain)
-            let top = try stack.last.map { try manifest(of: $0) }
-            // If a manifest lacks the root, that of its directory comes from whichever chain the layer was made on.
-            let needsRoot = top?.entries.first?.path.isEmpty != true
-            let isPlain =
-                stack.count == 1 && !needsRoot
-                && top.map { $0.deletions.isEmpty && !Self.hasEscapedAttributes($0) } == true
-            // A step always gets a read-only mount, because the runtime creates mount points in what it is given.
-            if isPlain, mounted == nil {
-                return ViewSnapshot(path: contentPath(of: stack[0]), chain: chain) { [self] in unpin(pinned) }
-            }
-            try makeDirectory(directory)
-            var layers = try directories(of: stack, mounted: mounted, in: relative)
-            for name in ["empty", "merged"] { try makeDirectory(directory + "/" + name) }
-            try LayerMaterializer.setMetadata(ofRoot: directory + "/empty", to: rootEntry)
-            if !layers.isEmpty {
-                // The empty directory provides the root's metadata, or the second lower directory that overlayfs
-                // requires.
-                if needsRoot || layers.count == 1 { layers.insert(relative + "/empty", at: 0) }
-                try mount(layers, in: relative, isWritable: false)
-            }
-            let path = directory + (layers.isEmpty ? "/empty" : "/merged")
-            return ViewSnapshot(path: path, chain: chain) { [self] in release(directory, pinned) }
+            try mount(lowers(of: stack), in: relative, under: rootEntry(of: chain), isWritable: false)
+            return ViewSnapshot(path: directory + "/merged", chain: chain) { [self] in release(directory, pinned) }
         } catch {
             release(directory, pinned)
             throw error
         }
-    }
-
-    private static func hasEscapedAttributes(_ manifest: LayerManifest) -> Bool {
-        let names = AttributeNames.current
-        return names.isRootless && manifest.entries.contains { $0.attributes.contains { names.isEscaped($0.name) } }
     }
 
     /// The root directory's metadata if no layer specifies it.
@@ -121,25 +145,10 @@ extension SnapshotStore {
         return Self.defaultRoot
     }
 
-    /// Returns the layers' directories relative to `root`, uppermost first.
-    ///
-    /// With `mounted`, a context that shares its files is replaced by a copy in the snapshot's `directory`.
-    private func directories(of layers: [Digest], mounted: [UInt8]?, in directory: String) throws -> [String] {
-        try layers.enumerated().reversed().map { position, layer in
-            let copy = "\(directory)/copy\(position)"
-            // Another layer may have a symbolic link on the path.
-            let selector = layers.count == 1 ? mounted : mounted.map { _ in [] }
-            guard let selector, try copyIfShared(layer, selector: selector, to: root + "/" + copy) else {
-                return "layers/\(layer.hex)/fs"
-            }
-            return copy
-        }
-    }
-
     /// Turns the changes in `work` into a durable layer, and ends the snapshot.
     ///
     /// The root directory is part of the layer if its mode, owner or attributes changed; its time alone does not count.
-    /// Sockets are dropped. Files listed in `copied` are not read.
+    /// Sockets are dropped. The layers whose files `copied` names must be pinned.
     ///
     /// - Returns: nil if nothing changed.
     /// - Throws: `SnapshotError`; the snapshot is then removed too.
@@ -155,41 +164,36 @@ extension SnapshotStore {
         }
         try SnapshotError.converting(MountTable.unmount(work.path))
         let lowers = LayerStack(try work.chain.layers.map { try self.manifest(of: $0.id) }[...])
-        let background = copied.deferred.flatMap { allowsInBackground($0, over: lowers) ? $0 : nil }
-        var changes = try UpperDirectoryDiff(
-            at: work.layer.contentPath, over: lowers, knowing: copied, checksums: checksums, writeBack: writeBack,
-            deferredWrites: background == nil ? work.writes : nil)
-        try changes.removeSockets()
-        try changes.expandOpaqueDirectories { try tree(of: work.chain) }
-        try changes.dropUnchanged()
-        var entries = changes.entries
-        var comparable = work.rootEntry
-        comparable.modified = changes.root.modified
-        if comparable == changes.root {
-            try LayerMaterializer.setMetadata(ofRoot: work.layer.contentPath, to: work.rootEntry)
-        } else {
-            var changed = changes.root
-            changed.kind = .directory(isOpaque: false)
-            try LayerMaterializer.setMetadata(ofRoot: work.layer.contentPath, to: changed)
-            entries.append(changed)
+        let changes = try UpperDirectoryDiff(at: work.upperPath, over: lowers, knowing: copied, in: self) {
+            try tree(of: work.chain)
         }
+        var (entries, comparable) = (changes.entries, work.rootEntry)
+        comparable.modified = changes.root.modified
+        if comparable != changes.root { entries.append(changes.root) }
         isEmptied = entries.isEmpty
         guard !entries.isEmpty else { return nil }
         let manifest = try buildLayerManifest(entries)
-        if let background {
-            try seal(work, as: manifest, completing: background)
-        } else {
-            try seal(work.layer, as: manifest, work.writes)
-        }
+        try seal(manifest, in: work.layer, new: changes.files, work.writes)
         isEmptied = true
         return manifest.layerDescriptor
     }
 
     /// Returns the empty layer, which a step without changes adds so that every history entry has a layer.
-    package func emptyLayer() throws -> LayerDescriptor { try DerivedSnapshots(in: self).build([]) { _ in nil } }
+    package func emptyLayer() throws -> LayerDescriptor { try DerivedSnapshots(in: self).build([]) }
 }
 
 extension LayerManifest {
+    /// overlayfs' default for `redirect_max`, without the leading slash.
+    private static let redirectBytesMax = 255
+
+    /// Whether a metacopy mount of the layer behaves like one of copies.
+    ///
+    /// A file with a longer path could not be renamed or linked there, and an entry with the store's name would take
+    /// the redirects of other layers.
+    fileprivate var allowsMetacopy: Bool {
+        longestPathBytes <= Self.redirectBytesMax && entry(at: Array(FileStore.name.utf8)) == nil
+    }
+
     var layerDescriptor: LayerDescriptor { LayerDescriptor(id: id, bytes: contentBytes) }
 }
 

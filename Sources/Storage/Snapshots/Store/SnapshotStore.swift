@@ -9,10 +9,12 @@ package import Transfer
 
 /// The snapshotter: stores layers on disk, and mounts chains of them with overlayfs.
 ///
-/// Below `root`, `layers/<hex>` has the layers (`LayerDirectory`), `work/<n>` the mounts and their upper directories,
-/// `staging/<n>` layers under construction, `pulls/<hex>` unfinished pulls, and `trash/<n>` data being deleted. Entries
-/// in `layers` appear atomically, even across a power failure. All methods are thread-safe; only one process may write
-/// to a root. The store needs CAP_SYS_ADMIN.
+/// A layer is its manifest, and the content of its files is stored once for all layers. Below `root`, `layers/<hex>` has
+/// the layers (`LayerDirectory`), `files` their content (`FileStore`), `lower` what overlayfs mounts
+/// (`LowerDirectories`), `work/<n>` the mounts and their upper directories, `staging/<n>` layers under construction,
+/// `pulls/<hex>` unfinished pulls, `removed` the layers whose files have not been collected yet, and `trash/<n>` data
+/// being deleted. Entries in `layers` appear atomically, even across a power failure. All methods are thread-safe; only
+/// one process may write to a root. The store needs CAP_SYS_ADMIN.
 package final class SnapshotStore: Sendable {
     /// overlayfs' OVL_MAX_STACK.
     package static let layersMax = 500
@@ -29,7 +31,6 @@ package final class SnapshotStore: Sendable {
         /// Merged trees with their top layers, by chain id.
         var trees = FIFOCache<(tree: MergedTree, top: Digest)>(costMax: cachedTreesMax)
         var inventory = LayerInventory()
-        var copies: [Digest: BackgroundCopy] = [:]
         var quarantineCount = 0
         /// The value of `quarantineCount` after each layer's last quarantine.
         var quarantined: [Digest: Int] = [:]
@@ -45,20 +46,22 @@ package final class SnapshotStore: Sendable {
     let disk: DiskCalls
     let writeBack: WriteBack
     let checksums = ChecksumCache()
-    let onFailedCopy: @Sendable (Digest, String) -> Void
+    let files: FileStore
+    let lowerDirectories: LowerDirectories
+    /// Nil until `mounting` has probed the kernel.
+    let chosenMount = Mutex<(mount: LayerMount, reason: String)?>(nil)
     private let state = Mutex(State())
     private let numbers = Atomic<UInt64>(0)
 
     /// Opens the store at `root`, and removes the mounts, work directories and unfinished layers of an earlier process.
     ///
-    /// `onFailedCopy` gets each layer that is dropped because its background copy has failed, now or later.
+    /// `mount` is the way to mount layers where the kernel allows it.
     ///
     /// - Throws: `SnapshotError` if the directories cannot be created or cleaned.
     package init(
         root: String, disk: DiskCalls = .system,
-        onFailedCopy: @escaping @Sendable (Digest, String) -> Void = { _, _ in }
+        mount: LayerMount = .metacopy
     ) throws {
-        self.onFailedCopy = onFailedCopy
         guard let resolved = realpath(root, nil) ?? { mkdir(root, 0o700) == 0 ? realpath(root, nil) : nil }() else {
             throw SnapshotError.last("realpath", root)
         }
@@ -67,7 +70,16 @@ package final class SnapshotStore: Sendable {
         self.disk = disk
         partialPulls = PartialPulls(root: self.root)
         writeBack = WriteBack(root: self.root, disk: disk)
-        droppedLayers = try CrashRecovery(root: self.root, disk: disk).run()
+        let recovery = CrashRecovery(root: self.root, disk: disk)
+        droppedLayers = try recovery.prepare()
+        (files, lowerDirectories) = (try FileStore(root: self.root), LowerDirectories(root: self.root))
+        if mount == .copy { chosenMount.withLock { $0 = (.copy, "--layer-mount is copy") } }
+        // After a power failure, a file that no layer names may be torn, and a later layer must not rely on it.
+        if try access(lowerDirectories.path, F_OK) != 0 || recovery.findsUnfinishedLayers() { try files.releaseAll() }
+        try collectFiles()
+        try recovery.clean()
+        // On a full disk, the first mount repeats this.
+        try? makeDirectory(lowerDirectories.path)
         let layers = try list()
         state.withLock { $0.inventory.found(layers) }
         try recoverUnsynced(layers)
@@ -81,7 +93,7 @@ package final class SnapshotStore: Sendable {
         defer { free(resolved) }
         self.root = String(cString: resolved)
         disk = .system
-        onFailedCopy = { _, _ in }
+        (files, lowerDirectories) = (try FileStore(root: self.root), LowerDirectories(root: self.root))
         partialPulls = PartialPulls(root: self.root)
         writeBack = WriteBack(root: self.root, disk: disk)
         droppedLayers = 0
@@ -96,17 +108,8 @@ package final class SnapshotStore: Sendable {
 
     func directory(of layer: Digest) -> LayerDirectory { LayerDirectory(path: path(of: layer)) }
 
-    /// The directory with a layer's content and metadata.
+    /// The directory with a layer's manifest.
     package func path(of layer: Digest) -> String { root + "/layers/" + layer.hex }
-
-    /// Returns the layer's content directory, in overlayfs format.
-    ///
-    /// It must not be written to. The call blocks while a background copy fills it.
-    package func contentPath(of layer: Digest) -> String {
-        // A failed copy removes the directory, which callers notice like any other missing layer.
-        try? waitForFiles(of: [layer])
-        return directory(of: layer).contentPath
-    }
 
     /// Returns a layer's manifest.
     ///
@@ -173,29 +176,30 @@ package final class SnapshotStore: Sendable {
         try listDirectory(root + "/layers").compactMap { Digest(hex: $0) }.sorted()
     }
 
-    /// Deletes a layer if it exists.
+    /// Removes a layer if it exists; its files take space until `collectFiles`.
     ///
     /// - Throws: `.layerInUse` if the layer is pinned.
-    package func remove(_ layer: Digest) throws {
-        let trash = root + "/trash/\(nextNumber())"
-        try detach(layer, to: trash)
-        if let failure = FileTree.remove(trash) { throw SnapshotError(failure) }
-    }
+    package func remove(_ layer: Digest) throws { try remove(layer, isDamaged: false) }
 
-    /// Moves an unpinned layer's directory out of the store to `target`; returns false if it does not exist.
-    @discardableResult
-    func detach(_ layer: Digest, to target: String) throws -> Bool {
+    /// A damaged layer is removed even if it is pinned, and counts as quarantined.
+    func remove(_ layer: Digest, isDamaged: Bool) throws {
+        var trash: [String] = []
+        defer { for path in trash { FileTree.remove(path) } }
+        // Rename under the lock, so that no snapshot can start using the layer.
         try state.withLock { state in
-            guard !state.pins.isPinned(layer) else { throw SnapshotError.layerInUse(layer) }
-            // Rename under the lock, so that no snapshot can start using the layer.
-            let path = directory(of: layer).path
-            let isMoved = rename(path, target) == 0
-            guard isMoved || errno == ENOENT else { throw SnapshotError.last("rename", path) }
+            guard isDamaged || !state.pins.isPinned(layer) else { throw SnapshotError.layerInUse(layer) }
+            trash = lowerDirectories.detach(layer, from: self)
+            if rename(path(of: layer), root + "/removed/\(layer.hex)-\(nextNumber())") != 0, errno != ENOENT {
+                // A full disk may have no room for the name.
+                files.release(try fileList(of: layer).files.map(\.key))
+                if let failure = FileTree.remove(path(of: layer)) { throw SnapshotError(failure) }
+            }
             state.inventory.remove(layer)
             state.manifests.remove(layer)
             state.trees.removeAll { $0.top == layer }
-            state.copies[layer] = nil
-            return isMoved
+            guard isDamaged else { return }
+            state.quarantineCount += 1
+            state.quarantined[layer] = state.quarantineCount
         }
     }
 
@@ -222,18 +226,9 @@ package final class SnapshotStore: Sendable {
     /// Whether a snapshot or transfer has pinned the layer.
     package func isPinned(_ layer: Digest) -> Bool { state.withLock { $0.pins.isPinned(layer) } }
 
-    /// Moves a damaged layer out of the store to `target`, which must not exist.
-    func moveOut(_ layer: Digest, to target: String, evenIfInUse: Bool) throws {
-        try state.withLock { state in
-            guard evenIfInUse || !state.pins.isPinned(layer) else { throw SnapshotError.layerInUse(layer) }
-            let path = directory(of: layer).path
-            guard rename(path, target) == 0 else { throw SnapshotError.last("rename", path) }
-            state.inventory.remove(layer)
-            state.manifests.remove(layer)
-            state.copies[layer] = nil
-            state.quarantineCount += 1
-            state.quarantined[layer] = state.quarantineCount
-        }
+    /// Runs `body` while nothing can pin the layer; returns nil if it is pinned already.
+    func unlessPinned<Value: Sendable>(_ layer: Digest, _ body: () -> Value) -> Value? {
+        state.withLock { $0.pins.isPinned(layer) ? nil : body() }
     }
 
     /// The number of times that a layer was quarantined since the store was opened.
@@ -246,26 +241,6 @@ package final class SnapshotStore: Sendable {
         }
     }
 
-    var backgroundCopies: [Digest: BackgroundCopy] { state.withLock { $0.copies } }
-
-    /// Makes the readers of a layer wait for `copy`, and pins the layer and its sources, which are pinned already.
-    ///
-    /// Returns false if too many copies are running, or if an earlier copy into the layer is running or may have failed.
-    func register(_ copy: BackgroundCopy, for layer: Digest) -> Bool {
-        state.withLock { state in
-            guard state.copies.count < BackgroundCopy.concurrentMax, state.copies[layer] == nil,
-                state.quarantined[layer] == nil
-            else { return false }
-            state.copies[layer] = copy
-            state.pins.pin([layer] + copy.sources)
-            return true
-        }
-    }
-
-    func unregister(_ copy: BackgroundCopy, for layer: Digest) {
-        state.withLock { if $0.copies[layer] === copy { $0.copies[layer] = nil } }
-    }
-
     func withInventory<Result>(_ body: (inout LayerInventory) -> Result) -> Result {
         state.withLock { body(&$0.inventory) }
     }
@@ -274,17 +249,16 @@ package final class SnapshotStore: Sendable {
 
     /// Moves a layer's directory into the store and, if `isDurable`, syncs the parent directory.
     ///
-    /// An existing copy of the layer is kept; the result is then false.
-    @discardableResult
+    /// An existing copy of the layer is kept.
     func publish(
         _ made: LayerDirectory, as manifest: LayerManifest, isDurable: Bool = true
-    ) throws(SnapshotError) -> Bool {
+    ) throws(SnapshotError) {
         let (layer, target) = (manifest.id, directory(of: manifest.id).path)
         var code = disk.rename(made.path, target)
         if code != 0, errno == ENOTEMPTY || errno == EEXIST {
             if contains(layer) {
                 FileTree.remove(made.path)
-                return false
+                return
             }
             // The target was partly deleted by hand, since layers only ever appear complete.
             FileTree.remove(target)
@@ -294,6 +268,5 @@ package final class SnapshotStore: Sendable {
         DiskWrite.account?.stored(target, bytes: manifest.contentBytes)
         state.withLock { if contains(layer) { $0.inventory.add(layer, bytes: manifest.contentBytes) } }
         if isDurable { try syncDirectory(root + "/layers", disk) }
-        return true
     }
 }

@@ -16,6 +16,7 @@ final class WriteBack: Sendable {
     struct Item: Sendable {
         let layer: Digest
         let mark: UInt64
+        let files: Set<FileKey>
     }
 
     private struct State {
@@ -107,11 +108,4 @@ package final class PendingWrites: Sendable {
     func sync(_ shown: String, _ disk: DiskCalls) throws(SnapshotError) {
         guard disk.syncFileSystem(descriptor.number) == 0 else { throw .last("syncfs", shown) }
     }
-}
-
-extension SnapshotStore {
-    /// Starts tracking writes; call it before writing files for `importDirectory`.
-    ///
-    /// - Throws: `SnapshotError` if no file descriptor is available.
-    package func beginWrites() throws -> PendingWrites { try PendingWrites(in: root, writeBack) }
 }

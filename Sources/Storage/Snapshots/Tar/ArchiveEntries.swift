@@ -3,19 +3,19 @@ package import Transfer
 
 /// The entries of an archive in their order, which can be read before the lower layers are known.
 package struct ArchiveEntries: Sendable {
-    /// Each entry, and for a file the number under which its bytes were stored and their chunks.
-    private(set) var members: [(entry: TarEntry, content: (number: Int, chunked: ChunkedContent)?)] = []
+    /// Each entry, and for a file its chunks.
+    private(set) var members: [(entry: TarEntry, content: ChunkedContent?)] = []
 
     /// Reads all entries of an archive.
     ///
-    /// `store` receives each file, the reader with its content, and its number in archive order; it returns the
+    /// `store` receives each file and the reader with its content; it returns the
     /// content's chunks. `entriesMax` limits the entries and their attributes, and `metadataBytesMax` their size.
     ///
     /// - Throws: `ArchiveError` for a corrupt archive or one beyond the limits; the errors of `store`.
     package init(
         _ stream: ArchiveStream, entriesMax: Int = LayerManifest.entriesMax,
         metadataBytesMax: Int = LayerManifest.encodedBytesMax,
-        store: (_ member: TarEntry, _ reader: inout TarReader, _ number: Int) throws -> ChunkedContent
+        store: (_ member: TarEntry, _ reader: inout TarReader) throws -> ChunkedContent
     ) throws {
         var reader = TarReader(stream)
         var (parts, metadataBytes) = (0, 0)
@@ -30,11 +30,10 @@ package struct ArchiveEntries: Sendable {
                         ? "there are too many entries"
                         : "the layer's paths, links and attributes have more than \(metadataBytesMax) bytes")
             }
-            let number = members.count
-            let chunked = member.kind == .file ? try store(member, &reader, number) : nil
+            let chunked = member.kind == .file ? try store(member, &reader) : nil
             // The extents can take megabytes, and the chunks now describe the holes.
             member.extents = nil
-            members.append((member, chunked.map { (number, $0) }))
+            members.append((member, chunked))
         }
     }
 }

@@ -7,21 +7,9 @@ package import Transfer
 /// Symbolic links in an entry's parents are resolved as if the layer, on top of its lower chain, were the root file
 /// system.
 package struct ArchiveLayout {
-    /// The source of a file's content.
-    enum Content: Sendable {
-        /// An archive entry, numbered in archive order.
-        case data(Int)
-        /// A file of a lower layer that a hard link refers to.
-        case lower(layer: Digest, path: [UInt8])
-    }
-
     final class Inode {
         var entry: LayerEntry
-        var content: Content?
-        init(_ entry: LayerEntry, content: Content? = nil) {
-            self.entry = entry
-            self.content = content
-        }
+        init(_ entry: LayerEntry) { self.entry = entry }
     }
 
     final class Node {
@@ -45,8 +33,8 @@ package struct ArchiveLayout {
     /// The number of names and extended attributes in the tree.
     private var parts = 0
     private var metadataBytes = 0
-    /// The source of each file's content; set by `finish`.
-    private(set) var contents: [[UInt8]: Content] = [:]
+    /// Whether a hard link refers to a file of a lower layer.
+    private(set) var linksLowerFiles = false
 
     /// Creates an empty layer on top of `lower`.
     ///
@@ -70,10 +58,10 @@ package struct ArchiveLayout {
 
     /// Adds one archive entry.
     ///
-    /// `content` has the number under which a file's bytes were stored, and their chunks.
+    /// `content` has the chunks of a file.
     ///
     /// - Throws: `ArchiveError.entry` for an entry that a layer cannot have.
-    mutating func add(_ member: TarEntry, content: (number: Int, chunked: ChunkedContent)?) throws(ArchiveError) {
+    mutating func add(_ member: TarEntry, content: ChunkedContent?) throws(ArchiveError) {
         try countMetadata(of: member)
         let components = try components(member.name, of: member)
         guard let name = components.last else {
@@ -100,7 +88,7 @@ package struct ArchiveLayout {
         case .directory: kind = .directory(isOpaque: false)
         case .file:
             guard let content else { preconditionFailure("a file's content is read before it is added") }
-            kind = .file(size: member.size, content: content.chunked)
+            kind = .file(size: member.size, content: content)
         case .symlink: kind = .symlink(target: member.linkName)
         case .characterDevice: kind = .characterDevice(major: member.major, minor: member.minor)
         case .blockDevice: kind = .blockDevice(major: member.major, minor: member.minor)
@@ -114,7 +102,7 @@ package struct ArchiveLayout {
             node.children = [:]
             node.isOpaque = false
         }
-        node.inode = Inode(entry(member, kind), content: content.map { .data($0.number) })
+        node.inode = Inode(entry(member, kind))
     }
 
     /// Returns the child `name`, creating it if necessary; its path has `pathBytes` bytes.
@@ -268,23 +256,20 @@ package struct ArchiveLayout {
             return inode
         }
         let full = path.isEmpty ? name : path + [UInt8(ascii: "/")] + name
-        guard let found = try? lower.resolve(full, followsLast: false).node, let layer = found.layer, !found.isDirectory
+        guard let found = try? lower.resolve(full, followsLast: false).node, !found.isDirectory
         else { throw refuse(member, "it is a hard link to \(shown), which is not there") }
-        var source = found.entry.path
-        if case .hardlink(let first) = found.entry.kind { source = first }
         var entry = found.entry
         entry.kind = found.kind
-        guard case .file = found.kind else { return Inode(entry) }
-        return Inode(entry, content: .lower(layer: layer, path: source))
+        linksLowerFiles = true
+        return Inode(entry)
     }
 
     /// Builds the layer's manifest.
     ///
     /// Inodes with several names become hard links, and redundant whiteouts are dropped.
-    package mutating func finish() throws(SnapshotError) -> LayerManifest {
+    package func finish() throws(SnapshotError) -> LayerManifest {
         var entries: [LayerEntry] = []
-        var names: [ObjectIdentifier: [Int]] = [:]
-        var inodes: [Int: Inode] = [:]
+        var inodes: [[UInt8]: ObjectIdentifier] = [:]
         var pending: [(node: Node, path: [UInt8], isBelowOpaque: Bool)] = [(root, [], false)]
         func enter(_ node: Node, _ path: [UInt8], _ isBelowOpaque: Bool) {
             for (name, child) in node.children {
@@ -308,16 +293,11 @@ package struct ArchiveLayout {
                 entry.kind = .directory(isOpaque: isOpaque)
                 enter(node, path, isBelowOpaque || isOpaque)
             } else if case .file = entry.kind {
-                names[ObjectIdentifier(inode), default: []].append(entries.count)
-                inodes[entries.count] = inode
+                inodes[path] = ObjectIdentifier(inode)
             }
             entries.append(entry)
         }
-        for indices in names.values {
-            let sorted = indices.sorted { entries[$0].path.lexicographicallyPrecedes(entries[$1].path) }
-            contents[entries[sorted[0]].path] = inodes[sorted[0]]?.content
-            for index in sorted.dropFirst() { entries[index].kind = .hardlink(target: entries[sorted[0]].path) }
-        }
+        entries.linkFiles(by: inodes)
         return try buildLayerManifest(ExplicitWhiteouts.of(entries, over: lower))
     }
 }

@@ -10,9 +10,6 @@ internal import Transfer
 
 /// Imports and exports layers as OCI layer archives.
 package struct LayerArchives: Sendable {
-    /// What a file costs its cache scope in addition to its content: half a block, on average.
-    private static let fileBytesMin: Int64 = 2_048
-
     private let store: SnapshotStore
 
     package init(of store: SnapshotStore) { self.store = store }
@@ -29,12 +26,10 @@ package struct LayerArchives: Sendable {
     ///   `tar`.
     package func unpack(_ tar: any ByteSource, diffID: Digest?) async throws -> UnpackedArchive {
         try await BlockingThread.run {
-            let staging = try store.makeStaging()
+            let staging = try StagedLayer(in: store)
             do {
                 let stream = ArchiveStream(tar, .hashed)
-                let entries = try ArchiveEntries(stream) { member, reader, number in
-                    try write(member, from: &reader, to: staging.filePath(number), in: staging)
-                }
+                let entries = try ArchiveEntries(stream) { try write($0, from: &$1, in: staging) }
                 let actual = try stream.digest()
                 if let diffID, diffID != actual { throw ArchiveError.wrongDiffID(expected: diffID, actual: actual) }
                 return UnpackedArchive(staging: staging, entries: entries, diffID: actual)
@@ -63,14 +58,14 @@ package struct LayerArchives: Sendable {
         let manifest = try layout.finish()
         return LayerPlan(
             layer: LayerDescriptor(id: manifest.id, bytes: manifest.contentBytes, diffID: archive.diffID),
-            manifest: manifest, lower: lower, contents: layout.contents)
+            manifest: manifest, lower: lower, needsLowerLayers: layout.linksLowerFiles)
     }
 
-    /// Moves an archive's files to their planned paths, and stores the layer durably.
+    /// Moves an archive's files into the store, and stores the layer durably.
     ///
     /// - Throws: `SnapshotError` for disk errors.
     package func importLayer(_ archive: UnpackedArchive, as plan: LayerPlan) async throws {
-        try await BlockingThread.run { try build(plan, in: archive.staging) }
+        try await BlockingThread.run { _ = try archive.staging.seal(plan.manifest) }
     }
 
     /// Computes the digest of an archive's uncompressed bytes, without unpacking it.
@@ -78,48 +73,23 @@ package struct LayerArchives: Sendable {
         try await BlockingThread.runPooled { try ArchiveStream(tar, .hashed).digest() }
     }
 
-    private func build(_ plan: LayerPlan, in staging: StagedLayer) throws {
-        guard !store.contains(plan.manifest.id) else { return }
-        var builder = try LayerMaterializer(plan.manifest, at: staging.layer.contentPath)
-        try builder.makeDirectories()
-        for entry in plan.manifest.entries {
-            guard case .file(let size, _) = entry.kind, let content = plan.contents[entry.path] else { continue }
-            switch content {
-            case .data(let number): try builder.place(staging.filePath(number), as: entry)
-            case .lower(let layer, let source):
-                let lower = try FileDescriptor.directory(store.contentPath(of: layer))
-                let from = try lower.file(beneath: source, O_RDONLY)
-                try staging.charged.add(size)
-                try FileContent.copy(from: from, to: builder.makeFile(entry), size: size, entry.path)
-            }
-        }
-        try builder.finish()
-        staging.charged.end()
-        try store.seal(staging.layer, as: plan.manifest, staging.writes)
-    }
-
-    /// Writes an entry's content to its own file, chunking and hashing it on the way.
+    /// Stages an entry's content, chunking and hashing it on the way.
     private func write(
-        _ member: TarEntry, from reader: inout TarReader, to path: String, in staging: StagedLayer
+        _ member: TarEntry, from reader: inout TarReader, in staging: StagedLayer
     ) throws -> ChunkedContent {
-        try staging.charged.add(Self.fileBytesMin)
-        let file = try FileDescriptor.file(path, O_RDWR | O_CREAT | O_EXCL, mode: 0o600)
+        var file = StagedLayer.File()
         var cutter = ContentChunker(size: member.size, hashRanges: store.checksums.recording(ContentChunker.hash))
-        var position: Int64 = 0
         try reader.content(of: member) { piece, offset in
-            cutter.update(zeros: offset - position)
+            cutter.update(zeros: offset - file.size)
             cutter.update(piece)
-            try staging.charged.add(Int64(piece.count))
-            try file.writeSparse(piece, at: offset, path)
-            staging.writes.add(Int64(piece.count))
-            position = offset + Int64(piece.count)
+            try staging.write(piece, at: offset, to: &file)
         }
-        cutter.update(zeros: member.size - position)
         // The file may end in a hole.
-        guard file.status?.st_size == off_t(member.size) || ftruncate(file.number, off_t(member.size)) == 0 else {
-            throw SnapshotError.last("ftruncate", path)
-        }
-        return cutter.finish()
+        cutter.update(zeros: member.size - file.size)
+        try staging.write(UnsafeRawBufferPointer(start: nil, count: 0), at: member.size, to: &file)
+        let content = cutter.finish()
+        try staging.finish(file, as: content)
+        return content
     }
 
     // MARK: Export
@@ -140,7 +110,7 @@ package struct LayerArchives: Sendable {
         try store.pin([layer])
         defer { store.unpin([layer]) }
         let manifest = try store.manifest(of: layer)
-        let reader = try LayerFileReader(layer, in: store, readsSources: true)
+        let reader = LayerFileReader(layer, in: store)
         var hasher = DigestHasher()
         func write(_ bytes: UnsafeRawBufferPointer) throws {
             if isStopped() { throw CancellationError() }

@@ -39,5 +39,8 @@ ssize_t linux_copy_file_range(int from, off_t *from_offset, int to, off_t *to_of
 /// Shares all extents of `from` with `to` (FICLONE).
 int linux_clone_file(int from, int to);
 
+/// Like renameat(2), but fails with EEXIST instead of replacing the target.
+int linux_rename_exclusive(int from, const char *from_path, int to, const char *to_path);
+
 /// O_PATH.
 extern const int linux_o_path;

@@ -15,6 +15,8 @@ struct linux_overlay {
     const char *links;
     /// If not 0, overlayfs stores its attributes in `user.overlay.*`, which a user namespace requires.
     int has_user_marks;
+    /// If not 0, files may have only metadata, and redirect to their content in a lower directory.
+    int has_metacopy;
 };
 
 /// Mounts an overlay. Returns 0, or an errno value; `*stage` then names the call that failed.

@@ -161,10 +161,15 @@ extension ContainerExecutor {
         let mount = request.mounts[held.position]
         try caches.populate(held.lease) { path in
             guard mount.input >= 0 else { return }
-            let view = try snapshots.view(of: request.inputs[Int(mount.input)])
-            defer { view.release() }
-            let source = try StepMounts.locate(mount.selector, in: view.path, wantsDirectory: true)
-            try TreeCopier(.init()).copyContents(of: source, into: path)
+            let chain = request.inputs[Int(mount.input)]
+            try snapshots.pin(chain.layers.map(\.id))
+            defer { snapshots.unpin(chain.layers.map(\.id)) }
+            guard let source = try snapshots.tree(of: chain).find(mount.selector) else {
+                throw OperationError.notFound(path: mount.selector)
+            }
+            guard source.isDirectory else { throw SystemError("open", mount.selector, code: ENOTDIR) }
+            var copier = TreeCopier(.init(), from: snapshots, to: try RootedTree(path))
+            try copier.copy(source, to: .init(components: [], existing: 0), overwritesMetadata: true)
         }
     }
 

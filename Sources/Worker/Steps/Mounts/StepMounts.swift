@@ -219,7 +219,7 @@ final class StepMounts {
 
     private func prepare(_ mount: Pb_Mount) throws -> ActiveSnapshot {
         let chain = try input(mount)
-        let work = try snapshots.prepare(over: chain, mounted: Self.selector(of: mount))
+        let work = try snapshots.prepare(over: chain)
         works.append(work)
         shown[Self.components(mount.dest)] = .work(work)
         if let index = try outputIndex(mount) {
@@ -233,7 +233,7 @@ final class StepMounts {
         let isView = mount.readonly && !hasNested
         if isView {
             let chain = try input(mount)
-            let view = try snapshots.view(of: chain, mounted: Self.selector(of: mount))
+            let view = try snapshots.view(of: chain)
             views.append(view)
             shown[Self.components(mount.dest)] = .unchanged(chain)
             if let index = try outputIndex(mount) { outputs.append((index, .unchanged(chain))) }
@@ -313,10 +313,6 @@ final class StepMounts {
     private static func isSystem(_ path: String) -> Bool {
         guard let first = components(path).first else { return true }
         return ["proc", "dev", "sys"].contains(first) && components(path).count > 1
-    }
-
-    private static func selector(of mount: Pb_Mount) -> [UInt8] {
-        Array(components(mount.selector).joined(separator: "/").utf8)
     }
 
     static func components(_ path: String) -> [String] {

@@ -1,9 +1,9 @@
 internal import Foundation
 internal import Testing
 
-/// A fresh checkout takes over the files of an earlier one, but never those that something else needs.
+/// A fresh checkout shares the content of an earlier one, but not its metadata.
 extension EndToEnd {
-    @Suite struct ContextRecycling {
+    @Suite struct SharedCheckouts {
         /// One node, and a repository with a large file.
         private struct Jobs {
             let workspace: Workspace
@@ -53,11 +53,12 @@ extension EndToEnd {
                 #expect(try await shell("cd \(output) && \(times)") == shell("cd \(job) && \(times)"))
             }
 
-            /// The inode numbers of the large file in the layers of contexts.
+            /// The inodes of the node that have the large file's content.
             func inodes() async throws -> [Substring] {
-                let layers = try cluster["a"].root + "/snapshots/layers"
-                return try await shell("find \(layers) -path '*/fs/large' -links +1 -printf '%i\\n'").split(
-                    separator: "\n")
+                try await shell(
+                    "find \(cluster["a"].root) -type f -size 2000000c -printf '%b %i\\n' | grep '^[0-9]\\{4\\}'"
+                )
+                .split(separator: "\n")
             }
 
             func finish() async throws {
@@ -74,36 +75,6 @@ extension EndToEnd {
                 let first = try await jobs.inodes()
                 for number in 1...2 { try await jobs.build(number, in: directories[number]) }
                 #expect(try await jobs.inodes() == first && first.count == 1)
-                try await jobs.finish()
-            }
-        }
-
-        @Test func `the context of a client that has returned to it is kept`() async throws {
-            try await withWorkspace { workspace in
-                let jobs = try await Jobs(in: workspace)
-                for (number, name) in ["developer", "developer", "job"].enumerated() {
-                    try await jobs.build(number, in: name)
-                }
-                #expect(try await Set(jobs.inodes()).count == 2)
-                try await jobs.finish()
-            }
-        }
-
-        @Test func `the context of a running build is kept after its last COPY`() async throws {
-            try await withWorkspace { workspace in
-                let jobs = try await Jobs(in: workspace)
-                let (node, job) = (try jobs.cluster["a"], try await jobs.checkout(0, in: "job"))
-                let flags = try jobs.flags("FROM base\nCOPY . /src\nRUN echo started-$((6*7)); sleep 300")
-                let running = try node.startBuild(job, base: jobs.cluster.base, flags)
-                try await eventually("the step runs", state: { running.errors }) {
-                    running.errors.contains("started-42")
-                }
-                let first = try #require(try await jobs.inodes().first)
-                try await jobs.build(1, in: "job")
-                let layers = try await jobs.shell("find \(node.root)/snapshots/layers -inum \(first) -printf '%Ts'")
-                #expect(layers == "1700000000")
-                running.send(SIGINT)
-                _ = try await running.end()
                 try await jobs.finish()
             }
         }

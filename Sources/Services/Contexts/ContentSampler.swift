@@ -1,16 +1,13 @@
-internal import Files
-
 /// Samples files that look unchanged, so that their content can be compared with the client's.
 ///
-/// A client's key for a directory is little more than its base name, and `buildctl` sends none, so the local tree may
+/// A client's key for a directory is little more than its base name, and `buildctl` sends none, so the last sync may
 /// come from a different directory. Files that a script generated together can have equal sizes and times. A sampled
 /// file that differs reveals such a mix-up.
 struct ContentSampler {
     /// A file whose metadata equals the client's.
     struct Candidate: Hashable {
         /// The file's index in the client's list.
-        let id: UInt32
-        let path: String
+        let index: Int
         let size: Int64
         /// Unix nanoseconds.
         let modified: Int64
@@ -23,7 +20,7 @@ struct ContentSampler {
     /// The factor by which the byte limits grow when the client sent no key.
     private static let keylessFactor: Int64 = 16
 
-    /// Whether metadata is the only evidence that the local tree is the client's.
+    /// Whether metadata is the only evidence that the last sync is the client's.
     let isKeyless: Bool
     private var candidates: [Candidate] = []
     private var changed = 0
@@ -51,45 +48,5 @@ struct ContentSampler {
             sample.append(file)
         }
         return sample + candidates.filter(isUnproven)
-    }
-}
-
-/// Compares local files with the content that the client sends for them, without modifying anything.
-struct SampleVerifier {
-    /// Limits outstanding requests, because a client stops reading requests while its responses go unread.
-    private static let requestedMax = 64
-
-    private let root: DirectoryHandle
-    private var waiting: ArraySlice<ContentSampler.Candidate>
-    private var requested: [UInt32: OpenFile] = [:]
-    /// Whether any file differed from its local copy.
-    private(set) var hasFailed = false
-
-    init(_ files: [ContentSampler.Candidate], in root: DirectoryHandle) {
-        self.root = root
-        waiting = files[...]
-    }
-
-    var isComplete: Bool { waiting.isEmpty && requested.isEmpty }
-
-    /// Returns the id of the next file to request, or nil if none can be requested now.
-    mutating func next() throws(SystemError) -> UInt32? {
-        guard requested.count < Self.requestedMax, let file = waiting.popFirst() else { return nil }
-        requested[file.id] = try root.openFile(file.path)
-        return file.id
-    }
-
-    /// Verifies a chunk of a file; an empty chunk ends the file.
-    ///
-    /// Returns false if the file is not in the sample.
-    mutating func receive(_ piece: UnsafeRawBufferPointer, for id: UInt32) throws(SystemError) -> Bool {
-        guard let file = requested[id] else { return false }
-        if piece.isEmpty { requested[id] = nil }
-        // At the end, reading one more byte detects a longer local file.
-        if try file.read(upTo: max(1, piece.count)) != Array(piece) {
-            hasFailed = true
-            waiting = []
-        }
-        return true
     }
 }
