@@ -12,6 +12,8 @@
   disk  the disk usage after 30 commits and 5 similar sets of Python packages, against one buildkitd
   package  the disk usage that one small package adds to a layer of PyTorch
   bake  a bake of 40 targets with shared directories
+  large  the first push of PyTorch and model weights, and the bytes that a new node receives of them
+  memory  the nodes' memory while an image of more than 10 GB is built, moved and pushed; needs 40 GB of disk
   soak  consecutive commits on three nodes with small disks; runs only if named
 
 Stock buildx drives a cluster of three nodes with default settings, and three separate buildkitd. In rows 1 and 2,
@@ -38,20 +40,21 @@ from pathlib import Path
 
 from daemon import compare_trees, run, tree_of, wait_for
 from images import REGISTRY, manifest_of, memory_megabytes, output, push_layout, start, start_registry
-from inputs import TORCH_WHEELS, download, make_inputs
+from inputs import TORCH_WHEELS, download, download_weights, make_inputs
 
 NODES = 3
 OURS, THEIRS, OLDER = "peerbuild", "buildkitd", "older"
 # The clients of rows 1 and 2. That of buildkitd is always buildx.
 BUILDX, OWN_CLIENT = "buildx", "peerbuild build"
-API_PORTS = range(10_000, 11_000)
+API_PORTS = range(10_240, 11_264)
+PEER_PORTS = range(11_264, 12_288)
 SOAK_DISK_BYTES = 2 << 30
 # The soak test calls a figure flat if it grows by at most this factor.
 SOAK_GROWTH_MAX = 1.1
 # A line for the log of a step, from which `clock_readings` takes the time.
 PRINT_CLOCK = "date +clock=%s.%N"
 
-Daemon = collections.namedtuple("Daemon", "builder process address root peerbuild")
+Daemon = collections.namedtuple("Daemon", "builder process address bind root peerbuild")
 # A line of the table. The target is a bound on PeerBuild's figure, or on its ratio to buildkitd's.
 Kind = collections.namedtuple("Kind", "name ratio_max figure_max", defaults=[None, None])
 
@@ -60,9 +63,9 @@ def clock_readings(log):
     return sorted({float(seconds) for seconds in re.findall(r"clock=(\d+\.\d+)", log)})
 
 
-def client_bytes():
-    """Returns the bytes sent to the daemons' API ports so far, with their TCP and IP headers."""
-    listing = json.loads(output("nft", "-j", "list", "counter", "ip", "bench", "clients"))
+def sent_bytes(counter):
+    """Returns the bytes that "clients" or "peers" have sent to the daemons so far, with their TCP and IP headers."""
+    listing = json.loads(output("nft", "-j", "list", "counter", "ip", "bench", counter))
     return listing["nftables"][-1]["counter"]["bytes"]
 
 
@@ -88,13 +91,16 @@ def push_flags(name):
 
 
 @contextlib.contextmanager
-def registry_rate(rate):
-    """Limits the rate at which the registry sends, over all connections together."""
+def link_rate(rate):
+    """Limits the rate at which the registry and the nodes' peer links send, over all connections together."""
     run("tc", "qdisc", "add", "dev", "lo", "root", "handle", "1:", "htb")
     run("tc", "class", "add", "dev", "lo", "parent", "1:", "classid", "1:1", "htb", "rate", rate,
         "quantum", "65536", "burst", "1m", "cburst", "1m")
-    run("tc", "filter", "add", "dev", "lo", "parent", "1:", "u32", "match", "ip", "sport", REGISTRY.split(":")[1],
-        "0xffff", "flowid", "1:1")
+    mask = hex(0x10000 - len(PEER_PORTS))
+    for match in [("sport", REGISTRY.split(":")[1], "0xffff"), ("sport", PEER_PORTS[0], mask),
+                  ("dport", PEER_PORTS[0], mask)]:
+        run("tc", "filter", "add", "dev", "lo", "parent", "1:", "u32", "match", "ip", "protocol", 6, "0xff",
+            "match", "ip", *match, "flowid", "1:1")
     yield
     run("tc", "qdisc", "del", "dev", "lo", "root")
 
@@ -109,29 +115,33 @@ class Bench:
         self.missed = False
         os.environ.update(DOCKER_CONFIG=f"{work}/config", BUILDX_CONFIG=f"{work}/buildx",
                           XDG_CACHE_HOME=f"{work}/cache")
-        run("nft", "add table ip bench; add counter ip bench clients;"
+        run("nft", "add table ip bench; add counter ip bench clients; add counter ip bench peers;"
             "add chain ip bench output { type filter hook output priority 0; };"
             f"add rule ip bench output tcp dport {API_PORTS[0]}-{API_PORTS[-1]} counter name clients")
+        for end in "sport", "dport":
+            run("nft", f"add rule ip bench output tcp {end} {PEER_PORTS[0]}-{PEER_PORTS[-1]} counter name peers")
         start_registry(stack, work, has_access_log=True)
         self.debian, self.base = (push_layout(self.inputs / name, name) for name in ("debian", "base"))
         self.base_layers = {layer["digest"]: None for layer in manifest_of(
             f"http://{REGISTRY}/v2/base", self.base.split("@")[1])["layers"]}
 
-    def start_side(self, stack, side, folder, disk_bytes):
-        key, seed, daemons = folder / f"{side}.key", [], []
+    def start_side(self, stack, side, folder, disk_bytes, count, running=()):
+        """Starts daemons beside those that are running, and returns all `count` of them."""
+        key, daemons = folder / f"{side}.key", list(running)
         peerbuild = self.options.older if side == OLDER else self.options.peerbuild
         runtime = shutil.which(self.options.runtime)
-        key.touch(0o600)
-        key.write_bytes(output(peerbuild, "keygen"))
-        for number in range(NODES):
+        if not running:
+            key.touch(0o600)
+            key.write_bytes(output(peerbuild, "keygen"))
+        for number in range(len(running), count):
+            seed = ["--join", daemons[0].bind] if daemons else []
             port, name = next(self.ports), f"{side}-{number}"
             address, bind, root = f"tcp://127.0.0.1:{port}", f"127.0.0.1:{port + len(API_PORTS)}", folder / name
             if side == THEIRS:
                 command = [self.options.buildkitd, "--oci-worker-binary", runtime, "--containerd-worker=false"]
             else:
                 command = [peerbuild, "node", "--name", name, "--runtime", runtime, "--bind", bind,
-                           "--cluster-key-file", key, "--drain-timeout", "0s", *seed]
-            seed = seed or ["--join", bind]
+                           "--cluster-key-file", key, "--drain-timeout", "0s", "--label", f"number={number}", *seed]
             if disk_bytes and side != THEIRS:
                 run("truncate", "--size", disk_bytes, f"{root}.img")
                 run("mkfs.ext4", "-q", "-i", "4096", f"{root}.img")
@@ -141,17 +151,17 @@ class Bench:
             run(self.options.buildx, "create", "--name", builder, "--driver", "remote", address)
             process = start(stack, folder / f"{name}.log", command + ["--root", root, "--addr", address],
                             self.options.buildx, "du", "--builder", builder)
-            daemons.append(Daemon(builder, process, address, root, None if side == THEIRS else peerbuild))
+            daemons.append(Daemon(builder, process, address, bind, root, None if side == THEIRS else peerbuild))
             if side != THEIRS:
                 status = [peerbuild, "status", "-H", address, "--format", "json"]
                 wait_for(lambda: output(*status).count(b'"alive"') > number, "the meeting of the nodes")
         return daemons
 
     @contextlib.contextmanager
-    def daemons(self, disk_bytes=None):
+    def daemons(self, disk_bytes=None, count=NODES):
         """Starts daemons with empty caches, and yields the list of each side."""
         with tempfile.TemporaryDirectory(dir=self.work) as folder, contextlib.ExitStack() as stack:
-            yield {side: self.start_side(stack, side, Path(folder), disk_bytes) for side in self.sides}
+            yield {side: self.start_side(stack, side, Path(folder), disk_bytes, count) for side in self.sides}
 
     def dockerfile(self, *lines):
         (self.work / "Dockerfile").write_text("\n".join(lines) + "\n")
@@ -169,12 +179,13 @@ class Bench:
 
     def timed(self, daemon, *flags, context=None, client=BUILDX):
         """Returns the seconds of a build, and the megabytes that the client sent."""
-        sent, began = client_bytes(), time.monotonic()
+        sent, began = sent_bytes("clients"), time.monotonic()
         self.build(daemon, *flags, context=context, client=client)
-        return time.monotonic() - began, (client_bytes() - sent) / 1e6
+        return time.monotonic() - began, (sent_bytes("clients") - sent) / 1e6
 
     def wait_for_disk(self):
         """Keeps the files that a node writes after a build from slowing down the next measurement."""
+        wait_for(lambda: not any(self.work.glob("*/*/snapshots/work/*")), "the nodes' cleanup")
         os.sync()
         wait_for(lambda: not any(self.work.glob("*/*/snapshots/layers/*/unsynced")), "the nodes' writes")
 
@@ -324,7 +335,7 @@ class Bench:
         for name, rate in ("5: cold node until the first RUN, s", None), ("... at 400 Mbit/s, s", "400mbit"):
             for number, _ in self.rounds(0):
                 with self.daemons() as daemons:
-                    with registry_rate(rate) if rate else contextlib.nullcontext():
+                    with link_rate(rate) if rate else contextlib.nullcontext():
                         self.measure([Kind(name, 0.55)], until_run)
                     if number == 0:
                         self.push_and_compare(daemons, "cold")
@@ -405,9 +416,9 @@ class Bench:
             self.measure([Kind("... of Go's sources, MB", 1.03)], size)
             self.compare("source")
 
-    def install_dockerfile(self, wheels):
+    def install_dockerfile(self, wheels, *more):
         self.dockerfile(f"FROM {self.base}", "RUN --mount=target=/mnt cd /mnt && pip install --no-index --no-deps "
-                        "--no-compile --target /app " + " ".join(wheel.name for wheel in wheels))
+                        "--no-compile --target /app " + " ".join(wheel.name for wheel in wheels), *more)
 
     def disk(self):
         def push(number, name, context):
@@ -450,12 +461,70 @@ class Bench:
                                "FROM scratch\nCOPY --from=0 /listing /\n")
                 self.push_and_compare(daemons, "package", folder)
 
+    def build_at_new_node(self, stack, side, running, *flags, context):
+        """Adds a node that runs the uncached steps; returns all nodes, and the megabytes that passed between them."""
+        nodes = self.start_side(stack, side, running[0].root.parent, None, 2, running)
+        before = sent_bytes("peers")
+        self.build(nodes[0], "--constraint", "number=1", *flags, context=context, client=OWN_CLIENT)
+        return nodes, (sent_bytes("peers") - before) / 1e6
+
+    def large(self):
+        def push(name, compression):
+            def measured(side):
+                self.build(daemons[side][0], *weights, context=folder)
+                self.wait_for_disk()
+                target = f"type=image,name={REGISTRY}/{side}/{name},push=true,compression={compression}"
+                seconds, _ = self.timed(daemons[side][0], *weights, "--output", target, context=folder)
+                return seconds, megabytes(f"{side}/{name}")
+            return measured
+
+        def megabytes(name):
+            return sum(layer["size"] for layer in layers_of(name)) / 1e6
+
+        def moved(side):
+            if side == THEIRS:
+                return [megabytes(f"{side}/large{number}")]
+            with contextlib.ExitStack() as stack, link_rate("1gbit"):
+                return self.build_at_new_node(stack, side, daemons[side], *weights, context=folder)[1:]
+
+        folder, weights = self.inputs / "torch", ["--build-context", f"weights={self.inputs / 'weights'}"]
+        wheels, copy = sorted(folder.iterdir()), "COPY --from=weights / /weights"
+        for number, _ in self.rounds(0):
+            with self.daemons(count=1) as daemons:
+                self.install_dockerfile(wheels, copy)
+                self.measure([Kind("large: first push of PyTorch and weights, gzip, s", 0.35), Kind("... size, MB")],
+                             push(f"large{number}", "gzip"))
+                self.install_dockerfile(wheels, copy, "RUN true")
+                self.measure([Kind("... sent to a new node at 1 Gbit/s, against that size, MB", 1.1)], moved)
+                # Another order gives a layer that has no gzip blob yet.
+                self.install_dockerfile(wheels[::-1])
+                self.measure([Kind("... of PyTorch, zstd, s", 0.6), Kind("... its size, MB")],
+                             push(f"zstd{number}", "zstd"))
+            if number == 0:
+                self.compare("large0")
+
+    def memory(self):
+        """Builds 10 GB of distinct variants of PyTorch's largest library, moves them to a new node, and pushes them."""
+        variants = ("RUN cd /app/torch/lib && for n in 1 2 3 4 5 6 7 8; do tr 0$n ${n}0 <libtorch_cuda.so >/$n; done"
+                    " && cksum /? >/sums")
+        folder = self.inputs / "torch"
+        with tempfile.TemporaryDirectory(dir=self.work) as roots, contextlib.ExitStack() as stack:
+            nodes = self.start_side(stack, OURS, Path(roots), None, 1)
+            self.install_dockerfile(sorted(folder.iterdir()), variants)
+            self.build(nodes[0], context=folder)
+            self.install_dockerfile(sorted(folder.iterdir()), variants, "RUN cksum /? | cmp - /sums")
+            nodes, moved = self.build_at_new_node(stack, OURS, nodes, *push_flags(f"{OURS}/memory"), context=folder)
+            self.print_line(Kind("memory: sent to the second node, MB"), [moved], [0])
+            for number, node in enumerate(nodes):
+                peak = Path(f"/proc/{node.process.pid}/status").read_text().split("VmHWM:")[1].split()[0]
+                self.print_line(Kind(f"... peak RSS of node {number}, MB", None, 200), [int(peak) * 1024 / 1e6], [0])
+
     def bake(self):
         def timed(side, *flags):
-            sent, began = client_bytes(), time.monotonic()
+            sent, began = sent_bytes("clients"), time.monotonic()
             run("timeout", "600", self.options.buildx, "bake", "--builder", daemons[side][0].builder, "--allow=fs=*",
                 "--progress=plain", "--provenance=false", "--file", self.work / "bake.json", *flags)
-            return time.monotonic() - began, (client_bytes() - sent) / 1e6
+            return time.monotonic() - began, (sent_bytes("clients") - sent) / 1e6
 
         with tempfile.TemporaryDirectory(dir=self.work) as folder:
             # Each target has 1,000 shared files of Go's sources, and 100 of its own.
@@ -545,7 +614,8 @@ class Bench:
 
 ROWS = {"1": Bench.next_commit, "2": Bench.same_commit, "3": Bench.cache_mount, "4": Bench.between_steps,
         "5": Bench.cold_node, "6": Bench.copy_from, "7": Bench.one_change, "8": Bench.unread_layers,
-        "9": Bench.layer_size, "disk": Bench.disk, "package": Bench.package, "bake": Bench.bake}
+        "9": Bench.layer_size, "disk": Bench.disk, "package": Bench.package, "bake": Bench.bake,
+        "large": Bench.large, "memory": Bench.memory}
 
 
 def print_cells(*cells):
@@ -575,7 +645,7 @@ def parse_options():
     options = parser.parse_args()
     options.peerbuild = os.environ["PEERBUILD_BINARY"]
     if not set(options.rows) <= {*ROWS, "soak"} or options.rounds < 1 or options.commits < 10:
-        parser.error("the rows are 1 to 9, disk, package, bake and soak; "
+        parser.error("the rows are 1 to 9, disk, package, bake, large, memory and soak; "
                      "--rounds must be at least 1, and --commits at least 10")
     for program in [options.buildx, options.buildkitd, options.runtime, options.older or options.peerbuild,
                     "docker-registry", "skopeo", "curl", "git", "nft", "tc", "mmdebstrap", "pip"]:
@@ -589,7 +659,9 @@ def main():
     signal.signal(signal.SIGTERM, lambda *_: sys.exit(143))
     if options.prepare:
         make_inputs(options.inputs)
-        if "package" in options.rows:
+        if "large" in options.rows:
+            download_weights(options.inputs / "weights")
+        if {"package", "large", "memory"} & set(options.rows):
             download(TORCH_WHEELS, options.inputs / "torch")
         return
     with contextlib.ExitStack() as stack:

@@ -16,12 +16,24 @@ BASE_WHEELS = ["numpy==2.2.6", "pandas==2.2.3", "scipy==1.15.3"]
 APP_WHEELS = ["botocore==1.38.0", "cryptography==44.0.3", "django==5.2.1", "lxml==5.4.0", "matplotlib==3.10.3",
               "pillow==11.2.1", "scikit-learn==1.6.1", "sqlalchemy==2.0.41"]
 TORCH_WHEELS = ["torch==2.7.0", "six==1.17.0"]
+MODEL = "google/flan-t5-base"
 SMALL_FILES = 50_000
 
 
 def download(wheels, folder):
     run("pip", "download", "--no-deps", "--only-binary", ":all:", "--python-version", "3.11", "--dest", folder, *wheels)
     return sorted(folder.iterdir())
+
+
+def download_weights(folder):
+    """Downloads 990 MB of model weights with the Hugging Face client, unless they are there."""
+    if (folder / "model.safetensors").exists():
+        return
+    with tempfile.TemporaryDirectory() as client:
+        run("pip", "install", "--target", client, "huggingface-hub==0.34.4")
+        run("env", f"PYTHONPATH={client}", f"{client}/bin/hf", "download", "--local-dir", folder, MODEL,
+            "model.safetensors")
+    shutil.rmtree(folder / ".cache")
 
 
 def unpack(wheel, folder):

@@ -33,6 +33,7 @@ package struct Solver: Sendable {
         var build: BuildID
         var requested: Edge
         var edge: LiveEdge
+        var isLazy: Bool
     }
 
     var live: [VertexID: LiveVertex] = [:]
@@ -104,11 +105,11 @@ package struct Solver: Sendable {
         return digests
     }
 
-    /// Returns the key of each vertex of a build, and its result if it was wanted.
+    /// Returns the key of each vertex of a build, and its result, which may be lazy, if it was wanted.
     package func outcomes(for build: BuildID) -> [Digest: (key: CacheKey?, result: VertexResult?)] {
         var outcomes: [Digest: (key: CacheKey?, result: VertexResult?)] = [:]
         for id in verticesByBuild[build] ?? [] where outcomes[id.digest]?.result == nil {
-            if let vertex = live[id] { outcomes[id.digest] = (vertex.key, vertex.result) }
+            if let vertex = live[id] { outcomes[id.digest] = (vertex.key, vertex.anyResult) }
         }
         return outcomes
     }
@@ -141,7 +142,7 @@ package struct Solver: Sendable {
         for id in verticesByBuild[build] ?? [] {
             guard let vertex = live[id] else { continue }
             runs.formUnion(vertex.reads.runs)
-            runs.formUnion(vertex.result?.lineage.runs ?? [])
+            runs.formUnion(vertex.anyResult?.lineage.runs ?? [])
         }
         return Lineage(Array(runs))
     }
@@ -152,8 +153,8 @@ package struct Solver: Sendable {
     package mutating func handle(_ event: SolverEvent) -> [SolverEffect] {
         effects = []
         switch event {
-        case .requested(let build, let session, let graph, let edges, let scope):
-            request(edges, of: graph, for: build, session: session, in: scope)
+        case .requested(let build, let session, let graph, let edges, let scope, let isLazy):
+            request(edges, of: graph, for: build, session: session, in: scope, isLazy: isLazy)
         case .expires(let build, let expiry): setExpiry(expiry, of: build)
         case .expected(let build, let seconds):
             if let vertices = verticesByBuild[build] {
@@ -165,6 +166,7 @@ package struct Solver: Sendable {
         case .sourceIdentified(let id, let key, let result): sourceIdentified(id, key, result)
         case .lookedUp(let id, let key, let record): lookedUp(id, key, record)
         case .remoteCacheHit(let id, let key, let hit): remoteCacheHit(id, key, hit, reads: hit.reads)
+        case .described(let id, let key, let result): described(id, key, result)
         case .skipped(let id, let key, let reads): remoteCacheHit(id, key, nil, reads: reads)
         case .invalidated(let invalidations): invalidated(invalidations)
         case .resultsRevoked: for scope in Set(live.values.map(\.scope)) { epochs[scope, default: 0] += 1 }
@@ -202,7 +204,8 @@ package struct Solver: Sendable {
     // MARK: Requests
 
     private mutating func request(
-        _ edges: [Edge], of graph: DefinitionGraph, for build: BuildID, session: String, in scope: CacheScope
+        _ edges: [Edge], of graph: DefinitionGraph, for build: BuildID, session: String, in scope: CacheScope,
+        isLazy: Bool
     ) {
         failedBuilds.removeAll { $0 == build }
         requestCount += 1
@@ -216,9 +219,12 @@ package struct Solver: Sendable {
         }
         for edge in edges {
             guard let id = ids[edge.vertex] else { continue }
-            targets.append(Target(build: build, requested: edge, edge: LiveEdge(vertex: id, output: edge.output)))
+            let output = LiveEdge(vertex: id, output: edge.output)
+            targets.append(Target(build: build, requested: edge, edge: output, isLazy: isLazy))
             live[id]?.isTarget = true
-            if live[id]?.state == .done { fulfil(id) } else { demandResult(id) }
+            if !isLazy { addReader(to: [output]) }
+            demandResult(id, lazily: isLazy)
+            fulfil(id)
         }
     }
 
@@ -245,6 +251,7 @@ package struct Solver: Sendable {
             for input in inputs where live[input.vertex]?.consumers.last != id {
                 live[input.vertex]?.consumers.append(id)
             }
+            if !vertex.stacksLayers { addReader(to: inputs) }
         } else if case .failed = live[id]?.state {
             restart(id)
             live[id]?.excluded = []
@@ -287,7 +294,7 @@ package struct Solver: Sendable {
         for id in orphans {
             guard let vertex = live.removeValue(forKey: id) else { continue }
             switch vertex.state {
-            case .running, .identifying, .lookingUp, .digesting: effects.append(.cancel(id))
+            case .running, .identifying, .lookingUp, .describing, .digesting: effects.append(.cancel(id))
             default: break
             }
             affectedInputs.formUnion(vertex.inputs.map(\.vertex).filter { !gone.contains($0) })

@@ -32,7 +32,7 @@ import Testing
         let definition = Pb_Definition.with { $0.def = [Data(source), target] }
         let handle = try await node.builds.beginBuild(BuildRequest(reference: id, session: session))
         do {
-            try await handle.evaluate(try await handle.load(definition))
+            _ = try await #require(handle as? Build).tree(of: handle.load(definition))
             try await body()
         } catch {
             await handle.abandon(reason: "test")

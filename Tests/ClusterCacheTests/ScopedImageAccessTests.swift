@@ -32,7 +32,7 @@ import Testing
         let definition = try Pb_Definition.with { $0.def = [source, try target.serializedData()] }
         let handle = try await node.builds.beginBuild(BuildRequest(identity, session: nil))
         do {
-            try await handle.evaluate(try await handle.load(definition))
+            _ = try await #require(handle as? Build).tree(of: handle.load(definition))
         } catch {
             await handle.abandon(reason: "test")
             throw error

@@ -145,7 +145,7 @@ extension EndToEnd {
         }
 
         @Test(arguments: ["min", "max"])
-        func `an imported result is found again without the remote cache`(mode: String) async throws {
+        func `an imported result that was read is found again without the remote cache`(mode: String) async throws {
             try await withWorkspace { workspace in
                 let cluster = try await TestCluster.start(["a", "b"], in: workspace)
                 let single = try TestNode("single", in: workspace, keyFile: nil)
@@ -154,7 +154,9 @@ extension EndToEnd {
                 try await single.mustBuild(
                     context, base: cluster.base, ["--cache-to", "type=local,mode=\(mode),dest=\(cache)"])
                 let node = cluster.nodes[0]
-                try await node.mustBuild(context, base: cluster.base, ["--cache-from", "type=local,src=" + cache])
+                try await node.mustBuild(
+                    context, base: cluster.base,
+                    ["--cache-from", "type=local,src=" + cache, "-o", workspace.path + "/read"])
                 for node in cluster.nodes { try await node.mustBuild(context, base: cluster.base) }
                 #expect(try await cluster.executions() == 0)
 

@@ -1,3 +1,4 @@
+import ClusterModel
 import ContentStore
 import Foundation
 import OCI
@@ -226,6 +227,46 @@ import Testing
             URL(fileURLWithPath: "/usr/bin/env"), arguments: ["python3", "-c", check, file, Digest.of(input).hex])
         process.waitUntilExit()
         #expect(process.terminationStatus == 0)
+    }
+
+    @Test(arguments: ["weights", "one symbol", "geometric", "odd length", "empty"])
+    func `zlib decodes a block of literals`(kind: String) throws {
+        var random = SplitMix64(seed: 1)
+        let input: [UInt8] =
+            switch kind {
+            case "weights": Self.weights(count: 1 << 16)
+            case "one symbol": [UInt8](repeating: 7, count: 5_000)
+            case "geometric": (0..<1 << 18).map { _ in UInt8(random.next().trailingZeroBitCount) } + Array(0...255)
+            case "odd length": [1, 2, 3, 4, 5, 6, 7]
+            default: []
+            }
+        let file = FileManager.default.temporaryDirectory.path + "/peerbuild-pack-" + UUID().uuidString
+        defer { try? FileManager.default.removeItem(atPath: file) }
+        // The rest of the stored block, and an empty final one.
+        try Data(HuffmanBlock(input).encoded() + [0, 0, 0xff, 0xff, 3, 0]).write(to: URL(fileURLWithPath: file))
+        let check =
+            "import sys, zlib, hashlib; plain = zlib.decompress(open(sys.argv[1], 'rb').read(), -15); "
+            + "sys.exit(hashlib.sha256(plain).hexdigest() != sys.argv[2])"
+        let process = try Process.run(
+            URL(fileURLWithPath: "/usr/bin/env"), arguments: ["python3", "-c", check, file, Digest.of(input).hex])
+        process.waitUntilExit()
+        #expect(process.terminationStatus == 0)
+    }
+
+    @Test func `the search for matches is skipped only where it gains nothing`() throws {
+        let weights = Self.weights(count: GzipWriter.sectionBytes / 4)
+        let fast = try #require(try DeflateSection.withoutMatches(weights, level: 4))
+        #expect(try fast.count * 100 < DeflateSection.make(weights, level: 4, isLast: false).count * 101)
+        #expect(try DeflateSection.withoutMatches(weights, level: 6) == nil)
+        let repeated = Array(repeatElement(weights.prefix(8 << 10), count: 128).joined())
+        // The sample does not reach these zeros.
+        let padded = [UInt8](repeating: 0, count: 64 << 10) + weights.dropFirst(64 << 10)
+        for plain in [repeated, padded] { #expect(try DeflateSection.withoutMatches(plain, level: 4) == nil) }
+    }
+
+    private static func weights(count: Int) -> [UInt8] {
+        var random = SplitMix64(seed: 2)
+        return (0..<count).map { _ in Float.random(in: -1...1, using: &random) * 0.3 }.withUnsafeBytes { Array($0) }
     }
 
     /// BuildKit v0.32 passes these to `compress/gzip` and to klauspost's `EncoderLevelFromZstd`.

@@ -37,6 +37,22 @@ internal import Transfer
         #expect(tally.values.deduplicated == 0 && tally.values.liars.isEmpty)
     }
 
+    @Test func `concurrent pulls of two layers with the same file receive it once`() async throws {
+        let (holder, puller) = (try TestStore(), try TestStore())
+        let chains = try ["one", "two"].map { try holder.layer("seq 3000000 > \($0)") }
+        let (tally, pulls, store) = (PullTally(), puller.puller, holder.snapshots)
+        try await withThrowingTaskGroup(of: Void.self) { group in
+            for layer in chains.map(\.layers[0].id) {
+                group.addTask {
+                    try await pulls.pull(layer, from: [memoryHolder(1, layer, store)], observer: tally.observer)
+                }
+            }
+            try await group.waitForAll()
+        }
+        for chain in chains { expectSame(try puller.dump(chain), try holder.dump(chain)) }
+        #expect(tally.values.deduplicated == chains[0].bytes, "\(tally.values)")
+    }
+
     @Test(arguments: 0..<10)
     func `a pull interrupted at any point resumes after a restart`(tenth: Int) async throws {
         let (holder, puller) = (try TestStore(), try TestStore())

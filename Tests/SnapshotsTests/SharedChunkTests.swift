@@ -14,7 +14,9 @@ internal import Transfer
     private static let contentBytes: Int64 = 3_040_000
 
     /// Creates a layer with the content of `chain` at another path.
-    private func moved(_ chain: LayerChain, to name: String, in store: TestStore, then script: String = "") throws -> Digest {
+    private func moved(
+        _ chain: LayerChain, to name: String, in store: TestStore, then script: String = ""
+    ) throws -> Digest {
         let view = try store.snapshots.view(of: chain)
         defer { view.release() }
         return try store.layer("cp -a \(view.path)/d \(name); \(script)").layers[0].id

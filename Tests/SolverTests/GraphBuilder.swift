@@ -70,6 +70,14 @@ struct GraphBuilder {
             }, ignoreCache: ignoreCache)
     }
 
+    mutating func merge(_ inputs: Edge...) -> Edge {
+        add(
+            .with {
+                $0.inputs = inputs.map(Self.input)
+                $0.merge.inputs = inputs.indices.map { index in .with { $0.input = Int64(index) } }
+            })
+    }
+
     private static func input(_ edge: Edge) -> Pb_Input {
         .with {
             $0.digest = edge.vertex.description

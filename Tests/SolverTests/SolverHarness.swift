@@ -59,10 +59,11 @@ struct SolverHarness {
     init(seed: UInt64) { random = SplitMix64(seed: seed) }
 
     mutating func request(
-        _ build: BuildID, _ graph: DefinitionGraph, session: String = "s", scope: CacheScope = .root
+        _ build: BuildID, _ graph: DefinitionGraph, session: String = "s", scope: CacheScope = .root,
+        lazily: Bool = false
     ) throws {
         guard let target = graph.target else { return }
-        send(.requested(build: build, session: session, graph: graph, edges: [target], scope: scope))
+        send(.requested(build: build, session: session, graph: graph, edges: [target], scope: scope, isLazy: lazily))
     }
 
     mutating func send(_ event: SolverEvent) { pending += solver.handle(event) }
@@ -114,6 +115,10 @@ struct SolverHarness {
             loaded.append(command(id))
             let record = offered[command(id)]?.map { FoundRecord(canonicalKey: key, result: $0) }
             send(.lookedUp(id, key: key, record: record))
+        case .describe(let id, let key):
+            var result = VertexResult(outputs: [LayerChain([Self.lazyLayer(command(id))])], holders: [])
+            if tracksLineage { result.lineage[key] = solver.vertex(id)?.operation.run(of: key, endedAt: 50) }
+            send(.described(id, key: key, offered[command(id)] == .some(nil) ? nil : result))
         case .digestContent(let id, let input, let tree, let selections):
             let text = selections.map { selection in
                 contents[selection.path] ?? "\(tree.chain.id)\(selection.path)"
@@ -125,10 +130,10 @@ struct SolverHarness {
             holding.removeAll { $0.vertex == id }
         case .alias(let alias, let record): records[alias] = record
         case .completed(let id, let outcome, _): outcomes[id] = outcome
-        case .vertexFailed: break
+        case .vertexFailed, .completedLazily: break
         case .follows: break
         case .joined(let id, let build): joined.append((id, build))
-        case .fulfilled(let build, _, let input): fulfilled[build, default: []].append(input.chain)
+        case .fulfilled(let build, _, let input, _): fulfilled[build, default: []].append(input.chain)
         case .buildFailed(let build, _, let failure): failed[build] = failure
         }
     }
@@ -186,6 +191,11 @@ struct SolverHarness {
         records = records.filter { !$0.value.result.holders.contains(node) }
         holding = holding.filter { self.node(of: $0) != node }
         send(.nodeLost(node))
+    }
+
+    static func lazyLayer(_ name: String) -> LayerDescriptor {
+        let digest = Digest.of(name.utf8)
+        return LayerDescriptor(lazy: Descriptor(mediaType: "", digest: digest, size: 1), diffID: digest)
     }
 
     static func result(_ name: String, on node: PeerID) -> VertexResult {

@@ -148,6 +148,13 @@ internal import Transfer
         #expect(tries(1) == [true])
     }
 
+    @Test func `data that compresses little gets entropy coding at 1 Gbit per second`() {
+        var policy = CompressionPolicy()
+        policy.measured(linkRate: 120e6)
+        let levels = [70, 93, 40].map { policy.compressed(from: 100, to: $0) ? policy.nextLevel() : nil }
+        #expect(levels == [1, 1, -3])
+    }
+
     @Test func `outlier samples do not change the estimated link speed`() {
         var shaped = CompressionPolicy()
         for _ in 0..<5 { shaped.measured(linkRate: 120e6) }

@@ -31,12 +31,10 @@ package struct ExportInput: Sendable {
         package var baseConfig: [UInt8]?
         /// The attestations of this platform.
         package var statements: [StatementDraft]
-        /// The layers below `chain` that no node needs to have, because the push mounts their blobs.
-        package var unpulled: [LayerDescriptor]
 
         package init(
             id: String? = nil, platform: Platform, chain: LayerChain, holders: [PeerID] = [], config: [UInt8]? = nil,
-            baseConfig: [UInt8]? = nil, statements: [StatementDraft] = [], unpulled: [LayerDescriptor] = []
+            baseConfig: [UInt8]? = nil, statements: [StatementDraft] = []
         ) {
             self.id = id ?? platform.description
             self.platform = platform
@@ -45,7 +43,6 @@ package struct ExportInput: Sendable {
             self.config = config
             self.baseConfig = baseConfig
             self.statements = statements
-            self.unpulled = unpulled
         }
     }
 

@@ -28,7 +28,7 @@ package protocol Exporter: Sendable {
 
     /// Runs the export.
     ///
-    /// All layers of `input` are on this node, and pinned.
+    /// All layers of `input` are on this node, and pinned. Only a push can also get lazy layers.
     ///
     /// - Returns: the exporter response.
     /// - Throws: `CorruptDataError`, which repeats the export, only before anything was sent to the client.

@@ -21,12 +21,24 @@ package struct LayerDescriptor: Hashable, Sendable, Codable {
     ///
     /// Nil for layers of images and local directories. Equal layers from two steps have different times.
     package var created: Int64?
+    /// Whether only the blob is known, which is in a registry or a remote cache.
+    ///
+    /// No node stores a layer with such an ID, and the descriptor is neither recorded nor sent to peers.
+    package private(set) var isLazy = false
+
+    private enum CodingKeys: CodingKey { case id, bytes, diffID, blob, created }
 
     package init(id: Digest, bytes: Int64, diffID: Digest? = nil, blob: Descriptor? = nil) {
         self.id = id
         self.bytes = bytes
         self.diffID = diffID
         self.blob = blob
+    }
+
+    /// Describes a layer that has not been downloaded.
+    package init(lazy blob: Descriptor, diffID: Digest) {
+        self.init(id: Digest.of("lazy \(blob.digest) \(diffID)".utf8), bytes: 0, diffID: diffID, blob: blob)
+        isLazy = true
     }
 
     /// Decodes a stored layer.
@@ -64,6 +76,14 @@ package struct LayerChain: Hashable, Sendable, Codable {
     package init(_ layers: [LayerDescriptor] = []) { self.layers = layers }
 
     package static let scratch = LayerChain()
+    /// The number of layers that overlayfs can stack.
+    package static let layersMax = 500
+
+    /// Whether some of the layers are lazy.
+    package var isLazy: Bool { layers.contains(where: \.isLazy) }
+
+    /// The layers that nodes store.
+    package var withoutLazyLayers: LayerChain { LayerChain(layers.filter { !$0.isLazy }) }
 
     /// The total size of the layers, saturating at `Int64.max`.
     package var bytes: Int64 { layers.totalBytes }
@@ -79,8 +99,20 @@ package struct LayerChain: Hashable, Sendable, Codable {
         return LayerChain(Array(layers.prefix(diffIDs.count)))
     }
 
+    /// Returns the chain with these times for its layers; see `LayerDescriptor.created`.
+    package func created(at times: [Int64?]) -> LayerChain {
+        var chain = self
+        for (index, time) in zip(layers.indices, times) { chain.layers[index].created = time }
+        return chain
+    }
+
     /// Returns the chain with one more layer on top.
     package func appending(_ layer: LayerDescriptor) -> LayerChain { LayerChain(layers + [layer]) }
+}
+
+/// Work needs more of a lazy layer than it can get; it is repeated once the result has been loaded or built again.
+package struct LazyLayerError: Error {
+    package init() {}
 }
 
 extension [LayerChain?] {

@@ -14,6 +14,8 @@ struct LiveVertex: Sendable {
         /// A source is being identified.
         case identifying
         case lookingUp(CacheKey)
+        /// The blobs of a remote cache hit, or (nil) of an image, are being listed.
+        case describing(CacheKey, RemoteCacheHit?)
         /// The definition key missed; waiting for the results of the inputs that count by content.
         case awaitingContent
         case digesting
@@ -57,11 +59,17 @@ struct LiveVertex: Sendable {
     var isResultWanted = false
     /// Whether the result is wanted only to start its branch early; it may turn out to be unneeded.
     var isSpeculative = false
+    /// Whether a step or a request has needed the result's files, so that a lazy result is not enough.
+    var isRead = false
+    /// Whether a request or a descendant in the graph would need the result's files if no cache had its own result.
+    var hasReader = false
     var definitionKey: CacheKey?
     /// The canonical key, from which the consumers' keys are derived.
     var key: CacheKey?
     var contentDigests: [Int: Digest] = [:]
     var result: VertexResult?
+    /// While there is no result: the one with lazy layers, whose holders each have some of the other layers.
+    var lazyResult: VertexResult?
     /// Whether the result is that of an ancestor scope's record.
     var isInherited = false
     /// While there is no result: the one on which other results were built, with the nodes that hold it as part of
@@ -137,7 +145,7 @@ struct LiveVertex: Sendable {
         (fresh.resultVersion, fresh.resultsLost, fresh.ignoresRemoteCache) = (
             resultVersion, resultsLost, ignoresRemoteCache
         )
-        fresh.skipsOptionalDevices = skipsOptionalDevices
+        (fresh.skipsOptionalDevices, fresh.isRead, fresh.hasReader) = (skipsOptionalDevices, isRead, hasReader)
         return fresh
     }
 

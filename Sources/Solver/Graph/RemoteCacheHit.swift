@@ -20,8 +20,6 @@ package struct RemoteCacheHit: Hashable, Sendable {
     package var cachedInputs: Set<LiveEdge>
     /// The runs whose files the step read, if the cache matched their definitions rather than the files.
     package var reads = Lineage()
-    /// The host of the registry that stores the cache; nil for other backends.
-    package var registryHost: String?
 
     package init(
         place: String, bytes: Int64, bytesPerSecond: Double = DownloadRate.assumed, runSeconds: Double? = nil,

@@ -127,6 +127,7 @@ extension Solver {
         guard let vertex = live[id], let result = reconciled(result, for: vertex) else { return }
         if case .cached = outcome { for build in vertex.builds { forecasts[build]?.skip(id) } }
         live[id]?.result = result
+        live[id]?.lazyResult = nil
         live[id]?.fallback = nil
         live[id]?.resultVersion += 1
         live[id]?.state = .done
@@ -153,7 +154,8 @@ extension Solver {
     }
 
     mutating func fulfil(_ id: VertexID) {
-        guard live[id]?.isTarget == true, let result = live[id]?.result else { return }
+        guard live[id]?.isTarget == true else { return }
+        guard let result = live[id]?.result else { return fulfilLazily(id) }
         let ready = targets.filter { $0.edge.vertex == id }
         guard !ready.contains(where: { rerunIfOutputMissing($0.edge) }) else { return }
         live[id]?.isTarget = false

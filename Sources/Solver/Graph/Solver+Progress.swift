@@ -11,7 +11,15 @@ extension Solver {
         queue.append(id)
     }
 
-    mutating func demandResult(_ id: VertexID, speculatively: Bool = false) {
+    mutating func demandResult(_ id: VertexID, speculatively: Bool = false, lazily: Bool = false) {
+        if lazily || speculatively {
+            guard live[id]?.lazyResult == nil else { return }
+        } else if live[id]?.isRead == false {
+            live[id]?.isRead = true
+            // A merge that waits for lazy inputs now needs their files.
+            live[id]?.inputAwaited = nil
+            if live[id]?.state == .awaitingInputs, live[id]?.isResultWanted == true { queue.append(id) }
+        }
         if !speculatively { live[id]?.isSpeculative = false }
         guard live[id]?.isResultWanted == false, live[id]?.result == nil else { return }
         live[id]?.isSpeculative = speculatively
@@ -39,7 +47,7 @@ extension Solver {
             guard vertex.isResultWanted, let key = vertex.key else { return }
             lookUp(id, key)
         case .awaitingInputs: runIfReady(vertex)
-        case .identifying, .lookingUp, .awaitingDuplicate, .running, .done, .failed: break
+        case .identifying, .lookingUp, .describing, .awaitingDuplicate, .running, .done, .failed: break
         }
     }
 
@@ -75,7 +83,8 @@ extension Solver {
     /// Without this, each branch of the build would wait for the content key of the previous one.
     private mutating func demandInputsOfUncached(_ vertex: LiveVertex) {
         guard vertex.ignoresCache, vertex.isResultWanted else { return }
-        for input in vertex.inputs { demandResult(input.vertex) }
+        let isLazy = vertex.mayBeLazy && vertex.vertex.stacksLayers
+        for input in vertex.inputs { demandResult(input.vertex, lazily: isLazy) }
     }
 
     mutating func lookUp(_ id: VertexID, _ key: CacheKey) {
@@ -164,6 +173,7 @@ extension Solver {
         if let result = vertex.recoverableResult, !vertex.mustRerun {
             return settle(vertex.id, result, result.holders.first.map { .cached(at: $0) })
         }
+        guard !solveLazily(vertex, key) else { return }
         if let awaited = vertex.inputAwaited.flatMap({ live[vertex.inputs[$0].vertex] }), awaited.result == nil,
             awaited.isResultWanted
         {

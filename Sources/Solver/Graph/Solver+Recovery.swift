@@ -96,7 +96,7 @@ extension Solver {
             stack += vertex.consumers
             switch vertex.state {
             case .failed: continue
-            case .running, .lookingUp, .digesting: effects.append(.cancel(next))
+            case .running, .lookingUp, .describing, .digesting: effects.append(.cancel(next))
             default: break
             }
             wakeDuplicates(of: next)
@@ -116,7 +116,7 @@ extension Solver {
         let hasRevokedKeys = invalidations.contains { $0.holder == nil }
         func applying(to vertex: LiveVertex) -> [Invalidation] {
             guard let key = vertex.key else { return [] }
-            var runs: [(key: CacheKey, generation: Int64?)] = [(key, vertex.result?.lineage[key]?.generation)]
+            var runs: [(key: CacheKey, generation: Int64?)] = [(key, vertex.anyResult?.lineage[key]?.generation)]
             // The limit ends the repetitions if each run's writes are lost, such as on a node that cannot save them.
             if hasRevokedKeys, vertex.resultVersion < Self.resultsLostMax {
                 let markers = (vertex.result ?? vertex.inferredResult)?.lineage.cacheMountMarkers ?? []
@@ -137,6 +137,7 @@ extension Solver {
             }
             forgetResult(of: id)
             live[id]?.inferredResult = nil
+            live[id]?.lazyResult = nil
             live[id]?.assumedRun = nil
             // A step that ignores the cache must not find its old run under its per-build key.
             live[id]?.resultsLost = max(1, vertex.resultsLost)

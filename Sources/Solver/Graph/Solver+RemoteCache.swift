@@ -5,7 +5,7 @@ package import OCI
 
 /// Remote cache hits.
 ///
-/// A hit costs a download, so it is only loaded when its result is wanted. Until then the vertex has its key and its
+/// A hit costs a download, so it is only loaded when its files are needed. Until then the vertex has its key and its
 /// inputs are not demanded. A step runs instead if that is faster than the download.
 extension Solver {
     /// Handles a remote cache hit, or (nil) a skipped vertex, which has nothing to load and runs if its result is
@@ -17,6 +17,7 @@ extension Solver {
         live[id] = vertex
         guard !vertex.isResultWanted || vertex.mayHaveContentKey(in: live) else {
             guard let hit else { return lookedUp(id, key, nil) }
+            if vertex.mayBeLazy { return describe(id, key, hit) }
             effects.append(.compared(id, hit))
             if hit.isRunFaster, vertex.mayRun(insteadOf: hit, in: live) {
                 live[id]?.ignoresRemoteCache = true
@@ -92,6 +93,8 @@ extension Solver {
         /// The canonical key; nil while it is unknown.
         package let key: CacheKey?
         package var result: VertexResult?
+        /// While there is no result: the one with lazy layers.
+        package let lazyResult: VertexResult?
         /// The outputs that a build requested or that other vertices use.
         package var wantedOutputs: Set<Int>
         /// Whether a build waits for it.
@@ -190,6 +193,7 @@ extension Solver.View {
         }
         self.init(
             id: vertex.id, vertex: vertex.vertex, inputs: vertex.inputs, key: vertex.key, result: vertex.result,
+            lazyResult: vertex.lazyResult,
             wantedOutputs: wanted, isTarget: !targets.isEmpty, isSpeculative: vertex.isSpeculative,
             isKeyedByDefinition: vertex.dependsOnContent && vertex.key == vertex.definitionKey,
             builds: vertex.builds)

@@ -68,12 +68,13 @@ extension Solver {
         return nil
     }
 
-    /// The results that must be kept: inputs of wanted, unfinished vertices, the ends of graphs, and results delivered
-    /// to running builds.
+    /// The results that must be kept: inputs of lazy results and of wanted, unfinished vertices, the ends of graphs,
+    /// and results delivered to running builds.
     package var neededResults: [VertexResult] {
         order.compactMap { id in
             guard let vertex = live[id], let result = vertex.result else { return nil }
             let isAwaited = vertex.consumers.contains { consumer in
+                guard live[consumer]?.lazyResult == nil else { return true }
                 guard let consumer = live[consumer], consumer.isWanted else { return false }
                 if case .failed = consumer.state { return false }
                 return consumer.state != .done

@@ -7,8 +7,11 @@ package import OCI
 package enum SolverEvent: Sendable {
     /// A build requests these edges of a graph.
     ///
-    /// Local sources that name no session belong to `session`. Only builds of the same scope share vertices.
-    case requested(build: BuildID, session: String, graph: DefinitionGraph, edges: [Edge], scope: CacheScope = .root)
+    /// Local sources that name no session belong to `session`. Only builds of the same scope share vertices. A lazy
+    /// request reads no files, and may get lazy layers.
+    case requested(
+        build: BuildID, session: String, graph: DefinitionGraph, edges: [Edge], scope: CacheScope = .root,
+        isLazy: Bool = false)
     /// A build has a TTL; this precedes its first request.
     case expires(build: BuildID, CacheExpiry)
     /// The known run times of the build's steps, in seconds.
@@ -24,6 +27,8 @@ package enum SolverEvent: Sendable {
     case lookedUp(VertexID, key: CacheKey, record: FoundRecord?)
     /// No node has the record, but a remote cache has the result.
     case remoteCacheHit(VertexID, key: CacheKey, RemoteCacheHit)
+    /// The lazy result of a vertex; nil if it has to be loaded.
+    case described(VertexID, key: CacheKey, VertexResult?)
     /// The result is in no cache, but remote caches have the results of all its consumers.
     ///
     /// For `reads`, see `RemoteCacheHit.reads`.
@@ -66,6 +71,8 @@ package enum SolverEffect: Hashable, Sendable {
     case compared(VertexID, RemoteCacheHit)
     /// Load the remote cache hit, and reply with `.lookedUp`.
     case load(VertexID, key: CacheKey)
+    /// List the blobs of an image or a remote cache hit without downloading them, and reply with `.described`.
+    case describe(VertexID, key: CacheKey)
     /// Warn the client that a run failed and that the remote cache hit is loaded instead.
     case fellBack(VertexID, VertexFailure)
     /// Compute the content digest of the parts of an input that the op reads.
@@ -86,8 +93,10 @@ package enum SolverEffect: Hashable, Sendable {
     ///
     /// Its `ancestors` were not needed, so they are reported as cached.
     case completed(VertexID, VertexOutcome, ancestors: [VertexID])
+    /// A vertex has a lazy result; it completes again if its files are needed later.
+    case completedLazily(VertexID, ancestors: [VertexID])
     case vertexFailed(VertexID, VertexFailure)
-    /// An edge that a build requested is available.
-    case fulfilled(build: BuildID, Edge, Assignment.Input)
+    /// An edge that a build requested is available; with `isLazy`, only for its lazy requests.
+    case fulfilled(build: BuildID, Edge, Assignment.Input, isLazy: Bool = false)
     case buildFailed(build: BuildID, VertexID, VertexFailure)
 }

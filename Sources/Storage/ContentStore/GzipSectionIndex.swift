@@ -13,10 +13,12 @@ package final class GzipSectionIndex: Sendable {
     package struct Key: Sendable, Hashable {
         private let plain: Digest
         private let level: Int
+        private let isWithinFile: Bool
 
-        package init(plain: [UInt8], level: Int) {
+        package init(plain: [UInt8], level: Int, isWithinFile: Bool = false) {
             self.plain = Digest.of(plain)
             self.level = level
+            self.isWithinFile = isWithinFile
         }
     }
 

@@ -2,7 +2,7 @@ internal import Glibc
 
 extension Collection<UInt8> {
     /// The bytes as a NUL-terminated C string; they need not be UTF-8.
-    package var cString: [CChar] { map { CChar(bitPattern: $0) } + [0] }
+    @inlinable package var cString: [CChar] { map { CChar(bitPattern: $0) } + [0] }
 }
 
 extension String {

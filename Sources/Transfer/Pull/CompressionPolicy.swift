@@ -22,7 +22,11 @@ package struct CompressionPolicy: Sendable {
     private static let fastRateMax = 60_000_000.0
     private static let fasterRateMax = 150_000_000.0
     /// A pack with a higher compression ratio counts as incompressible.
-    private static let ratioMax = 0.9
+    private static let ratioMax = 0.94
+    /// After a pack with a higher ratio, level 1 keeps up with `fasterRateMax`, because less input fills the link.
+    ///
+    /// Negative levels have no entropy coding, which is all that such data gains from.
+    private static let denseRatioMin = 0.55
     /// The number of packs sent uncompressed after an incompressible one.
     ///
     /// Later packs contain other files.
@@ -36,6 +40,7 @@ package struct CompressionPolicy: Sendable {
     private static let packsWithoutSampleMax = 16
 
     private var skipped = 0
+    private var isDense = false
     private var samples: [Double] = []
     private var packsWithoutSample = 0
     private var bytes = 0
@@ -56,13 +61,14 @@ package struct CompressionPolicy: Sendable {
         switch rate {
         case .some(...Self.thoroughRateMax): return 3
         case nil, .some(...Self.fastRateMax): return 1
-        case .some(...Self.fasterRateMax): return -3
+        case .some(...Self.fasterRateMax): return isDense ? 1 : -3
         default: return -5
         }
     }
 
     /// Records the result of compressing a pack, and returns whether to send the compressed form.
     package mutating func compressed(from plain: Int, to encoded: Int) -> Bool {
+        isDense = Double(encoded) > Double(plain) * Self.denseRatioMin
         guard Double(encoded) > Double(plain) * Self.ratioMax else { return true }
         skipped = Self.skippedPacks
         return false

@@ -67,7 +67,9 @@ import Testing
             let build = try #require(try await node.builds.beginBuild(request) as? Build)
             let result = BuildResult(references: .single(try await build.load(try Self.definition())))
             let exports = try RemoteCacheExports(build: build)
-            let json = try #require(try await exports.inlining(result).metadata["containerimage.inlinecache"])
+            let json = try #require(
+                try await exports.inlining(result, of: build.trees(of: result, lazily: true)).metadata[
+                    "containerimage.inlinecache"])
             let config = try CacheConfig(inlineRecords: json, layers: [Digest.of([1]), Digest.of([2])])
             // The content of the client's directory, the copy that is keyed by it, and the step on top.
             #expect(config.records.count == 3)

@@ -96,6 +96,13 @@ extension SimulatedCache: RecordProvider {
 }
 
 extension SimulatedCache: SourceResolver {
+    func lazyLayers(of vertex: Vertex, session: (any StepSession)?) -> LayerChain? { nil }
+
+    func load(_ lazy: LayerChain, session: (any StepSession)?, progress: OperationContext.Progress) throws -> LayerChain
+    {
+        throw LazyLayerError()
+    }
+
     func serving(_ build: BuildIdentity) -> Self { self }
 
     func authorize(_ graph: DefinitionGraph, session: (any ClientSession)?, progress: BuildProgress) -> [SourceID] {

@@ -40,7 +40,12 @@ struct ProvenanceLayers {
             let names = try? JSONDecoder().decode([String: [Digest]].self, from: Data(text))
         else { return nil }
         var layers = details.members["layers"].flatMap(RawJSONObject.init) ?? RawJSONObject()
-        let known = Dictionary(zip(chain.layers.map(\.id), blobs)) { first, _ in first }
+        var known = Dictionary(zip(chain.layers.map(\.id), blobs)) { first, _ in first }
+        // The export may have loaded layers that were lazy when the predicate was written.
+        for (layer, exported) in zip(chain.layers, blobs) {
+            guard let blob = layer.blob, let diffID = layer.diffID else { continue }
+            known[LayerDescriptor(lazy: blob, diffID: diffID).id] = exported
+        }
         for (output, names) in names {
             let found = names.compactMap { known[$0] }
             guard found.count == names.count else { continue }

@@ -1,3 +1,4 @@
+internal import ClusterModel
 internal import Foundation
 internal import GoFormats
 internal import OCI
@@ -9,8 +10,13 @@ struct ConfigPatch: Sendable {
     /// The facts of an exported layer that appear in the config.
     struct Layer: Sendable {
         var diffID: Digest
-        /// The RFC 3339 time for a history entry that has none.
-        var created: String
+        /// The RFC 3339 time for a history entry that has none; nil if only the files of a lazy layer have it.
+        var created: String?
+
+        fileprivate func time() throws(LazyLayerError) -> String {
+            guard let created else { throw LazyLayerError() }
+            return created
+        }
     }
 
     /// BuildKit's history comment for layers without an instruction.
@@ -29,17 +35,17 @@ struct ConfigPatch: Sendable {
     var inlineCache: [UInt8]?
 
     /// Returns the patched config as compact JSON, and its `created` time.
-    func apply(to config: [UInt8]?) throws(ExportError) -> (bytes: [UInt8], created: String?) {
-        if config == Array("null".utf8) { throw .result("invalid null image config for export") }
+    func apply(to config: [UInt8]?) throws -> (bytes: [UInt8], created: String?) {
+        if config == Array("null".utf8) { throw ExportError.result("invalid null image config for export") }
         guard var object = RawJSONObject(config ?? emptyConfig) else {
-            throw .config("the frontend's containerimage.config is not a JSON object")
+            throw ExportError.config("the frontend's containerimage.config is not a JSON object")
         }
         for key in ["os", "architecture"] where (Self.string(object.members[key]) ?? "").isEmpty {
-            throw .result("invalid image config for export: missing \(key)")
+            throw ExportError.result("invalid image config for export: missing \(key)")
         }
         var history = try Self.history(object.members["history"])
-        balance(&history)
-        fillTimes(&history)
+        try balance(&history)
+        try fillTimes(&history)
         if let epoch {
             let kept = zip(history, baseHistory).prefix { $0 == $1 }.count
             for index in history.indices.dropFirst(kept) {
@@ -93,7 +99,7 @@ struct ConfigPatch: Sendable {
     ///
     /// Surplus entries come from instructions that changed no file. The base image's entries are consistent, so the
     /// first entries after them are marked empty. Missing entries are appended.
-    private func balance(_ history: inout [ImageConfig.History]) {
+    private func balance(_ history: inout [ImageConfig.History]) throws {
         let withLayer = history.indices.filter { history[$0].emptyLayer != true }
         if withLayer.count > layers.count {
             let surplus = withLayer.count - layers.count
@@ -102,18 +108,20 @@ struct ConfigPatch: Sendable {
             return
         }
         for layer in layers.dropFirst(withLayer.count) {
-            history.append(ImageConfig.History(created: layer.created, createdBy: "", comment: Self.comment))
+            history.append(ImageConfig.History(created: try layer.time(), createdBy: "", comment: Self.comment))
         }
     }
 
     /// Sets each missing timestamp to that of the entry's layer, else of the next entry that has one, else of the last.
     ///
     /// Base layers below other layers give no time, because they may not have been pulled.
-    private func fillTimes(_ history: inout [ImageConfig.History]) {
+    private func fillTimes(_ history: inout [ImageConfig.History]) throws {
         let timed = (layers.count > baseLayerCount ? baseLayerCount : 0)..<layers.count
         var layer = 0
         for index in history.indices where history[index].emptyLayer != true {
-            if history[index].created == nil, timed.contains(layer) { history[index].created = layers[layer].created }
+            if history[index].created == nil, timed.contains(layer) {
+                history[index].created = try layers[layer].time()
+            }
             layer += 1
         }
         var next = history.compactMap(\.created).last

@@ -46,11 +46,13 @@ extension ImageWriter {
         _ input: ExportInput, save: (AssembledImage, ImageDestinations) async throws -> Void = { _, _ in }
     ) async throws -> [String: String] {
         let destinations = try ImageDestinations(input)
-        let image = try await assemble(input, kind: .image)
+        let isInsecure = try input.flag("registry.insecure", default: false)
+        let image = try await assemble(input, kind: .image) { blob in
+            if let name = destinations.pushed.first { try await pushEarly(blob, to: name, isInsecure: isInsecure) }
+        }
         for name in destinations.pushed {
             try await push(
-                Upload(image), to: name, isInsecure: try input.flag("registry.insecure", default: false),
-                byDigest: destinations.isByDigest)
+                Upload(image), to: name, isInsecure: isInsecure, byDigest: destinations.isByDigest)
         }
         var response = image.response.merging(input.responseMetadata) { own, _ in own }
         guard destinations.saves else { return response }

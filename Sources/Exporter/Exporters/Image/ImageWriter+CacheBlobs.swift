@@ -11,9 +11,9 @@ extension ImageWriter {
         package let descriptor: Descriptor
         /// Digest of the uncompressed bytes.
         package let diffID: Digest
-        let origins: [BlobOrigin]
-        /// The layer's creation time in RFC 3339 format.
-        package let created: String
+        package let origins: [BlobOrigin]
+        /// The layer's creation time in RFC 3339 format; nil if only the files of a lazy layer have it.
+        package let created: String?
     }
 
     /// Returns the blobs of a chain, lowest first.
@@ -31,14 +31,6 @@ extension ImageWriter {
     package func source(of blob: Blob) async throws -> HTTPBody {
         try await require(blob.descriptor, origins: blob.origins)
         return try storedSource(of: blob.descriptor.digest)
-    }
-
-    /// Opens a blob of `provider`, and downloads it to the content store first if it is missing.
-    package func source(of blob: Descriptor, from provider: any BlobProvider) async throws -> HTTPBody {
-        if try await !content.hasIntact(blob.digest) {
-            try await loader.fetch(blob, from: provider, blobFetcher: blobFetcher, progress: progress)
-        }
-        return try storedSource(of: blob.digest)
     }
 
     func storedSource(of digest: Digest) throws -> HTTPBody {

@@ -33,6 +33,8 @@ extension ImageWriter {
 
     /// The action of a progress line that says why a push waits for its registry.
     package static let waitingAction = "waiting"
+    /// A smaller blob is not worth the second request that asks whether the registry has it.
+    private static let earlyBytesMin: Int64 = 32 << 20
 
     /// Pushes blobs and configs, then manifests, then the root under its tag.
     ///
@@ -41,10 +43,7 @@ extension ImageWriter {
         _ image: Upload, to name: Reference, isInsecure: Bool, byDigest: Bool,
         finished: @escaping @Sendable (Descriptor, Repository.UploadOutcome) -> Void = { _, _ in }
     ) async throws {
-        let repository = registry.repository(of: name, credentials: credentials, isInsecure: isInsecure) {
-            [progress] text, isOver in progress(ProgressStatus(text, action: Self.waitingAction, isDone: isOver))
-        }
-        do {
+        try await pushing(to: name, isInsecure: isInsecure) { repository in
             progress(.started("pushing layers"))
             let blobs = image.blobs.filter { !ForeignLayer.isType($0.mediaType) }
             _ = try await blobs.concurrentMap(limit: ImageLoader.parallelMax) { blob in
@@ -57,7 +56,20 @@ extension ImageWriter {
             try await put(
                 image.root, as: byDigest ? image.root.digest.description : name.tag ?? "latest", to: repository)
             progress(.done(id))
-        } catch let error as RegistryError {
+        }
+    }
+
+    /// Uploads a large blob ahead of its image, so that the upload overlaps the compression of other layers.
+    func pushEarly(_ blob: Descriptor, to name: Reference, isInsecure: Bool) async throws {
+        guard blob.size >= Self.earlyBytesMin else { return }
+        try await pushing(to: name, isInsecure: isInsecure) { _ = try await upload(blob, origins: [], to: $0) }
+    }
+
+    private func pushing(to name: Reference, isInsecure: Bool, _ body: (Repository) async throws -> Void) async throws {
+        let repository = registry.repository(of: name, credentials: credentials, isInsecure: isInsecure) {
+            [progress] text, isOver in progress(ProgressStatus(text, action: Self.waitingAction, isDone: isOver))
+        }
+        do { try await body(repository) } catch let error as RegistryError {
             throw ExportError.push(name.description, error.description)
         }
     }

@@ -4,7 +4,7 @@ internal import Foundation
 internal import GoFormats
 package import ImageSource
 package import Interfaces
-internal import OCI
+package import OCI
 package import Registry
 internal import Snapshots
 internal import Synchronization
@@ -25,6 +25,8 @@ package struct ImageWriter: Sendable {
     let registry: RegistryClient
     let credentials: any CredentialSource
     let blobFetcher: FetchBlob?
+    /// The places that may have each blob of a lazy layer. Only they can give access to a stored copy.
+    let lazySources: [Digest: [BlobAccess]]
     let progress: OperationContext.Progress
     private let verified = VerifiedBlobs()
 
@@ -36,20 +38,25 @@ package struct ImageWriter: Sendable {
     /// the registry.
     package init(
         loader: ImageLoader, registry: RegistryClient, credentials: any CredentialSource,
-        blobFetcher: FetchBlob? = nil,
+        blobFetcher: FetchBlob? = nil, lazySources: [Digest: [BlobAccess]] = [:],
         progress: @escaping OperationContext.Progress = { _ in }
     ) {
         self.loader = loader
         self.registry = registry
         self.credentials = credentials
         self.blobFetcher = blobFetcher
+        self.lazySources = lazySources
         self.progress = progress
     }
 
     /// Packs the layers and writes the configs, manifests and index to the content store.
     ///
     /// Blobs of base layers may still be missing afterwards; they are fetched when the image is pushed or sent.
-    func assemble(_ input: ExportInput, kind: ExporterType) async throws -> AssembledImage {
+    /// For `packed`, see `LayerPacker`.
+    func assemble(
+        _ input: ExportInput, kind: ExporterType,
+        packed: @escaping @Sendable (Descriptor) async throws -> Void = { _ in }
+    ) async throws -> AssembledImage {
         guard !input.items.isEmpty else { throw ExportError.result("there is no result to export as an image") }
         guard kind != .docker || !input.isMultiPlatform else {
             throw ExportError.result(
@@ -65,7 +72,8 @@ package struct ImageWriter: Sendable {
         let packer = LayerPacker(
             loader: loader, compression: compression,
             isForced: try input.flag("force-compression", default: false),
-            usesOCITypes: usesOCITypes, keepsForeignLayers: try input.flag("prefer-nondist-layers", default: false))
+            usesOCITypes: usesOCITypes, keepsForeignLayers: try input.flag("prefer-nondist-layers", default: false),
+            packed: packed)
         let hasIndex = try input.hasIndex(kind)
         let annotations = try ImageAnnotations(input)
         try annotations.check(input, usesOCITypes: usesOCITypes, hasIndex: hasIndex)
@@ -99,7 +107,7 @@ package struct ImageWriter: Sendable {
         let base = item.baseConfig.flatMap { try? JSONDecoder().decode(ImageConfig.self, from: Data($0)) }
         let diffIDs = base?.rootfs.diffIDs ?? []
         let layers = try await Span.around("export layers") {
-            try await packer.pack(item.imageChain, epoch: rewritesTimes ? epoch : nil, base: diffIDs)
+            try await packer.pack(item.chain, epoch: rewritesTimes ? epoch : nil, base: diffIDs)
         }
         progress(.done("exporting layers"))
         let patch = ConfigPatch(
@@ -154,8 +162,18 @@ package struct ImageWriter: Sendable {
     /// Ensures that the content store has a verified copy of a blob, fetching it from a peer or one of its `origins`.
     func require(_ blob: Descriptor, origins: [BlobOrigin]) async throws {
         if verified.digests.withLock({ $0.contains(blob.digest) }), content.contains(blob.digest) { return }
-        if try await !content.hasIntact(blob.digest) { try await fetch(blob, origins: origins) }
+        if let sources = lazySources[blob.digest] {
+            try await fetch(lazy: blob, from: sources)
+        } else if try await !content.hasIntact(blob.digest) {
+            try await fetch(blob, origins: origins)
+        }
         verified.digests.withLock { _ = $0.insert(blob.digest) }
+    }
+
+    private func fetch(lazy blob: Descriptor, from sources: [BlobAccess]) async throws {
+        for source in sources where (try? await source.fetch(blob, progress: progress)) != nil { return }
+        try Task.checkCancellation()
+        throw LazyLayerError()
     }
 
     private func fetch(_ blob: Descriptor, origins: [BlobOrigin]) async throws {
@@ -191,12 +209,13 @@ package struct ImageWriter: Sendable {
             try await require(draft.predicate, origins: [])
             var predicate = try content.read(draft.predicate.digest)
             if draft.isCoreSBOM, draft.predicateType == StatementDraft.spdx {
+                guard !item.chain.isLazy else { throw LazyLayerError() }
                 let layers = SBOMLayers(
                     tree: try loader.snapshots.tree(of: item.chain), chain: item.chain, blobs: part.layers)
                 predicate = layers.added(to: predicate)
             }
             if draft.predicateType.hasPrefix(StatementDraft.provenance) {
-                predicate = ProvenanceLayers(chain: item.imageChain, blobs: part.layers).added(to: predicate)
+                predicate = ProvenanceLayers(chain: item.chain, blobs: part.layers).added(to: predicate)
             }
             let bytes = draft.statement(predicate, about: named).compact
             statements.append(

@@ -25,7 +25,7 @@ final class GzipWriter {
     private static let boundaryBytes: UInt32 = 4 << 20
     /// The maximum number of sections in flight; one thread that reads and hashes the input cannot feed more than
     /// eight.
-    private static let sectionsMax = min(8, max(1, sysconf(CInt(_SC_NPROCESSORS_ONLN))))
+    static let sectionsMax = min(8, max(1, sysconf(CInt(_SC_NPROCESSORS_ONLN))))
 
     /// The sections written so far, except the last; empty without a `lookup`.
     private(set) var sections: [GzipSectionIndex.Section] = []
@@ -36,6 +36,8 @@ final class GzipWriter {
     private var head: [UInt8] = [0x1f, 0x8b, 8, 0, 0, 0, 0, 0, 0, 3]
     private var open: [UInt8] = []
     private var isAtBoundary = false
+    /// Whether no tar entry has begun in the open section.
+    private var isWithinFile = true
     private var pending: [BlockingThread.Pending<Result<Compressed, ExportError>>] = []
     private var offset: Int64 = 0
     private var checksum: UInt32 = 0
@@ -55,6 +57,7 @@ final class GzipWriter {
     ///
     /// The choice does not depend on the entry's offset, so the sections after a file that grew stay the same.
     func begin(_ entry: TarEntry) {
+        isWithinFile = false
         let hash = libdeflate_crc32(0, entry.name, entry.name.count)
         // The chance is proportional to the entry's size, with about 1 KiB for headers and padding.
         if Int64(hash % Self.boundaryBytes) - 1024 < entry.size, open.count >= Self.sectionBytesMin {
@@ -90,16 +93,21 @@ final class GzipWriter {
     /// Starts to look up or compress the open section on another thread.
     private func closeSection() {
         pending.append(
-            BlockingThread.compute { [open, level, lookup] in
+            BlockingThread.compute { [open, level, lookup, isWithinFile] in
                 Result { () throws(ExportError) -> Compressed in
-                    let key = lookup == nil ? nil : GzipSectionIndex.Key(plain: open, level: level)
+                    let key =
+                        lookup == nil
+                        ? nil : GzipSectionIndex.Key(plain: open, level: level, isWithinFile: isWithinFile)
                     if let key, let known = lookup?(key) { return (key, known) }
+                    if isWithinFile, let bytes = try DeflateSection.withoutMatches(open, level: level) {
+                        return (key, bytes)
+                    }
                     return (key, try DeflateSection.make(open, level: level, isLast: false))
                 }
             })
         open = []
         open.reserveCapacity(Self.sectionBytes)
-        isAtBoundary = false
+        (isAtBoundary, isWithinFile) = (false, true)
     }
 
     /// Waits for the oldest sections and passes them to `output`.
@@ -143,6 +151,19 @@ enum DeflateSection {
         if unused < 3 { section.append(0) }
         section += emptyBlock
         return section
+    }
+
+    /// Encodes a section of one file without searching for matches; nil if a sample shows that those would gain 0.5 %.
+    ///
+    /// Levels above the default always search.
+    static func withoutMatches(_ plain: [UInt8], level: Int) throws(ExportError) -> [UInt8]? {
+        guard (1...LayerCompression(.gzip).level).contains(level) else { return nil }
+        let part = plain.count / 64
+        let sample = [7, 23, 39, 55].reduce(into: [UInt8]()) { $0 += plain[$1 * part..<($1 + 1) * part] }
+        // Data with fewer than 6 bits of entropy per byte has matches by chance.
+        guard HuffmanBlock(sample).bytes * 4 > sample.count * 3 else { return nil }
+        let (block, searched) = (HuffmanBlock(plain), try make(sample, level: level, isLast: true).count)
+        return block.bytes(of: sample) <= searched + searched / 200 ? block.encoded() + emptyBlock : nil
     }
 
     /// The length of an empty stored block, and its complement.

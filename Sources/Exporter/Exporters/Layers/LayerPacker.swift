@@ -19,6 +19,8 @@ struct LayerPacker: Sendable {
     let usesOCITypes: Bool
     /// Whether non-distributable layers keep their media type and URLs (`prefer-nondist-layers`).
     var keepsForeignLayers = false
+    /// Gets each blob that was made on this node, while other layers may still be packed.
+    var packed: @Sendable (Descriptor) async throws -> Void = { _ in }
 
     /// Returns the blobs of a chain; base layers keep their original blobs, which need not be on this node.
     ///
@@ -35,12 +37,13 @@ struct LayerPacker: Sendable {
     private func pack(_ layer: LayerDescriptor, epoch: Int64?) async throws -> ImageWriter.Blob {
         if epoch == nil, let blob = layer.blob, let diffID = layer.diffID, isKept(blob),
             // A blob from a remote cache without a registry may have been evicted.
-            loader.content.contains(blob.digest) || !BlobOrigin.all(of: blob).isEmpty
+            layer.isLazy || loader.content.contains(blob.digest) || !BlobOrigin.all(of: blob).isEmpty
         {
             return ImageWriter.Blob(
                 descriptor: normalized(blob), diffID: diffID, origins: BlobOrigin.all(of: blob),
                 created: try created(layer))
         }
+        guard !layer.isLazy else { throw LazyLayerError() }
         // BuildKit converts the archive of a pulled layer, which keeps its attributes.
         let attributes: PackedAttributes = layer.blob == nil ? .capabilities : .all
         var made: LayerBlobIndex.Packed
@@ -56,6 +59,7 @@ struct LayerPacker: Sendable {
         if let epoch {
             made.blob.annotations = (made.blob.annotations ?? [:]).merging([Self.epochAnnotation: "\(epoch)"]) { $1 }
         }
+        try await packed(made.blob)
         return ImageWriter.Blob(descriptor: made.blob, diffID: made.diffID, origins: [], created: try created(layer))
     }
 
@@ -116,8 +120,9 @@ struct LayerPacker: Sendable {
     /// Returns a layer's creation time, which is the same on every node.
     ///
     /// It is the time of the layer's step if that is recorded, and otherwise the time of its newest file.
-    private func created(_ layer: LayerDescriptor) throws -> String {
+    private func created(_ layer: LayerDescriptor) throws -> String? {
         if let created = layer.created { return Timestamp(unixNanoseconds: created).rfc3339 }
+        guard !layer.isLazy else { return nil }
         var newest = FileTime()
         for entry in try loader.snapshots.manifest(of: layer.id).entries
         where !entry.isWhiteout && entry.modified > newest {

@@ -8,6 +8,9 @@ package import ContentStore
 /// library's version.
 struct StreamCompressor: ~Copyable {
     private static let outBytes = 128 << 10
+    /// zstd buffers the input and the output of about three jobs more than it has workers.
+    private static let zstdWorkersMax = 4
+    private static let zstdJobBytes: CInt = 4 << 20
 
     private enum State {
         case none
@@ -67,6 +70,11 @@ struct StreamCompressor: ~Copyable {
         case .zstd:
             guard let context = ZSTD_createCCtx() else { throw .compression("zstd is out of memory") }
             ZSTD_CCtx_setParameter(context, ZSTD_c_compressionLevel, CInt(compression.level))
+            // The output is the same for any number of workers but 0. At higher levels, each takes too much memory.
+            if compression.level <= LayerCompression(.zstd).level {
+                ZSTD_CCtx_setParameter(context, ZSTD_c_nbWorkers, CInt(min(GzipWriter.sectionsMax, zstdWorkersMax)))
+                ZSTD_CCtx_setParameter(context, ZSTD_c_jobSize, zstdJobBytes)
+            }
             return .zstd(context)
         }
     }

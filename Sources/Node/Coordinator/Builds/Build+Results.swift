@@ -4,6 +4,7 @@ internal import ClusterModel
 internal import ContentStore
 internal import Execution
 internal import Exporters
+internal import ImageSource
 internal import Interfaces
 internal import LLB
 internal import Logging
@@ -22,23 +23,21 @@ extension Build {
         var tree: Assignment.Input
         /// Its attestations.
         var statements: [StatementDraft] = []
-        /// The layers below those of `tree` that stay in a registry.
-        ///
-        /// If there are any, the layers of `tree` are pinned on this node.
-        var unpulled: [LayerDescriptor] = []
     }
 
     /// Solves a result and returns one tree per platform, in the requested order.
-    func trees(of result: BuildResult) async throws -> [Tree] {
+    func trees(of result: BuildResult, lazily: Bool) async throws -> [Tree] {
         // Evaluated first, so that a scanner's failure is not reported as an exporter's.
         if !result.attestations.isEmpty { try await evaluateAll(result) }
         switch result.references {
         case .none: return []
         case .single(let reference):
-            return [Tree(platform: "", reference: reference, tree: try await tree(of: reference))]
+            return [Tree(platform: "", reference: reference, tree: try await tree(of: reference, lazily: lazily))]
         case .platforms(let references):
             let trees = try await references.concurrentMap { entry in
-                Tree(platform: entry.key, reference: entry.value, tree: try await self.tree(of: entry.value))
+                Tree(
+                    platform: entry.key, reference: entry.value,
+                    tree: try await self.tree(of: entry.value, lazily: lazily))
             }
             let order = (try? ResultPlatforms(result.metadata).entries.map(\.id)) ?? []
             let rank = { (tree: Tree) in (order.firstIndex(of: tree.platform) ?? .max, tree.platform) }
@@ -46,12 +45,48 @@ extension Build {
         }
     }
 
-    /// Fetches all layers of the trees to this node, where `held` pins them.
+    /// Runs an export of solved trees, and repeats it if it needs the files of lazy layers or finds corrupt data.
+    func exporting<Value>(
+        _ trees: [Tree], of result: BuildResult, _ export: ([Tree], _ isAfterCorruption: Bool) async throws -> Value
+    ) async throws -> Value {
+        try await CorruptDataError.retrying { isRetry in
+            if !isRetry {
+                do { return try await export(trees, false) } catch is LazyLayerError { try Task.checkCancellation() }
+            }
+            return try await export(self.trees(of: result, lazily: false), isRetry)
+        }
+    }
+
+    /// Returns this node's runner of exports, with the build's access to the blobs of these layers that are lazy.
+    func exportRunner(for layers: [LayerDescriptor]) async -> ExportRunner {
+        var runner = node.exports.runner
+        let metadata = node.metadata.serving(request.identity)
+        for layer in layers where layer.isLazy {
+            guard let blob = layer.blob else { continue }
+            var sources: [BlobAccess?] = []
+            for imports in imports { sources.append(await imports.lazySources[layer.id]) }
+            sources.append(
+                metadata.images.access(toOriginOf: blob, credentials: metadata.credentials(of: request.session)))
+            runner.lazySources[blob.digest] = sources.compactMap(\.self)
+        }
+        return runner
+    }
+
+    /// Fetches all but the lazy layers of the trees to this node, where `held` pins them.
     func fetch(_ trees: [Tree], in held: LayerPins) async throws -> [Tree] {
         var local: [Tree] = []
         for var tree in trees {
-            let chain = tree.unpulled.isEmpty ? try await localTree(of: tree.reference, in: held) : tree.tree.chain
-            tree.tree = Assignment.Input(chain: chain, holders: [node.dialer.selfID])
+            if tree.tree.chain.isLazy {
+                let stored = tree.tree.chain.withoutLazyLayers
+                guard (try? await pull(.init(chain: stored, holders: tree.tree.holders), in: held)) != nil else {
+                    throw LazyLayerError()
+                }
+                // A holder that sent corrupt data may have revoked a part of this result.
+                try await checkCurrent([tree])
+            } else {
+                tree.tree.chain = try await localTree(of: tree.reference, in: held)
+            }
+            tree.tree.holders = [node.dialer.selfID]
             local.append(tree)
         }
         return local
@@ -60,7 +95,8 @@ extension Build {
     /// Throws `CorruptDataError` if a tree is no longer the result of its reference, as after a revocation.
     func checkCurrent(_ trees: [Tree]) async throws {
         for known in trees {
-            guard try await tree(of: known.reference).chain.id == known.tree.chain.id else { throw CorruptDataError() }
+            let current = try await tree(of: known.reference, lazily: true)
+            guard current.chain.id == known.tree.chain.id else { throw CorruptDataError() }
         }
     }
 
@@ -81,14 +117,7 @@ extension Build {
             if request.isDryRun, tree.holders.isEmpty { throw await node.solver.refusal() }
             if held.hold(tree.chain.layers.map(\.id)) { return tree.chain }
             do {
-                let (_, moved) = try await CoordinatorDiskFullError.explaining(
-                    "the build's result", at: node.snapshots.root
-                ) {
-                    try await TransferStats.counting {
-                        try await node.fetcher.hold(SnapshotSelection(tree: tree), in: held)
-                    }
-                }
-                progress.addExport(moved)
+                try await pull(tree, in: held)
                 // A holder that sent corrupt data may have revoked this result.
                 guard node.integrity.incidents == incidents else { continue }
                 if let graph = graph(of: reference), let target = graph.target {
@@ -103,6 +132,13 @@ extension Build {
             }
         }
         throw BuildError("the nodes that held the result of this build are gone; rerun the build")
+    }
+
+    private func pull(_ tree: Assignment.Input, in held: LayerPins) async throws {
+        let (_, moved) = try await CoordinatorDiskFullError.explaining("the build's result", at: node.snapshots.root) {
+            try await TransferStats.counting { try await node.fetcher.hold(SnapshotSelection(tree: tree), in: held) }
+        }
+        progress.addExport(moved)
     }
 
     // MARK: Reading

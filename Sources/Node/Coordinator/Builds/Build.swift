@@ -175,17 +175,17 @@ final class Build: BuildHandle {
     var graphs: [String: DefinitionGraph] { references.withLock(\.self) }
 
     func evaluate(_ reference: BuildReference) async throws {
-        _ = try await untilStopped { try await self.tree(of: reference) }
+        _ = try await untilStopped { try await self.tree(of: reference, lazily: true) }
     }
 
-    /// Solves a reference, or another edge of its graph, and returns the snapshot, whose layers may be on other nodes.
-    func tree(of reference: BuildReference, edge: Edge? = nil) async throws -> Assignment.Input {
+    /// Solves a reference and returns the snapshot, whose layers may be on other nodes or, with `lazily`, on none.
+    func tree(of reference: BuildReference, lazily: Bool = false) async throws -> Assignment.Input {
         guard !reference.isScratch else { return Assignment.Input(chain: .scratch, holders: [node.dialer.selfID]) }
-        guard let graph = graph(of: reference), let target = edge ?? graph.target else {
+        guard let graph = graph(of: reference), let target = graph.target else {
             throw BuildError("no such ref: \(reference.id)")
         }
         do {
-            return try await node.solver.result(of: target, in: graph, for: id)
+            return try await node.solver.result(of: target, in: graph, for: id, lazily: lazily)
         } catch let error as SolveFailure {
             throw buildError(error)
         }
@@ -387,7 +387,7 @@ final class Build: BuildHandle {
             let response = try await untilStopped { [node] in
                 let caches = try RemoteCacheExports(build: self)
                 let scanned = try await SBOMScan(build: self).added(to: result, attributes: self.request.attributes)
-                let response = try await Export(build: self, node: node).run(try await caches.inlining(scanned))
+                let response = try await Export(build: self, node: node, caches: caches).run(scanned)
                 async let recorded: Void = self.startHistoryProvenance(of: result)
                 let cached = try await caches.run(result)
                 await recorded

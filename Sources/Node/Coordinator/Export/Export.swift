@@ -23,6 +23,7 @@ struct Export: Sendable {
 
     let build: Build
     let node: Coordinator
+    let caches: RemoteCacheExports
 
     /// Returns the exporter response for the client.
     func run(_ result: BuildResult) async throws -> [String: String] {
@@ -37,13 +38,12 @@ struct Export: Sendable {
         if usesSession { exporters += try await exportersOfSession(for: result) }
         if case .none = result.references { exporters = [] }
         try checkCompatibility(of: exporters)
-        let held = LayerPins(node.snapshots)
-        defer { held.release() }
-        var trees = exporters.isEmpty ? [] : try await self.trees(of: result, for: exporters, in: held)
+        let isLazy = !exporters.contains { readsLayers($0, of: result) }
+        var trees = exporters.isEmpty ? [] : try await build.trees(of: result, lazily: isLazy)
         let result = exporters.isEmpty ? result : try await ProvenanceWriter(build: build, node: node).attested(result)
         for (index, exporter) in exporters.map({ compatible($0, for: result) }).enumerated() {
             // The previous exporter may have found corrupt data and rebuilt the result.
-            if index > 0 { trees = try await build.trees(of: result) }
+            if index > 0 { trees = try await build.trees(of: result, lazily: isLazy) }
             // Transfers made while solving the trees are counted with their steps.
             let (keys, moved) = try await TransferStats.counting { [trees] in
                 try await export(exporter, index: index, trees, result)
@@ -58,23 +58,13 @@ struct Export: Sendable {
         return response
     }
 
-    /// Solves the result; a single push leaves the layers in its registry that nothing else reads.
-    private func trees(
-        of result: BuildResult, for exporters: [ExporterRequest], in held: LayerPins
-    ) async throws -> [Build.Tree] {
-        guard exporters.count == 1, build.request.cacheExports.isEmpty, result.attestations.isEmpty,
-            let exporter = ExporterRegistry.exporter(for: exporters[0].type), exporter.type == .image
-        else { return try await build.trees(of: result) }
-        var pushed = result
-        let output = compatible(exporters[0], for: result)
-        pushed.metadata = exporter.metadata(result.metadata, overriddenBy: output.attributes)
-        let input = ExportInput(items: [], metadata: pushed.metadata, attributes: output.attributes)
-        guard let host = try? input.hostOfUnchangedPush(), !node.savedImages.isOwn(host: host) else {
-            return try await build.trees(of: result)
-        }
-        return try await LazyPush(build: build, host: host, held: held).trees(of: result) { trees in
-            (try? Self.items(trees, pushed))?.allSatisfy(\.isCompleteWithoutPull) == true
-        }
+    /// Whether an output has all of the result's layers, unlike a push, which has those that its registry lacks.
+    private func readsLayers(_ output: ExporterRequest, of result: BuildResult) -> Bool {
+        guard let exporter = ExporterRegistry.exporter(for: output.type), exporter.type == .image else { return true }
+        let metadata = exporter.metadata(result.metadata, overriddenBy: output.attributes)
+        var input = ExportInput(items: [], metadata: metadata, attributes: output.attributes)
+        try? input.findOwnHosts(node.savedImages.isOwn(host:))
+        return (try? ImageDestinations(input).saves) ?? true
     }
 
     /// Asks the client's session for additional exporters, now that it can inspect the result.
@@ -105,10 +95,10 @@ struct Export: Sendable {
             let charge = try await node.shares.share(of: .exports, for: build.request.identity).waitForOne(
                 showing: progress)
             defer { charge.end() }
-            return try await CorruptDataError.retrying { isRetry in
-                if isRetry { progress(.done("replacing corrupt data")) }
-                var trees = isRetry ? try await build.trees(of: result) : trees
-                trees = try await StatementReader(build: build, blobs: node.blobs).add(result, to: trees)
+            return try await build.exporting(trees, of: result) { trees, isAfterCorruption in
+                if isAfterCorruption { progress(.done("replacing corrupt data")) }
+                let result = exporter.makesImage ? try await caches.inlining(result, of: trees) : result
+                let trees = try await StatementReader(build: build, blobs: node.blobs).add(result, to: trees)
                 var input = ExportInput(
                     items: try Self.items(trees, result), metadata: result.metadata, attributes: attributes,
                     isMultiPlatform: result.isMultiPlatform)
@@ -163,7 +153,7 @@ struct Export: Sendable {
         // Without a cluster key, other nodes may neither use the client's credentials nor reach its session.
         let canDelegate =
             try node.settings.hasClusterKey && (isPush || request.session != nil)
-            && trees.allSatisfy(\.unpulled.isEmpty)
+            && !trees.contains(where: \.tree.chain.isLazy)
             && request.exporter.canRunAtHolder(request.input, sharesLoopback: node.dialer.sharesLoopback)
         let selfID = node.dialer.selfID
         let holders: [PeerID] =
@@ -196,7 +186,8 @@ struct Export: Sendable {
         if request.exporter.type == .image, local.input.items.map(\.chain.id) != request.input.items.map(\.chain.id) {
             try await markIfSaved(&local.input)
         }
-        return try await node.exports.runner.run(local, progress: progress)
+        return try await build.exportRunner(for: local.input.items.flatMap(\.chain.layers)).run(
+            local, progress: progress)
     }
 
     /// Tries each holder in turn; returns the exporter response, or nil if none completed the export.
@@ -258,7 +249,7 @@ struct Export: Sendable {
             return ExportInput.Item(
                 id: entry.id, platform: entry.platform, chain: tree.tree.chain, holders: tree.tree.holders,
                 config: metadata("containerimage.config"), baseConfig: metadata("containerimage.base.config"),
-                statements: tree.statements, unpulled: tree.unpulled)
+                statements: tree.statements)
         }
     }
 

@@ -44,10 +44,10 @@ struct RemoteCacheExports: Sendable {
     }
 
     /// Adds the inline cache records to the result's metadata, if the client requested them.
-    func inlining(_ result: BuildResult) async throws -> BuildResult {
+    func inlining(_ result: BuildResult, of trees: [Build.Tree]) async throws -> BuildResult {
         guard destinations.contains(where: \.isInline) else { return result }
         var result = result
-        for tree in try await build.trees(of: result) {
+        for tree in trees {
             let records = try await build.progress.around("preparing layers for inline cache") { _ in
                 try await inlineRecords(of: tree)
             }
@@ -86,12 +86,12 @@ struct RemoteCacheExports: Sendable {
             let charge = try await node.shares.share(of: .exports, for: build.request.identity)
                 .waitForOne(showing: build.progress.reporter(for: vertex))
             defer { charge.end() }
-            return try await CorruptDataError.retrying { isRetry in
+            return try await build.exporting(build.trees(of: result, lazily: true), of: result) {
+                trees, isAfterCorruption in
                 let held = LayerPins(node.snapshots)
                 defer { held.release() }
-                var trees = try await build.trees(of: result)
                 // Replaces quarantined layers, which would otherwise be omitted.
-                if isRetry { trees = try await build.fetch(trees, in: held) }
+                let trees = isAfterCorruption ? try await build.fetch(trees, in: held) : trees
                 return try await write(trees, to: destination, progress: build.progress.reporter(for: vertex))
             }
         }
@@ -105,36 +105,25 @@ extension RemoteCacheExports {
         var view: Solver.View
         var keys: VertexKeys.Keys
         var result: VertexResult?
-        /// The outputs that exist only in an imported cache.
-        var imported: [Int: RemoteCacheImports.Offer] = [:]
 
-        /// Uses the vertex's own result, or else an imported one.
+        /// Takes the outputs of a result; without `everything`, only those that are a prefix of one of the trees.
         ///
-        /// Its layers are in the cluster if they are a prefix of a tree.
-        mutating func take(_ results: [Int: RemoteCacheImports.Offer], from trees: [Build.Tree]) {
-            result = view.result
-            for (output, found) in results.sorted(by: { $0.key < $1.key }) {
-                let parts = trees.lazy.compactMap { tree in
-                    tree.tree.chain.beginning(with: found.blobs.map(\.diffID)).map { (tree.tree.holders, $0) }
+        /// A prefix gets the layers of its tree, because only one of the two may be lazy.
+        mutating func take(_ found: VertexResult, from trees: [Build.Tree], everything: Bool) {
+            result = found
+            for case (let output, let chain?) in found.outputs.enumerated() {
+                let tree = trees.map(\.tree).first { tree in
+                    tree.chain.layers.starts(with: chain.layers) {
+                        $0.id == $1.id || ($0.isLazy || $1.isLazy) && $0.diffID == $1.diffID
+                    }
                 }
-                guard let (holders, chain) = parts.first else {
-                    imported[output] = found
+                guard let tree else {
+                    if !everything { result?.outputs[output] = nil }
                     continue
                 }
-                var part = result ?? VertexResult(outputs: [], holders: holders)
-                while part.outputs.count <= output { part.outputs.append(nil) }
-                part.outputs[output] = chain
-                result = part
-            }
-        }
-
-        /// Drops results that are not a prefix of one of the trees.
-        mutating func keepLayers(of trees: [Build.Tree]) {
-            imported = [:]
-            let outputs = result?.outputs ?? []
-            result?.outputs = outputs.map { chain in
-                let layers = chain?.layers.map(\.id) ?? []
-                return trees.contains { $0.tree.chain.layers.map(\.id).starts(with: layers) } ? chain : nil
+                guard chain.isLazy || tree.chain.isLazy else { continue }
+                result?.outputs[output] = LayerChain(Array(tree.chain.layers.prefix(chain.layers.count)))
+                result?.holders += tree.holders
             }
         }
     }
@@ -142,36 +131,39 @@ extension RemoteCacheExports {
     /// Writes the records and layers of a result to a backend, and returns the additions to the exporter response.
     ///
     /// `mode=max` exports the results of all steps; `mode=min` only those whose layers are in the result. Each layer is
-    /// uploaded by a node that holds it. Layers of imported caches pass through this node, and are read only if the
-    /// backend lacks them.
+    /// uploaded by a node that holds it. Lazy layers pass through this node, and are read only if the backend lacks
+    /// them.
     private func write(
         _ trees: [Build.Tree], to destination: CacheDestination, progress: @escaping OperationContext.Progress
     ) async throws -> [String: String] {
         guard let writer = try build.cacheBackends.writer(to: destination.target) else {
             throw BuildError("a cache of type \(destination.option.type) has no backend to write to")
         }
+        guard !trees.flatMap(\.tree.chain.layers).contains(where: destination.needsFiles) else {
+            throw LazyLayerError()
+        }
         let preparing = "preparing build cache for export"
         progress(.started(preparing))
         let held = LayerPins(node.snapshots)
         defer { held.release() }
         var entries = try await entries(of: trees, everything: destination.target.mode == .max, in: held)
-        if destination.target.isCompressionForced {
-            await load(&entries, unless: destination.target.compression, in: held, progress)
-        }
+        await load(&entries, for: destination, in: held, progress)
         let wanted = Set(draft(entries) { $0.layers.map(\.id) }.config.layers.map(\.blob))
         progress(.done(preparing))
-        let own = try await upload(
-            Self.layers(of: entries).filter { wanted.contains($0.layer.id) }, to: destination, progress)
-        let imported = try await forwardBlobs(&entries, without: Set(own.values.map(\.digest)), to: writer, progress)
+        let layers = Self.layers(of: entries).filter { wanted.contains($0.layer.id) }
+        var blobs = try await upload(layers.filter { !$0.layer.isLazy }, to: destination, progress)
+        blobs.merge(try await upload(lazy: layers.map(\.layer).filter(\.isLazy), of: trees, to: destination, progress))
+        { $1 }
         // A holder that found corrupt data while it packed layers may have revoked some of these results.
         try await build.checkCurrent(trees)
         // A result with a missing layer is omitted.
         let config = draft(entries) { chain in
-            let digests = chain.layers.compactMap { own[$0.id]?.digest }
+            let digests = chain.layers.compactMap { blobs[$0.id]?.digest }
             return digests.count == chain.layers.count ? digests : nil
         }.config
         return try await writer.finish(
-            config, blobs: Dictionary((own.values + imported).map { ($0.digest, $0) }) { first, _ in first })
+            config,
+            blobs: Dictionary(layers.compactMap { blobs[$0.layer.id] }.map { ($0.digest, $0) }) { first, _ in first })
     }
 
     /// The distinct layers of the results with their holders, sorted by id.
@@ -185,75 +177,41 @@ extension RemoteCacheExports {
         return layers.values.sorted { $0.layer.id < $1.layer.id }.map { ($0.layer, $0.holders.sorted()) }
     }
 
-    // MARK: Imported results
+    // MARK: Lazy layers
 
-    /// The most concurrent uploads of imported blobs.
-    private static let forwardsMax = 4
-
-    /// An imported blob can no longer be read.
-    private struct Lost: Error {}
-
-    /// Uploads the blobs that only imported caches have, and returns them.
-    ///
-    /// A result with a missing blob is omitted.
-    private func forwardBlobs(
-        _ entries: inout [Entry], without own: Set<Digest>, to writer: any CacheWriter,
+    /// Uploads the lazy layers that the backend lacks, and returns the blobs of all that it then has.
+    private func upload(
+        lazy layers: [LayerDescriptor], of trees: [Build.Tree], to destination: CacheDestination,
         _ progress: @escaping OperationContext.Progress
-    ) async throws -> [Descriptor] {
-        let exporter = node.exports.runner.imageWriter(
-            for: build.request.session, of: build.request.identity, progress: progress)
-        var seen = own
-        var pieces: [(blob: Descriptor, cache: RemoteCacheImports.Cache)] = []
-        for result in entries.flatMap(\.imported.values) {
-            for var layer in result.blobs where seen.insert(layer.digest).inserted {
-                layer.annotations = (layer.annotations ?? [:]).merging(result.cache.reader.layerAnnotations) { $1 }
-                pieces.append((layer, result.cache))
-            }
+    ) async throws -> [Digest: Descriptor] {
+        guard !layers.isEmpty else { return [:] }
+        let request = CachePush.Request(
+            build: build.request.identity, cache: destination.option, layers: layers, holders: [],
+            session: build.request.session)
+        let blobs = try await CachePush(node.exports, runner: build.exportRunner(for: layers)).run(
+            request, progress: progress)
+        let lost = Set(layers.map(\.id)).subtracting(blobs.keys)
+        // The build's own result is worth running its steps.
+        guard lost.isDisjoint(with: trees.flatMap(\.tree.chain.layers).map(\.id)) else { throw LazyLayerError() }
+        if !lost.isEmpty {
+            build.progress.warn(
+                "re-exporting imported caches",
+                "\(lost.count) layers of an imported cache are missing; their steps are exported without a result")
         }
-        let unread = try await pieces.concurrentMap(limit: Self.forwardsMax) { piece -> Digest? in
-            let id = "writing layer \(piece.blob.digest)"
-            progress(.started(id))
-            defer { progress(.done(id)) }
-            do {
-                try await writer.write(piece.blob) {
-                    do {
-                        try await piece.cache.access.require(blob: piece.blob, progress: progress)
-                        return try await exporter.source(of: piece.blob, from: piece.cache.reader)
-                    } catch { throw Lost() }
-                }
-                return nil
-            } catch is Lost {
-                try Task.checkCancellation()
-                return piece.blob.digest
-            }
-        }
-        let lost = Set(unread.compactMap(\.self))
-        guard !lost.isEmpty else { return pieces.map(\.blob) }
-        build.progress.warn(
-            "re-exporting imported caches",
-            "\(lost.count) layers of an imported cache are missing; their steps are exported without a result")
-        for index in entries.indices {
-            entries[index].imported = entries[index].imported.filter {
-                $0.value.blobs.allSatisfy { !lost.contains($0.digest) }
-            }
-        }
-        return pieces.map(\.blob).filter { !lost.contains($0.digest) }
+        return blobs
     }
 
     /// Loads the imported results whose layers must be recompressed.
     ///
     /// A result that cannot be loaded is omitted.
     private func load(
-        _ entries: inout [Entry], unless compression: LayerCompression, in held: LayerPins,
+        _ entries: inout [Entry], for destination: CacheDestination, in held: LayerPins,
         _ progress: @escaping OperationContext.Progress
     ) async {
-        for index in entries.indices {
-            let layers = entries[index].imported.values.flatMap(\.blobs)
-            guard
-                layers.contains(where: { LayerCompression.algorithm(of: $0) != compression.algorithm })
-            else { continue }
+        for index in entries.indices
+        where entries[index].result?.outputs.layers.contains(where: destination.needsFiles) == true {
             let view = entries[index].view
-            entries[index].imported = [:]
+            entries[index].result = nil
             for imports in build.imports {
                 let loaded = await imports.load(
                     view.id, name: view.vertex.name, at: node.dialer.selfID, otherwise: "it is not re-exported",
@@ -305,14 +263,15 @@ extension RemoteCacheExports {
             }
         }
         let secret = await node.solver.secretVertices(of: build.id)
-        let used = Lineage(merging: order.compactMap { views[$0]?.result?.lineage })
+        let used = Lineage(merging: order.compactMap { (views[$0]?.result ?? views[$0]?.lazyResult)?.lineage })
         for id in order {
-            guard let view = views[id], view.result == nil, !view.inputs.isEmpty, let key = view.key else { continue }
+            guard let view = views[id], view.result ?? view.lazyResult == nil, !view.inputs.isEmpty, let key = view.key
+            else { continue }
             let records = node.solver.readable(
                 in: build.request.identity.scope, by: [build.id], isSecret: secret.contains(id.digest))
             views[id]?.result = await records.find(key, queriesAll: true, preferring: used)?.result
         }
-        var imported: [VertexID: [Int: RemoteCacheImports.Offer]] = [:]
+        var imported: [VertexID: VertexResult] = [:]
         for imports in build.imports {
             let results = await imports.results(in: order.compactMap { views[$0] })
             imported.merge(results) { first, _ in first }
@@ -320,8 +279,9 @@ extension RemoteCacheExports {
         var entries: [Entry] = []
         for view in order.compactMap({ views[$0] }) {
             var entry = Entry(view: view, keys: VertexKeys.Keys())
-            if view.isExported { entry.take(imported[view.id] ?? [:], from: trees) }
-            if !everything { entry.keepLayers(of: trees) }
+            if view.isExported, let result = view.result ?? view.lazyResult ?? imported[view.id] {
+                entry.take(result, from: trees, everything: everything)
+            }
             entry.keys = await build.keys.keys(of: view, among: views) { reading in
                 try? await node.fetcher.hold(reading, in: held)
             }
@@ -339,8 +299,6 @@ extension RemoteCacheExports {
                 var result: CacheConfigBuilder.Result?
                 if let chain = entry.result?.input(output)?.chain, let layers = blobs(chain) {
                     result = CacheConfigBuilder.Result(blobs: layers, created: chain.layers.last?.created)
-                } else if let imported = entry.imported[output] {
-                    result = .init(blobs: imported.blobs.map(\.digest), created: imported.times.last ?? nil)
                 }
                 records[LiveEdge(vertex: entry.view.id, output: output)] = entry.keys.operations.compactMap {
                     key -> Int? in
@@ -468,6 +426,12 @@ struct CacheDestination: Sendable {
 
     /// Whether the records go into the image configs, with nothing written elsewhere.
     var isInline: Bool { target.backend == .inline }
+
+    /// Whether a layer is lazy and must be recompressed.
+    func needsFiles(of layer: LayerDescriptor) -> Bool {
+        layer.isLazy && target.isCompressionForced
+            && layer.blob.flatMap(LayerCompression.algorithm(of:)) != target.compression.algorithm
+    }
 }
 
 extension CacheTarget.Backend {

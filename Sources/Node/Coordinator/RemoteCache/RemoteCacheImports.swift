@@ -77,7 +77,7 @@ actor RemoteCacheImports {
     private static let sourcesTimeout = Duration.seconds(60)
     private static let sourcesPollInterval = Duration.milliseconds(250)
 
-    /// The most blobs that a dry run checks at once for one result.
+    /// The most blobs that are checked at once for one result.
     private static let checksMax = 4
 
     /// The backends, each with the memory of its documents.
@@ -94,6 +94,8 @@ actor RemoteCacheImports {
     private var offers: [VertexID: [Int: Offer]] = [:]
     /// The runs that the offered results derive from.
     private var lineages: [VertexID: Lineage] = [:]
+    /// The caches of the lazy layers that were handed out, by the layers' ids.
+    private(set) var lazySources: [Digest: BlobAccess] = [:]
     /// Set when the first step waits for sources.
     private var sourcesDeadline: ContinuousClock.Instant?
     /// The vertices whose offered result could not be loaded; they run instead.
@@ -197,8 +199,6 @@ actor RemoteCacheImports {
                 place: cache.backend, bytes: ownBytes(of: found.values.map(\.layers)),
                 cachedInputs: Set(wanted.inputs.filter { !failed.contains($0.vertex) && hasInput($0) }))
             offer.reads = match.reads
-            offer.registryHost = cache.reader.layerAnnotations.keys.first { $0.hasPrefix(BlobOrigin.annotationPrefix) }
-                .map { String($0.dropFirst(BlobOrigin.annotationPrefix.count)) }
             return offer
         }
         return nil
@@ -322,10 +322,10 @@ actor RemoteCacheImports {
     /// without loading them.
     ///
     /// It also passes the content digests of their inputs to `VertexKeys`, because no node has those files.
-    func results(in graph: [Solver.View]) async -> [VertexID: [Int: Offer]] {
+    func results(in graph: [Solver.View]) async -> [VertexID: VertexResult] {
         guard let caches = try? await caches.value, !caches.isEmpty else { return [:] }
         let known = await self.known(graph)
-        var results: [VertexID: [Int: Offer]] = [:]
+        var results: [VertexID: VertexResult] = [:]
         var seen: Set<VertexID> = []
         for cache in caches {
             let lookup = Self.lookup(known, in: cache)
@@ -344,7 +344,7 @@ actor RemoteCacheImports {
                         remoteResultFrom: found.values.compactMap(\.created).max() ?? 0, in: importer.scope)
                 else { continue }
                 offers[view.id] = found
-                results[view.id] = found
+                results[view.id] = try? lazyResult(of: view.id)
             }
         }
         return results
@@ -352,12 +352,10 @@ actor RemoteCacheImports {
 
     /// Checks for a dry run that `load` would find all blobs, by reading their first bytes.
     ///
-    /// - Returns: a result that has no holders and whose layers do not exist, with its backend's name; nil if a blob is
-    ///   unavailable.
+    /// - Returns: a lazy result with its backend's name; nil if a blob is unavailable.
     func checkLoad(_ id: VertexID) async -> (result: VertexResult, backend: String)? {
         guard let outputs = offers[id], let backend = outputs.values.first?.cache.backend else { return nil }
-        var chains = [LayerChain?](repeating: nil, count: (outputs.keys.max() ?? 0) + 1)
-        for (output, offer) in outputs {
+        for offer in outputs.values {
             // A scope may have to prove its access to blobs that the node has.
             let blobs = importer.scope.isRoot ? loader.missing(offer.layers) : offer.blobs
             let found = await blobs.concurrentMap(limit: Self.checksMax) { await Self.has($0, offer.cache.reader) }
@@ -365,12 +363,8 @@ actor RemoteCacheImports {
                 failed.insert(id)
                 return nil
             }
-            chains[output] = LayerChain(
-                offer.layers.map { blob, diffID in
-                    LayerDescriptor(id: Digest.of("not loaded \(diffID)".utf8), bytes: 0, diffID: diffID, blob: blob)
-                })
         }
-        return (VertexResult(outputs: chains, holders: [], lineage: lineages[id] ?? Lineage()), backend)
+        return try? (lazyResult(of: id), backend)
     }
 
     private static func has(_ blob: Descriptor, _ reader: any CacheReader) async -> Bool {
@@ -382,21 +376,36 @@ actor RemoteCacheImports {
         return firstBytes.outcome != nil
     }
 
-    /// Describes one output of an offered result without loading it; nil if the cache `place` has not offered it.
+    private func lazyResult(of id: VertexID) throws -> VertexResult {
+        let outputs = offers[id] ?? [:]
+        var chains = [LayerChain?](repeating: nil, count: (outputs.keys.max() ?? 0) + 1)
+        for (output, offer) in outputs {
+            let chain = try loader.lazyLayers(offer.layers, from: offer.cache.reader).created(at: offer.times)
+            for layer in chain.layers { lazySources[layer.id] = offer.cache.access }
+            chains[output] = chain
+        }
+        return VertexResult(outputs: chains, holders: [], lineage: lineages[id] ?? Lineage())
+    }
+
+    /// Returns an offered result with lazy layers, and its backend's name; nil if it should be loaded.
     ///
     /// A scoped build still downloads the blobs that it has no proof of.
-    func unpulled(
-        _ id: VertexID, output: Int, in place: String, progress show: @escaping OperationContext.Progress
-    ) async throws -> (chain: LayerChain, lineage: Lineage)? {
-        guard let offer = offers[id]?[output], offer.cache.backend == place, !failed.contains(id) else { return nil }
-        try await offer.cache.access.require(layers: offer.layers, progress: show)
+    func describe(
+        _ id: VertexID, progress show: @escaping OperationContext.Progress
+    ) async throws -> (result: VertexResult, backend: String)? {
+        guard let outputs = offers[id]?.values, let cache = outputs.first?.cache, !failed.contains(id) else {
+            return nil
+        }
+        var result = try lazyResult(of: id)
+        for offer in outputs { try await cache.access.require(layers: offer.layers, progress: show) }
         // A result that needs no download is loaded, so that later builds find its record.
-        guard !loader.missing(offer.layers).isEmpty else { return nil }
-        var chain = try loader.unpulled(offer.layers, from: offer.cache.reader)
-        for index in chain.layers.indices { chain.layers[index].created = offer.times[index] }
-        var lineage = lineages[id] ?? Lineage()
-        lineage.add(await offer.mark)
-        return (chain, lineage)
+        guard outputs.contains(where: { !loader.missing($0.layers).isEmpty }) else { return nil }
+        let lacking = await outputs.flatMap(\.blobs).concurrentMap(limit: Self.checksMax) {
+            await cache.access.lacks($0)
+        }
+        guard !lacking.contains(true) else { return nil }
+        for offer in outputs { result.lineage.add(await offer.mark) }
+        return (result, cache.backend)
     }
 
     /// Loads an offered result to this node.
@@ -418,9 +427,8 @@ actor RemoteCacheImports {
                 for blob in loader.missing(offer.layers) { bytes &+= blob.size }
                 // The check whether the cache is public runs during the download.
                 async let mark = offer.cache.source.mark
-                var chain = try await offer.cache.access.load(offer.layers, progress: show)
-                for index in chain.layers.indices { chain.layers[index].created = offer.times[index] }
-                chains[output] = chain
+                chains[output] = try await offer.cache.access.load(offer.layers, progress: show).created(
+                    at: offer.times)
                 lineage.add(await mark.union(offer.mark))
             }
             return (VertexResult(outputs: chains, holders: [node], lineage: lineage), backend, bytes)

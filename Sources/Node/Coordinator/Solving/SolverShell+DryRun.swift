@@ -50,7 +50,7 @@ extension SolverShell {
         case .alias, .startTimeout: return true
         case .digestContent(_, _, let tree, _): return tree.holders.isEmpty
         case .identifySource, .lookUp, .compared, .load, .fellBack, .cancel, .joined, .follows, .completed,
-            .vertexFailed, .fulfilled, .buildFailed:
+            .describe, .completedLazily, .vertexFailed, .fulfilled, .buildFailed:
             return false
         }
     }

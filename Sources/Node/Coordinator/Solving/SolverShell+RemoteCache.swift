@@ -62,12 +62,13 @@ extension SolverShell {
             } hasExpired: {
                 await self.hasExpired($0, created: $1, for: id, key: key)
             }
-            guard var offer else { continue }
-            if let host = offer.registryHost, lazyRequest(for: id, at: host) != nil { offer.bytes = 0 }
+            guard let offer else { continue }
             let withEstimates = await dispatcher.scheduler.withEstimates(
                 offer, step: solver.vertex(id)?.name ?? "", in: owners.first?.1.identity.scope ?? .root)
             return handle(.remoteCacheHit(id, key: key, withEstimates))
         }
+        // The build that found the lazy result has ended, and has taken its remote caches and credentials with it.
+        if orphanedHit(id) != nil { return await load(id, key) }
         // Only a vertex that no cache has can be skipped; an offer stays available until it is needed.
         for (build, imports) in readable {
             if isSpeculative, let reads = await imports.reads(ofKnown: id) {
@@ -123,7 +124,9 @@ extension SolverShell {
             if isSecret { record.result.lineage.markSecret() }
             return await recorded(record, of: id, vertex)
         }
-        return nil
+        guard let (result, name) = await loadOrphanedHit(id, progress) else { return nil }
+        backend.fulfil(name)
+        return await recorded(FoundRecord(canonicalKey: key, result: result, scope: scope), of: id, vertex)
     }
 
     /// Records a loaded result if it has all outputs of the operation.

@@ -30,21 +30,15 @@ extension SolverShell {
 
     /// The key and result of each vertex of a running build.
     func outcomes(for build: BuildID) -> [Digest: (key: CacheKey?, result: VertexResult?)] {
-        var outcomes = solver.outcomes(for: build)
-        for (vertex, result) in unpulledResults[build] ?? [:] where outcomes[vertex]?.result == nil {
-            outcomes[vertex] = (outcomes[vertex]?.key, result)
-        }
-        return outcomes
+        solver.outcomes(for: build)
     }
 
     /// All runs that a running build has made or relied on, and the origins of the saved images that it has used.
     func runs(of build: BuildID) -> Lineage {
-        let pushed = (unpulledResults[build] ?? [:]).values.flatMap(\.lineage.runs)
         let images = imageOrigins.filter { solver.builds(of: $0.key).contains(build) }.values
         // An image without layers has no vertex.
         let resolved = clients[build]?.access.requests.origins ?? Lineage()
-        let solved = Lineage(merging: [solver.lineage(of: build), resolved] + images)
-        return pushed.isEmpty ? solved : Lineage(Array(Set(pushed).union(solved.runs)))
+        return Lineage(merging: [solver.lineage(of: build), resolved] + images)
     }
 
     /// The content digests of the inputs of a running build's vertices.

@@ -16,6 +16,11 @@ internal import Telemetry
 
 /// Drives a coordinator's solver: performs its effects and feeds their results back as events.
 package actor SolverShell: NodeComponent, ResultUser {
+    struct Request: Hashable {
+        var edge: Edge
+        var isLazy: Bool
+    }
+
     private(set) var solver = Solver()
     var clients: [BuildID: Client] = [:]
     /// The progress broadcasters of live vertices, created on first use.
@@ -32,13 +37,9 @@ package actor SolverShell: NodeComponent, ResultUser {
     var unpublished: [Invalidation] = []
     /// The origins of the live sources that are saved images.
     var imageOrigins: [VertexID: Lineage] = [:]
-    /// The downloads that the solver has asked for, but that only a push needs so far.
-    var postponed: [VertexID: SolverEffect] = [:]
-    /// For each build, the requested edges whose layers may stay in a registry.
-    var lazyRequests: [BuildID: [Edge: LazyRequest]] = [:]
-    /// For each build, the results that it has pushed without producing them, by vertex.
-    var unpulledResults: [BuildID: [Digest: VertexResult]] = [:]
-    var waiting: [BuildID: [Edge: [CheckedContinuation<Assignment.Input, any Error>]]] = [:]
+    /// The remote caches that have described the lazy results of live vertices, each with its name.
+    var lazyHits: [VertexID: (imports: RemoteCacheImports, backend: String)] = [:]
+    var waiting: [BuildID: [Request: [CheckedContinuation<Assignment.Input, any Error>]]] = [:]
     /// Nil for the shell of the node's real builds.
     var dryRun: DryRun?
 
@@ -113,7 +114,7 @@ package actor SolverShell: NodeComponent, ResultUser {
         offers = offers.filter { solver.vertex($0.key) != nil }
         pinnedIdentifiers = pinnedIdentifiers.filter { solver.vertex($0.key) != nil }
         remoteSources = remoteSources.filter { solver.vertex($0.key) != nil }
-        (lazyRequests[build], unpulledResults[build]) = (nil, nil)
+        lazyHits = lazyHits.filter { solver.vertex($0.key) != nil }
         failRequests(of: build, with: CancellationError())
         onStop()
         let failure = hasRefreshed ? await publishRefreshes() : nil
@@ -121,8 +122,10 @@ package actor SolverShell: NodeComponent, ResultUser {
         return failure.map { BuildError("cannot replace the cached results of the steps that ran again: \($0)") }
     }
 
-    /// Solves an edge and returns its snapshot, whose layers may be on any node.
-    package func result(of edge: Edge, in graph: DefinitionGraph, for build: BuildID) async throws -> Assignment.Input {
+    /// Solves an edge and returns its snapshot, whose layers may be on any node or, with `lazily`, on none.
+    package func result(
+        of edge: Edge, in graph: DefinitionGraph, for build: BuildID, lazily: Bool = false
+    ) async throws -> Assignment.Input {
         guard let client = clients[build] else { throw CancellationError() }
         let uncached = graph.vertices.filter(\.metadata.ignoreCache)
         clients[build]?.resetMounts.formUnion(uncached.flatMap(\.operation.cacheMounts).map(\.id))
@@ -137,12 +140,12 @@ package actor SolverShell: NodeComponent, ResultUser {
         let solved = try await client.isCurrent.value ? graph : graph.ignoringCache
         guard clients[build] != nil else { throw CancellationError() }
         return try await withCheckedThrowingContinuation { continuation in
-            waiting[build, default: [:]][edge, default: []].append(continuation)
+            let request = Request(edge: edge, isLazy: lazily && dryRun == nil)
+            waiting[build, default: [:]][request, default: []].append(continuation)
             handle(
                 .requested(
                     build: build, session: client.session?.id ?? build.rawValue, graph: solved, edges: [edge],
-                    scope: client.identity.scope))
-            resumeDownloads(below: edge, for: build)
+                    scope: client.identity.scope, isLazy: request.isLazy))
             handle(.expected(build: build, seconds))
             refuseRequestsIfIdle()
             guard !asked.isEmpty else { return }
@@ -203,7 +206,7 @@ package actor SolverShell: NodeComponent, ResultUser {
     func resultLost(_ edge: Edge, for build: BuildID) { handle(.resultLost(build: build, edge)) }
 
     func handle(_ event: SolverEvent) {
-        for effect in solver.handle(event) where !withholds(effect) && !postpones(effect) { apply(effect) }
+        for effect in solver.handle(event) where !withholds(effect) { apply(effect) }
     }
 
     /// The builds that share the vertex, in the order in which they joined.
@@ -220,7 +223,7 @@ package actor SolverShell: NodeComponent, ResultUser {
         return broadcaster
     }
 
-    func apply(_ effect: SolverEffect) {
+    private func apply(_ effect: SolverEffect) {
         switch effect {
         case .identifySource(let id): start(id) { await $0.identifySource(id) }
         case .lookUp(let id, let key): start(id) { await $0.lookUp(id, key) }
@@ -231,6 +234,7 @@ package actor SolverShell: NodeComponent, ResultUser {
             for (_, client) in owners(of: id) { client.progress.warn(failure, instead: solver.vertex(id)?.name ?? "") }
         case .load(let id, let key) where dryRun != nil: start(id) { await $0.checkLoad(id, key) }
         case .load(let id, let key): start(id) { await $0.load(id, key) }
+        case .describe(let id, let key): start(id) { await $0.describe(id, key) }
         case .digestContent(let id, let input, let tree, let selections):
             start(id) { await $0.digest(id, input, tree, selections) }
         case .run(let assignment): start(assignment.vertex) { await $0.run(assignment) }
@@ -250,13 +254,16 @@ package actor SolverShell: NodeComponent, ResultUser {
                 }
             }
         case .completed(let id, let outcome, let ancestors): completed(id, outcome, ancestors)
+        case .completedLazily(let id, let ancestors): completedLazily(id, ancestors)
         case .joined(let id, let build):
             if let client = clients[build] { broadcasters[id]?.join(client.progress) }
         case .follows(let id, let duplicate): broadcaster(of: duplicate).relay(to: broadcaster(of: id))
         case .vertexFailed(let id, let failure): broadcaster(of: id).complete(isCached: false, error: failure.message)
-        case .fulfilled(let build, let edge, let tree):
+        case .fulfilled(let build, let edge, let tree, let isLazy):
             noteReceived(edge.vertex, by: build)
-            for continuation in waiting[build]?.removeValue(forKey: edge) ?? [] { continuation.resume(returning: tree) }
+            for request in [Request(edge: edge, isLazy: true), Request(edge: edge, isLazy: isLazy)] {
+                for waiter in waiting[build]?.removeValue(forKey: request) ?? [] { waiter.resume(returning: tree) }
+            }
         case .buildFailed(let build, let id, let failure):
             failRequests(of: build, with: SolveFailure(vertex: id.digest, failure: failure))
         }

@@ -20,6 +20,12 @@ package protocol SourceResolver: Sendable {
     ) async throws -> SourceIdentity
     /// Returns the revision of a Git source that `key` identifies; nil for another vertex, or if the ref has moved.
     func revision(of vertex: Vertex, key: CacheKey, session: (any ClientSession)?) async -> GitRevision?
+    /// Lists the layers of a registry image without pulling them; nil if it should be pulled.
+    func lazyLayers(of vertex: Vertex, session: (any StepSession)?) async throws -> LayerChain?
+    /// Loads the lazy layers of one repository to this node.
+    func load(
+        _ lazy: LayerChain, session: (any StepSession)?, progress: @escaping OperationContext.Progress
+    ) async throws -> LayerChain
     /// Computes the content digest of parts of a snapshot; throws `LayersUnavailable` if no holder answers.
     func digest(_ tree: Assignment.Input, _ selections: [ContentSelection]) async throws -> Digest
 }

@@ -41,6 +41,23 @@ struct SourceIdentification: SourceResolver {
         try await contents.digest(tree, selections)
     }
 
+    func lazyLayers(of vertex: Vertex, session: (any StepSession)?) async throws -> LayerChain? {
+        guard let source = vertex.source, let name = source.imageName else { return nil }
+        return try await metadata.images.lazyLayers(
+            of: Reference(parsing: name), platform: vertex.platform ?? .host,
+            attributes: ImageAttributes(attributes: source.attrs), credentials: metadata.credentials(of: session))
+    }
+
+    func load(
+        _ lazy: LayerChain, session: (any StepSession)?, progress: @escaping OperationContext.Progress
+    ) async throws -> LayerChain {
+        guard let blob = lazy.layers.last?.blob,
+            let access = metadata.images.access(toOriginOf: blob, credentials: metadata.credentials(of: session))
+        else { throw LazyLayerError() }
+        let layers = lazy.layers.compactMap { layer in layer.blob.flatMap { blob in layer.diffID.map { (blob, $0) } } }
+        return try await access.load(layers, progress: progress).created(at: lazy.layers.map(\.created))
+    }
+
     func identify(
         _ vertex: Vertex, for reader: SourceClients, progress: @escaping OperationContext.Progress
     ) async throws -> SourceIdentity {

@@ -3,6 +3,7 @@ internal import ClusterCache
 package import ClusterModel
 internal import Exporters
 internal import Foundation
+internal import ImageSource
 package import Interfaces
 package import OCI
 internal import RemoteCache
@@ -46,14 +47,14 @@ package struct CachePush: Sendable {
     private let runner: ExportRunner
     private let dialer: any PeerDialer
 
-    package init(_ exports: PeerExportService) {
-        runner = exports.runner
+    package init(_ exports: PeerExportService, runner: ExportRunner? = nil) {
+        self.runner = runner ?? exports.runner
         dialer = exports.dialer
     }
 
     /// Writes the blobs that the cache lacks.
     ///
-    /// - Returns: the blob of each layer; layers that no node can deliver are omitted.
+    /// - Returns: the blob of each layer; layers that no node and no lazy source can deliver are omitted.
     package func run(
         _ request: Request, progress: @escaping OperationContext.Progress
     ) async throws -> [Digest: Descriptor] {
@@ -76,14 +77,13 @@ package struct CachePush: Sendable {
             layer -> (Digest, Descriptor)? in
             let chain = LayerChain([layer])
             do {
-                try await fetcher.hold(chain, from: request.holders, in: held)
-            } catch is LayersUnavailable {
+                try await fetcher.hold(chain.withoutLazyLayers, from: request.holders, in: held)
+                return try await fetcher.integrity.checking {
+                    try await Self.write(chain, to: writer, as: target, by: exporter, progress).map { (layer.id, $0) }
+                }
+            } catch is LayersUnavailable, is LazyLayerError {
                 return nil
             }
-            let blob = try await fetcher.integrity.checking {
-                try await Self.write(chain, to: writer, as: target, by: exporter, progress)
-            }
-            return blob.map { (layer.id, $0) }
         }
         return Dictionary(blobs.compactMap(\.self)) { _, last in last }
     }
@@ -99,8 +99,12 @@ package struct CachePush: Sendable {
         let descriptor = annotatedDescriptor(blob)
         let id = "writing layer \(descriptor.digest)"
         progress(.started(id))
-        try await writer.write(descriptor) { try await exporter.source(of: blob) }
-        progress(.done(id))
+        defer { progress(.done(id)) }
+        var mountable = descriptor
+        for origin in blob.origins {
+            mountable.annotations?[BlobOrigin.annotationPrefix + origin.host] = origin.repository
+        }
+        try await writer.write(mountable) { try await exporter.source(of: blob) }
         return descriptor
     }
 
@@ -118,9 +122,10 @@ package struct CachePush: Sendable {
 
     private static func annotatedDescriptor(_ blob: ImageWriter.Blob) -> Descriptor {
         var descriptor = blob.descriptor
-        descriptor.annotations = (descriptor.annotations ?? [:]).merging([
-            ImportedCache.diffIDAnnotation: blob.diffID.description, ImportedCache.createdAnnotation: blob.created,
-        ]) { $1 }
+        var annotations = descriptor.annotations ?? [:]
+        annotations[ImportedCache.diffIDAnnotation] = blob.diffID.description
+        annotations[ImportedCache.createdAnnotation] = blob.created
+        descriptor.annotations = annotations
         return descriptor
     }
 

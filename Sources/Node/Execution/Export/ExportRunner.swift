@@ -3,7 +3,7 @@ package import ClusterModel
 package import Exporters
 package import ImageSource
 package import Interfaces
-internal import OCI
+package import OCI
 package import Registry
 
 /// Runs exporters on this node, for its own builds and for those of other coordinators.
@@ -34,6 +34,8 @@ package struct ExportRunner: ExportHost {
     /// The directory for temporary mount points and attestation files.
     let workDirectory: String
     package let savedImages: SavedImageClient
+    /// See `ImageWriter.lazySources`.
+    package var lazySources: [Digest: [BlobAccess]] = [:]
 
     package init(
         loader: ImageLoader, registry: RegistryClient, fetcher: LayerFetcher, workDirectory: String,
@@ -50,7 +52,9 @@ package struct ExportRunner: ExportHost {
         // The layers stay pinned until the end: an exporter reads them one after the other.
         let held = LayerPins(fetcher.snapshots)
         defer { held.release() }
-        for item in request.input.items { try await fetcher.hold(item.chain, from: item.holders, in: held) }
+        for item in request.input.items {
+            try await fetcher.hold(item.chain.withoutLazyLayers, from: item.holders, in: held)
+        }
         let context = ExportContext(
             host: self, session: request.session, build: request.build, index: request.index, progress: progress)
         return try await request.exporter.export(request.input, in: context)
@@ -62,7 +66,8 @@ package struct ExportRunner: ExportHost {
     ) -> ImageWriter {
         ImageWriter(
             loader: loader, registry: registry, credentials: SessionCredentials(session, of: build),
-            blobFetcher: { [fetcher] in try await fetcher.blobs.fetchFromPeers($0) }, progress: progress)
+            blobFetcher: { [fetcher] in try await fetcher.blobs.fetchFromPeers($0) }, lazySources: lazySources,
+            progress: progress)
     }
 
     package func filesystemWriter(progress: @escaping OperationContext.Progress) -> FilesystemWriter {

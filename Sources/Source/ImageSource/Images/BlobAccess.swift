@@ -97,6 +97,21 @@ package struct BlobAccess: Sendable {
         try await prove(blob, progress: progress) { try await loader.receive(blob, from: provider, progress: progress) }
     }
 
+    /// Leaves an intact copy of a blob in the content store, if the build may use it.
+    package func fetch(_ blob: Descriptor, progress: @escaping OperationContext.Progress) async throws {
+        try await require(blob: blob, progress: progress)
+        guard try await !loader.content.hasIntact(blob.digest) else { return }
+        if try await fetchThroughCluster(blob, progress: progress) { return }
+        try await prove(blob, progress: progress) { try await loader.receive(blob, from: provider, progress: progress) }
+        try await loader.fetch(blob, from: provider, blobFetcher: nil, progress: progress)
+    }
+
+    /// Whether the source is a repository that does not have a blob, or not with this size.
+    package func lacks(_ blob: Descriptor) async -> Bool {
+        guard let repository else { return false }
+        return (try? await repository.blob(blob.digest))?.size != blob.size
+    }
+
     /// Requires proof of each blob, and of the diff ID that it is paired with.
     package func require(
         layers: [(Descriptor, Digest)], progress: @escaping OperationContext.Progress

@@ -123,15 +123,10 @@ package struct ImageLoader: Sendable {
         return LayerChain(layers)
     }
 
-    /// Describes layers without fetching them, for a push that mounts their blobs; no snapshot has their ids.
-    package func unpulled(_ wanted: [(Descriptor, Digest)], from provider: any BlobProvider) throws -> LayerChain {
+    /// Describes layers without fetching them.
+    package func lazyLayers(_ wanted: [(Descriptor, Digest)], from provider: any BlobProvider) throws -> LayerChain {
         try Self.checkTypes(of: wanted, in: provider.name)
-        return LayerChain(
-            wanted.map { blob, diffID in
-                LayerDescriptor(
-                    id: Digest.of("not pulled \(blob.digest)".utf8), bytes: 0, diffID: diffID,
-                    blob: named(blob, by: provider))
-            })
+        return LayerChain(wanted.map { LayerDescriptor(lazy: named($0, by: provider), diffID: $1) })
     }
 
     static func checkTypes(of layers: [(Descriptor, Digest)], in image: String) throws {

@@ -238,26 +238,26 @@ package final class RegistryImageSource: Sendable {
         return chain
     }
 
-    /// Describes the layers of an image without pulling them, unless a scoped build lacks the proofs for them.
-    package func unpulled(
-        _ reference: Reference, platform: Platform, attributes: ImageAttributes, credentials: any CredentialSource
-    ) async throws -> LayerChain {
-        let access = access(reference, credentials) { _ in }
-        let root = try await self.root(.standard, access).0
-        try attributes.check(root.digest, of: reference.description)
-        try await access.blobs.require(
-            image: root, platform: platform, limit: attributes.layerLimit, from: access.provider, progress: { _ in })
-        let loaded = try await loader.load(root, for: platform, from: access.provider)
-        return try loader.unpulled(
-            loaded.layers(limit: attributes.layerLimit, of: access.provider.name), from: access.provider)
+    /// Lists the layers of a pinned image for a build that `verifyLayers` has admitted.
+    ///
+    /// - Returns: nil for a saved image, and if a pull would download nothing.
+    package func lazyLayers(
+        of reference: Reference, platform: Platform, attributes: ImageAttributes, credentials: any CredentialSource
+    ) async throws -> LayerChain? {
+        guard let digest = reference.digest, !saved.isOwn(host: reference.host) else { return nil }
+        let provider = access(reference, credentials) { _ in }.provider
+        let layers = try await loader.load(ImageLoader.root(digest), for: platform, from: provider)
+            .layers(limit: attributes.layerLimit, of: provider.name)
+        return loader.missing(layers).isEmpty ? nil : try loader.lazyLayers(layers, from: provider)
     }
 
-    /// Whether the repository that a blob came from still has it, with this size.
-    package func isAtOrigin(_ blob: Descriptor, credentials: any CredentialSource) async -> Bool {
-        guard let origin = BlobOrigin.all(of: blob).first else { return false }
-        let reference = Reference(host: origin.host, repository: origin.repository, digest: blob.digest)
-        let found = try? await registry.repository(of: reference, credentials: credentials).blob(blob.digest)
-        return found?.size == blob.size
+    /// Returns a client's access to the repository that a blob came from; nil if it came from none.
+    package func access(toOriginOf blob: Descriptor, credentials: any CredentialSource) -> BlobAccess? {
+        BlobOrigin.all(of: blob).first.map { origin in
+            access(Reference(host: origin.host, repository: origin.repository, digest: blob.digest), credentials) { _ in
+            }
+            .blobs
+        }
     }
 
     /// A repository and its blobs, accessed with one client's credentials.

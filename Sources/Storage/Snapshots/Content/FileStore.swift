@@ -12,6 +12,8 @@ final class FileStore: Sendable {
     /// The only name in the lowest directory of a metacopy mount; no image can have it, because it means a whiteout.
     static let name = ".wh."
     static let saltBytes = 15
+    /// A duplicate of this size is deleted before it reaches the disk; for a smaller one, that takes longer than the write.
+    private static let deletedBytesMin: Int64 = 1 << 20
 
     /// Keeps files, stored or not, from collection until it is deallocated.
     ///
@@ -93,15 +95,17 @@ final class FileStore: Sendable {
 
     // MARK: Insertion
 
-    /// Moves leased files from their paths below `source` into the store, on all CPUs, and deletes those that it has.
+    /// Moves leased files from their paths below `source` into the store, on all CPUs; duplicates may stay behind.
     func insert(_ files: [(key: FileKey, size: Int64, path: [UInt8])], from source: String) throws(SnapshotError) {
         guard !files.isEmpty else { return }
         let (source, target) = (try FileDescriptor.directory(source), try FileDescriptor.directory(path))
         try ParallelWork.forEach(files.count, inBatchesOf: 256) { batch throws(SnapshotError) in
             for (key, size, path) in files[batch] {
                 let (from, to) = (path.cString, key.path.cString)
-                // Deleted now, a duplicate is never written to the disk.
-                if target.status(of: to) != nil, unlinkat(source.number, from, 0) == 0 { continue }
+                guard target.status(of: to) == nil else {
+                    if size >= Self.deletedBytesMin { unlinkat(source.number, from, 0) }
+                    continue
+                }
                 markUnsynced([key])
                 if try SnapshotError.converting(source.move(from, to: to, in: target, shown: display(path))) {
                     bytes.withLock { $0 = $0.map { $0 + size } }

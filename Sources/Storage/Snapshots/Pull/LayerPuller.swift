@@ -34,7 +34,7 @@ package final class LayerPuller: Sendable {
     /// Pulls and verifies a layer atomically; a large layer becomes durable shortly afterwards.
     ///
     /// Chunks that exist in any local layer are not fetched, and an interrupted pull is resumed, even after a restart.
-    /// Concurrent pulls of one layer wait for the first.
+    /// Concurrent pulls of one layer, or of mostly the same files, wait for the first.
     ///
     /// - Throws: `PullFailure` if the holders do not send all of it; `SnapshotError` for disk errors;
     ///   `CancellationError`.
@@ -108,6 +108,18 @@ package final class LayerPuller: Sendable {
             first = (answer.holder, answer.stream)
         }
         defer { first?.stream.reset() }
+        func closeIdleStream() {
+            guard let idle = first.take() else { return }
+            idle.stream.reset()
+            candidates.insert(idle.holder, at: 0)
+        }
+        while let other = store.partialPulls.begin(manifest) {
+            closeIdleStream()
+            let lock = store.partialPulls.locks.request(other)
+            defer { lock.release() }
+            try await lock.wait()
+        }
+        defer { store.partialPulls.end(manifest.id) }
         let answered = ContinuousClock.now
         let target = try await BlockingThread.runPooled { [store] in
             let target = try PulledLayer(manifest, in: directory, of: store)
@@ -118,12 +130,8 @@ package final class LayerPuller: Sendable {
         var (missing, old) = try await BlockingThread.runPooled { [self] in
             try reuseLocalChunks(target, observer)
         }
-        if let idle = first, ContinuousClock.now - answered > limits.servingIdleTimeout / 2 {
-            // The holder's idle timeout for this stream may be about to expire.
-            idle.stream.reset()
-            candidates.insert(idle.holder, at: 0)
-            first = nil
-        }
+        // The holder's idle timeout for this stream may be about to expire.
+        if ContinuousClock.now - answered > limits.servingIdleTimeout / 2 { closeIdleStream() }
         for method in ChangePull.Method.allCases {
             let batches = ChangedChunks.batches(missing, of: target, old, lengthMin: method.chunkBytesMin)
             guard !batches.isEmpty else { continue }

@@ -2,7 +2,7 @@ internal import Dispatch
 internal import Files
 internal import Synchronization
 
-/// Removes the empty directories left by a commit in the background, so that the next step need not wait.
+/// Removes the directories and duplicates that a commit leaves in the background, so that the next step need not wait.
 ///
 /// On a file system with online discard, each removal takes a millisecond. After a crash, `CrashRecovery` removes the
 /// rest.

@@ -17,7 +17,7 @@ package import Transfer
 /// one process may write to a root. The store needs CAP_SYS_ADMIN.
 package final class SnapshotStore: Sendable {
     /// overlayfs' OVL_MAX_STACK.
-    package static let layersMax = 500
+    package static let layersMax = LayerChain.layersMax
     /// The size of the manifest cache, in manifest entries.
     private static let cachedEntriesMax = 300_000
     private static let cachedTreesMax = 64
