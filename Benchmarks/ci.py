@@ -11,6 +11,7 @@
   9  the size of source-code layers
   disk  the disk usage after 30 commits and 5 similar sets of Python packages, against one buildkitd
   package  the disk usage that one small package adds to a layer of PyTorch
+  stream  a new node at 1 Gbit/s: pip install on a base of 1 GB that a peer has, and a step that reads every file
   bake  a bake of 40 targets with shared directories
   large  the first push of PyTorch and model weights, and the bytes that a new node receives of them
   memory  the nodes' memory while an image of more than 10 GB is built, moved and pushed; needs 40 GB of disk
@@ -48,7 +49,7 @@ OURS, THEIRS, OLDER = "peerbuild", "buildkitd", "older"
 BUILDX, OWN_CLIENT = "buildx", "peerbuild build"
 API_PORTS = range(10_240, 11_264)
 PEER_PORTS = range(11_264, 12_288)
-SOAK_DISK_BYTES = 2 << 30
+SOAK_DISK_BYTES = 1 << 30
 # The soak test calls a figure flat if it grows by at most this factor.
 SOAK_GROWTH_MAX = 1.1
 # A line for the log of a step, from which `clock_readings` takes the time.
@@ -111,7 +112,7 @@ class Bench:
         self.sides = [OURS, THEIRS] + [OLDER] * bool(options.older)
         self.figures = collections.defaultdict(lambda: collections.defaultdict(list))
         self.ports = itertools.cycle(API_PORTS)
-        self.turns = collections.Counter()
+        self.turns, self.hits = collections.Counter(), collections.Counter()
         self.missed = False
         os.environ.update(DOCKER_CONFIG=f"{work}/config", BUILDX_CONFIG=f"{work}/buildx",
                           XDG_CACHE_HOME=f"{work}/cache")
@@ -125,7 +126,7 @@ class Bench:
         self.base_layers = {layer["digest"]: None for layer in manifest_of(
             f"http://{REGISTRY}/v2/base", self.base.split("@")[1])["layers"]}
 
-    def start_side(self, stack, side, folder, disk_bytes, count, running=()):
+    def start_side(self, stack, side, folder, disk_bytes, count, running=(), flags=()):
         """Starts daemons beside those that are running, and returns all `count` of them."""
         key, daemons = folder / f"{side}.key", list(running)
         peerbuild = self.options.older if side == OLDER else self.options.peerbuild
@@ -141,7 +142,7 @@ class Bench:
                 command = [self.options.buildkitd, "--oci-worker-binary", runtime, "--containerd-worker=false"]
             else:
                 command = [peerbuild, "node", "--name", name, "--runtime", runtime, "--bind", bind,
-                           "--cluster-key-file", key, "--drain-timeout", "0s", "--label", f"number={number}", *seed]
+                           "--cluster-key-file", key, "--drain-timeout", "0s", *seed, *flags]
             if disk_bytes and side != THEIRS:
                 run("truncate", "--size", disk_bytes, f"{root}.img")
                 run("mkfs.ext4", "-q", "-i", "4096", f"{root}.img")
@@ -173,9 +174,10 @@ class Bench:
         command = [self.options.buildx, "build", "--builder", daemon.builder]
         if client == OWN_CLIENT and daemon.peerbuild:
             command = [daemon.peerbuild, "build", "--addr", daemon.address]
-        return run("timeout", "600", *command, "--progress=plain",
-                   "--provenance=false", "--file", self.work / "Dockerfile", *flags,
-                   context or self.work / "empty").stderr
+        log = run("timeout", "600", *command, "--progress=plain", "--provenance=false",
+                  "--file", self.work / "Dockerfile", *flags, context or self.work / "empty").stderr
+        self.hits[daemon.builder] += len(set(re.findall(r"^#\d+ CACHED", log, re.M)))
+        return log
 
     def timed(self, daemon, *flags, context=None, client=BUILDX):
         """Returns the seconds of a build, and the megabytes that the client sent."""
@@ -195,6 +197,8 @@ class Bench:
         self.turns[kinds[0]] += 1
         for side in self.sides[first:] + self.sides[:first]:
             self.wait_for_disk()
+            if self.options.drop_caches:
+                Path("/proc/sys/vm/drop_caches").write_text("3")
             figures = work(side)
             for kind, figure in zip([] if is_warm_up else kinds, figures):
                 self.figures[kind][side].append(figure)
@@ -461,12 +465,53 @@ class Bench:
                                "FROM scratch\nCOPY --from=0 /listing /\n")
                 self.push_and_compare(daemons, "package", folder)
 
-    def build_at_new_node(self, stack, side, running, *flags, context):
-        """Adds a node that runs the uncached steps; returns all nodes, and the megabytes that passed between them."""
-        nodes = self.start_side(stack, side, running[0].root.parent, None, 2, running)
+    @contextlib.contextmanager
+    def new_node(self, side, running, *flags):
+        """Yields a second daemon, which runs all steps of its cluster."""
+        first = running[0]
+        with contextlib.ExitStack() as stack:
+            stack.callback(shutil.rmtree, first.root.with_name(f"{side}-1"))
+            new = self.start_side(stack, side, first.root.parent, None, 2, running, flags)[1]
+            if side != THEIRS:
+                run(first.peerbuild, "cordon", "-H", first.address, first.root.name)
+                stack.callback(run, first.peerbuild, "uncordon", "-H", first.address, first.root.name)
+            yield new
+
+    def moved_megabytes(self, daemon, *flags, context):
         before = sent_bytes("peers")
-        self.build(nodes[0], "--constraint", "number=1", *flags, context=context, client=OWN_CLIENT)
-        return nodes, (sent_bytes("peers") - before) / 1e6
+        self.build(daemon, *flags, context=context)
+        return (sent_bytes("peers") - before) / 1e6
+
+    def stream(self):
+        """A new buildkitd has no peer, so it pulls the base from the registry."""
+        def timed(side, *flags, name=None):
+            with self.new_node(side, daemons[side], *flags) as new:
+                with link_rate("1gbit"):
+                    began = time.time()
+                    log = self.build(new, "--build-arg", f"RUN={began}", context=folder)
+                    figures = clock_readings(log)[0] - began, time.time() - began
+                if name:
+                    self.build(new, "--build-arg", f"RUN={began}", *push_flags(f"{side}/{name}"), context=folder)
+                return figures
+
+        folder = self.inputs / "torch"
+        wheel = min(folder.iterdir(), key=lambda wheel: wheel.stat().st_size).name
+        with self.daemons(count=1) as daemons:
+            self.dockerfile(f"FROM {self.base}", "RUN true")
+            for side in set(self.sides) - {THEIRS}:
+                self.build(daemons[side][0])
+            self.dockerfile(f"FROM {self.base}", "ARG RUN", f"RUN --mount=source={wheel},target=/mnt/{wheel} "
+                            f"pip install --no-index --no-compile --target /app /mnt/{wheel} && {PRINT_CLOCK}")
+            for number, _ in self.rounds(0):
+                self.measure([Kind("stream: a new node until `pip install` has finished, s", 0.25),
+                              Kind("... until the build has finished, s")],
+                             lambda side: timed(side, name=None if number else "stream"))
+            self.report()
+            self.compare("stream")
+            self.dockerfile(f"FROM {self.base}", "ARG RUN", f"RUN tar -c /usr | cksum && {PRINT_CLOCK}")
+            seconds = [(timed(OURS)[1], timed(OURS, "--no-layer-streaming")[1]) for _ in self.rounds(0)]
+            self.print_line(Kind("... a build that reads every file, against `--no-layer-streaming`, s", 1.2),
+                            *zip(*seconds))
 
     def large(self):
         def push(name, compression):
@@ -484,8 +529,8 @@ class Bench:
         def moved(side):
             if side == THEIRS:
                 return [megabytes(f"{side}/large{number}")]
-            with contextlib.ExitStack() as stack, link_rate("1gbit"):
-                return self.build_at_new_node(stack, side, daemons[side], *weights, context=folder)[1:]
+            with self.new_node(side, daemons[side]), link_rate("1gbit"):
+                return [self.moved_megabytes(daemons[side][0], *weights, context=folder)]
 
         folder, weights = self.inputs / "torch", ["--build-context", f"weights={self.inputs / 'weights'}"]
         wheels, copy = sorted(folder.iterdir()), "COPY --from=weights / /weights"
@@ -504,16 +549,17 @@ class Bench:
                 self.compare("large0")
 
     def memory(self):
-        """Builds 10 GB of distinct variants of PyTorch's largest library, moves them to a new node, and pushes them."""
-        variants = ("RUN cd /app/torch/lib && for n in 1 2 3 4 5 6 7 8; do tr 0$n ${n}0 <libtorch_cuda.so >/$n; done"
-                    " && cksum /? >/sums")
+        """Builds an image with distinct variants of a library of PyTorch, moves it to a new node, and pushes it."""
+        variants = ("RUN for n in a b c d e f g h i j k l m n o p q r; do"
+                    " tr 0$n ${n}0 </app/torch/lib/libtorch_cpu.so >/$n; done && cksum /? >/sums")
         folder = self.inputs / "torch"
         with tempfile.TemporaryDirectory(dir=self.work) as roots, contextlib.ExitStack() as stack:
             nodes = self.start_side(stack, OURS, Path(roots), None, 1)
             self.install_dockerfile(sorted(folder.iterdir()), variants)
             self.build(nodes[0], context=folder)
             self.install_dockerfile(sorted(folder.iterdir()), variants, "RUN cksum /? | cmp - /sums")
-            nodes, moved = self.build_at_new_node(stack, OURS, nodes, *push_flags(f"{OURS}/memory"), context=folder)
+            nodes.append(stack.enter_context(self.new_node(OURS, nodes)))
+            moved = self.moved_megabytes(nodes[0], *push_flags(f"{OURS}/memory"), context=folder)
             self.print_line(Kind("memory: sent to the second node, MB"), [moved], [0])
             for number, node in enumerate(nodes):
                 peak = Path(f"/proc/{node.process.pid}/status").read_text().split("VmHWM:")[1].split()[0]
@@ -573,6 +619,7 @@ class Bench:
                               "memory {:.0f} MB".format(number + 1, *map(statistics.median, zip(*samples[-tenth:]))),
                               file=sys.stderr)
             _, seconds, _, _, memory = zip(*samples)
+            print(f"{sum(self.hits[node.builder] for node in daemons[OURS])} cached steps in {len(commits)} builds\n")
             print_header("", f"Last {tenth} builds", f"Builds {tenth + 1} to {2 * tenth}", "Ratio", "Target")
             for name, figures in ("Time of a build, s", seconds), ("Anonymous memory of all nodes, MB", memory):
                 self.print_line(Kind(name, SOAK_GROWTH_MAX), figures[-tenth:], figures[tenth:2 * tenth])
@@ -615,7 +662,7 @@ class Bench:
 ROWS = {"1": Bench.next_commit, "2": Bench.same_commit, "3": Bench.cache_mount, "4": Bench.between_steps,
         "5": Bench.cold_node, "6": Bench.copy_from, "7": Bench.one_change, "8": Bench.unread_layers,
         "9": Bench.layer_size, "disk": Bench.disk, "package": Bench.package, "bake": Bench.bake,
-        "large": Bench.large, "memory": Bench.memory}
+        "stream": Bench.stream, "large": Bench.large, "memory": Bench.memory}
 
 
 def print_cells(*cells):
@@ -637,6 +684,7 @@ def parse_options():
                         help="made if it does not exist, and kept for later runs (default: %(default)s)")
     parser.add_argument("--rounds", type=int, default=5, help="measurements of each side (default: 5)")
     parser.add_argument("--commits", type=int, default=200, help="builds of the soak test (default: 200)")
+    parser.add_argument("--drop-caches", action="store_true", help="empty the page cache before each measurement")
     parser.add_argument("--older", metavar="FILE", help="measure this PeerBuild executable as a third side")
     parser.add_argument("--buildx", metavar="FILE", default="/usr/libexec/docker/cli-plugins/docker-buildx")
     parser.add_argument("--buildkitd", metavar="FILE", default="buildkitd")
@@ -645,7 +693,7 @@ def parse_options():
     options = parser.parse_args()
     options.peerbuild = os.environ["PEERBUILD_BINARY"]
     if not set(options.rows) <= {*ROWS, "soak"} or options.rounds < 1 or options.commits < 10:
-        parser.error("the rows are 1 to 9, disk, package, bake, large, memory and soak; "
+        parser.error("the rows are 1 to 9, disk, package, stream, bake, large, memory and soak; "
                      "--rounds must be at least 1, and --commits at least 10")
     for program in [options.buildx, options.buildkitd, options.runtime, options.older or options.peerbuild,
                     "docker-registry", "skopeo", "curl", "git", "nft", "tc", "mmdebstrap", "pip"]:
@@ -661,7 +709,7 @@ def main():
         make_inputs(options.inputs)
         if "large" in options.rows:
             download_weights(options.inputs / "weights")
-        if {"package", "large", "memory"} & set(options.rows):
+        if {"package", "stream", "large", "memory"} & set(options.rows):
             download(TORCH_WHEELS, options.inputs / "torch")
         return
     with contextlib.ExitStack() as stack:
@@ -672,8 +720,10 @@ def main():
             older = ["Older PeerBuild", "Its ratio"] if options.older else []
             print_header("", "PeerBuild", "buildkitd", "Ratio", "Target", *older)
         for row in rows:
-            ROWS[row](bench)
-            bench.report()
+            try:
+                ROWS[row](bench)
+            finally:
+                bench.report()
         if "soak" in options.rows:
             bench.soak()
     sys.exit(bench.missed)

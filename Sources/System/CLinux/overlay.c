@@ -27,6 +27,7 @@ static const char *const settings[][3] = {
 enum { settings_count = sizeof settings / sizeof settings[0] };
 
 static const char *value_of(const struct linux_overlay *overlay, int setting) {
+    if (overlay->has_xino && strcmp(settings[setting][0], "xino") == 0) return "on";
     return settings[setting][overlay->has_metacopy ? 2 : 1];
 }
 

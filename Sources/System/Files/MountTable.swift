@@ -49,9 +49,10 @@ package enum MountTable {
     /// All other paths are relative to `base`. `lowers` lists the uppermost layer first. `links` is a directory that is
     /// created on kernels before 6.5, which need short names for the layers. With `hasMetacopy`, a file may
     /// redirect to its content in a lower directory, and the upper directory gets such files and redirected directories.
+    /// `hasXino` gives all files one device number, although the directories are on several file systems.
     package static func mountOverlay(
         base: String, lowers: [String], upper: String?, work: String?, target: String, links: String,
-        hasMetacopy: Bool = false
+        hasMetacopy: Bool = false, hasXino: Bool = false
     ) throws(SystemError) {
         let strings = CStrings()
         defer { withExtendedLifetime(strings) {} }
@@ -59,7 +60,7 @@ package enum MountTable {
             base: strings.copy(base), lowers: strings.array(lowers), lower_count: lowers.count,
             upper: strings.copy(upper), work: strings.copy(work), target: strings.copy(target),
             links: strings.copy(links), has_user_marks: UserNamespace.current == nil ? 0 : 1,
-            has_metacopy: hasMetacopy ? 1 : 0)
+            has_metacopy: hasMetacopy ? 1 : 0, has_xino: hasXino ? 1 : 0)
         var stage: UnsafePointer<CChar>?
         let code = linux_mount_overlay(&overlay, &stage)
         guard code == 0 else {

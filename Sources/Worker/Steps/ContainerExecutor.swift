@@ -112,17 +112,19 @@ package final class ContainerExecutor: Sendable {
     /// Runs a step and commits its outputs; the results are indexed by output, with nil for gaps.
     ///
     /// A step runs again if its writes to a cache mount conflict with those that another replica has committed first.
+    /// `rootStream` provides the layers of the root mount while they are being pulled.
     package func execute(
         _ op: Pb_ExecOp, platform: Pb_Platform?, resources: Pb_LinuxResources?, inputs: [LayerChain],
-        context: OperationContext, share: StepResourceOptions = StepResourceOptions()
+        context: OperationContext, share: StepResourceOptions = StepResourceOptions(), rootStream: StreamedChain? = nil
     ) async throws -> [LayerChain?] {
         try Task.checkCancellation()
         try op.check(entitlements: context.entitlements)
         try Emulation.check(platform)
         var conflicts = 0
         while true {
-            let request = try await resolveRequest(
+            var request = try await resolveRequest(
                 op, resources: resources, inputs: inputs, context: context, share: share, conflicts: conflicts)
+            request.rootStream = rootStream
             do { return try await executeAndCommit(request, platform: platform) } catch let conflict
                 as CacheMountConflict
             {
@@ -201,6 +203,7 @@ package final class ContainerExecutor: Sendable {
     struct Request: Sendable {
         var op: Pb_ExecOp
         var root: Pb_Mount
+        var rootStream: StreamedChain?
         /// All other mounts, parents first.
         var mounts: [Pb_Mount]
         var resources: Pb_LinuxResources?
@@ -332,7 +335,12 @@ package final class ContainerExecutor: Sendable {
     ) throws(OperationError) {
         let hasFailed = !request.op.meta.accepts(exitCode: code)
         monitor.finish(code: code, hasFailed: hasFailed)
-        request.share.reportUsage(monitor.usage, monitor.memory.kill)
+        var usage = monitor.usage
+        // Estimates count the transfer of inputs separately.
+        if let waited = request.rootStream?.waited {
+            usage.seconds = max(usage.seconds - waited.inSeconds, min(usage.seconds, usage.cpuSeconds))
+        }
+        request.share.reportUsage(usage, monitor.memory.kill)
         // The kernel may have killed the runtime instead of the container.
         if monitor.violation != nil || monitor.memory.kill != nil { container.cleanUp() }
         guard let violation = monitor.violation else { return }

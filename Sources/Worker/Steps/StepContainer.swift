@@ -52,7 +52,7 @@ final class StepContainer {
     @discardableResult
     func mountAll() throws -> RootedTree {
         if let root = mounts.root { return root }
-        let root = try mounts.mountRoot(request.root)
+        let root = try mounts.mountRoot(request.root, from: request.rootStream)
         try RunDirectory.write(Array(try hosts().utf8), to: "\(bundle)/hosts", mode: 0o644)
         // The contents depend on the step's network, which may not be ready yet.
         try RunDirectory.write([], to: "\(bundle)/resolv.conf", mode: 0o644)

@@ -25,7 +25,9 @@ package struct ImageWriter: Sendable {
     let registry: RegistryClient
     let credentials: any CredentialSource
     let blobFetcher: FetchBlob?
-    /// The places that may have each blob of a lazy layer. Only they can give access to a stored copy.
+    /// The places that may have each blob of a lazy layer.
+    ///
+    /// Only they can give access to a stored copy.
     let lazySources: [Digest: [BlobAccess]]
     let progress: OperationContext.Progress
     private let verified = VerifiedBlobs()

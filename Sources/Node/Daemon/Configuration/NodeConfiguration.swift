@@ -253,6 +253,7 @@ package struct NodeConfiguration: Sendable {
         package var forbidsNewPrivileges = false
         package var sharesPIDNamespace = false
         package var layerMount = LayerMount.metacopy
+        package var disablesLayerStreaming = false
         package var networkMode = StepNetworkMode.automatic
         package var networkRange: IPv4Subnet?
         package var allowsCloudMetadata = false
@@ -300,6 +301,10 @@ package struct NodeConfiguration: Sendable {
             Setting(
                 \.worker.layerMount, .choice("mode"), .flag("layer-mount"), key: "worker.oci.layer-mount",
                 help: "Mount layers with metacopy, where the kernel allows it, or as a copy"),
+            Setting(
+                \.worker.disablesLayerStreaming, .boolean, .flag("no-layer-streaming"),
+                key: "worker.oci.no-layer-streaming",
+                help: "Start a step only when all its layers have arrived from other nodes"),
             Setting(
                 \.worker.networkMode, .choice("mode"), .flag("network-mode"), key: "worker.oci.networkMode",
                 help: "Set the network of steps: auto, bridge, host or none"),

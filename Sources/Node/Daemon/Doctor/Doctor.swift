@@ -96,11 +96,13 @@ final class Doctor: NodeComponent {
     private func diagnoseContainers() async -> [Finding] {
         var findings = [diagnoseDisk()].compactMap(\.self)
         guard let lack = await health.check() else {
-            let mounting = try? await BlockingThread.run { [snapshots] in try snapshots.mounting() }
-            let way = mounting.map { " (\($0.mount.rawValue): \($0.reason))" } ?? ""
-            return findings + [
-                Finding(.ok, .overlayfs, "layers can be mounted" + way), Finding(.ok, .runtime, "a container starts"),
-            ]
+            let ways = try? await BlockingThread.run { [snapshots] in
+                let (mount, reason) = try snapshots.mounting()
+                let streaming = snapshots.streamingObstacle().map { "off, because \($0)" } ?? "on"
+                return ["layer mounts: \(mount.rawValue), because \(reason)", "layer streaming: \(streaming)"]
+            }
+            findings += (ways ?? ["layers can be mounted"]).map { Finding(.ok, .overlayfs, $0) }
+            return findings + [Finding(.ok, .runtime, "a container starts")]
         }
         let checks: [NodeFault: Finding.Check] = [.overlay: .overlayfs, .disk: .disk, .cgroups: .cgroups]
         var finding = Finding(.error, checks[lack.fault] ?? .runtime, describing: lack.fault.description)

@@ -34,7 +34,9 @@ struct NodeRoot: Sendable {
         identity = try NodeIdentity.loadOrCreate(file: root + "/identity")
         selfID = PeerID(rawValue: identity.id)
         bootID = try BootID.next(file: root + "/boot", unixSeconds: settings.process.startSeconds)
-        let snapshots = try SnapshotStore(root: root + "/snapshots", mount: settings.worker.layerMount)
+        let snapshots = try SnapshotStore(
+            root: root + "/snapshots", mount: settings.worker.layerMount,
+            allowsStreaming: !settings.worker.disablesLayerStreaming)
         try FileSystemCheck(root: root, snapshots: snapshots, logger: logger).run()
         if snapshots.droppedLayers > 0 {
             logger.notice("layers of another format were dropped", metadata: ["count": "\(snapshots.droppedLayers)"])

@@ -33,6 +33,8 @@ package struct WorkerStepRunner: StepRunner {
     let dialer: any PeerDialer
     let logger: Logger
     let usage: ScopeUsageCounters
+    /// One step streams at a time: the reads of many would take the link and the holders' transfer slots from the pull.
+    private let streaming = KeyedLock<NoKey>()
     package var cpuSpeed: Double { CPUSpeed.current }
     package let cpuCount = CPULimit.count
 
@@ -139,11 +141,27 @@ package struct WorkerStepRunner: StepRunner {
     package func fetchInputs(
         of execution: inout StepRequest, in held: LayerPins, _ observer: StepRequest.Observer
     ) async throws -> Int? {
+        if let root = StreamedInput.index(in: execution), await fetcher.shouldStream(execution.inputs[root].chain) {
+            let input = StreamedInput(root, pins: held, lock: streaming.request())
+            if try await input.lock.wait(timeout: .zero) { execution.streamed = input }
+        }
+        let indices = execution.inputs.indices.filter { $0 != execution.streamed?.index }
+        let lost = try await fetch(indices, of: &execution, in: held, observer)
+        // They may share layers with the streamed input, which would then wait for their low priority.
+        if lost == nil, execution.streamed == nil { prefetcher.add(execution.prefetch) }
+        return lost
+    }
+
+    private func fetch(
+        _ indices: [Int], of execution: inout StepRequest, in held: LayerPins, _ observer: StepRequest.Observer
+    ) async throws -> Int? {
         let reads = InputDependency.reads(of: execution.operation, inputs: execution.inputs.count)
         var preempted: [SnapshotSelection] = []
-        for (index, input) in execution.inputs.enumerated() {
+        for index in indices {
+            let input = execution.inputs[index]
             do {
-                let reading = SnapshotSelection(tree: input, selections: reads[index])
+                let reading = SnapshotSelection(
+                    tree: input, selections: index == execution.streamed?.index ? nil : reads[index])
                 preempted += await prefetcher.preempt(to: input.chain.layers.map(\.id))
                 let prefetched = prefetcher.takeStats(input.chain)
                 TransferStats.current?.add(prefetched)
@@ -157,7 +175,7 @@ package struct WorkerStepRunner: StepRunner {
                 return index
             }
         }
-        prefetcher.add(preempted + execution.prefetch)
+        prefetcher.add(preempted)
         return nil
     }
 
@@ -173,13 +191,41 @@ package struct WorkerStepRunner: StepRunner {
         try await fetcher.integrity.reading(
             step.inputs.flatMap(\.chain.layers),
             for: [step.key, step.commonKey].compactMap { $0?.scoped(step.build.scope) },
-            verifyingContextsOf: step.ignoresCache ? step.build.id : nil
-        ) { try await operate(step, observer, share) }
+            verifyingContextsOf: step.ignoresCache ? step.build.id : nil,
+            streaming: Set(step.streamed.map { step.inputs[$0.index].chain.layers.map(\.id) } ?? [])
+        ) {
+            guard let input = step.streamed else { return try await operate(step, observer, share) }
+            return try await operate(step, streaming: input, observer, share)
+        }
+    }
+
+    /// Runs a step while its root file system is pulled, or afterwards if that cannot be streamed.
+    private func operate(
+        _ step: StepRequest, streaming input: StreamedInput, _ observer: StepRequest.Observer,
+        _ share: StepResourceOptions
+    ) async throws -> [LayerChain?] {
+        @Sendable func pull() async throws {
+            defer { input.lock.release() }
+            var step = step
+            if let index = try await fetch([input.index], of: &step, in: input.pins, observer) {
+                throw StreamedInput.Lost(index: index)
+            }
+            prefetcher.add(step.prefetch)
+        }
+        let start = ContinuousClock.now
+        // The pull reports the errors.
+        let stream = try? await fetcher.stream(step.inputs[input.index])
+        if stream == nil { try await pull() }
+        let delay = start.duration(to: .now)
+        defer { input.waited.withLock { $0 = delay + (stream?.waited ?? .zero) } }
+        guard let stream else { return try await operate(step, observer, share) }
+        return try await stream.run({ try await operate(step, observer, share, rootStream: stream) }, pull: pull)
     }
 
     /// Runs the operation on local inputs.
     private func operate(
-        _ execution: StepRequest, _ observer: StepRequest.Observer, _ share: StepResourceOptions
+        _ execution: StepRequest, _ observer: StepRequest.Observer, _ share: StepResourceOptions,
+        rootStream: StreamedChain? = nil
     ) async throws -> [LayerChain?] {
         var context = OperationContext(
             session: execution.session, build: execution.build, log: observer.log,
@@ -206,7 +252,7 @@ package struct WorkerStepRunner: StepRunner {
             do {
                 return try await steps.execute(
                     exec, platform: operation.hasPlatform ? operation.platform : nil, resources: execution.resources,
-                    inputs: inputs, context: context, share: share)
+                    inputs: inputs, context: context, share: share, rootStream: rootStream)
             } catch let error as OperationError where error.exitCode != nil {
                 // Most writes of a lost node have a replica, so nothing is repeated unless the step fails.
                 await revokeWriters(of: execution, because: "on a node that is unavailable", log: observer.log) {

@@ -242,17 +242,17 @@ extension StoreIntegrity {
 
     /// Runs the operation of a step whose `inputs` are pinned, and records that the results of `keys` have read them.
     ///
-    /// With `build`, the build contexts among the inputs are verified first.
+    /// With `build`, the build contexts among the inputs are verified first. The operation itself pulls the `streaming` layers.
     ///
     /// - Throws: `CorruptDataError` if an input was corrupt, whether or not the operation failed; otherwise its error.
     package func reading<Value>(
-        _ inputs: [LayerDescriptor], for keys: [CacheKey], verifyingContextsOf build: BuildID?,
+        _ inputs: [LayerDescriptor], for keys: [CacheKey], verifyingContextsOf build: BuildID?, streaming: Set<Digest>,
         _ operation: () async throws -> Value
     ) async throws -> Value {
         let layers = Set(inputs.map(\.id)).sorted()
         let count = snapshots.quarantineCount
         if let build { try await verifyContexts(among: inputs, for: build) }
-        guard layers.allSatisfy(snapshots.contains) else { throw CorruptDataError() }
+        guard layers.allSatisfy({ streaming.contains($0) || snapshots.contains($0) }) else { throw CorruptDataError() }
         let value: Value
         do { value = try await operation() } catch {
             guard !Task.isCancelled else { throw error }

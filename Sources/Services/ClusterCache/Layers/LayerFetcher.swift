@@ -232,6 +232,8 @@ extension LayerFetcher {
     /// Larger ones are pulled in order, so that each can reuse the chunks of those below it.
     private static let smallLayerBytesMax: Int64 = 256 << 10
     private static let smallLayersMax = 32
+    /// Less arrives in about half a second at 1 Gbit/s, which a step would spend on round trips for its files.
+    private static let streamedBytesMin: Int64 = 64 << 20
 
     /// Fetches and pins the selected content of a snapshot.
     ///
@@ -279,14 +281,46 @@ extension LayerFetcher {
         _ = try await hold(SnapshotSelection(tree: .init(chain: chain, holders: holders), selections: nil), in: held)
     }
 
-    /// Pulls the content that `selections` read, layer by layer; returns nil if that cannot be determined.
-    private func fetchPart(of tree: Assignment.Input, _ selections: [ContentSelection]) async throws -> LayerChain? {
+    /// Whether enough of a chain is missing for `stream`, and this node is able to use one.
+    package func shouldStream(_ chain: LayerChain) async -> Bool {
+        guard chain.bytes >= Self.streamedBytesMin,
+            chain.layers.filter({ !snapshots.contains($0.id) }).totalBytes >= Self.streamedBytesMin
+        else { return false }
+        return (try? await BlockingThread.run { snapshots.streamingObstacle() == nil }) == true
+    }
+
+    /// Fetches the manifests of a snapshot, and returns a stream of it; nil if it must be pulled before it is mounted.
+    ///
+    /// - Throws: `LayersUnavailable`, `SnapshotError`, `CancellationError`.
+    package func stream(_ tree: Assignment.Input) async throws -> StreamedChain? {
+        guard await shouldStream(tree.chain) else { return nil }
+        // Nothing is written for a scope that has no room for the layers.
+        try DiskWrite.requireRoom(for: tree.chain.layers.filter { !snapshots.contains($0.id) }.totalBytes)
+        let manifests = try await manifests(of: tree)
+        do {
+            return try await BlockingThread.run {
+                try StreamedChain(
+                    manifests, in: snapshots, from: ({ sources(of: $0, tree.holders) }, { observer(of: $0) }))
+            }
+        } catch {
+            logger.warning("cannot stream layers, so the step waits for them", metadata: ["error": "\(error)"])
+            return nil
+        }
+    }
+
+    private func manifests(of tree: Assignment.Input) async throws -> [LayerManifest] {
         var manifests: [LayerManifest] = []
         for layer in tree.chain.layers {
             manifests.append(
                 snapshots.contains(layer.id)
                     ? try snapshots.manifest(of: layer.id) : try await manifest(of: layer, from: tree.holders))
         }
+        return manifests
+    }
+
+    /// Pulls the content that `selections` read, layer by layer; returns nil if that cannot be determined.
+    private func fetchPart(of tree: Assignment.Input, _ selections: [ContentSelection]) async throws -> LayerChain? {
+        let manifests = try await manifests(of: tree)
         // For a missing path, fetch everything and let the operation report its own error.
         let footprint = try await Computation.run {
             try? TreeFootprint(of: selections.map(ContentSelector.init), in: manifests)

@@ -72,6 +72,8 @@ final class LowerDirectories: Sendable {
     }
 
     /// Returns the directory of a pinned layer relative to the store's root, and makes it if necessary.
+    ///
+    /// A metacopy directory needs only the manifest, so its layer need not have arrived.
     func directory(of manifest: LayerManifest, for mount: LayerMount, in store: SnapshotStore) throws -> String {
         let key = Key(layer: manifest.id, mount: mount)
         let cost = Int64(manifest.entries.count + 1) * Self.entryCost + (mount == .copy ? manifest.contentBytes : 0)
@@ -95,9 +97,10 @@ final class LowerDirectories: Sendable {
                 throw SnapshotError.last("rename", staging)
             }
             directories.withLock { $0[key] = Directory(cost: cost) }
-            guard !store.contains(key.layer) || store.hasQuarantined(anyOf: [key.layer], since: quarantined) else {
-                return
-            }
+            guard
+                store.hasQuarantined(anyOf: [key.layer], since: quarantined)
+                    || mount == .copy && !store.contains(key.layer)
+            else { return }
             for trash in detach(key.layer, from: store) { FileTree.remove(trash) }
             throw SnapshotError.corruptLayer(key.layer, "it was quarantined while it was mounted")
         }
@@ -115,14 +118,14 @@ final class LowerDirectories: Sendable {
         }
     }
 
-    /// Evicts the unused directories that have expired, and then the least recently used while the cache is too large.
+    /// Evicts the unused directories that have expired or have no layer, and the oldest while the cache is too large.
     fileprivate func evict(from store: SnapshotStore, makingRoomFor cost: Int64, delete: (String) -> Void) {
         let (all, expired) = (directories.withLock(\.self), ContinuousClock.now - Self.idleMax)
         let limit = FileSystem.space(at: root).flatMap { $0.total > 0 ? $0.total / Self.diskDivisor : nil } ?? 1 << 40
         var excess = all.values.reduce(min(cost, limit) - limit) { $0 + min($1.cost, limit) }
         guard excess > 0 || cost == 0 else { return }
         for (key, directory) in all.sorted(by: { $0.value.lastUsed < $1.value.lastUsed })
-        where excess > 0 || directory.lastUsed < expired {
+        where excess > 0 || directory.lastUsed < expired || !store.contains(key.layer) {
             guard let trash = store.unlessPinned(key.layer, { detach(key.layer, from: store) }) else { continue }
             excess -= min(directory.cost, limit)
             trash.forEach(delete)

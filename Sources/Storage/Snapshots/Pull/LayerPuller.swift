@@ -10,7 +10,7 @@ package import Transfer
 package final class LayerPuller: Sendable {
     /// The maximum number of holders per pull; three already saturate a link.
     package static let holdersMax = 4
-    /// The size of the manifest cache in entries; it is small because only partial pulls use it.
+    /// The size of the manifest cache in entries; only partial pulls and streamed chains use it.
     private static let cachedEntriesMax = 100_000
 
     private let store: SnapshotStore

@@ -11,6 +11,8 @@ package final class ActiveSnapshot: Sendable {
     /// The root directory's metadata when the snapshot was prepared.
     let rootEntry: LayerEntry
     let pinned: [Digest]
+    /// Set if the snapshot was mounted before its layers had arrived.
+    let stream: StreamedChain?
     /// Writers may report their byte counts here, which starts write-back early and shortens the commit.
     package let writes: PendingWrites
     private let isOpen = Mutex(true)
@@ -24,7 +26,11 @@ package final class ActiveSnapshot: Sendable {
     package var upperPath: String { directory + "/upper" }
     var layer: LayerDirectory { LayerDirectory(path: directory + "/layer") }
 
-    init(chain: LayerChain, directory: String, rootEntry: LayerEntry, pinned: [Digest], writes: PendingWrites) {
+    init(
+        chain: LayerChain, directory: String, rootEntry: LayerEntry, pinned: [Digest], writes: PendingWrites,
+        stream: StreamedChain?
+    ) {
+        self.stream = stream
         self.writes = writes
         self.chain = chain
         self.directory = directory

@@ -8,20 +8,46 @@ internal import Transfer
 extension SnapshotStore {
     /// Mounts a writable snapshot on top of `chain`.
     ///
-    /// End it with `commit` or `discard`.
+    /// End it with `commit` or `discard`. With a running `stream` of the chain, its layers may be missing.
     ///
     /// - Throws: `SnapshotError` if a layer is missing, the disk is full or the mount fails.
-    package func prepare(over chain: LayerChain) throws -> ActiveSnapshot {
+    package func prepare(over chain: LayerChain, from stream: StreamedChain? = nil) throws -> ActiveSnapshot {
+        if let stream {
+            // If that fails, the ordinary mount succeeds or has the same error.
+            let work = try? stream.withMountPoint { path in
+                let (lowers, pinned) = (try lowers(of: stream.manifests), stream.manifests.map(\.id))
+                pinInAdvance(pinned)
+                return try prepare(over: chain, pinned: pinned, from: stream) {
+                    (
+                        Lowers(paths: lowers.paths, mount: lowers.mount, streamed: path),
+                        Self.rootEntry(of: stream.manifests)
+                    )
+                }
+            }
+            if let work { return work }
+            try stream.waitForLayers()
+        }
         let stack = try DerivedSnapshots(in: self).stackable(chain)
         let pinned = chain.layers.map(\.id) + stack
         try pin(pinned)
+        return try prepare(over: chain, pinned: pinned, from: nil) {
+            let manifests = try stack.map(manifest)
+            return (try lowers(of: manifests), Self.rootEntry(of: manifests))
+        }
+    }
+
+    private func prepare(
+        over chain: LayerChain, pinned: [Digest], from stream: StreamedChain?,
+        _ content: () throws -> (Lowers, root: LayerEntry)
+    ) throws -> ActiveSnapshot {
         let relative = "work/\(nextNumber())"
         let directory = root + "/" + relative
         do {
-            let (rootEntry, writes) = (try rootEntry(of: chain), try PendingWrites(in: root, writeBack))
-            try mount(lowers(of: stack), in: relative, under: rootEntry, isWritable: true)
+            let (writes, (lowers, rootEntry)) = (try PendingWrites(in: root, writeBack), try content())
+            try mount(lowers, in: relative, under: rootEntry, isWritable: true)
             return ActiveSnapshot(
-                chain: chain, directory: directory, rootEntry: rootEntry, pinned: pinned, writes: writes)
+                chain: chain, directory: directory, rootEntry: rootEntry, pinned: pinned, writes: writes, stream: stream
+            )
         } catch {
             release(directory, pinned)
             throw error
@@ -34,7 +60,12 @@ extension SnapshotStore {
     }
 
     /// Lower directories relative to `root`, uppermost first.
-    private typealias Lowers = (paths: [String], mount: LayerMount)
+    private struct Lowers {
+        var paths: [String]
+        var mount: LayerMount
+        /// The directory with the files that the store does not have yet.
+        var streamed: String?
+    }
 
     /// Creates a snapshot's directory, which is relative to `root`, and mounts an overlay at `merged` in it.
     private func mount(
@@ -50,22 +81,27 @@ extension SnapshotStore {
             // The whiteout hides the store from the mount, but not from the redirects of the layers below it.
             let whiteout = root + "/mask/" + FileStore.name
             guard mknod(whiteout, S_IFCHR, 0) == 0 || errno == EEXIST else { throw .last("mknod c 0 0", whiteout) }
-            paths = ["mask"] + paths + (hasMetacopy ? ["files"] : [])
+            paths = ["mask"] + paths + (hasMetacopy ? ["files", lowers.streamed].compactMap(\.self) : [])
         }
         try SnapshotError.converting(
             MountTable.mountOverlay(
                 base: root, lowers: isWritable ? paths : [upper] + paths, upper: isWritable ? upper : nil,
                 work: isWritable ? relative + "/work" : nil, target: relative + "/merged", links: relative + "/links",
-                hasMetacopy: hasMetacopy))
+                hasMetacopy: hasMetacopy, hasXino: lowers.streamed != nil))
     }
 
     /// Returns the directories of pinned layers, which are given lowest first.
-    private func lowers(of layers: [Digest]) throws -> Lowers {
-        let manifests = try layers.reversed().map(manifest)
+    private func lowers(of manifests: [LayerManifest]) throws -> Lowers {
+        let mount = try mounting(of: manifests)
+        return Lowers(
+            paths: try manifests.reversed().map { try lowerDirectories.directory(of: $0, for: mount, in: self) },
+            mount: mount)
+    }
+
+    func mounting(of manifests: [LayerManifest]) throws -> LayerMount {
         // A metacopy mount has up to three directories of its own.
-        let fits = (1...Self.layersMax - 3).contains(layers.count) && manifests.allSatisfy(\.allowsMetacopy)
-        let mount = fits ? try mounting().mount : .copy
-        return (try manifests.map { try lowerDirectories.directory(of: $0, for: mount, in: self) }, mount)
+        let fits = (1...Self.layersMax - 3).contains(manifests.count) && manifests.allSatisfy(\.allowsMetacopy)
+        return fits ? try mounting().mount : .copy
     }
 
     /// Returns how this node mounts layers, and why; the first call tries a metacopy mount.
@@ -78,7 +114,7 @@ extension SnapshotStore {
             do {
                 if UserNamespace.current == nil {
                     try probeMetacopy()
-                    result = (.metacopy, "the kernel and the file system support it")
+                    result = (.metacopy, "the kernel supports it")
                 }
             } catch {
                 if case SnapshotError.diskFull = error { throw error }
@@ -100,7 +136,7 @@ extension SnapshotStore {
             try LayerAttributes.set(ExtendedAttribute(name: name, value: Array(value.utf8)), on: file, directory)
         }
         let lowers = [relative + "/metadata", relative + "/data"]
-        try mount((lowers, .metacopy), in: relative, under: Self.defaultRoot, isWritable: true)
+        try mount(Lowers(paths: lowers, mount: .metacopy), in: relative, under: Self.defaultRoot, isWritable: true)
         guard try readFile(directory + "/merged/file") == text else {
             throw SnapshotError.unsupported(path: root, "overlayfs does not follow redirects")
         }
@@ -124,7 +160,8 @@ extension SnapshotStore {
         let relative = "work/\(nextNumber())"
         let directory = root + "/" + relative
         do {
-            try mount(lowers(of: stack), in: relative, under: rootEntry(of: chain), isWritable: false)
+            let manifests = try stack.map(manifest)
+            try mount(lowers(of: manifests), in: relative, under: Self.rootEntry(of: manifests), isWritable: false)
             return ViewSnapshot(path: directory + "/merged", chain: chain) { [self] in release(directory, pinned) }
         } catch {
             release(directory, pinned)
@@ -136,9 +173,9 @@ extension SnapshotStore {
     static let defaultRoot = LayerEntry(path: [], mode: 0o755, kind: .directory(isOpaque: false))
 
     /// Returns the root directory's metadata from the uppermost layer that specifies it.
-    func rootEntry(of chain: LayerChain) throws -> LayerEntry {
-        for layer in chain.layers.reversed() {
-            guard var first = try manifest(of: layer.id).entries.first, first.path.isEmpty else { continue }
+    private static func rootEntry(of manifests: [LayerManifest]) -> LayerEntry {
+        for manifest in manifests.reversed() {
+            guard var first = manifest.entries.first, first.path.isEmpty else { continue }
             first.kind = .directory(isOpaque: false)
             return first
         }
@@ -163,6 +200,7 @@ extension SnapshotStore {
             unpin(work.pinned)
         }
         try SnapshotError.converting(MountTable.unmount(work.path))
+        try work.stream?.waitForLayers()
         let lowers = LayerStack(try work.chain.layers.map { try self.manifest(of: $0.id) }[...])
         let changes = try UpperDirectoryDiff(at: work.upperPath, over: lowers, knowing: copied, in: self) {
             try tree(of: work.chain)

@@ -48,6 +48,7 @@ package final class SnapshotStore: Sendable {
     let checksums = ChecksumCache()
     let files: FileStore
     let lowerDirectories: LowerDirectories
+    let allowsStreaming: Bool
     /// Nil until `mounting` has probed the kernel.
     let chosenMount = Mutex<(mount: LayerMount, reason: String)?>(nil)
     private let state = Mutex(State())
@@ -60,14 +61,14 @@ package final class SnapshotStore: Sendable {
     /// - Throws: `SnapshotError` if the directories cannot be created or cleaned.
     package init(
         root: String, disk: DiskCalls = .system,
-        mount: LayerMount = .metacopy
+        mount: LayerMount = .metacopy, allowsStreaming: Bool = true
     ) throws {
         guard let resolved = realpath(root, nil) ?? { mkdir(root, 0o700) == 0 ? realpath(root, nil) : nil }() else {
             throw SnapshotError.last("realpath", root)
         }
         defer { free(resolved) }
         self.root = String(cString: resolved)
-        self.disk = disk
+        (self.disk, self.allowsStreaming) = (disk, allowsStreaming)
         partialPulls = PartialPulls(root: self.root)
         writeBack = WriteBack(root: self.root, disk: disk)
         let recovery = CrashRecovery(root: self.root, disk: disk)
@@ -92,7 +93,7 @@ package final class SnapshotStore: Sendable {
         guard let resolved = realpath(root, nil) else { throw SnapshotError.last("realpath", root) }
         defer { free(resolved) }
         self.root = String(cString: resolved)
-        disk = .system
+        (disk, allowsStreaming) = (.system, false)
         (files, lowerDirectories) = (try FileStore(root: self.root), LowerDirectories(root: self.root))
         partialPulls = PartialPulls(root: self.root)
         writeBack = WriteBack(root: self.root, disk: disk)
@@ -219,6 +220,9 @@ package final class SnapshotStore: Sendable {
             state.pins.pin(layers)
         }
     }
+
+    /// Like `pin`, for layers that may not have arrived yet.
+    func pinInAdvance(_ layers: [Digest]) { state.withLock { $0.pins.pin(layers) } }
 
     /// Reverses a `pin`.
     package func unpin(_ layers: [Digest]) { state.withLock { $0.pins.unpin(layers) } }

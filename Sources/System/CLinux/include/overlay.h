@@ -17,6 +17,8 @@ struct linux_overlay {
     int has_user_marks;
     /// If not 0, files may have only metadata, and redirect to their content in a lower directory.
     int has_metacopy;
+    /// If not 0, all files have the overlay's device number, although a lower directory is on another file system.
+    int has_xino;
 };
 
 /// Mounts an overlay. Returns 0, or an errno value; `*stage` then names the call that failed.

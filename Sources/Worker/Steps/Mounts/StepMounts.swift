@@ -51,8 +51,8 @@ final class StepMounts {
 
     /// Mounts the root file system; its snapshot is always writable, because even a read-only root may need mount
     /// points.
-    func mountRoot(_ mount: Pb_Mount) throws -> RootedTree {
-        let work = try prepare(mount)
+    func mountRoot(_ mount: Pb_Mount, from stream: StreamedChain? = nil) throws -> RootedTree {
+        let work = try prepare(mount, from: stream)
         let path = try Self.locate(mount.selector, in: work.path, wantsDirectory: true)
         let tree = try RootedTree(path)
         contents.append(Content(destination: [], tree: tree))
@@ -217,9 +217,9 @@ final class StepMounts {
         views = []
     }
 
-    private func prepare(_ mount: Pb_Mount) throws -> ActiveSnapshot {
+    private func prepare(_ mount: Pb_Mount, from stream: StreamedChain? = nil) throws -> ActiveSnapshot {
         let chain = try input(mount)
-        let work = try snapshots.prepare(over: chain)
+        let work = try snapshots.prepare(over: chain, from: stream)
         works.append(work)
         shown[Self.components(mount.dest)] = .work(work)
         if let index = try outputIndex(mount) {
