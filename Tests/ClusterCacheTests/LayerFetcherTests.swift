@@ -53,6 +53,22 @@ struct LayerFetcherTests {
         #expect(LeaseRenewal.defaultInterval * 3 < .nanoseconds(Int64(LeaseTable.ttl.nanoseconds)))
     }
 
+    @Test func `a streamed step runs again if any layer is quarantined meanwhile`() async throws {
+        try await TestCluster.with(1) { cluster in
+            let node = cluster.nodes[0]
+            let other = try layer("shared", at: node).layers[0].id
+            let input = LayerDescriptor(id: Digest.of([UInt8(1)]), bytes: 1)
+            try FileManager.default.removeItem(
+                atPath: #require(try node.parts.snapshots.storedPath(of: "shared", in: other)))
+            await #expect(throws: CorruptDataError.self) {
+                try await node.integrity.reading([input], for: [], verifyingContextsOf: nil, streaming: [input.id]) {
+                    try await node.integrity.verify([other])
+                }
+            }
+            #expect(!node.parts.snapshots.contains(other))
+        }
+    }
+
     @Test func `a slow pull renews the leases on the layers it has not fetched yet`() async throws {
         try await TestCluster.with(2) { cluster in
             let (puller, holder) = (cluster.nodes[0], cluster.nodes[1])

@@ -118,6 +118,22 @@ extension EndToEnd {
 
         enum Fault: CaseIterable { case holderKilled, pullerKilled }
 
+        /// The transfer takes 35 s.
+        @Test func `waiting for streamed files does not count toward the step timeout`() async throws {
+            try await withWorkspace { workspace in
+                let cluster = try await Self.start(
+                    ["holder", "home"], in: workspace, rateLimit: "2MB", more: ["--step-timeout", "20s"])
+                let large = "RUN head -c 70000000 /dev/urandom > /large"
+                try await Self.make(at: ["holder"], cluster, workspace, large)
+                try await cluster["home"].drain([cluster["holder"]])
+                let step = "RUN dd if=/large of=/dev/null bs=1M count=12"
+                try await cluster["home"].mustBuild(
+                    workspace.context("FROM base\n\(large)\n\(step)\n"), base: cluster.base)
+                // Streamed bytes are pulled again.
+                #expect(try await cluster["home"].status().counters.layerBytesPulled > 77_000_000)
+            }
+        }
+
         /// The transfer would take 80 s.
         @Test(arguments: Fault.allCases)
         func `a step starts before its layers have arrived, and runs again without seeing an error`(
@@ -163,10 +179,10 @@ extension EndToEnd {
         // MARK: Helpers
 
         private static func start(
-            _ names: [String], in workspace: Workspace, rateLimit: String = "16MB"
+            _ names: [String], in workspace: Workspace, rateLimit: String = "16MB", more: [String] = []
         ) async throws -> TestCluster {
             let file = try workspace.write("[transfer]\nrate-limit = \"\(rateLimit)\"\n", to: "config.toml")
-            return try await TestCluster.start(names, in: workspace, namespaces: true, more: ["--config", file])
+            return try await TestCluster.start(names, in: workspace, namespaces: true, more: ["--config", file] + more)
         }
 
         /// Builds the large layer on the first node, and lets the others fetch it.

@@ -118,6 +118,17 @@ internal import Transfer
         #expect(fixture.tally.values.content < fixture.chain.bytes / 7)
     }
 
+    @Test func `the layers of failed work arrive, so that they can be verified`() async throws {
+        let fixture = try Fixture()
+        await #expect(throws: StreamReset.self) {
+            try await fixture.commit { _ in
+                fixture.release.fulfil(())
+                throw StreamReset()
+            }
+        }
+        #expect(fixture.chain.layers.allSatisfy { fixture.puller.snapshots.contains($0.id) })
+    }
+
     @Test func `a failed pull releases a waiting reader, and leaves no layer`() async throws {
         let fixture = try Fixture()
         async let _: Bool = {

@@ -335,12 +335,7 @@ package final class ContainerExecutor: Sendable {
     ) throws(OperationError) {
         let hasFailed = !request.op.meta.accepts(exitCode: code)
         monitor.finish(code: code, hasFailed: hasFailed)
-        var usage = monitor.usage
-        // Estimates count the transfer of inputs separately.
-        if let waited = request.rootStream?.waited {
-            usage.seconds = max(usage.seconds - waited.inSeconds, min(usage.seconds, usage.cpuSeconds))
-        }
-        request.share.reportUsage(usage, monitor.memory.kill)
+        request.share.reportUsage(monitor.usage, monitor.memory.kill)
         // The kernel may have killed the runtime instead of the container.
         if monitor.violation != nil || monitor.memory.kill != nil { container.cleanUp() }
         guard let violation = monitor.violation else { return }

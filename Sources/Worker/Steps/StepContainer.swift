@@ -181,7 +181,8 @@ final class StepContainer {
             ownMemoryBytes: ownMemoryBytes,
             endsAtOOMKill: !isInsecure, timeout: timeout,
             freeSpace: FreeSpaceMonitor(root: executor.configuration.root), disk: disk, writes: mounts.writes,
-            scopeTimeout: request.context.build?.stepTimeout, reportCPUTime: request.context.reportCPUTime)
+            scopeTimeout: request.context.build?.stepTimeout, reportCPUTime: request.context.reportCPUTime,
+            rootStream: request.rootStream)
     }
 
     /// Stops the recording proxy or the egress filter after the container has exited, and returns the proxy's capture.

@@ -28,9 +28,10 @@ final class StreamedInput: Sendable {
     /// Returns the input of a step's root; nil if the step needs all its inputs before it starts.
     static func index(in step: StepRequest) -> Int? {
         let mounts = step.operation.exec.mounts
+        // The commit of the root is what waits for the pull.
         // A step that ignores the cache verifies its inputs first, and other nodes would wait for a locked cache mount.
         guard step.mayStream, !step.ignoresCache, let root = mounts.first, root.dest == "/", root.mountType == .bind,
-            root.selector.isEmpty, !root.readonly, step.inputs.indices.contains(Int(root.input)),
+            root.selector.isEmpty, !root.readonly, root.output >= 0, step.inputs.indices.contains(Int(root.input)),
             !mounts.dropFirst().contains(where: { $0.input == root.input && ![.secret, .ssh].contains($0.mountType) }),
             !mounts.contains(where: { $0.cacheOpt.sharing == .locked })
         else { return nil }

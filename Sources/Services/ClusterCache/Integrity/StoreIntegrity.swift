@@ -253,14 +253,19 @@ extension StoreIntegrity {
         let count = snapshots.quarantineCount
         if let build { try await verifyContexts(among: inputs, for: build) }
         guard layers.allSatisfy({ streaming.contains($0) || snapshots.contains($0) }) else { throw CorruptDataError() }
+        // A quarantine finds only stored layers, but a streamed one may have shared the damaged file.
+        var wasCorrupt: Bool {
+            streaming.isEmpty
+                ? snapshots.hasQuarantined(anyOf: layers, since: count) : snapshots.quarantineCount != count
+        }
         let value: Value
         do { value = try await operation() } catch {
             guard !Task.isCancelled else { throw error }
             _ = try? await verify(Self.suspects(among: inputs, after: error))
-            throw snapshots.hasQuarantined(anyOf: layers, since: count) ? CorruptDataError() : error
+            throw wasCorrupt ? CorruptDataError() : error
         }
         try log.recordReads(of: layers, by: keys)
-        guard !snapshots.hasQuarantined(anyOf: layers, since: count) else { throw CorruptDataError() }
+        guard !wasCorrupt else { throw CorruptDataError() }
         return value
     }
 

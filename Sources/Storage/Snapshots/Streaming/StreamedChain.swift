@@ -86,6 +86,9 @@ package final class StreamedChain: Sendable {
                 throw CancellationError()
             }
         } catch {
+            // The caller verifies the layers after a failure, because a stored file of theirs may have caused it.
+            try? await files.arrival.value
+            try Task.checkCancellation()
             try files.failure.outcome?.get()
             throw error
         }

@@ -10,6 +10,9 @@ final class StreamedFiles: FuseFiles {
     private static let firstDirectory: UInt64 = 3
     private static let firstFile = firstDirectory + 256
 
+    /// A chunk or hole, its offset in the file, and those of its bytes that are read.
+    private typealias Part = (piece: ChunkedContent.Piece, offset: Int64, range: Range<Int>)
+
     /// Settled when the pull has ended.
     let arrival = Promise<Void>()
     /// Fails if the pull or a read fails, and is never fulfilled.
@@ -19,6 +22,8 @@ final class StreamedFiles: FuseFiles {
     private let manifests: [LayerManifest]
     private let files: [(key: FileKey, layer: Int, entry: Int)]
     private let indices: [FileKey: Int]
+    /// The offsets of the pieces of the files that have been read, by inode.
+    private let offsets = Mutex<[UInt64: [Int64]]>([:])
     private let waits = Mutex((count: 0, since: ContinuousClock.now, total: Duration.zero))
 
     init(of manifests: [LayerManifest], in store: SnapshotStore, from sources: StreamedChain.Sources) {
@@ -33,7 +38,7 @@ final class StreamedFiles: FuseFiles {
     }
 
     /// The time for which anything has waited for the network.
-    var waited: Duration { waits.withLock(\.total) }
+    var waited: Duration { waits.withLock { $0.total + ($0.count > 0 ? .now - $0.since : .zero) } }
 
     /// Adds or removes a waiter.
     func countWaiters(_ change: Int) {
@@ -65,12 +70,13 @@ final class StreamedFiles: FuseFiles {
         let manifest = manifests[file.layer]
         let entry = manifest.entries[file.entry]
         guard case .file(let size, let content) = entry.kind else { return nil }
+        let parts = parts(in: range, of: content.allPieces(size: size), inode: inode)
         do {
             if arrival.outcome == nil, !store.contains(manifest.id) {
                 countWaiters(1)
                 defer { countWaiters(-1) }
                 let fetched = try await firstToEnd {
-                    try await self.fetch(range, of: content, size: size, in: manifest)
+                    try await self.fetch(parts, of: manifest)
                 } or: {
                     try await self.arrival.value
                     return nil
@@ -78,12 +84,18 @@ final class StreamedFiles: FuseFiles {
                 if let fetched { return fetched }
                 try await arrival.value
             }
-            // Pooled threads may be waiting for this read.
-            return try await BlockingThread.run { [store] in
-                var bytes: [UInt8] = []
-                try LayerFileReader(manifest.id, in: store)
-                    .read(entry.path, size: size, content: content, range: range) { bytes += $0 }
-                return bytes
+            return try await BlockingThread.runPooled { [store] in
+                let file = try store.open(entry.kind, at: entry.path, of: manifest.id)
+                let reader = LayerFileReader(manifest.id, in: store)
+                defer { withExtendedLifetime(reader) {} }
+                return try parts.reduce(into: [UInt8]()) { bytes, part in
+                    guard let digest = part.piece.digest else {
+                        return bytes += repeatElement(0, count: part.range.count)
+                    }
+                    let chunk = try reader.chunk(
+                        digest, length: Int(part.piece.length), at: part.offset, of: file, entry.path)
+                    bytes += UnsafeRawBufferPointer(rebasing: chunk[part.range])
+                }
             }
         } catch {
             failure.fail(error)
@@ -91,15 +103,27 @@ final class StreamedFiles: FuseFiles {
         }
     }
 
+    private func parts(in range: Range<Int64>, of pieces: [ChunkedContent.Piece], inode: UInt64) -> [Part] {
+        let starts = offsets.withLock { offsets in
+            let starts = offsets[inode] ?? pieces.reduce(into: [Int64(0)]) { $0.append($0[$0.count - 1] + $1.length) }
+            offsets[inode] = starts
+            return starts
+        }
+        var (low, high) = (0, pieces.count)
+        while high - low > 1 {
+            let middle = (low + high) / 2
+            if starts[middle] <= range.lowerBound { low = middle } else { high = middle }
+        }
+        return (low..<pieces.count).prefix { starts[$0] < range.upperBound }.map { index in
+            let (start, part) = (starts[index], range.clamped(to: starts[index]..<starts[index + 1]))
+            return (pieces[index], start, Int(part.lowerBound - start)..<Int(part.upperBound - start))
+        }
+    }
+
     /// Returns nil if the reader has to wait for the pull.
-    private func fetch(
-        _ range: Range<Int64>, of content: ChunkedContent, size: Int64, in manifest: LayerManifest
-    ) async throws -> [UInt8]? {
-        var (bytes, offset) = ([UInt8](), Int64(0))
-        for piece in content.allPieces(size: size) {
-            defer { offset += piece.length }
-            let part = range.clamped(to: offset..<offset + piece.length)
-            guard !part.isEmpty else { continue }
+    private func fetch(_ parts: [Part], of manifest: LayerManifest) async throws -> [UInt8]? {
+        var bytes: [UInt8] = []
+        for (piece, _, part) in parts {
             guard let digest = piece.digest else {
                 bytes += repeatElement(0, count: part.count)
                 continue
@@ -107,7 +131,7 @@ final class StreamedFiles: FuseFiles {
             guard let chunk = try await remote.chunk(digest, of: manifest), chunk.count == piece.length else {
                 return nil
             }
-            bytes += chunk.dropFirst(Int(part.lowerBound - offset)).prefix(part.count)
+            bytes += chunk.dropFirst(part.lowerBound).prefix(part.count)
         }
         return bytes
     }
