@@ -206,6 +206,13 @@ let package = Package(
 
         // Services that the nodes share.
         target(
+            "Bucket", in: "Sources/Services",
+            [
+                "Authorization", "CacheMap", "Cluster", "ClusterCache", "ClusterModel", "ContentStore", "GoFormats",
+                "HTTP", "Interfaces", "OCI", "RemoteCache", "ReplicatedState", "Scheduler", "Snapshots", "Sodium",
+                "Solver", "Tasks", "Transfer", logging,
+            ]),
+        target(
             "CacheMounts", in: "Sources/Services",
             [
                 "Authorization", "CacheMap", "Cluster", "ClusterCache", "ClusterModel", "Files", "Gossip", "Interfaces",
@@ -271,7 +278,8 @@ let package = Package(
         target(
             "Daemon", in: "Sources/Node",
             [
-                "Admission", "Authorization", "CacheMap", "CacheMounts", "CacheRecords", "Cluster", "ClusterCache",
+                "Admission", "Authorization", "Bucket", "CacheMap", "CacheMounts", "CacheRecords", "Cluster",
+                "ClusterCache",
                 "ClusterKeys", "ClusterModel", "ContentStore", "Contexts", "Coordinator", "Dashboard", "DashboardModel",
                 "Execution", "Files", "GarbageCollection", "GitSource", "GoFormats", "Gossip", "History", "HTTP",
                 "HTTPServing", "ImageSource", "Interfaces", "Login", "OCI", "Processes", "Registry", "SavedImages",
@@ -317,7 +325,8 @@ let package = Package(
         .executableTarget(
             name: "PeerBuild",
             dependencies: [
-                "Admission", "Authorization", "CCommit", "Client", "ClusterModel", "ControlAPI", "COpenSSL", "Daemon",
+                "Admission", "Authorization", "Bucket", "CCommit", "Client", "ClusterModel", "ControlAPI", "COpenSSL",
+                "Daemon",
                 "Dashboard",
                 "DashboardModel", "DockerfileFrontend", "Execution", "Exporters", "Files", "GarbageCollection",
                 "GoFormats", "GRPCTransport", "History", "HTTP", "HTTPServing", "ImageDiff", "Interfaces", "LLB", "OCI",
@@ -337,9 +346,11 @@ let package = Package(
         tool(
             "Fuzz", in: "Tools",
             [
-                "Archive", "ArchiveFixtures", "Authorization", "CacheMap", "Cluster", "ClusterCache", "ClusterKeys",
+                "Archive", "ArchiveFixtures", "Authorization", "Bucket", "CacheMap", "CacheMounts", "Cluster",
+                "ClusterCache", "ClusterKeys",
                 "ClusterModel", "DashboardModel", "Gossip", "History", "HTTP", "HTTPServing", "ImageCatalog",
-                "Interfaces", "OCI", "ReplicatedState", "SavedImages", "Signatures", "Snapshots", "Sodium", "Solver",
+                "Interfaces", "OCI", "RemoteCache", "ReplicatedState", "SavedImages", "Signatures", "Snapshots",
+                "Sodium", "Solver",
                 "Transfer", "Wire", "Worker", protobuf,
             ]),
         tool(
@@ -365,6 +376,7 @@ let package = Package(
         target("ArchiveFixtures", in: "Tests", ["Archive", "CDeflate", "CZstd", "Snapshots", "Transfer"]),
         tests("ArchiveTests", ["Archive", "ArchiveFixtures", "ClusterModel", "OCI", "Transfer"]),
         tests("AuthorizationTests", ["Authorization", "ClusterModel"]),
+        tests("BucketTests", ["Bucket", "ClusterCache", "ClusterModel", "OCI"]),
         tests("BuildSimulationTests", ["BuildSimulation", "Simulation"]),
         tests("CacheMapTests", ["CacheMap", "ClusterModel", "Gossip", "OCI", "Simulation"]),
         tests("CacheMissTests", ["CacheMiss", "LLB", "OCI", "Transfer", protobuf]),
@@ -423,8 +435,8 @@ let package = Package(
         tests(
             "EndToEndTests",
             [
-                "Archive", "Client", "ClusterModel", "Files", "Interfaces", "OCI", "Protos", "Provenance",
-                "RegistryFixtures", "Snapshots", "Transfer", grpcCore,
+                "Archive", "Client", "ClusterModel", "Files", "HTTP", "Interfaces", "OCI", "Protos", "Provenance",
+                "RegistryFixtures", "RemoteCache", "Snapshots", "Transfer", grpcCore,
             ]),
         tests("FilesTests", ["Files", "Rootless"]),
         tests("FileSyncTests", ["Files", "FileSync", "Interfaces", "OCI", "Protos", protobuf]),

@@ -174,7 +174,7 @@ class Bench:
         command = [self.options.buildx, "build", "--builder", daemon.builder]
         if client == OWN_CLIENT and daemon.peerbuild:
             command = [daemon.peerbuild, "build", "--addr", daemon.address]
-        log = run("timeout", "600", *command, "--progress=plain", "--provenance=false",
+        log = run("timeout", "1800", *command, "--progress=plain", "--provenance=false",
                   "--file", self.work / "Dockerfile", *flags, context or self.work / "empty").stderr
         self.hits[daemon.builder] += len(set(re.findall(r"^#\d+ CACHED", log, re.M)))
         return log
@@ -674,22 +674,27 @@ def print_header(*titles):
     print_cells(*["---"] * len(titles))
 
 
-def parse_options():
+def option_parser(name, description, rows):
     parser = argparse.ArgumentParser(
-        prog="scripts/bench ci", description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
+        prog=f"scripts/bench {name}", description=description, formatter_class=argparse.RawDescriptionHelpFormatter)
     path = lambda text: Path(text).resolve()
-    parser.add_argument("rows", nargs="*", metavar="ROW", default=list(ROWS))
+    parser.add_argument("rows", nargs="*", metavar="ROW", default=list(rows))
     parser.add_argument("--repository", type=path, metavar="DIR", required=True, help="a Git repository with history")
     parser.add_argument("--inputs", type=path, metavar="DIR", default="/var/tmp/peerbuild-bench-ci",
                         help="made if it does not exist, and kept for later runs (default: %(default)s)")
     parser.add_argument("--rounds", type=int, default=5, help="measurements of each side (default: 5)")
-    parser.add_argument("--commits", type=int, default=200, help="builds of the soak test (default: 200)")
     parser.add_argument("--drop-caches", action="store_true", help="empty the page cache before each measurement")
-    parser.add_argument("--older", metavar="FILE", help="measure this PeerBuild executable as a third side")
     parser.add_argument("--buildx", metavar="FILE", default="/usr/libexec/docker/cli-plugins/docker-buildx")
     parser.add_argument("--buildkitd", metavar="FILE", default="buildkitd")
     parser.add_argument("--runtime", metavar="FILE", default="crun", help="all sides' OCI runtime (default: crun)")
     parser.add_argument("--prepare", action="store_true", help=argparse.SUPPRESS)
+    return parser
+
+
+def parse_options():
+    parser = option_parser("ci", __doc__, ROWS)
+    parser.add_argument("--commits", type=int, default=200, help="builds of the soak test (default: 200)")
+    parser.add_argument("--older", metavar="FILE", help="measure this PeerBuild executable as a third side")
     options = parser.parse_args()
     options.peerbuild = os.environ["PEERBUILD_BINARY"]
     if not set(options.rows) <= {*ROWS, "soak"} or options.rounds < 1 or options.commits < 10:

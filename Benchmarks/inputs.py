@@ -16,6 +16,7 @@ BASE_WHEELS = ["numpy==2.2.6", "pandas==2.2.3", "scipy==1.15.3"]
 APP_WHEELS = ["botocore==1.38.0", "cryptography==44.0.3", "django==5.2.1", "lxml==5.4.0", "matplotlib==3.10.3",
               "pillow==11.2.1", "scikit-learn==1.6.1", "sqlalchemy==2.0.41"]
 TORCH_WHEELS = ["torch==2.7.0", "six==1.17.0"]
+MORE_WHEELS = ["llvmlite==0.44.0", "pyarrow==20.0.0", "polars==1.30.0"]
 MODEL = "google/flan-t5-base"
 SMALL_FILES = 50_000
 
@@ -94,3 +95,17 @@ def make_inputs(inputs):
         write_layout(made / "base", [
             debian, layer(work / "tools", below=work / "debian"), layer(work / "go"), layer(work / "python")], config)
         made.rename(inputs)
+
+
+def make_dependencies(inputs):
+    """Makes the OCI layout `dependencies`, with one archive of Go's tree and Python packages: about 1 GB of files."""
+    if (inputs / "dependencies").exists():
+        return
+    with tempfile.TemporaryDirectory(dir=inputs) as folder:
+        work = Path(folder)
+        for wheel in download(APP_WHEELS + BASE_WHEELS + MORE_WHEELS, work / "wheels"):
+            unpack(wheel, work / "python")
+        (work / "image").mkdir()
+        run("tar", "-I", "gzip -1", "-cf", work / "image/all.tar.gz", "-C", work, "python", "-C", inputs, "go")
+        write_layout(work / "layout", [layer(work / "image")], {})
+        (work / "layout").rename(inputs / "dependencies")

@@ -25,6 +25,12 @@ struct GCPlanTests {
         return plan.removals.map(\.id)
     }
 
+    @Test func `what the bucket has is evicted before much older entries that it lacks`() throws {
+        var stored = Self.thing("stored", lastUsed: 39)
+        stored.isInBucket = true
+        #expect(try Self.removed([Self.thing("local"), stored], GCPolicy(bytesMax: 10)) == ["stored"])
+    }
+
     private static let four = [
         thing("new", lastUsed: 30), thing("old", lastUsed: 10), thing("busy", lastUsed: 0, inUse: true),
         thing("mine", kind: "internal", lastUsed: 5),

@@ -342,6 +342,7 @@ internal import Worker
             text == #"{"activities":[],"builds":[{"cached":3,"completed":4,"home":"n","identity":"ci","ref":"r","#
                 + #""running":1,"scope":"a/b","#
                 + #""started":"2026-01-01T00:00:00Z","vertices":5}],"counters":{"bloomHits":0,"bloomHitsDenied":0,"#
+                + #""bucket":{},"#
                 + #""layerBytesDeduplicated":0,"layerBytesLeftOut":0,"layerBytesPrefetched":0,"layerBytesPulled":0,"#
                 + #""layerBytesResumed":0,"layerBytesServed":0,"links":{},"registryBytesPulled":0,"#
                 + #""verticesExecuted":0},"gossip":{"keyring":[],"seeds":[],"warnings":[]},"links":[],"members":[{"#

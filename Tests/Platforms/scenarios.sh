@@ -29,8 +29,9 @@ summarize() {
     [ $failed = 0 ]
 }
 
-# run_commands HOST COMMANDS
-run_commands() { on "$1" timeout 900 bash -o pipefail -exc "$2"; }
+# run_commands HOST COMMANDS: with the scenario's variables.
+variables=()
+run_commands() { on "$1" env "${variables[@]}" timeout 900 bash -o pipefail -exc "$2"; }
 
 # follow HOST PAGE HEADING [NUMBER]: runs the `sh` blocks of a section of docs/how-to/PAGE.md, or only the block NUMBER.
 follow() {

@@ -17,7 +17,7 @@ internal import Worker
 enum FuzzTargets {
     static func targets(seed: UInt64) throws -> [FuzzTarget] {
         let keys = (0..<40).map { CacheKey(Digest.of([UInt8($0)])) }
-        let nodes = try builds() + links() + members(seed: seed) + cacheMap(keys) + transfers()
+        let nodes = try builds() + bucket() + links() + members(seed: seed) + cacheMap(keys) + transfers()
         return try nodes + egress() + logins() + scopes() + pulls()
     }
 

@@ -294,6 +294,14 @@ package final class RecordStore: Sendable {
             [.integer(time), .integer(Int64(count))])
     }
 
+    /// Returns the keys of the records that were stored or used at or after `time`, in Unix seconds, latest first.
+    package func keys(usedSince time: Int64, atMost count: Int) throws(RecordStoreError) -> [CacheKey] {
+        try flush()
+        return try cacheKeys(
+            "SELECT key FROM records WHERE last_used >= ?1 ORDER BY last_used DESC, key LIMIT ?2",
+            [.integer(time), .integer(Int64(count))])
+    }
+
     func rows(
         _ sql: String, _ values: [SQLiteConnection.Value] = []
     ) throws(RecordStoreError) -> [[SQLiteConnection.Value]] {

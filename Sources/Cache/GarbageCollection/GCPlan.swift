@@ -34,6 +34,8 @@ package struct GCPlan: Sendable {
     /// Missing it costs a transfer instead of a step. It is still not evicted first, because entries that every node
     /// holds are those that every build needs.
     private static let replicatedAgeFactor: Int64 = 4
+    /// The same for an entry that the cache bucket has, which no loss of nodes can take.
+    private static let bucketAgeFactor: Int64 = 64
     /// The cap on idle times: 36 years in nanoseconds.
     private static let idleMax: Int64 = 1 << 60
 
@@ -55,7 +57,10 @@ package struct GCPlan: Sendable {
         effectiveLastUsed = graph.propagatedToParents(
             report.records.indices.map { index in
                 let idle = min(max(0, now - graph.lastUsed[index]), Self.idleMax)
-                return now - (report.records[index].isElsewhere ? Self.replicatedAgeFactor * idle : idle)
+                let record = report.records[index]
+                let factor =
+                    record.isInBucket ? Self.bucketAgeFactor : record.isElsewhere ? Self.replicatedAgeFactor : 1
+                return now - factor * min(idle, Self.replicatedAgeFactor * Self.idleMax / factor)
             })
         isRemoved = Array(repeating: false, count: report.records.count)
         total = report.records.reduce(0) { $0 + $1.size }

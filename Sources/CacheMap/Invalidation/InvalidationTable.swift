@@ -11,8 +11,13 @@ package struct Invalidation: Hashable, Sendable {
     package var holder: PeerID?
     /// The scope whose share of the table the entry uses.
     package var scope: CacheScope
+    /// Whether its cause is a cache mount of this cluster, so that it does not apply to others on the same bucket.
+    package var isClusterLocal: Bool
 
-    package init(key: CacheKey, generation: Int64, holder: PeerID?, scope: CacheScope = .root) {
+    package init(
+        key: CacheKey, generation: Int64, holder: PeerID?, scope: CacheScope = .root, isClusterLocal: Bool = false
+    ) {
+        self.isClusterLocal = isClusterLocal
         self.key = key
         self.generation = generation
         self.holder = holder
@@ -25,7 +30,8 @@ extension Invalidation: ReplicatedEntry {
 
     /// Of two with one generation, a revocation wins.
     package func supersedes(_ other: Self) -> Bool {
-        (generation, holder?.rawValue ?? .max, scope) > (other.generation, other.holder?.rawValue ?? .max, other.scope)
+        (generation, holder?.rawValue ?? .max, scope, isClusterLocal ? 0 : 1)
+            > (other.generation, other.holder?.rawValue ?? .max, other.scope, other.isClusterLocal ? 0 : 1)
     }
 
     package var encoded: [UInt8] {
@@ -34,6 +40,7 @@ extension Invalidation: ReplicatedEntry {
         writer.append(UInt64(bitPattern: generation))
         writer.append(text: scope.path)
         if let holder { writer.append(holder.rawValue) }
+        if isClusterLocal { writer.append(UInt8(1)) }
         return writer.bytes
     }
 
@@ -44,9 +51,12 @@ extension Invalidation: ReplicatedEntry {
         guard let digest, let scope = CacheScope(try reader.readText("scope", limit: bytes.count)) else {
             throw CodecError.invalid(field: "scope")
         }
-        let holder = reader.remaining > 0 ? PeerID(rawValue: try reader.read(UInt64.self)) : nil
+        let holder = reader.remaining > 1 ? PeerID(rawValue: try reader.read(UInt64.self)) : nil
+        let isClusterLocal = reader.remaining == 1
+        guard try !isClusterLocal || reader.read(UInt8.self) == 1 else { throw CodecError.trailingBytes }
         try reader.finish()
-        self.init(key: CacheKey(digest), generation: generation, holder: holder, scope: scope)
+        self.init(
+            key: CacheKey(digest), generation: generation, holder: holder, scope: scope, isClusterLocal: isClusterLocal)
     }
 }
 

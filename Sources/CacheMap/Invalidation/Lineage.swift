@@ -149,17 +149,27 @@ extension Lineage {
         return CacheKey(words: [cacheMountTag, hash.word(1), hash.word(2), hash.word(3)])
     }
 
-    /// Returns the key of the marker of one step that wrote to a cache mount on a node.
+    /// Returns the key of the marker of one run that wrote to a cache mount on a node, and ended at a Unix nanosecond.
     ///
-    /// `mount` is the marker of the mount. The key keeps the node, so that a dependant can tell that the writes may be lost.
-    package static func marker(ofWriter step: CacheKey, to mount: CacheKey, on node: PeerID) -> CacheKey {
-        CacheKey(words: [cacheMountTag, mount.word(1), node.rawValue, step.word(0)])
+    /// `mount` is the marker of the mount. The key keeps the node and the time, so that a dependant can tell that the
+    /// writes may be lost.
+    package static func marker(ofWriteTo mount: CacheKey, on node: PeerID, endedAt time: Int64) -> CacheKey {
+        CacheKey(words: [cacheMountTag, mount.word(1), node.rawValue, UInt64(clamping: time) / 1_000_000 + 1])
     }
 
     /// Returns the steps that wrote to the cache mount with a marker: the marker of each, and the node that ran it.
     package func writers(to mount: CacheKey) -> [(marker: Run, node: PeerID)] {
         cacheMountMarkers.filter { $0.key != mount && $0.key.word(1) == mount.word(1) }
             .map { ($0, PeerID(rawValue: $0.key.word(2))) }
+    }
+
+    /// For each step that wrote to a cache mount: the mount's marker, the node, and the end of the run by its clock.
+    package var cacheMountWrites: [(mount: CacheKey, node: PeerID, time: Int64)] {
+        // A mount's own marker ends with a hash, and so do those of writers in records without times.
+        func hasTime(_ marker: Run) -> Bool { marker.key.word(3) < 1 << 43 }
+        return cacheMountMarkers.filter { !hasTime($0) }.flatMap { mount in
+            writers(to: mount.key).map { (mount.key, $1, hasTime($0) ? Int64($0.key.word(3)) * 1_000_000 : 1) }
+        }
     }
 
     /// The markers of the cache mounts that the result's steps wrote to, and of those steps.

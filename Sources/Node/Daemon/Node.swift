@@ -1,4 +1,5 @@
 internal import Authorization
+internal import Bucket
 internal import CacheMounts
 internal import CacheRecords
 internal import Cluster
@@ -11,6 +12,7 @@ package import Coordinator
 package import Dashboard
 internal import Execution
 internal import Files
+internal import Foundation
 internal import GarbageCollection
 internal import GitSource
 internal import HTTP
@@ -59,6 +61,7 @@ package final class Node: Sendable {
     let doctor: Doctor
     let logins: LoginService
     let revocations: RevokedIdentities
+    let bucket: BucketClient?
 
     var selfID: PeerID { root.selfID }
     package var images: any SavedImageBackend { imageBackend }
@@ -91,11 +94,15 @@ package final class Node: Sendable {
             jobs: jobs, logger: logger)
 
         // Records, layers and blobs.
+        let claimClient = ClaimClient(claimServer: claims, dialer: cluster, logger: logger)
+        let bucket = try BucketClient(
+            settings.bucket, environment: ProcessInfo.processInfo.environment, snapshots: snapshots, maps: peers.maps,
+            claims: claimClient, jobs: jobs, logger: logger)
         let invalidations = try Invalidations(
             maps: peers.maps, former: stores.records.formerInvalidations(), users: resultUsers,
             seed: settings.process.randomSeed)
         let records = RecordIndex(
-            store: stores.records, snapshots: snapshots, digests: digests, invalidations: invalidations,
+            store: stores.records, snapshots: snapshots, digests: digests, invalidations: invalidations, bucket: bucket,
             dialer: cluster, counters: counters, logger: logger)
         let disk = GarbageCollector(
             settings.disk, at: stores.root, logger: logger, meters: counters.meters, scopes: scopes,
@@ -106,7 +113,7 @@ package final class Node: Sendable {
         let blobIndex = try LayerBlobIndex(directory: stores.root + "/layer-blobs")
         let blobFetcher = BlobFetcher(
             content: stores.blobs, proofs: blobIndex.proofs, dialer: cluster, counters: counters,
-            hasClusterKey: hasClusterKey, logger: logger)
+            hasClusterKey: hasClusterKey, bucket: bucket, logger: logger)
         let fetcher = LayerFetcher(
             snapshots: snapshots, blobs: blobFetcher, dialer: cluster, counters: counters, leases: leases,
             integrity: integrity, disk: disk, logger: logger)
@@ -153,11 +160,11 @@ package final class Node: Sendable {
         var mountSettings = settings.mounts
         mountSettings.scopes = scopes
         let mountStore = try CacheMountStore(root: stores.root)
-        let mounts = ClusterMounts(
+        let mounts = try ClusterMounts(
             mountStore, mountSettings, fetcher: fetcher, disk: disk, isIdle: { slots.current.running == 0 },
             isDraining: { cluster.isDraining },
-            claims: ClaimClient(claimServer: claims, dialer: cluster, logger: logger), digests: digests,
-            invalidations: invalidations, jobs: jobs, logger: logger)
+            claims: claimClient, digests: digests, invalidations: invalidations, maps: peers.maps, jobs: jobs,
+            logger: logger)
         let steps = try ContainerExecutor(
             configuration: stepSettings, snapshots: snapshots, cacheMounts: (mountStore, mounts))
         let repositories = try GitSource(
@@ -185,7 +192,7 @@ package final class Node: Sendable {
             scheduler: scheduler, executor: executor, dialer: cluster, clock: cluster.clock,
             hasClusterKey: hasClusterKey, placementTimeout: settings.cluster.placementTimeout, jobs: jobs,
             logger: logger)
-        let contents = ContentDigests(snapshots: snapshots, integrity: integrity, disk: disk, dialer: cluster)
+        let contents = ContentDigests(fetcher: fetcher, disk: disk, dialer: cluster)
         let metadata = SourceMetadata(
             images: imageSource, layouts: OCILayoutSource(loader: loader), downloads: downloads,
             repositories: repositories)
@@ -218,15 +225,26 @@ package final class Node: Sendable {
         let history = try Self.history(
             settings, stores, local, blobs: blobFetcher, cacheBytes: disk.capacity, dialer: cluster, jobs: jobs, logger)
 
+        let bucketService = bucket.map {
+            BucketService(
+                $0,
+                sources: [
+                    BucketRecords(store: stores.records, records: records, dialer: cluster), mounts, savedImages,
+                    scheduler,
+                ],
+                scopes: scopes, stores: stores, integrity: integrity, cluster: cluster,
+                drainTimeout: settings.cluster.drainTimeout, jobs: jobs)
+        }
         let status = NodeStatus(
             settings: settings, stores: stores, peers: peers, builds: builds, executor: executor, steps: steps,
-            health: health, disk: disk, counters: counters, drain: drain)
+            health: health, disk: disk, counters: counters, drain: drain, bucket: bucketService)
         let dashboard = DashboardService(node: status, builds: shownBuilds, dialer: cluster, shares: shares, jobs: jobs)
-        let doctor = Doctor(settings, peers: peers, health: health, steps: steps, snapshots: snapshots)
+        let doctor = Doctor(
+            settings, peers: peers, health: health, steps: steps, snapshots: snapshots, bucket: bucketService)
         let activities = ActivityService(executor.activities, dialer: cluster)
         let recordServer = RecordServer(records: records) { slots.current }
 
-        let listed: [any NodeComponent] = [
+        let configuredComponents: [(any NodeComponent)?] = [
             // Resources, which stop when nothing uses them any more.
             ShutdownAction { downloads.shutdown() },
             ShutdownAction { registry.shutdown() },
@@ -242,8 +260,11 @@ package final class Node: Sendable {
             peers.stalls,
             revoked,
             logins,
+
             // A drain copies these first: unlike results, they are not rebuilt on demand.
             savedImages,
+            // A drain copies no results to peers once the bucket has them.
+            bucketService,
             recordServer,
             RecordReconciliation(
                 store: stores.records, records: records, fetcher: fetcher, dialer: cluster, jobs: jobs, logger: logger),
@@ -293,10 +314,12 @@ package final class Node: Sendable {
             ShutdownAction { await jobs.stop() },
             ShutdownAction { await peers.discovery?.stop() },
             cluster,
+            ShutdownAction { await bucketService?.finish() },
             builds,
             // Before the builds stop, so that their steps on other nodes keep running.
             executor.remote,
         ]
+        let listed = configuredComponents.compactMap { $0 }
 
         // These work on the listed components, and have nothing to start or stop.
         let layers = CachedLayers(
@@ -317,12 +340,12 @@ package final class Node: Sendable {
             peers: peers, components: components, records: recordServer, doctor: doctor, seedTimeout: seedTimeout,
             jobs: jobs)
         imageBackend = NodeImages(
-            settings: settings, hasClusterKey: hasClusterKey, index: savedImages, savedBlobs: savedBlobs,
+            settings: settings, hasClusterKey: hasClusterKey, service: savedImages, savedBlobs: savedBlobs,
             pusher: imagePush, activities: executor.activities, cluster: cluster)
         (self.settings, self.logger, self.jobs, self.root, self.peers) = (settings, logger, jobs, root, peers)
         (self.builds, self.history, self.savedImages, self.dashboard) = (builds, history, savedImages, dashboard)
         (self.status, self.doctor, self.logins, revocations) = (status, doctor, logins, revoked)
-        (self.cache, self.activities) = (cache, activities)
+        (self.cache, self.activities, self.bucket) = (cache, activities, bucket)
         for component in components { await component.start() }
     }
 

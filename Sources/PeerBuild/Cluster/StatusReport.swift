@@ -1,3 +1,4 @@
+internal import Bucket
 internal import Foundation
 internal import GoFormats
 internal import Interfaces
@@ -52,7 +53,8 @@ extension Peerbuild_V1_StatusResponse {
                 .below("LABELS"), platforms, .hidden("KEYS"), .hidden("AGE"), .hidden("MEMORY FREE"), .below("ADDRESS"),
                 .hidden("CPU"),
             ], columns: columns)
-        for paragraph in (counters.moved.map { [$0] } ?? []) + gossip.warnings.map({ "warning: \($0)" }) {
+        let totals = [counters.moved, counters.bucket.isEmpty ? nil : BucketService.summary(of: counters.bucket)]
+        for paragraph in totals.compactMap(\.self) + gossip.warnings.map({ "warning: \($0)" }) {
             text += "\n\n" + TextTable.paragraph(paragraph, columns: columns)
         }
         if !scopes.isEmpty { text += "\n\n" + scopeTable(columns: columns) }
@@ -136,6 +138,7 @@ extension Peerbuild_V1_Counters {
             "layerBytesResumed": layerBytesResumed, "layerBytesLeftOut": layerBytesLeftOut,
             "layerBytesPrefetched": layerBytesPrefetched, "registryBytesPulled": registryBytesPulled,
             "bloomHits": bloomHits, "bloomHitsDenied": bloomHitsDenied, "links": JSONValue(nesting: links),
+            "bucket": JSONValue(nesting: bucket),
         ])
     }
 

@@ -12,7 +12,10 @@ extension ClusterMounts: NodeComponent {
         services.register(.mounts) { try await self.serve($0, from: $1) }
     }
 
-    package func drainReplicator() -> (any DrainReplicator)? { MountReplicator(self) }
+    package func drainReplicator() -> (any DrainReplicator)? {
+        // The next step on a peer must get the writes even if the bucket is away.
+        MountReplicator(self).unless(drainedTo: bucket) { [dialer] in dialer.peersInService.isEmpty }
+    }
 
     package func stop(leaving: Bool) async { dropJournals() }
 

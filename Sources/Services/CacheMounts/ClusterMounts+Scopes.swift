@@ -25,7 +25,8 @@ extension ClusterMounts {
     func findAncestors(of use: CacheMountUse) async -> [AncestorMount] {
         guard let parent = use.scope.parent, settings.isShared(use.id) else { return [] }
         let ancestors = await parent.readable.concurrentMap { [self] scope in
-            await findMount(use.key(in: scope), in: scope)
+            adoptStoredGeneration(of: use.key(in: scope), id: use.id, in: scope)
+            return await findMount(use.key(in: scope), in: scope)
         }
         guard let reset = ancestors.firstIndex(where: { $0.generation != MountGeneration() }) else { return ancestors }
         return Array(ancestors[...reset])

@@ -59,13 +59,16 @@ package final class ClusterMounts: CacheMountSynchronizer {
     let logger: Logger
     private let claims: ClaimClient
     let invalidations: Invalidations
+    /// Empty without a bucket.
+    let resets: ReplicatedMap<MountReset>
     private let table: Mutex<Table>
 
     package init(
         _ shelf: CacheMountStore, _ settings: MountSettings, fetcher: LayerFetcher, disk: GarbageCollector,
         isIdle: @escaping @Sendable () -> Bool, isDraining: @escaping @Sendable () -> Bool, claims: ClaimClient,
-        digests: CacheMapShell, invalidations: Invalidations, jobs: TaskRegistry, logger: Logger
-    ) {
+        digests: CacheMapShell, invalidations: Invalidations, maps: ReplicatedMaps, jobs: TaskRegistry, logger: Logger
+    ) throws {
+        resets = try maps.open(MountReset.self, named: "mount-resets")
         self.shelf = shelf
         self.settings = settings
         self.isIdle = isIdle
@@ -264,8 +267,10 @@ package final class ClusterMounts: CacheMountSynchronizer {
     private func findAndReset(_ use: CacheMountUse, hasPeers: Bool) async -> FoundHolders {
         let key = use.key
         let found = hasPeers ? await findHolders(of: key) : FoundHolders()
+        if settings.isShared(use.id) { adoptStoredGeneration(of: key, id: use.id, in: use.scope) }
         let known = found.statuses.reduce(generation(of: key)) { $0.latest($1.1?.generation ?? $0) }
         let settled = adopt(known, of: key, resetBy: use.resetBy)
+        if settled != known, settings.isShared(use.id) { await publishReset(of: key, to: settled) }
         guard hasPeers, settled != known else { return found }
         // Tell the arbiters and all holders at once, so that the reset survives the loss of this node.
         let skipped = await findHolders(of: key).skipped

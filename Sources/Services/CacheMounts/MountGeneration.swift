@@ -20,6 +20,9 @@ struct MountGeneration: Hashable, Sendable {
     /// Two nodes that reset a mount for the same build start the same one.
     var id: UInt64 { builds.last ?? 0 }
 
+    /// Whether the mount was reset after a Unix time in nanoseconds.
+    func began(after time: Int64) -> Bool { number > time / 1_000_000 }
+
     /// The later of two generations.
     func latest(_ other: MountGeneration) -> MountGeneration {
         (other.number, other.id) > (number, id) ? other : self

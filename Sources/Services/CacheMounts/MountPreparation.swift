@@ -5,6 +5,7 @@ internal import ClusterModel
 internal import Foundation
 internal import Interfaces
 internal import Logging
+internal import OCI
 internal import Solver
 internal import Tasks
 internal import Transfer
@@ -17,6 +18,9 @@ struct MountPreparation: Sendable {
         "go-build", "pkg/mod", "cache/apt", "lib/apt", "cache/apk", "cache/dnf", "cache/yum", "cache/pip", "cache/uv",
         ".npm", "pnpm", "yarn", ".m2", ".gradle", ".nuget", "cargo/registry", "cargo/git", "ccache",
     ]
+
+    /// The most snapshots from the bucket that one step waits for.
+    private static let storedMergesMax = 8
 
     let mounts: ClusterMounts
     let mount: TrackedMount
@@ -34,7 +38,10 @@ struct MountPreparation: Sendable {
         var update = MountSync(mount, of: mounts)
         (update.progress, update.warn) = (context.progress, { [self] in warn($0) })
         let isExchanged = mounts.isExchanged(use.id)
-        let unfinished = try await (isExchanged ? pull(found, with: update) : []) + inherit(with: update)
+        let isStored = mounts.bucket != nil && mounts.settings.isShared(use.id)
+        var unfinished = isExchanged ? try await pull(found, with: update) : []
+        if isStored { try await mergeStored(of: use.scope, generation: mount.state.generation, with: update) }
+        unfinished += try await inherit(with: update)
         let notice = "waiting for the cache mount \(use.id), which is being saved or merged for another step"
         try await WaitNotice.during(notice, context.progress) { isOver in
             try await mount.withExclusiveAccess {
@@ -42,7 +49,7 @@ struct MountPreparation: Sendable {
                 try await update.restoreIfNeeded()
                 if !mount.directory.exists {
                     try await create()
-                    if isExchanged || (!ancestors.isEmpty && use.hasInitialContent) {
+                    if isExchanged || ((isStored || !ancestors.isEmpty) && use.hasInitialContent) {
                         try? await mounts.saveLocked(mount, isInitial: true)
                     }
                 } else if isExchanged, !mount.state.isRecorded {
@@ -145,8 +152,60 @@ struct MountPreparation: Sendable {
                 }
                 if status.hasUnfinishedFiles { unfinished.append(.init(source: update.source, holder: node)) }
             }
+            try await mergeStored(of: ancestor.scope, generation: ancestor.generation, with: update)
         }
         return unfinished
+    }
+
+    /// Merges the bucket's snapshots, and reports the absent nodes whose writes the step depends on and does not get.
+    private func mergeStored(of scope: CacheScope, generation: MountGeneration, with update: MountSync) async throws {
+        guard let bucket = mounts.bucket else { return }
+        var (update, attempts) = (update, 0)
+        (update.keepsHistory, update.waits) = (true, false)
+        let source = update.source
+        var merges = mount.state.stored[source.key] ?? StoredMount.Merges()
+        let needed = context.cacheMountWriters(use.id, scope).filter {
+            !mounts.dialer.isLive($0) && !generation.began(after: $1) && merges.writers[$0] ?? 0 < $1
+        }
+        var all = mounts.stored(use.id, in: scope)
+        if !needed.allSatisfy({ write in all.contains { $0.has(write) } }) {
+            await bucket.catchUp()
+            all = mounts.stored(use.id, in: scope)
+        }
+        let stored = all.filter {
+            $0.key == source.key && $0.generation.id == source.generation && source.admits($0.vector)
+        }
+        merges.diverged.formIntersection(stored.map(\.item.version))
+        // Of conflicting snapshots, an empty directory gets the first.
+        for other in stored.sorted(by: {
+            (needed.count(where: $0.has), $0.vector.latest) > (needed.count(where: $1.has), $1.vector.latest)
+        }) {
+            if let snapshot = other.snapshot, !mount.state.vector.covers(other.vector), attempts < Self.storedMergesMax,
+                !merges.diverged.contains(other.item.version), bucket.isUsable, bucket.isComplete(other.item)
+            {
+                attempts += 1
+                do {
+                    if try await update.merge(snapshot, .bucket) { bucket.use(other.item) }
+                } catch is MountSync.Diverged {
+                    merges.diverged.insert(other.item.version)
+                } catch {
+                    try Task.checkCancellation()
+                    if error is CacheMountConflict { throw error }
+                    warn(
+                        "may lack files from the bucket: \(error is LayersUnavailable ? "the download failed" : "\(error)")"
+                    )
+                }
+            }
+            if mount.state.vector.covers(other.vector) { merges.add(other.item.writers) }
+        }
+        mount.change { $0.stored[source.key] = merges }
+        for write in needed where merges.writers[write.key] ?? 0 < write.value {
+            // The writer may have used the same id with other initial content, which is another mount.
+            let keys = all.filter { $0.has(write) }.map(\.key)
+            guard keys.isEmpty || keys.contains(source.key) else { continue }
+            context.lacksCacheMountWrites(.bucket)
+            context.lacksCacheMountWrites(write.key)
+        }
     }
 
     /// Rejects the step, so that it is scheduled on the node whose writes cannot be replicated here.

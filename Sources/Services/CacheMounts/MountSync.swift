@@ -39,7 +39,7 @@ struct MountSync: Sendable {
         let holder: PeerID
     }
 
-    /// An ancestor's writes conflict with those of the directory's scope, which keeps its own.
+    /// The writes of an ancestor or of the bucket conflict with those of the directory, which keeps its own.
     struct Diverged: Error {
         let path: [UInt8]
     }
@@ -60,6 +60,8 @@ struct MountSync: Sendable {
     var warn: @Sendable (String) -> Void = { _ in }
     /// For an ancestor's mount that wins a conflict: the scopes whose writes it replaces.
     var replacedScopes: [CacheScope] = []
+    /// Whether the directory keeps its own history in a conflict, as it does with the bucket.
+    var keepsHistory = false
     /// Whether a merge waits for running steps; otherwise it fails.
     var waits = true
     private let lockDeadline = ContinuousClock.now + MountSync.fileLockTimeout
@@ -181,7 +183,8 @@ struct MountSync: Sendable {
         try await withSnapshot(of: holder, beyond: mount.state.vector) { try await merge($0, holder) } ?? false
     }
 
-    private func merge(_ snapshot: TrackedMount.Snapshot, _ holder: PeerID) async throws -> Bool {
+    /// Merges one snapshot; returns false if the directory may not get it.
+    func merge(_ snapshot: TrackedMount.Snapshot, _ holder: PeerID) async throws -> Bool {
         guard source.admits(snapshot.vector) else { return false }
         // After the timeout, the files are those of a step that was killed.
         if snapshot.isLocked, ContinuousClock.now < lockDeadline { throw InUse.atHolder }
@@ -245,7 +248,7 @@ struct MountSync: Sendable {
 
     /// Returns only if the merge can continue despite a conflict, because no step writes to the directory.
     private func discardRunningSteps(conflictAt path: [UInt8]) async throws {
-        if isFromAncestor, replacedScopes.isEmpty { throw Diverged(path: path) }
+        if keepsHistory || isFromAncestor && replacedScopes.isEmpty { throw Diverged(path: path) }
         let conflict = CacheMountConflict(id: mount.state.id, path: path)
         if mount.state.writers > 0, await MountCommit(mounts: mounts, mount: mount).discard(conflict) { throw conflict }
     }

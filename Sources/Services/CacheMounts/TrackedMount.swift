@@ -113,6 +113,8 @@ final class TrackedMount: Sendable {
         /// Nil until the whole directory has been scanned without writers, and again after a merge.
         var journal: MountJournal?
         var sources = SourceHistory()
+        /// What the directory has of the bucket's snapshots, by the key of their mount.
+        var stored: [String: StoredMount.Merges] = [:]
         var failure: (cause: Failure, retry: ContinuousClock.Instant)?
         /// Whether the directory is being removed; its path may already belong to another one.
         var isRemoved = false

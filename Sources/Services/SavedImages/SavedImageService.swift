@@ -9,6 +9,7 @@ package import Interfaces
 package import Logging
 package import OCI
 internal import SwiftProtobuf
+internal import Synchronization
 internal import Tasks
 
 /// A node's access to the saved images of its cluster.
@@ -38,6 +39,10 @@ package final class SavedImageService: NodeComponent {
     let store: SavedImageStore
     private let holders: SavedImageHolders
     private let invalidations: Invalidations
+    private let bucket: (any CacheBucket)?
+    private let blobs: ContentStore
+    /// The checksums of the revocations and of the index when no image was left to remove.
+    private let checked = Mutex<[UInt64]>([])
     private let selfID: PeerID
     private let logger: Logger
 
@@ -48,7 +53,7 @@ package final class SavedImageService: NodeComponent {
         invalidations: Invalidations, logger: Logger
     ) throws {
         (self.settings, self.scopes, self.logger) = (settings, scopes, logger)
-        self.invalidations = invalidations
+        (self.invalidations, bucket, blobs) = (invalidations, fetcher.bucket, stores.blobs)
         selfID = cluster.selfID
         quota = settings.quota(forCacheOf: disk.capacity)
         store = try SavedImageStore(maps: maps, root: stores.root, selfID: selfID, blobs: stores.blobs, logger: logger)
@@ -72,21 +77,36 @@ package final class SavedImageService: NodeComponent {
             // Copies can take minutes, which must not delay the index.
             group.addTask { while (try? await Task.sleep(for: interval)) != nil { await self.holders.repair() } }
             await store.finishImport()
-            var checked: [UInt64] = []
+
             // The first round includes what has expired while the node was stopped.
             var expiredUntil: Int64 = 0
             while (try? await Task.sleep(for: interval)) != nil {
                 expiredUntil = expire(since: expiredUntil)
-                do {
-                    let tables = [invalidations.revocationChecksum, store.index.checksum]
-                    if tables != checked { try await removeRevoked() }
-                    checked = tables
-                } catch {
-                    logger.debug("cannot remove revoked images", metadata: ["error": "\(error)"])
-                }
+                await checkRevocations()
             }
         }
     }
+
+    private func checkRevocations() async {
+        let tables = [invalidations.revocationChecksum, store.index.checksum]
+        guard tables != checked.withLock(\.self) else { return }
+        do {
+            try await removeRevoked()
+            checked.withLock { $0 = tables }
+        } catch {
+            logger.debug("cannot remove revoked images", metadata: ["error": "\(error)"])
+        }
+    }
+
+    /// Gets the saves of other clusters, which may have missed a revocation.
+    private func catchUpWithBucket() async {
+        guard let bucket else { return }
+        await bucket.catchUp()
+        await checkRevocations()
+    }
+
+    /// Whether the cache bucket has all blobs of an image.
+    package func isInBucket(_ image: SavedImage) -> Bool { bucket?.has(image) == true }
 
     /// Records and deletes the images that have expired since a Unix time, and returns the time for the next call.
     private func expire(since earlier: Int64) -> Int64 {
@@ -136,7 +156,9 @@ package final class SavedImageService: NodeComponent {
         return entries.foldingBlobs(of: images.filter { $0.holders.contains(selfID) }, scopes)
     }
 
-    package func drainReplicator() -> (any DrainReplicator)? { ImageHandover(self) }
+    package func drainReplicator() -> (any DrainReplicator)? {
+        ImageHandover(self).unless(drainedTo: bucket) { [holders] in holders.view.inService.isEmpty }
+    }
 
     /// Copies the images that no other node in service holds, for a drain; returns the last failure.
     package func handOver() async -> String? { await holders.handOver() }
@@ -152,7 +174,9 @@ package final class SavedImageService: NodeComponent {
 
     package var usage: Usage {
         let (table, live, now) = (store.table, holders.view.live, UnixTime.seconds)
-        let copies = table.images(below: .root, at: now).map { $0.holders.count(where: live.contains) }
+        let copies = table.images(below: .root, at: now).map {
+            isInBucket($0) ? SavedImageTable.copies : $0.holders.count(where: live.contains)
+        }
         return Usage(
             images: copies.count, underReplicated: copies.count { $0 < min(SavedImageTable.copies, live.count) },
             unavailable: copies.count { $0 == 0 }, bytes: table.bytes(at: now), quota: quota)
@@ -170,6 +194,43 @@ private actor ImageHandover: DrainReplicator {
     var remainder: DrainRemainder { DrainRemainder(images.imagesToHandOver, "saved image", lastError: lastError) }
 }
 
+/// The bucket has the index like every replicated map, and the blobs for as long as an entry names them.
+extension SavedImageService: BucketSource {
+    package var bucketKind: BucketItem.Kind { .image }
+
+    package func addOffers(to round: inout UploadRound) {
+        let now = UnixTime.seconds
+        for entry in store.table.entries where entry.isLive(at: now) && entry.image.holders.contains(selfID) {
+            let image = entry.image
+            guard !round.bucket.has(image), image.blobs.allSatisfy({ blobs.contains($0.digest) }) else { continue }
+            var item = BucketItem(
+                .init(.image, image.root.digest), access: .init(image.scope, .secret),
+                value: Array(image.repository.utf8), at: now)
+            item.contents = image.blobs.map { .init(.blob, $0.digest) }
+            // Unlike a result, it is not rebuilt on demand.
+            round.offers.append(.init([item], cost: .infinity))
+        }
+    }
+
+    package func obsolete(among items: [BucketItem]) -> [BucketItem] {
+        let isLive = items.contains { item in
+            store.table.images(
+                in: String(decoding: item.value, as: UTF8.self), for: item.access.scope, scopes, at: UnixTime.seconds
+            )
+            .contains { $0.root.digest == item.key.name }
+        }
+        return isLive ? [] : items
+    }
+}
+
+extension CacheBucket {
+    func has(_ image: SavedImage) -> Bool {
+        items(.init(.image, image.root.digest)).contains {
+            $0.access.scope == image.scope && $0.value.elementsEqual(image.repository.utf8) && isComplete($0)
+        }
+    }
+}
+
 extension SavedImageService: SavedImageIndex {
     package func image(in repository: String, tagged tag: String, for reader: CacheScope) async throws -> SavedImage? {
         try await images(in: repository, for: reader, within: SavedImageStore.quorumTimeout).first { $0.tag == tag }
@@ -182,7 +243,9 @@ extension SavedImageService: SavedImageIndex {
             store.table.images(in: repository, for: reader, scopes, at: UnixTime.seconds)
                 .filter { $0.blobs.contains { $0.digest == digest } }
         }
+        if bucket != nil { await checkRevocations() }
         if known().isEmpty {
+            await catchUpWithBucket()
             try await store.catchUp(within: SavedImageStore.quorumTimeout)
         } else {
             // The content of a digest cannot be stale, but the image may have been removed.
@@ -195,6 +258,7 @@ extension SavedImageService: SavedImageIndex {
         in repository: String, for reader: CacheScope, within limit: Duration
     ) async throws -> [SavedImage] {
         try await store.catchUp(within: limit)
+        await catchUpWithBucket()
         return store.table.images(in: repository, for: reader, scopes, at: UnixTime.seconds)
     }
 
@@ -203,7 +267,8 @@ extension SavedImageService: SavedImageIndex {
     }
 
     package func images(below scope: CacheScope) async -> [SavedImage] {
-        await store.currentTable(within: Self.listTimeout).images(below: scope, at: UnixTime.seconds)
+        await catchUpWithBucket()
+        return await store.currentTable(within: Self.listTimeout).images(below: scope, at: UnixTime.seconds)
     }
 
     package func remove(_ images: [SavedImage]) async throws {
@@ -211,6 +276,9 @@ extension SavedImageService: SavedImageIndex {
             try await store.index.publish(store.table.tombstones(for: images, at: UnixTime.seconds))
         } catch let error as QuorumError {
             throw BuildError("other nodes may still serve the removed images, because \(error)")
+        }
+        if !images.isEmpty, let problem = await bucket?.storeRemovals() {
+            throw BuildError("the images are removed, but may come back if all nodes are lost now: \(problem)")
         }
     }
 }
@@ -220,6 +288,7 @@ extension SavedImageService: SavedImageWriter {
         var images = try images.map(prepared)
         // The new entry must supersede the tag's latest one, also if this node's clock is behind.
         try await store.catchUp(within: ReplicatedMaps.quorumTimeout)
+        await catchUpWithBucket()
         _ = try evictions(toSave: images, in: store.table)
         var warnings: [String] = []
         for index in images.indices {

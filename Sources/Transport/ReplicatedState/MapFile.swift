@@ -31,7 +31,7 @@ package enum MapFile {
         return header.bytes + encoded(records)
     }
 
-    static func fingerprint(of entry: [UInt8]) -> UInt64 {
+    package static func fingerprint(of entry: [UInt8]) -> UInt64 {
         Digest.of(entry).bytes.prefix(8).reduce(0) { $0 << 8 | UInt64($1) }
     }
 

@@ -19,7 +19,8 @@ package struct NodeIdentity: Sendable {
         try NodeIdentity(seed: try .random(count: seedBytes))
     }
 
-    private init(seed: SecretBytes) throws {
+    /// Derives the key pair from a secret of 32 bytes.
+    package init(seed: SecretBytes) throws {
         var publicKey = [UInt8](repeating: 0, count: Self.publicKeyBytes)
         secretKey = try SecretBytes(count: 64) { target in
             _ = seed.withBytes { crypto_sign_seed_keypair(&publicKey, target, $0) }

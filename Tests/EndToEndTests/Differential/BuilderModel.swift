@@ -54,13 +54,17 @@ struct BuilderModel {
         if history.rounds[round].prune != nil {
             (local.actions, local.definitions, superseded, outputs) = ([], [], [], [:])
         }
+        // Unlike a prune, a loss brings back no result that was replaced.
+        if history.hasBucketLoss(in: round) { (local.actions, local.definitions, outputs) = ([], [], [:]) }
         // A new layer may differ from the old one in its timestamps, so steps on top of it may execute again.
         let uncached = Set(builds.flatMap(history.uncachedInstructions))
         forget(resultsOnTopOf: uncached)
         exported = exported.mapValues { distrusting($0, after: uncached) }
         var evaluations: [Int: [BuildEvaluation]] = [:]
         for build in builds { evaluations[build.id] = try checkOutcome(of: build) }
-        for execution in executions where execution.end != nil { try checkIsNeeded(execution, uncached: uncached) }
+        for execution in executions where execution.end != nil && !history.hasBucketFault(in: round) {
+            try checkIsNeeded(execution, uncached: uncached)
+        }
         record(evaluations)
     }
 

@@ -19,34 +19,55 @@ struct BuilderUnderTest: Sendable {
     private let registry: DockerRegistry
     private let base: BaseImage
     private let baseDigest: String
-    /// By node; the same address for all if the builder is a buildkitd.
-    private let addresses: [APIAddress]
+    private let daemons: Daemons
+
+    private enum Daemons {
+        case buildkitd(address: String)
+        case cluster(TestCluster)
+        case bucket(BucketClusters)
+    }
+
     /// Empty if the builder is a buildkitd.
-    private let nodes: [TestNode]
+    private var nodes: [TestNode] {
+        switch daemons {
+        case .buildkitd: []
+        case .cluster(let cluster): cluster.nodes
+        case .bucket(let clusters): clusters.active.nodes
+        }
+    }
+
+    /// By node; the same address for all if the builder is a buildkitd.
+    private var addresses: [APIAddress] {
+        get throws {
+            guard case .buildkitd(let address) = daemons else { return try nodes.map { try APIAddress($0.address) } }
+            return Array(repeating: try APIAddress(address), count: History.nodeCount)
+        }
+    }
 
     private var isCluster: Bool { !nodes.isEmpty }
 
     /// Starts a cluster, or the given buildkitd.
     ///
     /// Steps use the host's network to reach the `StepServer`.
-    static func start(buildkitd: String?, in workspace: Workspace, registry: DockerRegistry) async throws -> Self {
+    static func start(
+        buildkitd: String?, bucket: TestBucket? = nil, in workspace: Workspace, registry: DockerRegistry
+    ) async throws -> Self {
         let base = try await BaseImage.make(in: workspace, applets: applets)
         guard let buildkitd else {
             let sharing = "[scope.\"\(ReadHistory.team)\"]\nshare-saved-images = true\n"
             let config = ["--config", try workspace.write(sharing, to: "peerbuild.toml")]
-            let cluster = try await TestCluster.start(
-                (0..<History.nodeCount).map { "n\($0)" }, in: workspace,
-                more: ["--network-mode", "host", "--http", "off"] + config)
-            return try Self(workspace, registry, base, cluster.nodes.map(\.address), nodes: cluster.nodes)
+            let flags = ["--network-mode", "host", "--http", "off"] + config
+            if let bucket {
+                return try await Self(workspace, registry, base, .bucket(BucketClusters(bucket, flags: flags)))
+            }
+            return try await Self(
+                workspace, registry, base, .cluster(.start(History.nodeNames, in: workspace, more: flags)))
         }
-        let address = try await workspace.startBuildkitd(buildkitd)
-        let addresses = Array(repeating: address, count: History.nodeCount)
-        return try Self(workspace, registry, base, addresses, nodes: [])
+        return try await Self(workspace, registry, base, .buildkitd(address: workspace.startBuildkitd(buildkitd)))
     }
 
     private init(
-        _ workspace: Workspace, _ registry: DockerRegistry, _ base: BaseImage, _ addresses: [String],
-        nodes: [TestNode]
+        _ workspace: Workspace, _ registry: DockerRegistry, _ base: BaseImage, _ daemons: Daemons
     ) throws {
         struct Index: Decodable {
             struct Manifest: Decodable { var digest: String }
@@ -54,8 +75,7 @@ struct BuilderUnderTest: Sendable {
         }
         let index = try workspace.text(of: base.directory + "/index.json")
         baseDigest = try JSONDecoder().decode(Index.self, from: Data(index.utf8)).manifests[0].digest
-        self.addresses = try addresses.map { try APIAddress($0) }
-        (self.workspace, self.registry, self.base, self.nodes) = (workspace, registry, base, nodes)
+        (self.workspace, self.registry, self.base, self.daemons) = (workspace, registry, base, daemons)
     }
 
     /// Runs a history under a new name, so that it shares only the base image with earlier ones.
@@ -66,19 +86,27 @@ struct BuilderUnderTest: Sendable {
         var trace = Trace()
         do {
             for (index, round) in history.rounds.enumerated() {
-                if let prune = round.prune { try await self.prune(prune) }
-                server.begin(round: index)
-                async let thawed: Void = freeze(round.freeze)
-                try await withThrowingTaskGroup(of: (Int, Trace.Outcome, [Int: Int]).self) { group in
-                    for build in round.hostileBuilds + round.builds {
-                        group.addTask { try await run(build, of: history, server) }
+                func runBuilds() async throws {
+                    if let prune = round.prune { try await self.prune(prune) }
+                    server.begin(round: index)
+                    async let thawed: Void = freeze(round.freeze)
+                    try await withThrowingTaskGroup(of: (Int, Trace.Outcome, [Int: Int]).self) { group in
+                        for build in round.hostileBuilds + round.builds {
+                            group.addTask { try await run(build, of: history, server) }
+                        }
+                        for try await (id, outcome, nodes) in group {
+                            (trace.outcomes[id], trace.nodes[id]) = (outcome, nodes)
+                        }
                     }
-                    for try await (id, outcome, nodes) in group {
-                        (trace.outcomes[id], trace.nodes[id]) = (outcome, nodes)
-                    }
+                    try await thawed
                 }
-                try await thawed
+                if case .bucket(let clusters) = daemons {
+                    try await clusters.run(round.bucketEvent, runBuilds)
+                } else {
+                    try await runBuilds()
+                }
             }
+            if case .bucket(let clusters) = daemons { try await clusters.finish(history) }
         } catch {
             try await server.stop()
             throw error
@@ -97,6 +125,7 @@ struct BuilderUnderTest: Sendable {
     private func prune(_ prune: History.Round.Prune) async throws {
         var request = Moby_Buildkit_V1_PruneRequest()
         request.all = true
+        let addresses = try addresses
         var targets = Set(addresses)
         if case .node(let node) = prune {
             targets = [addresses[node]]

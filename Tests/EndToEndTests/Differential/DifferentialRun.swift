@@ -12,7 +12,7 @@ final class DifferentialRun: Sendable {
         /// Nil runs as many histories as start within `duration`.
         var histories: Int?
         var duration = Duration.seconds(50)
-        var features = Set(HistoryGenerator.Feature.allCases)
+        var features = HistoryGenerator.Feature.standard
         /// Builders that run histories side by side.
         var jobs = 1
         var buildkitd: String?
@@ -24,7 +24,9 @@ final class DifferentialRun: Sendable {
         init(environment: [String: String]) throws {
             let settings = TestSettings(environment: environment, scenario: "differential")
             func parseFeatures(_ text: String) -> Set<HistoryGenerator.Feature>? {
-                let features = text.split(separator: ",").map { HistoryGenerator.Feature(rawValue: String($0)) }
+                let features = text.split(separator: ",").flatMap { name -> [HistoryGenerator.Feature?] in
+                    name == "standard" ? Array(HistoryGenerator.Feature.standard) : [.init(rawValue: String(name))]
+                }
                 return features.contains(nil) ? nil : Set(features.compactMap(\.self))
             }
             firstSeed = try settings.value("SEED") { UInt64($0) } ?? firstSeed
@@ -32,7 +34,7 @@ final class DifferentialRun: Sendable {
             features = try settings.value("FEATURES", parseFeatures) ?? features
             jobs = try settings.count("JOBS") ?? jobs
             buildkitd = try settings.executable("BUILDKITD")
-            if buildkitd != nil { features.subtract([.scopes, .reads, .freezes]) }
+            if buildkitd != nil { features.subtract([.scopes, .reads, .freezes, .bucket]) }
             violationsMax = try settings.count("VIOLATIONS") ?? violationsMax
             shrinkTimeout = try settings.value("SHRINK") { Int($0).map { .seconds($0) } } ?? shrinkTimeout
         }
@@ -43,6 +45,7 @@ final class DifferentialRun: Sendable {
         var builds = 0
         var executions = 0
         var freezes = 0
+        var bucketEvents: [String: Int] = [:]
         /// Steps for which the history chose a node and the progress showed one, and those where the two agree.
         var placements = 0
         var placementsFollowed = 0
@@ -61,6 +64,7 @@ final class DifferentialRun: Sendable {
             let kinds = violations.map { " \($0.key.rawValue)=\($0.value)" }.sorted().joined()
             var parts = ["\(histories) histories", "\(builds) builds", "\(executions) executions"]
             if freezes > 0 { parts.append("\(freezes) frozen nodes") }
+            parts += bucketEvents.sorted { $0.key < $1.key }.map { "\($1) \($0)" }
             if placements > 0 { parts.append("\(placementsFollowed) of \(placements) steps on the chosen node") }
             if denied + reused > 0 { parts.append("\(denied) reads denied and \(reused) allowed") }
             if tolerated > 0 { parts.append("\(tolerated) histories with buildkitd's missing invalidation") }
@@ -90,9 +94,7 @@ final class DifferentialRun: Sendable {
         try await withThrowingTaskGroup(of: Void.self) { group in
             for _ in 0..<options.jobs {
                 group.addTask { [self] in
-                    try await withWorkspace { workspace in
-                        let builder = try await BuilderUnderTest.start(
-                            buildkitd: options.buildkitd, in: workspace, registry: registry)
+                    try await withBuilder(registry) { builder in
                         while let seed = nextSeed() {
                             if options.features != [.reads] { try await check(seed, on: builder) }
                             if options.features.contains(.reads) { try await checkReads(seed, on: builder, sources) }
@@ -106,6 +108,17 @@ final class DifferentialRun: Sendable {
                 }
             }
             for try await _ in group {}
+        }
+    }
+
+    private func withBuilder(_ registry: DockerRegistry, _ body: (BuilderUnderTest) async throws -> Void) async throws {
+        guard options.features.contains(.bucket) else {
+            return try await withWorkspace {
+                try await body(.start(buildkitd: options.buildkitd, in: $0, registry: registry))
+            }
+        }
+        try await TestBucket.with {
+            try await body(.start(buildkitd: nil, bucket: $0, in: $0.workspace, registry: registry))
         }
     }
 
@@ -135,6 +148,9 @@ final class DifferentialRun: Sendable {
             state.summary.builds += history.builds.count + history.hostileBuilds.count
             state.summary.executions += trace.executions.count + trace.hostileExecutions.count
             state.summary.freezes += history.rounds.count { $0.freeze != nil }
+            for event in history.rounds.compactMap(\.bucketEvent) {
+                state.summary.bucketEvents[String("\(event)".prefix { $0 != "(" }), default: 0] += 1
+            }
             state.summary.placements += followed.count
             state.summary.placementsFollowed += followed.count { $0 }
             if let violation { state.summary.violations[violation.requirement, default: 0] += 1 }

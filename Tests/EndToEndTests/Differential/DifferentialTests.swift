@@ -11,6 +11,19 @@ internal import Testing
         if: ProcessInfo.processInfo.environment["PEERBUILD_E2E"] == "1",
         "end-to-end tests start real nodes as root; set PEERBUILD_E2E=1 to run them"))
 struct DifferentialTests {
+    /// `scripts/soak differential` selects the bucket with its features.
+    @Test(
+        .enabled(
+            if: TestBucket.Server.minio.executable != nil
+                && ProcessInfo.processInfo.environment["PEERBUILD_DIFFERENTIAL_HISTORIES"] == nil))
+    func `histories with total losses, faults of the bucket and a second cluster match one builder`() async throws {
+        var options = try DifferentialRun.Options(environment: [:])
+        options.features = options.features.subtracting([.reads]).union([.bucket])
+        let summary = try await DifferentialRun(options).run()
+        for report in summary.reports { Issue.record("\(report)") }
+        DifferentialRun.log("\(summary)")
+    }
+
     @Test func `random histories of builds have the results and execution counts of one builder`() async throws {
         let options = try DifferentialRun.Options(environment: ProcessInfo.processInfo.environment)
         let summary = try await DifferentialRun(options).run()

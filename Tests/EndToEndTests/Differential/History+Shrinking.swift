@@ -41,6 +41,7 @@ extension History {
         }
         for round in rounds.indices {
             changes.append { $0.rounds[round].prune = nil }
+            changes.append { $0.rounds[round].bucketEvent = nil }
             changes.append { $0.rounds[round].freeze = nil }
             changes.append { $0.rounds[round].failing = [] }
             for build in rounds[round].builds.indices {

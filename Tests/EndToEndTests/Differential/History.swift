@@ -75,6 +75,23 @@ struct History: Hashable, Sendable {
             var duration: Duration
         }
 
+        /// What happens to a cluster with a bucket before the builds.
+        enum BucketEvent: Hashable, Sendable {
+            /// All nodes are drained, and replaced with empty ones.
+            case scaleToZero
+            /// The same without a drain.
+            case totalLoss
+            /// The builds move to a second cluster on the same bucket, or back.
+            case otherCluster
+            /// The server is down during the round.
+            case outage
+            /// Random objects are deleted while the cluster has no nodes.
+            case deletion(seed: UInt64)
+
+            /// Whether a result that was found may turn out to be lost.
+            var isFault: Bool { ![.scaleToZero, .totalLoss, .otherCluster].contains(self) }
+        }
+
         /// Done before the builds.
         var prune: Prune?
         /// Submitted concurrently.
@@ -86,6 +103,7 @@ struct History: Hashable, Sendable {
         /// Their steps produce other files than the team's steps would, and some fail.
         var hostileBuilds: [Build] = []
         var freeze: Freeze?
+        var bucketEvent: BucketEvent?
     }
 
     struct Build: Hashable, Sendable {
@@ -115,12 +133,23 @@ struct History: Hashable, Sendable {
     }
 
     static let nodeCount = 3
+    static let nodeNames = (0..<nodeCount).map { "n\($0)" }
 
     /// The first id of hostile builds and of their executions.
     static let hostileIDMin = 10_000
 
     /// The team's builds, which all have one scope.
     var builds: [Build] { rounds.flatMap(\.builds) }
+    /// Whether steps may run again in a round because of a fault of the bucket, which a later build may be the first to meet.
+    func hasBucketFault(in round: Int) -> Bool { rounds[...round].contains { $0.bucketEvent?.isFault == true } }
+
+    /// Whether results or writes to mounts may be missing from a round on, because the bucket never got them.
+    func hasBucketLoss(in round: Int) -> Bool {
+        hasBucketFault(in: round)
+            || rounds[round].bucketEvent != nil
+                && rounds[...round].contains { $0.bucketEvent == .totalLoss || $0.prune != nil }
+    }
+
     var teamScope: String { builds.first?.scope ?? "" }
     var hostileBuilds: [Build] { rounds.flatMap(\.hostileBuilds) }
 
@@ -177,6 +206,7 @@ extension History: CustomStringConvertible {
             var header = "round \(index):"
             if case .node(let node) = round.prune { header += " after a prune of n\(node)" }
             if round.prune == .everything { header += " after a prune of all nodes" }
+            if let event = round.bucketEvent { header += " with \(event)" }
             if !round.failing.isEmpty { header += " with failing " + Self.list("i", round.failing) }
             if let freeze = round.freeze {
                 header += " with n\(freeze.node) frozen after \(freeze.delay) for \(freeze.duration)"

@@ -12,6 +12,10 @@ struct HistoryGenerator: SeededGenerator {
         case concurrency, failures, prune, scopes, freezes
         /// Adds a `ReadHistory` to each seed.
         case reads
+        /// Gives the cluster a cache bucket; it would hide faults of peers, so it is not among `standard`.
+        case bucket
+
+        static let standard = Set(allCases).subtracting([.bucket])
     }
 
     var random: SplitMix64
@@ -23,12 +27,14 @@ struct HistoryGenerator: SeededGenerator {
     private var sharingModes: [History.MountUse.Sharing] = []
 
     /// The same seed and features always give the same history.
-    static func history(seed: UInt64, features: Set<Feature> = Set(Feature.allCases)) -> History {
+    static func history(seed: UInt64, features: Set<Feature> = Feature.standard) -> History {
         var generator = HistoryGenerator(random: SplitMix64(seed: seed))
-        let hasFreezes = features.contains(.freezes)
-        let features = features.subtracting([.reads, .freezes])
+        let (hasFreezes, hasBucket) = (features.contains(.freezes), features.contains(.bucket))
+        let features = features.subtracting([.reads, .freezes, .bucket])
         for feature in Feature.allCases
-        where ![.scopes, .reads, .freezes].contains(feature) && generator.chance(55) && features.contains(feature) {
+        where ![.scopes, .reads, .freezes, .bucket].contains(feature) && generator.chance(55)
+            && features.contains(feature)
+        {
             generator.features.insert(feature)
         }
         if generator.features.isEmpty { generator.features = features }
@@ -37,6 +43,7 @@ struct HistoryGenerator: SeededGenerator {
         // Last, so that a seed gives the same builds of the team with and without scopes.
         if features.contains(.scopes), features.count == 1 || generator.chance(55) { generator.addScopes() }
         if hasFreezes, features.isEmpty || generator.chance(55) { generator.addFreezes() }
+        if hasBucket { generator.addBucketEvents() }
         return generator.history
     }
 
@@ -55,6 +62,16 @@ struct HistoryGenerator: SeededGenerator {
                 node: anyNode(), delay: .milliseconds(chance(50) ? 0 : number(0...500)),
                 duration: .milliseconds(number(1_000...3_000)))
             history.rounds[round].freeze = freeze
+        }
+    }
+
+    private mutating func addBucketEvents() {
+        for round in history.rounds.indices.dropFirst() where chance(45) {
+            let events: [History.Round.BucketEvent] = [
+                .scaleToZero, .totalLoss, .otherCluster, .otherCluster, .outage, .deletion(seed: random.next()),
+            ]
+            let event = pick(events)
+            history.rounds[round].bucketEvent = event
         }
     }
 

@@ -41,6 +41,9 @@ struct MountModel {
         var mount = mounts[sharing] ?? Mount()
         defer { mounts[sharing] = mount }
         if history.rounds[round].prune != nil || isCleared { (mount.durable, mount.keptSince) = ([], round) }
+        // After a loss, a step still finds the writes of the cached steps that it depends on.
+        if history.hasBucketLoss(in: round) { mount.durable = [] }
+        if history.hasBucketFault(in: round) { mount.keptSince = round }
         if sharing == .private, builds.count > 1 || !failures.isEmpty || !areOrdered(users) { mount.hasForked = true }
         if isCleared, builds.count > 1 || !failures.isEmpty {
             // The mount is cleared at an unknown moment of this round, if at all.

@@ -33,6 +33,16 @@ struct ClusterStatus: Decodable, Sendable {
         var layerBytesLeftOut: Int
         var layerBytesPrefetched: Int
         var registryBytesPulled: Int
+        var bucket: Bucket?
+    }
+
+    struct Bucket: Decodable, Sendable {
+        var bytes: Int?
+        var bytesDownloaded: Int?
+        var bytesUploaded: Int?
+        var backlog: Int?
+        var collections: Int?
+        var requests: [String: Int]?
     }
 
     /// A link to a peer.

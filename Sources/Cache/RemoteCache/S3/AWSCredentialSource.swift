@@ -28,11 +28,7 @@ enum AWSCredentialSource: Sendable, Hashable {
             return
         }
         let name = environment["AWS_PROFILE"] ?? "default"
-        let directory = (environment["HOME"] ?? NSHomeDirectory()) + "/.aws/"
-        let config = read(environment["AWS_CONFIG_FILE"] ?? directory + "config") ?? ""
-        let credentials = read(environment["AWS_SHARED_CREDENTIALS_FILE"] ?? directory + "credentials") ?? ""
-        let profile = Self.section(["profile " + name] + (name == "default" ? [name] : []), in: config)
-            .merging(Self.section([name], in: credentials)) { $1 }
+        let profile = Self.profile(in: environment, read: read)
         let isWebIdentity = profile["web_identity_token_file"] != nil && profile["aws_access_key_id"] == nil
         if !isWebIdentity, let key = Self.unsupportedKeys.first(where: { profile[$0] != nil }) {
             throw AWSCredentialError("the profile \(name) uses \(key), which is not supported")
@@ -51,6 +47,16 @@ enum AWSCredentialSource: Sendable, Hashable {
         } else {
             throw AWSCredentialError("none are configured")
         }
+    }
+
+    /// Returns the settings of the selected profile.
+    static func profile(in environment: [String: String], read: (String) -> String?) -> [String: String] {
+        let name = environment["AWS_PROFILE"] ?? "default"
+        let directory = (environment["HOME"] ?? NSHomeDirectory()) + "/.aws/"
+        let config = read(environment["AWS_CONFIG_FILE"] ?? directory + "config") ?? ""
+        let credentials = read(environment["AWS_SHARED_CREDENTIALS_FILE"] ?? directory + "credentials") ?? ""
+        return section(["profile " + name] + (name == "default" ? [name] : []), in: config)
+            .merging(section([name], in: credentials)) { $1 }
     }
 
     /// The settings of the sections with one of `names` in an INI file.
@@ -73,12 +79,12 @@ enum AWSCredentialSource: Sendable, Hashable {
 }
 
 /// The reason why a node has no AWS credentials.
-struct AWSCredentialError: Error, Hashable, CustomStringConvertible {
-    let cause: String
+package struct AWSCredentialError: Error, Hashable, CustomStringConvertible {
+    package let cause: String
 
     init(_ cause: String) { self.cause = cause }
 
-    var description: String {
+    package var description: String {
         "no credentials for the s3 cache: the request has none, and the node has none (\(cause)); "
             + "add access_key_id and secret_access_key, or give the nodes AWS credentials"
     }

@@ -43,7 +43,7 @@ actor AWSCredentials {
         return lease.keys
     }
 
-    private static func read(_ path: String) -> String? { try? String(contentsOfFile: path, encoding: .utf8) }
+    static func read(_ path: String) -> String? { try? String(contentsOfFile: path, encoding: .utf8) }
 
     /// Read for each renewal, because the kubelet rotates the file.
     private static func token(in path: String) throws -> String {

@@ -1,13 +1,22 @@
 internal import Foundation
 internal import GoFormats
-internal import HTTP
-internal import OCI
+package import HTTP
+package import OCI
 internal import Tasks
 
 /// Reads and writes the objects of one bucket (Amazon S3 API Reference).
 ///
 /// It uses no checksum headers, chunked encoding or conditions, on which compatible servers disagree.
-struct S3Client: Sendable {
+package struct S3Client: Sendable {
+    /// An object in a listing.
+    package struct Object: Hashable, Sendable {
+        /// The key without the prefix of the listing.
+        package let name: String
+        package let bytes: Int64
+        /// The Unix time of its upload in seconds, by the server's clock.
+        package let modified: Int64
+    }
+
     /// S3's limit for one upload.
     private static let partsMax: Int64 = 10_000
     /// The time for which a failed upload waits until its parts are deleted.
@@ -20,11 +29,13 @@ struct S3Client: Sendable {
     var partBytes: Int64 = 64 << 20
     /// S3's limit for a copy in one request.
     var copyBytesMax: Int64 = 5 << 30
+    /// Called with the method of each request, including retries.
+    package var willSend: @Sendable (String) -> Void = { _ in }
     private let options: S3Options
     private let credentials: AWSCredentials
 
     /// `environment` locates the node's own credentials.
-    init(_ options: S3Options, limits: HTTPLimits, environment: [String: String]) {
+    package init(_ options: S3Options, limits: HTTPLimits, environment: [String: String]) {
         self.options = options
         credentials = AWSCredentials(given: options.keys, environment: environment, limits: limits)
         requests = BackendClient(
@@ -39,8 +50,72 @@ struct S3Client: Sendable {
         }
     }
 
+    /// Returns a range of an object, which must not be empty; nil if the object is missing or ends earlier.
+    package func read(_ key: String, range: Range<Int64>) async throws -> [UInt8]? {
+        let response = try await send(
+            "GET", key, headers: ["range": "bytes=\(range.lowerBound)-\(range.upperBound - 1)"])
+        guard response.status != 404, response.status != 416 else { return nil }
+        guard var skip = response.bytes(before: range.lowerBound) else { throw await requests.responseError(response) }
+        var bytes: [UInt8] = []
+        bytes.reserveCapacity(range.count)
+        while bytes.count < range.count {
+            guard let piece = try await response.body.next() else { return nil }
+            let dropped = Int(min(skip, Int64(piece.count)))
+            skip -= Int64(dropped)
+            bytes += piece.dropFirst(dropped).prefix(range.count - bytes.count)
+        }
+        await response.discard()
+        return bytes
+    }
+
+    /// Lists the objects whose keys start with `prefix`, sorted by name; throws if there are more than `countMax`.
+    package func list(_ prefix: String, countMax: Int) async throws -> [Object] {
+        var (objects, token) = ([Object](), String?.none)
+        for _ in 0...countMax / 100 where objects.count <= countMax {
+            let next = token.map { "continuation-token=\(PercentEncoding.encode($0))&" } ?? ""
+            let response = try await send(
+                "GET", "", query: next + "list-type=2&prefix=" + PercentEncoding.encode(prefix))
+            guard let page = Self.listing(try await requests.document(response, bytesMax: 4 << 20), below: prefix)
+            else {
+                throw RemoteCacheError.malformed("the response is no listing of a bucket", backend: requests.backend)
+            }
+            objects += page.objects
+            token = page.token
+            if token == nil { return objects.sorted { $0.name < $1.name } }
+        }
+        throw RemoteCacheError.malformed("\(prefix) has more than \(countMax) objects", backend: requests.backend)
+    }
+
+    /// Parses one page of `ListObjectsV2`, with the token of the next one; nil if it is incomplete or invalid.
+    package static func listing(_ xml: [UInt8], below prefix: String) -> (objects: [Object], token: String?)? {
+        var (objects, fields) = ([Object](), [String: String]())
+        for element in xml.split(separator: UInt8(ascii: "<")) {
+            let tag = element.prefix { $0 != UInt8(ascii: ">") }
+            switch String(decoding: tag, as: UTF8.self) {
+            case "/Contents":
+                guard let key = fields.removeValue(forKey: "Key"), key.hasPrefix(prefix),
+                    let bytes = fields["Size"].flatMap({ Int64($0) }), (0...1 << 50).contains(bytes),
+                    let time = fields["LastModified"].flatMap(Timestamp.init(rfc3339:))
+                else { return nil }
+                objects.append(Object(name: String(key.dropFirst(prefix.count)), bytes: bytes, modified: time.seconds))
+            case "/ListBucketResult":
+                guard fields["IsTruncated"] == "true" else { return (objects, nil) }
+                return fields["NextContinuationToken"].map { (objects, $0) }
+            case let name: fields[name] = String(decoding: element.dropFirst(tag.count + 1), as: UTF8.self)
+            }
+        }
+        return nil
+    }
+
+    /// Deletes an object; a missing one is no error.
+    package func delete(_ key: String) async throws {
+        let response = try await send("DELETE", key)
+        guard [200, 204, 404].contains(response.status) else { throw await requests.responseError(response) }
+        await response.discard()
+    }
+
     /// Stores an object, unless `body` does not have that digest.
-    func put(_ key: String, _ body: HTTPBody, digest: Digest) async throws {
+    package func put(_ key: String, _ body: HTTPBody, digest: Digest) async throws {
         guard body.size > partBytes else {
             _ = try await result(of: send("PUT", key, body: body, digest: digest))
             return
@@ -156,6 +231,7 @@ struct S3Client: Sendable {
         digest: Digest = Digest.of([])
     ) async throws -> HTTPRequest {
         let signature = AWSSignature(keys: try await credentials.keys(), region: options.region)
+        willSend(method)
         let origin = options.origin
         let path = origin.path + "/" + AWSSignature.escaped(key)
         var signed = headers

@@ -39,6 +39,19 @@ package struct S3Options: Sendable, Hashable {
         package var sessionToken: String?
     }
 
+    /// Locates a bucket for the node's own credentials; a server other than Amazon's gets the bucket in the path.
+    package init(bucket: String, region: String?, endpoint: String?, environment: [String: String]) throws {
+        let environment = environment.filter { !$1.isEmpty }
+        let profile = AWSCredentialSource.profile(in: environment, read: AWSCredentials.read)
+        let regions = [region, environment["AWS_REGION"], environment["AWS_DEFAULT_REGION"], profile["region"]]
+        let endpoints = [
+            endpoint, environment["AWS_ENDPOINT_URL_S3"], environment["AWS_ENDPOINT_URL"], profile["endpoint_url"],
+        ]
+        let (region, endpoint) = (regions.compactMap(\.self).first ?? "us-east-1", endpoints.compactMap(\.self).first)
+        let values = ["bucket": bucket, "region": region, "endpoint_url": endpoint, "use_path_style": "true"]
+        try self.init(RemoteCacheAttributes(values: values.compactMapValues(\.self)), environment: environment)
+    }
+
     /// The node's `environment` supplies a bucket, a region and an endpoint that the attributes leave out.
     init(_ attributes: RemoteCacheAttributes, environment: [String: String] = [:]) throws(CacheOptionError) {
         let defaults = [

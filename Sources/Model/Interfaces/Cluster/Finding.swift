@@ -3,6 +3,7 @@ package struct Finding: Sendable, Hashable, Codable {
     /// The subject of a check; the raw values are part of the command's JSON output.
     package enum Check: String, Sendable, Codable, CaseIterable {
         case configuration, node, overlayfs, disk, cgroups, runtime, firewall, dns, certificates, key, ports, mtu, clock
+        case bucket
     }
 
     /// The result of a check.

@@ -32,6 +32,8 @@ package struct CacheUsage: Sendable, Hashable {
     /// This is a hint; confirm it before relying on it.
     package var keepers: [PeerID] = []
     package var isElsewhere: Bool { !keepers.isEmpty }
+    /// Whether the cache bucket has it too.
+    package var isInBucket = false
     /// Nanoseconds since 1970.
     package var created: Int64
     package var lastUsed: Int64?

@@ -315,6 +315,9 @@ package nonisolated struct Peerbuild_V1_Counters: Sendable {
   /// Counters of the peer links; dots in the names are levels of `status --format json`.
   package var links: Dictionary<String,UInt64> = [:]
 
+  /// Sizes and counters of the cache bucket; empty without one.
+  package var bucket: Dictionary<String,UInt64> = [:]
+
   package var unknownFields = SwiftProtobuf.UnknownStorage()
 
   package init() {}
@@ -884,7 +887,7 @@ nonisolated extension Peerbuild_V1_Activity: SwiftProtobuf.Message, SwiftProtobu
 
 nonisolated extension Peerbuild_V1_Counters: SwiftProtobuf.Message, SwiftProtobuf._MessageImplementationBase, SwiftProtobuf._ProtoNameProviding {
   package static let protoMessageName: String = _protobuf_package + ".Counters"
-  package static let _protobuf_nameMap = SwiftProtobuf._NameMap(bytecode: "\0\u{3}vertices_executed\0\u{3}layer_bytes_pulled\0\u{3}layer_bytes_served\0\u{3}bloom_hits\0\u{3}bloom_hits_denied\0\u{4}\u{f}layer_bytes_deduplicated\0\u{3}layer_bytes_resumed\0\u{4}'registry_bytes_pulled\0\u{3}layer_bytes_left_out\0\u{3}layer_bytes_prefetched\0\u{1}links\0")
+  package static let _protobuf_nameMap = SwiftProtobuf._NameMap(bytecode: "\0\u{3}vertices_executed\0\u{3}layer_bytes_pulled\0\u{3}layer_bytes_served\0\u{3}bloom_hits\0\u{3}bloom_hits_denied\0\u{4}\u{f}layer_bytes_deduplicated\0\u{3}layer_bytes_resumed\0\u{4}'registry_bytes_pulled\0\u{3}layer_bytes_left_out\0\u{3}layer_bytes_prefetched\0\u{1}links\0\u{1}bucket\0")
 
   package mutating func decodeMessage<D: SwiftProtobuf.Decoder>(decoder: inout D) throws {
     while let fieldNumber = try decoder.nextFieldNumber() {
@@ -903,6 +906,7 @@ nonisolated extension Peerbuild_V1_Counters: SwiftProtobuf.Message, SwiftProtobu
       case 61: try { try decoder.decodeSingularUInt64Field(value: &self.layerBytesLeftOut) }()
       case 62: try { try decoder.decodeSingularUInt64Field(value: &self.layerBytesPrefetched) }()
       case 63: try { try decoder.decodeMapField(fieldType: SwiftProtobuf._ProtobufMap<SwiftProtobuf.ProtobufString,SwiftProtobuf.ProtobufUInt64>.self, value: &self.links) }()
+      case 64: try { try decoder.decodeMapField(fieldType: SwiftProtobuf._ProtobufMap<SwiftProtobuf.ProtobufString,SwiftProtobuf.ProtobufUInt64>.self, value: &self.bucket) }()
       default: break
       }
     }
@@ -942,6 +946,9 @@ nonisolated extension Peerbuild_V1_Counters: SwiftProtobuf.Message, SwiftProtobu
     if !self.links.isEmpty {
       try visitor.visitMapField(fieldType: SwiftProtobuf._ProtobufMap<SwiftProtobuf.ProtobufString,SwiftProtobuf.ProtobufUInt64>.self, value: self.links, fieldNumber: 63)
     }
+    if !self.bucket.isEmpty {
+      try visitor.visitMapField(fieldType: SwiftProtobuf._ProtobufMap<SwiftProtobuf.ProtobufString,SwiftProtobuf.ProtobufUInt64>.self, value: self.bucket, fieldNumber: 64)
+    }
     try unknownFields.traverse(visitor: &visitor)
   }
 
@@ -957,6 +964,7 @@ nonisolated extension Peerbuild_V1_Counters: SwiftProtobuf.Message, SwiftProtobu
     if lhs.layerBytesLeftOut != rhs.layerBytesLeftOut {return false}
     if lhs.layerBytesPrefetched != rhs.layerBytesPrefetched {return false}
     if lhs.links != rhs.links {return false}
+    if lhs.bucket != rhs.bucket {return false}
     if lhs.unknownFields != rhs.unknownFields {return false}
     return true
   }

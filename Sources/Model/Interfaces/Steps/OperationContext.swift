@@ -38,6 +38,8 @@ package struct OperationContext: Sendable {
     package var dependsOnCacheMount: @Sendable (_ id: String, _ scope: CacheScope) -> Bool = { _, _ in false }
     /// Receives each node whose writes to a cache mount the operation could not get.
     package var lacksCacheMountWrites: @Sendable (PeerID) -> Void = { _ in }
+    /// Returns the nodes on which the steps before this one wrote to a cache mount, with the Unix nanosecond of the last.
+    package var cacheMountWriters: @Sendable (_ id: String, CacheScope) -> [PeerID: Int64] = { _, _ in [:] }
 
     package init(
         session: (any StepSession)? = nil, build: BuildIdentity? = nil,

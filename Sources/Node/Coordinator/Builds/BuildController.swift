@@ -158,7 +158,10 @@ package final class BuildController: BuildBackend, NodeComponent {
     }
 
     package func revoke(_ selection: ResultSelection) async -> (generation: Int64, failure: String?) {
-        await coordinator.solver.records.invalidations.revoke(selection)
+        let records = coordinator.solver.records
+        let (generation, failure) = await records.invalidations.revoke(selection)
+        let problem = await records.bucket?.storeRemovals()
+        return (generation, failure ?? problem.map { "it is not durable yet: \($0)" })
     }
 
     private func checkpoints(of request: BuildRequest) -> CheckpointReplicator? {

@@ -173,6 +173,13 @@ struct Export: Sendable {
                     "a holder could not push an image; retrying on this node", metadata: ["error": "\(error)"])
             }
         }
+        if isPush, trees.contains(where: { $0.tree.holders.contains(.bucket) }) {
+            // The runner fetches only the layers that the registry lacks, but it cannot rebuild a lost result.
+            let runner = await build.exportRunner(for: trees.flatMap(\.tree.chain.layers))
+            do { return try await runner.run(request, progress: progress) } catch is LayersUnavailable {
+                try Task.checkCancellation()
+            }
+        }
         let held = LayerPins(node.snapshots)
         defer { held.release() }
         var local = request

@@ -1,5 +1,6 @@
 internal import Admission
 package import Cluster
+package import ClusterCache
 package import ClusterModel
 internal import Foundation
 internal import Gossip
@@ -29,7 +30,7 @@ struct ProfileQuery: Sendable {
 }
 
 /// Learns the profiles of steps, shares them with their owners (`EstimateOwners`), and keeps them across restarts.
-extension SchedulerShell {
+extension SchedulerShell: BucketSource {
     private static let saveInterval = Duration.seconds(60)
 
     /// Returns the known durations of a graph's steps.
@@ -119,6 +120,24 @@ extension SchedulerShell {
                 logger.warning("cannot save the profiles of steps", metadata: ["error": "\(error)"])
             }
         }
+    }
+
+    package nonisolated var bucketKind: BucketItem.Kind { .profile }
+
+    package func addOffers(to round: inout UploadRound) throws {
+        for entry in queue.profiles.entries where entry.profile.updated / 1_000_000_000 >= round.since {
+            let item = BucketItem(
+                .init(.profile, Digest.of("\(entry.scope) \(entry.name)".utf8)),
+                version: Digest.of("\(entry.profile.updated)".utf8), access: .init(entry.scope, .shared),
+                value: try Self.message([entry]).serializedBytes(), at: entry.profile.updated / 1_000_000_000)
+            round.offers.append(.init([item], cost: 0))
+        }
+    }
+
+    package nonisolated func obsolete(among items: [BucketItem]) -> [BucketItem] { items.dropLast() }
+
+    package func restore(_ items: [BucketItem]) async {
+        for item in items { merge((try? .init(serializedBytes: item.value)) ?? .init()) }
     }
 
     /// Returns no profiles if the owner does not answer.

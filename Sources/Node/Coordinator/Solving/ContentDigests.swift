@@ -4,7 +4,7 @@ internal import ClusterModel
 internal import Foundation
 internal import Interfaces
 internal import OCI
-package import Snapshots
+internal import Snapshots
 internal import Solver
 internal import SwiftProtobuf
 internal import Tasks
@@ -20,12 +20,14 @@ extension PeerService {
 /// This happens on a node that holds the layers, so no layer is transferred.
 package struct ContentDigests: NodeComponent {
     let snapshots: SnapshotStore
+    let fetcher: LayerFetcher
     let integrity: StoreIntegrity
     let disk: GarbageCollector
     let dialer: any PeerDialer
 
-    package init(snapshots: SnapshotStore, integrity: StoreIntegrity, disk: GarbageCollector, dialer: any PeerDialer) {
-        (self.snapshots, self.integrity, self.disk, self.dialer) = (snapshots, integrity, disk, dialer)
+    package init(fetcher: LayerFetcher, disk: GarbageCollector, dialer: any PeerDialer) {
+        (self.snapshots, self.integrity, self.disk, self.dialer) = (fetcher.snapshots, fetcher.integrity, disk, dialer)
+        self.fetcher = fetcher
     }
 
     package func register(in services: inout PeerServiceRegistry) {
@@ -69,7 +71,11 @@ package struct ContentDigests: NodeComponent {
                 last = LayersUnavailable(layer: tree.chain.id, holdersTried: 1)
             }
         }
-        throw last
+        guard tree.holders.contains(.bucket) else { throw last }
+        let manifests = try await fetcher.manifests(of: tree)
+        return try await Computation.run {
+            try MergedTree(layers: manifests).contentDigest(of: selections.map(ContentSelector.init))
+        }
     }
 
     /// Computes the digest for a snapshot whose layers are on this node, at the cost of the current account.

@@ -1,4 +1,5 @@
 internal import CacheMap
+internal import ClusterCache
 internal import ClusterModel
 internal import Execution
 internal import Interfaces
@@ -110,7 +111,10 @@ extension SolverShell {
 
     /// Gives a step with cache mounts the mark for its writes, and the proofs for the mounts of ancestor scopes.
     func addAccess(of id: VertexID, to step: inout StepRequest) async {
-        guard !step.operation.cacheMounts.isEmpty else { return }
+        guard !step.operation.cacheMounts.isEmpty || records.bucket?.isReadOnly == false else {
+            // An executor that has a bucket must not take the result for public.
+            return step.sourceMark = .secret
+        }
         // Not only its inputs: a hit by content has the lineage of another build, which may have had no mark.
         var vertices = Set(Solver.View.lineage(of: id, in: solver).map(\.id))
         for (build, client) in owners(of: id) {
@@ -126,7 +130,7 @@ extension SolverShell {
             sources += client.access.requests.sources.values
         }
         step.sourceMark = await marks(of: sources).reduce(mark) { $0.union($1) }
-        guard !step.build.scope.isRoot else { return }
+        guard !step.build.scope.isRoot, !step.operation.cacheMounts.isEmpty else { return }
         step.provenSources = Set(await provenSources(of: solver.builds(of: id)).sorted().prefix(Self.proofsMax))
     }
 

@@ -49,6 +49,8 @@ extension SolverShell {
         let isCurrent = Promise<Bool>()
         /// Whether it has steps that replace their cached results.
         var refreshes = false
+        /// Whether a step has missed writes to a cache mount; other results from the bucket would fail in the same way.
+        var hasLostWrites = false
         /// The steps for which the client has asked to ignore the cache.
         var uncachedSteps: Set<Digest> = []
         /// The nodes that crashed while they ran its steps.

@@ -27,7 +27,12 @@ extension SolverShell {
     }
 
     private func admits(_ record: FoundRecord, for id: VertexID) -> Bool {
-        !hasExpired(record, for: id) && AssumedRuns(of: record, for: id, in: solver) != nil
+        if record.result.holders == [.bucket], !record.result.lineage.cacheMountMarkers.isEmpty,
+            owners(of: id).contains(where: \.1.hasLostWrites)
+        {
+            return false
+        }
+        return !hasExpired(record, for: id) && AssumedRuns(of: record, for: id, in: solver) != nil
     }
 
     private func admits(_ runs: Lineage, for id: VertexID) -> Bool { AssumedRuns(of: runs, for: id, in: solver) != nil }

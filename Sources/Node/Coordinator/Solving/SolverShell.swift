@@ -101,6 +101,7 @@ package actor SolverShell: NodeComponent, ResultUser {
         let hasExpired = expiredKeys.removeValue(forKey: build) != nil
         let hasRefreshed = hasExpired || clients[build]?.refreshes == true
         let (holders, reference) = (leaseHolders(of: build), clients[build]?.identity.id)
+        let progress = clients[build]?.progress
         clients[build]?.crashes.close()
         handle(.released(build: build))
         if let client = clients.removeValue(forKey: build) {
@@ -118,6 +119,11 @@ package actor SolverShell: NodeComponent, ResultUser {
         failRequests(of: build, with: CancellationError())
         onStop()
         let failure = hasRefreshed ? await publishRefreshes() : nil
+        if hasRefreshed, let problem = await records.bucket?.storeRemovals() {
+            progress?.warn(
+                "replacing results in the cache bucket",
+                "the old results may come back if all nodes are lost now: \(problem)")
+        }
         if let holders, let reference { await releaseLeases(of: reference, at: holders) }
         return failure.map { BuildError("cannot replace the cached results of the steps that ran again: \($0)") }
     }
@@ -195,7 +201,12 @@ package actor SolverShell: NodeComponent, ResultUser {
     }
 
     /// Applies new invalidations to the running builds.
-    package func invalidated(_ invalidations: [Invalidation]) { handle(.invalidated(invalidations)) }
+    package func invalidated(_ invalidations: [Invalidation]) {
+        if invalidations.contains(where: \.isClusterLocal) {
+            for build in Array(clients.keys) { clients[build]?.hasLostWrites = true }
+        }
+        handle(.invalidated(invalidations))
+    }
 
     /// Keeps later builds from sharing the results of running ones, which `cache revoke` may have selected.
     package func resultsRevoked() { handle(.resultsRevoked) }

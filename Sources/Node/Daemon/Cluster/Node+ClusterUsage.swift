@@ -1,5 +1,7 @@
+internal import Bucket
 internal import Cluster
 internal import ClusterCache
+internal import ClusterModel
 internal import Gossip
 package import Interfaces
 
@@ -11,6 +13,17 @@ extension Node {
         _ request: UsageRequest, at nodes: [String],
         onEvent: @escaping @Sendable (_ node: String, UsageEvent) async throws -> Void
     ) async throws {
+        var nodes = nodes
+        if let bucket = status.bucket {
+            let name = peers.cluster.name(of: .bucket)
+            // Other clusters may use the bucket, so `prune` applies to it only if it is named.
+            let isListed = if case .list = request { nodes.isEmpty } else { false }
+            if isListed || nodes.contains(name) {
+                for event in await bucket.usage(request) { try await onEvent(name, event) }
+            }
+            guard Set(nodes) != [name] else { return }
+            nodes.removeAll { $0 == name }
+        }
         let members = try Self.selectedMembers(nodes, of: await peers.cluster.allMembers)
         let service = UsageService(dialer: peers.cluster, disk: status.disk, cache: cache)
         try await withThrowingTaskGroup(of: Void.self) { group in

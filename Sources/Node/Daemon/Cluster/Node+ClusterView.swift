@@ -1,4 +1,5 @@
 package import Authorization
+internal import Bucket
 internal import Cluster
 internal import ClusterCache
 package import ClusterModel
@@ -23,7 +24,11 @@ extension Node: ClusterView {
         await activities.stop(reference, in: scope)
     }
 
-    package func counters() async -> NodeCounters { status.counters.current }
+    package func counters() async -> NodeCounters {
+        var counters = status.counters.current
+        counters.bucket = status.bucket?.counters ?? [:]
+        return counters
+    }
 
     package func scopes(within scope: CacheScope) async -> [ScopeView] { await status.scopes(within: scope) }
 
@@ -60,7 +65,9 @@ extension Node: ClusterView {
     }
 
     package func setRevoked(_ identity: String, _ isRevoked: Bool) async throws -> [String] {
-        try await revocations.set(identity, isRevoked: isRevoked)
+        let unconfirmed = try await revocations.set(identity, isRevoked: isRevoked)
+        guard let problem = await bucket?.storeRemovals() else { return unconfirmed }
+        return unconfirmed + ["bucket (\(problem))"]
     }
 
     package func signPullToken(_ token: PullToken) throws -> String { try peers.pullTokens.sign(token) }

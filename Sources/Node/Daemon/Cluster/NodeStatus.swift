@@ -1,5 +1,6 @@
 internal import Admission
 internal import Authorization
+internal import Bucket
 internal import Cluster
 internal import ClusterCache
 internal import ClusterModel
@@ -31,6 +32,7 @@ struct NodeStatus: Sendable {
     let disk: GarbageCollector
     let counters: RuntimeCounters
     let drain: DrainTracker
+    let bucket: BucketService?
 
     func members() async -> [MemberView] {
         let current = executor.slots.current
@@ -66,6 +68,7 @@ struct NodeStatus: Sendable {
                 view.running = UInt32(clamping: current.running)
                 view.queued = UInt32(clamping: current.queued)
                 view.cacheKeys = UInt64(clamping: keys)
+                view.conditions += bucket?.problems.map(\.condition.rawValue) ?? []
             }
             return view
         }.sorted { ($0.name, $0.id) < ($1.name, $1.id) }
@@ -144,6 +147,7 @@ struct NodeStatus: Sendable {
         view.counters["cacheMap.digestsBehind"] = UInt64(await digests.digestsBehind(cluster.membersNow.0))
         view.counters["mdns.malformed"] = await peers.discovery?.malformed ?? 0
         view.warnings = await cluster.warnings
+        view.warnings += bucket?.problems.map { "node \(settings.name): \($0)" } ?? []
         for member in await cluster.allMembers where member.isUp {
             if cluster.stalls.blames(member) {
                 view.warnings.append(
@@ -190,7 +194,8 @@ extension NodeStatus: DashboardSource {
         line.add("disk", number: disk?.total)
         line.add("cache", number: Int64(clamping: stores.snapshots.totals.bytes))
         line.add("drain", drain.admissionGate.refusal == nil ? nil : drain.lastProgress.withLock { $0 })
-        var warnings = await peers.cluster.warnings
+        line.add("bucket", bucket.map { BucketService.summary(of: $0.counters) })
+        var warnings = await peers.cluster.warnings + (bucket?.problems.map(\.description) ?? [])
         if let lack = health.missing { warnings.insert("cannot run steps: \(lack)", at: 0) }
         line.add("warnings", texts: Array(warnings.prefix(Self.shownWarningsMax)))
         return line

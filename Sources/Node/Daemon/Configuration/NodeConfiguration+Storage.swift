@@ -1,3 +1,4 @@
+internal import Bucket
 package import GarbageCollection
 internal import History
 internal import Interfaces
@@ -73,6 +74,48 @@ extension NodeConfiguration {
             help: "Total size of the cluster's saved images, of which two nodes keep a copy each; 0 refuses saves",
             default: "a quarter of the cache, at most 20GiB"),
     ]
+    static let bucketSettings: [NodeSetting] = [
+        Setting(
+            \.bucket.url,
+            .optional(
+                .string("url", "s3://BUCKET/PREFIX, with letters, digits or any of -_. in each name") {
+                    BucketSettings.location($0) != nil
+                }),
+            .flag("cache-bucket"), key: "cache-bucket.url",
+            help: "Keep the cache in an S3 bucket too, such as s3://builds/cache"),
+        Setting(
+            \.bucket.keyFile, .optional(.path), .flag("cache-bucket-key-file"), key: "cache-bucket.key-file",
+            help: "Path to the bucket's key from `peerbuild keygen` (mode 0600)",
+            default: "the key in \(BucketSettings.keyVariable)"),
+        Setting(
+            \.bucket.endpoint, .optional(.baseURL), .flag("cache-bucket-endpoint"), key: "cache-bucket.endpoint",
+            help: "URL of an S3-compatible server", default: "AWS_ENDPOINT_URL_S3, AWS_ENDPOINT_URL, or Amazon S3"),
+        Setting(
+            \.bucket.region, .optional(.string()), .flag("cache-bucket-region"), key: "cache-bucket.region",
+            help: "Region of the bucket", default: "AWS_REGION, that of the AWS profile, or us-east-1"),
+        Setting(
+            \.bucket.isReadOnly, .boolean, .flag("cache-bucket-read-only"), key: "cache-bucket.read-only",
+            help: "Never write to the bucket"),
+        Setting(
+            \.bucket.bytesMax, .size(min: 1 << 20), .flag("cache-bucket-max-size"), key: "cache-bucket.max-size",
+            help: "Size above which the least recently used data is deleted from the bucket"),
+        Setting(
+            \.bucket.ageMax, savedImageTTL, .flag("cache-bucket-max-age"), key: "cache-bucket.max-age",
+            help: "Time without use after which data is deleted from the bucket"),
+        Setting(
+            \.bucket.syncInterval, .duration(min: .milliseconds(100), max: day), .flag("cache-bucket-sync-interval"),
+            key: "cache-bucket.sync-interval",
+            help: "Interval at which the node reads what others have added to or removed from the bucket"),
+        Setting(
+            \.bucket.stalenessMax, .duration(min: .seconds(1), max: day), .flag("cache-bucket-max-staleness"),
+            key: "cache-bucket.max-staleness",
+            help: "Use nothing from the bucket if its removals were not read for this long"),
+        Setting(
+            \.bucket.exitTimeout, .duration(max: day), .flag("cache-bucket-exit-timeout"),
+            key: "cache-bucket.exit-timeout",
+            help: "Time for the last upload of a node that stops without a drain, such as an embedded one"),
+    ]
+
     static var savedImageTTL: SettingType<Duration> { .duration(min: .seconds(1), max: day * 3_650) }
 
     /// The keys of a `[[worker.oci.gcpolicy]]` table.

@@ -1,4 +1,5 @@
 package import Authorization
+package import Bucket
 package import CacheMounts
 internal import Cluster
 internal import ClusterCache
@@ -39,6 +40,7 @@ package struct NodeConfiguration: Sendable {
     package var scrub = Scrub()
     package var history = HistoryLimits.standard
     package var savedImages = SavedImageSettings()
+    package var bucket = BucketSettings()
     package var frontends = FrontendRestrictions()
     package var httpLimits = HTTPLimits()
     package var dns = DNSSettings()
@@ -59,7 +61,7 @@ package struct NodeConfiguration: Sendable {
         ("Dashboard and metrics", Monitoring.settings), ("Cluster", Cluster.settings), ("Worker", Worker.settings),
         ("Step limits", stepLimitSettings), ("Garbage collection and replication", cacheSettings),
         ("Integrity", Scrub.settings), ("Build history", historySettings), ("Frontends", frontendSettings),
-        ("Saved images", savedImageSettings),
+        ("Saved images", savedImageSettings), ("Cache bucket", bucketSettings),
         ("HTTP client", httpClientSettings), ("DNS and devices of steps", dnsAndDeviceSettings),
     ]
     package static let settings = sections.flatMap(\.settings)

@@ -1,3 +1,4 @@
+internal import Bucket
 internal import Cluster
 internal import ClusterCache
 internal import ClusterModel
@@ -51,15 +52,16 @@ final class Doctor: NodeComponent {
     private let health: RuntimeHealth
     private let steps: ContainerExecutor
     private let snapshots: SnapshotStore
+    private let bucket: BucketService?
     /// The latest UDP probes of each member.
     let probes = Mutex<[PeerID: (id: UInt8, bytes: Int)]>([:])
     let nextProbe = Atomic<UInt8>(0)
 
     init(
         _ settings: NodeConfiguration, peers: PeerNetwork, health: RuntimeHealth, steps: ContainerExecutor,
-        snapshots: SnapshotStore
+        snapshots: SnapshotStore, bucket: BucketService?
     ) {
-        self.snapshots = snapshots
+        (self.snapshots, self.bucket) = (snapshots, bucket)
         (self.settings, self.peers, self.health, self.steps) = (settings, peers, health, steps)
     }
 
@@ -84,7 +86,9 @@ final class Doctor: NodeComponent {
     func diagnoseNode() async -> [Finding] {
         async let connections = diagnoseConnections()
         async let machine = steps.diagnose()
-        let findings = await diagnoseContainers() + machine + settings.process.checkCertificates() + connections
+        async let stored: [Finding] = bucket?.diagnose() ?? []
+        let findings =
+            await diagnoseContainers() + machine + settings.process.checkCertificates() + connections + stored
         // A node that has joined nobody, such as the temporary one of `MachineDiagnosis`, knows nothing of its cluster.
         let members = peers.cluster.upPeers
         let signs = members.contains { $0.metadata.capabilities.contains(.login) }

@@ -5,22 +5,24 @@ internal import ClusterModel
 internal import Execution
 internal import Interfaces
 internal import OCI
+internal import SavedImages
 internal import Tasks
 
 /// The saved images, for the client API.
 struct NodeImages: SavedImageBackend {
     let settings: NodeConfiguration
     let hasClusterKey: Bool
-    let index: any SavedImageIndex
+    let service: SavedImageService
     let savedBlobs: SavedBlobs
     let pusher: SavedImagePush
     let activities: Activities
     let cluster: ClusterShell
 
+    var index: any SavedImageIndex { service }
     var blobs: any SavedBlobReader { savedBlobs }
 
     func holderNames(of image: SavedImage) -> [String] {
-        image.holders.filter(cluster.isLive).map(cluster.name)
+        (image.holders.filter(cluster.isLive) + (service.isInBucket(image) ? [.bucket] : [])).map(cluster.name)
     }
 
     func push(_ push: ImagePush, progress: @escaping @Sendable (String) -> Void) async throws {

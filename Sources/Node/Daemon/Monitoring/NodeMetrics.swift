@@ -1,3 +1,4 @@
+internal import Bucket
 internal import ClusterCache
 internal import ClusterModel
 internal import Execution
@@ -35,6 +36,7 @@ struct NodeMetrics: Sendable {
         Self.addSavings(meters, counters, to: &text)
         addDisk(sizes, meters, to: &text)
         Self.addSavedImages(node.savedImages.usage, to: &text)
+        if let bucket = node.status.bucket { Self.addBucket(bucket, to: &text) }
         let teams = node.status.counters.scopes.teams
         Self.addScopes(teams.filter { CacheScope($0.key).map(viewer.sees) ?? viewer.seesAll }, to: &text)
         text.add(
@@ -56,6 +58,30 @@ struct NodeMetrics: Sendable {
         text.add(
             "buildkit_build_duration_seconds", "Time from the request of a build to its end.",
             [(["status": "failure"], meters.failed), (["status": "success"], meters.succeeded)])
+    }
+
+    private static func addBucket(_ bucket: BucketService, to text: inout MetricsText) {
+        let counters = bucket.counters
+        for (name, counter, help) in [
+            ("bytes", "bytes", "Size of the packs in the cache bucket."),
+            ("limit_bytes", "bytesMax", "Size above which the cache bucket is collected."),
+            ("backlog", "backlog", "Results, cache mounts and saved images that this node has yet to upload."),
+            ("hits_total", "hits", "Cache records that were found in the bucket."),
+            ("errors_total", "errors", "Requests to the bucket that failed after their retries, and damaged packs."),
+            ("downloaded_bytes_total", "bytesDownloaded", "Bytes read from the bucket."),
+            ("uploaded_bytes_total", "bytesUploaded", "Bytes written to the bucket."),
+        ] {
+            text.add("peerbuild_bucket_" + name, help, counters[counter] ?? 0)
+        }
+        let methods = ["GET", "PUT", "DELETE"].map { ($0, counters["requests." + $0] ?? 0) }
+        text.add(
+            "peerbuild_bucket_requests_total", "Requests to the bucket.", by: "method",
+            Dictionary(uniqueKeysWithValues: methods))
+        let current = bucket.problems.map(\.condition)
+        let conditions = BucketError.Condition.allCases.map { ($0.rawValue, UInt64(current.contains($0) ? 1 : 0)) }
+        text.add(
+            "peerbuild_bucket_condition", "Whether the node has this problem with the bucket.", by: "condition",
+            Dictionary(uniqueKeysWithValues: conditions))
     }
 
     private static func addSavedImages(_ usage: SavedImageService.Usage, to text: inout MetricsText) {

@@ -309,7 +309,7 @@ package struct Executor: Sendable {
         lineage.add(execution.secretUse.received)
         for mount in execution.operation.exec.mounts where mount.mountType == .cache && !mount.readonly {
             let written = Lineage.marker(ofCacheMount: mount.cacheOpt.id, in: scope)
-            for marker in [written, Lineage.marker(ofWriter: key, to: written, on: dialer.selfID)] {
+            for marker in [written, Lineage.marker(ofWriteTo: written, on: dialer.selfID, endedAt: now)] {
                 let newest = records.invalidations.table.newest(of: marker, in: scope)
                 lineage.mark(marker, generation: max(newest?.generation ?? 0, execution.revocationGeneration))
             }
@@ -321,6 +321,7 @@ package struct Executor: Sendable {
         let result = VertexResult(
             outputs: Self.settingCreationTime(outputs, at: now), holders: [dialer.selfID], lineage: lineage)
         let record = FoundRecord(canonicalKey: key, result: result, reads: execution.reads, scope: scope)
+        records.bucket?[markOf: record.bucketVersion] = execution.sourceMark
         try await records.add(
             record, key: record.scopedKey, aliases: execution.aliases.map { $0.scoped(scope) }, cost: seconds,
             name: execution.name)

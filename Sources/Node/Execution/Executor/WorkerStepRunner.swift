@@ -141,7 +141,7 @@ package struct WorkerStepRunner: StepRunner {
     package func fetchInputs(
         of execution: inout StepRequest, in held: LayerPins, _ observer: StepRequest.Observer
     ) async throws -> Int? {
-        if let root = StreamedInput.index(in: execution), await fetcher.shouldStream(execution.inputs[root].chain) {
+        if let root = StreamedInput.index(in: execution), await fetcher.shouldStream(execution.inputs[root]) {
             let input = StreamedInput(root, pins: held, lock: streaming.request())
             if try await input.lock.wait(timeout: .zero) { execution.streamed = input }
         }
@@ -247,12 +247,23 @@ package struct WorkerStepRunner: StepRunner {
             await revokeWriters(of: execution, because: "that a revocation has emptied", log: observer.log) {
                 $0.generation < records.invalidations.table.revocationGeneration(in: $2)
             }
+            context.cacheMountWriters = { [lineage = execution.lineage] id, scope in
+                let marker = Lineage.marker(ofCacheMount: id, in: scope)
+                return Dictionary(
+                    lineage.cacheMountWrites.filter { $0.mount == marker }.map { ($0.node, $0.time) },
+                    uniquingKeysWith: max)
+            }
             let unavailable = Mutex<Set<PeerID>>([])
             context.lacksCacheMountWrites = { node in unavailable.withLock { _ = $0.insert(node) } }
             do {
-                return try await steps.execute(
+                let outputs = try await steps.execute(
                     exec, platform: operation.hasPlatform ? operation.platform : nil, resources: execution.resources,
                     inputs: inputs, context: context, share: share, rootStream: rootStream)
+                // Results from the bucket are valid only together with their writes, even if the step does not fail.
+                await revokeWriters(of: execution, because: "whose files the bucket cannot supply", log: observer.log) {
+                    _, node, _ in unavailable.withLock { $0.isSuperset(of: [.bucket, node]) }
+                }
+                return outputs
             } catch let error as OperationError where error.exitCode != nil {
                 // Most writes of a lost node have a replica, so nothing is repeated unless the step fails.
                 await revokeWriters(of: execution, because: "on a node that is unavailable", log: observer.log) {
@@ -290,7 +301,11 @@ package struct WorkerStepRunner: StepRunner {
         log(2, Array("peerbuild: an earlier step wrote to a cache mount \(reason); running both steps again\n".utf8))
         let generation = records.invalidations.nextGeneration()
         await records.invalidations.publish(
-            lost.map { Invalidation(key: $0.marker.key.scoped(own), generation: generation, holder: nil, scope: own) },
+            lost.map {
+                Invalidation(
+                    key: $0.marker.key.scoped(own), generation: generation, holder: nil, scope: own,
+                    isClusterLocal: true)
+            },
             alsoAt: [step.coordinator])
     }
 

@@ -49,6 +49,25 @@ package struct ExportRunner: ExportHost {
     package func run(
         _ request: Request, progress: @escaping OperationContext.Progress
     ) async throws -> [String: String] {
+        let known = ExportedBlobs(of: request, in: fetcher.bucket, loader: loader)
+        defer { known?.record() }
+        if let lazy = known?.lazyRequest() {
+            var runner = self
+            for layer in lazy.input.items.flatMap(\.chain.layers) where layer.isLazy {
+                // The blob of a base image can be pulled as usual.
+                guard let blob = layer.blob, BlobOrigin.all(of: blob).isEmpty else { continue }
+                runner.lazySources[blob.digest] = lazySources[blob.digest] ?? []
+            }
+            do { return try await runner.export(lazy, progress: progress) } catch is LazyLayerError {
+                try Task.checkCancellation()
+            }
+        }
+        return try await export(request, progress: progress)
+    }
+
+    private func export(
+        _ request: Request, progress: @escaping OperationContext.Progress
+    ) async throws -> [String: String] {
         // The layers stay pinned until the end: an exporter reads them one after the other.
         let held = LayerPins(fetcher.snapshots)
         defer { held.release() }

@@ -1,7 +1,7 @@
 package import ClusterModel
 package import Gossip
 package import Logging
-internal import ReplicatedState
+package import ReplicatedState
 internal import Synchronization
 package import Tasks
 
@@ -135,6 +135,12 @@ package final class ReplicatedMaps: NodeComponent {
         }
     }
 
+    /// Merges encoded entries that come from outside the cluster, and stores them if the disk allows it.
+    package func receive(_ entries: [[UInt8]], of map: String) async {
+        guard let replica = replicas.withLock({ $0[map] }), await replica.receive(entries) else { return }
+        try? await replica.persist()
+    }
+
     // MARK: Writes and reads
 
     func write(_ items: [MapItem], toAll: Bool, required: [PeerID] = []) -> MapBroadcast {
@@ -210,7 +216,8 @@ package final class ReplicatedMaps: NodeComponent {
         replicas.withLock { $0 }.sorted { $0.key < $1.key }
     }
 
-    private var contents: [String: any ReplicaContents] { replicas.withLock { $0 }.mapValues { $0.contents } }
+    /// This node's copies, by the names of their maps.
+    package var contents: [String: any ReplicaContents] { replicas.withLock { $0 }.mapValues { $0.contents } }
 
     private func view() -> MapReplication.View {
         let peers = dialer.livePeers

@@ -39,6 +39,11 @@ package protocol PeerDialer: AnyObject, Sendable {
     func zone(of peer: PeerID) -> String?
 }
 
+extension PeerID {
+    /// The cache bucket as a holder of results; it is no member, and so is never live.
+    package static let bucket = PeerID(rawValue: .max - 1)
+}
+
 /// A `PeerDialer` with the membership state that the scheduler needs.
 package protocol ClusterMembership: PeerDialer {
     /// Whether this node is cordoned or draining.

@@ -70,11 +70,14 @@ package struct BlobFetcher: Sendable {
     /// Without credentials, members only pull public blobs; this node pulls the others from the registry itself.
     let hasClusterKey: Bool
     private let downloads = Downloads()
+    /// Has the blobs of saved images.
+    let bucket: (any CacheBucket)?
 
     package init(
         content: ContentStore, proofs: BlobProofs, dialer: any PeerDialer, counters: RuntimeCounters,
-        hasClusterKey: Bool, logger: Logger
+        hasClusterKey: Bool, bucket: (any CacheBucket)? = nil, logger: Logger
     ) {
+        self.bucket = bucket
         self.content = content
         self.proofs = proofs
         self.dialer = dialer
@@ -244,7 +247,10 @@ package struct BlobFetcher: Sendable {
                 }
             }
         }
-        throw failure
+        guard sources.registry == nil, let bucket else { throw failure }
+        if download.written > 0 { try download.restart() }
+        do { try await bucket.read(blob: digest, to: download.write) } catch is LayersUnavailable { throw failure }
+        try await download.commit()
     }
 
     /// Takes the next attempt.

@@ -53,6 +53,8 @@ package struct LayerFetcher: Sendable {
     private let puller: LayerPuller
 
     private var reputation: PeerReputation { blobs.reputation }
+    /// The source of the layers that no peer sends.
+    package var bucket: (any CacheBucket)? { blobs.bucket }
 
     package init(
         snapshots: SnapshotStore, blobs: BlobFetcher, dialer: any PeerDialer, counters: RuntimeCounters,
@@ -91,6 +93,14 @@ package struct LayerFetcher: Sendable {
         // It counts only once it is stored, because concurrent steps share one pull.
         try DiskWrite.requireRoom(for: layer.bytes)
         if evicts { await disk.reclaimSpace(for: layer.bytes) }
+        try await preferringPeers(layer.id, among: holders) {
+            try await pull(layer, from: holders)
+        } otherwise: {
+            try await download(layer.id, part: nil, from: $0)
+        }
+    }
+
+    private func pull(_ layer: LayerDescriptor, from holders: [PeerID]) async throws {
         let received = Mutex<[PeerID: Int64]>([:])
         let start = ContinuousClock.now
         try await pulling(layer.id, from: holders) { sources, observer in
@@ -108,14 +118,49 @@ package struct LayerFetcher: Sendable {
 
     /// Fetches the manifest of a layer that is not stored here.
     package func manifest(of layer: LayerDescriptor, from holders: [PeerID]) async throws -> LayerManifest {
-        try await pulling(layer.id, from: holders) { try await puller.manifest(of: layer.id, from: $0, observer: $1) }
+        try await preferringPeers(layer.id, among: holders) {
+            try await pulling(layer.id, from: holders) {
+                try await puller.manifest(of: layer.id, from: $0, observer: $1)
+            }
+        } otherwise: {
+            try await $0.manifest(of: layer.id)
+        }
     }
 
     /// Fetches part of a layer, and stores it under the part's own digest.
     package func pull(_ part: PartialLayer, from holders: [PeerID]) async throws {
         try DiskWrite.requireRoom(for: part.manifest.contentBytes)
         if evicts { await disk.reclaimSpace(for: part.manifest.contentBytes) }
-        try await pulling(part.whole, from: holders) { try await puller.pull(part, from: $0, observer: $1) }
+        try await preferringPeers(part.whole, among: holders) {
+            try await pulling(part.whole, from: holders) { try await puller.pull(part, from: $0, observer: $1) }
+        } otherwise: {
+            try await download(part.whole, part: part.manifest, from: $0)
+        }
+    }
+
+    /// Gets something of a layer from peers, or from the bucket if they fail or it is the only known holder.
+    private func preferringPeers<Value>(
+        _ layer: Digest, among holders: [PeerID], _ pull: () async throws -> Value,
+        otherwise download: (any CacheBucket) async throws -> Value
+    ) async throws -> Value {
+        guard let bucket else { return try await pull() }
+        guard isOnlyInBucket(holders) else {
+            do { return try await pull() } catch is LayersUnavailable { return try await download(bucket) }
+        }
+        if !bucket.contains(.init(.layer, layer)) { await bucket.catchUp() }
+        do { return try await download(bucket) } catch is LayersUnavailable { return try await pull() }
+    }
+
+    /// Whether the bucket is among a result's holders, and no live peer is.
+    package func isOnlyInBucket(_ holders: [PeerID]) -> Bool {
+        holders.contains(.bucket) && !holders.contains { dialer.livePeer($0) != nil }
+    }
+
+    private func download(_ layer: Digest, part: LayerManifest?, from bucket: any CacheBucket) async throws {
+        let id = part?.id ?? layer
+        try await bucket.fetch(layer, part: part, observer: observer(of: layer)) { peer in
+            try await pulling(id, from: [peer]) { try await puller.pull(id, from: $0.filter(\.isKnown), observer: $1) }
+        }
     }
 
     /// Runs work that packs layers as blobs.
@@ -282,8 +327,9 @@ extension LayerFetcher {
     }
 
     /// Whether enough of a chain is missing for `stream`, and this node is able to use one.
-    package func shouldStream(_ chain: LayerChain) async -> Bool {
-        guard chain.bytes >= Self.streamedBytesMin,
+    package func shouldStream(_ tree: Assignment.Input) async -> Bool {
+        let chain = tree.chain
+        guard !isOnlyInBucket(tree.holders), chain.bytes >= Self.streamedBytesMin,
             chain.layers.filter({ !snapshots.contains($0.id) }).totalBytes >= Self.streamedBytesMin
         else { return false }
         return (try? await BlockingThread.run { snapshots.streamingObstacle() == nil }) == true
@@ -293,7 +339,7 @@ extension LayerFetcher {
     ///
     /// - Throws: `LayersUnavailable`, `SnapshotError`, `CancellationError`.
     package func stream(_ tree: Assignment.Input) async throws -> StreamedChain? {
-        guard await shouldStream(tree.chain) else { return nil }
+        guard await shouldStream(tree) else { return nil }
         // Nothing is written for a scope that has no room for the layers.
         try DiskWrite.requireRoom(for: tree.chain.layers.filter { !snapshots.contains($0.id) }.totalBytes)
         let manifests = try await manifests(of: tree)
@@ -308,14 +354,13 @@ extension LayerFetcher {
         }
     }
 
-    private func manifests(of tree: Assignment.Input) async throws -> [LayerManifest] {
-        var manifests: [LayerManifest] = []
-        for layer in tree.chain.layers {
-            manifests.append(
-                snapshots.contains(layer.id)
-                    ? try snapshots.manifest(of: layer.id) : try await manifest(of: layer, from: tree.holders))
+    /// Returns the manifests of a snapshot, lowest first, without fetching any file.
+    package func manifests(of tree: Assignment.Input) async throws -> [LayerManifest] {
+        try await tree.chain.layers.concurrentMap(limit: isOnlyInBucket(tree.holders) ? Self.smallLayersMax : 1) {
+            layer in
+            snapshots.contains(layer.id)
+                ? try snapshots.manifest(of: layer.id) : try await manifest(of: layer, from: tree.holders)
         }
-        return manifests
     }
 
     /// Pulls the content that `selections` read, layer by layer; returns nil if that cannot be determined.

@@ -33,6 +33,8 @@ package final class RecordIndex: RecordProvider {
     ///
     /// Records that they make obsolete are neither found nor stored.
     package let invalidations: Invalidations
+    /// Asked after the peers.
+    package let bucket: (any CacheBucket)?
     /// The maximum number of peers queried without a digest hit.
     ///
     /// Each costs one datagram for every step of a build that has failed over or that starts before the digests arrive.
@@ -40,8 +42,9 @@ package final class RecordIndex: RecordProvider {
 
     package init(
         store: RecordStore, snapshots: SnapshotStore, digests: CacheMapShell, invalidations: Invalidations,
-        dialer: any PeerDialer, counters: RuntimeCounters, logger: Logger
+        bucket: (any CacheBucket)?, dialer: any PeerDialer, counters: RuntimeCounters, logger: Logger
     ) {
+        self.bucket = bucket
         self.store = store
         self.snapshots = snapshots
         self.digests = digests
@@ -205,7 +208,23 @@ package final class RecordIndex: RecordProvider {
                 return record
             }
         }
+        for search in searches {
+            if let record = await findInBucket(search) { return record }
+        }
         meters.update { $0.cacheMisses += 1 }
+        return nil
+    }
+
+    /// Returns the oldest of the bucket's results that the search accepts, so that all readers build on the same one.
+    private func findInBucket(_ search: Search) async -> FoundRecord? {
+        guard let bucket, bucket.isUsable else { return nil }
+        for item in bucket.items(.init(.record, search.key.digest)) where bucket.isComplete(item) {
+            guard let record = await search.accepted(FoundRecord(item)),
+                bucket.missingWrites(of: record.lineage).isEmpty
+            else { continue }
+            bucket.use(item)
+            return record
+        }
         return nil
     }
 

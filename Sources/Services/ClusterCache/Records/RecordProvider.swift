@@ -10,6 +10,7 @@ package import Telemetry
 package protocol RecordProvider: Sendable {
     var invalidations: Invalidations { get }
     var meters: MetricCounters { get }
+    var bucket: (any CacheBucket)? { get }
 
     func local(_ key: CacheKey) -> FoundRecord?
     func find(
@@ -27,4 +28,8 @@ package protocol RecordProvider: Sendable {
 
     func retain(_ layers: [Digest], for owner: String)
     func lease(layers: [Digest], to owner: String, releasing released: [String]) -> [Digest]
+}
+
+extension RecordProvider {
+    package var bucket: (any CacheBucket)? { nil }
 }

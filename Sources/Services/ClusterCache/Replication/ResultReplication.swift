@@ -25,7 +25,9 @@ package struct ResultReplication: NodeComponent {
         await minCopiesReplicator().run(counters: counters, logger: logger)
     }
 
-    package func drainReplicator() -> (any DrainReplicator)? { replicator(copies: 1, costMin: 0) }
+    package func drainReplicator() -> (any DrainReplicator)? {
+        replicator(copies: 1, costMin: 0).unless(drainedTo: records.bucket)
+    }
 
     func minCopiesReplicator() -> Replicator {
         replicator(copies: limits.copiesMin - 1, costMin: limits.replicatedCostMin)

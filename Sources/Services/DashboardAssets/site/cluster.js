@@ -150,7 +150,7 @@ export function health() {
   const row = ({member, node, level, words}) => h('div.row',
     h(`span.sign.${['ran', 'queued', 'failed'][level]}`, member.state === 'left' ? '–' : ['✓', '!', '✕'][level]),
     h('span.main', h('span', words), node && h('small', `${size(node.cache)} of layers${node.disk ? ` · ${size(node.free)} of ${size(node.disk)} free` : ''}`),
-      node?.warnings?.map(warning => h('small', warning))),
+      node?.bucket && h('small', node.bucket), node?.warnings?.map(warning => h('small', warning))),
     node?.disk && h('span.side', h('small', `disk ${Math.round(100 - 100 * node.free / node.disk)} % full`), meter(1 - node.free / node.disk)));
   const unhealthy = nodes.filter(node => node.level).length;
   return [heading('Disks and health', unhealthy ? `${unhealthy} of ${nodes.length} need attention` : 'all healthy'), firstOf('health', nodes, 6, row)];

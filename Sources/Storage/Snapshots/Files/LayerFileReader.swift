@@ -100,6 +100,31 @@ final class LayerFileReader {
 }
 
 extension SnapshotStore {
+    /// Returns the verified and concatenated bytes of some chunks of a pinned layer; blocks the calling thread.
+    ///
+    /// - Throws: `SnapshotError.corruptLayer` if one is missing or damaged.
+    package func read(_ chunks: [ChunkTable.Chunk], of manifest: LayerManifest) throws -> [UInt8] {
+        var reader = ChunkReader(manifest, in: self)
+        var bytes = [UInt8](repeating: 0, count: chunks.reduce(0) { $0 + $1.length })
+        try bytes.withUnsafeMutableBytes { buffer in
+            do throws(SnapshotError) { try reader.read(chunks, into: buffer) } catch {
+                throw LayerFileReader.asDamage(error, of: manifest.id)
+            }
+            var offset = 0
+            for chunk in chunks {
+                guard
+                    checksums.matches(
+                        UnsafeRawBufferPointer(rebasing: buffer[offset..<offset + chunk.length]), chunk.digest)
+                else {
+                    throw SnapshotError.corruptLayer(
+                        manifest.id, "\(manifest.entries[chunk.location.entry].displayPath): its content differs")
+                }
+                offset += chunk.length
+            }
+        }
+        return bytes
+    }
+
     /// Opens the unverified content of a regular file of a pinned tree; nil if it is empty or has another type.
     ///
     /// - Throws: `SnapshotError.corruptLayer` if the content is missing or has the wrong size.

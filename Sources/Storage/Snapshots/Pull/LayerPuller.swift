@@ -56,6 +56,39 @@ package final class LayerPuller: Sendable {
         }
     }
 
+    /// Verifies and stores chunks by their ordinals, from any thread; returns false if one is corrupt.
+    package typealias ChunkSink = @Sendable ([(ordinal: Int, bytes: ArraySlice<UInt8>)]) throws -> Bool
+
+    /// Stores a layer whose chunks come from another source than peers; otherwise it behaves like a pull.
+    ///
+    /// `download` gets the ordinals of the chunks that no local layer has, and must pass each of them to the sink.
+    package func pull(
+        _ manifest: LayerManifest, observer: PullObserver = PullObserver(),
+        download: (_ missing: [Digest: Int], _ sink: @escaping ChunkSink) async throws -> Void
+    ) async throws {
+        try await pullOnce(manifest.id) { directory in
+            let (target, missing) = try await BlockingThread.runPooled { [self] in
+                let target = try PulledLayer(manifest, in: directory, of: store)
+                try target.layer.write(manifest)
+                try target.mark()
+                return (target, try reuseLocalChunks(target, observer).missing)
+            }
+            let rest = Mutex(Set(missing))
+            try await download(Dictionary(missing.map { (target.table.chunks[$0].digest, $0) }) { $1 }) { chunks in
+                guard chunks.allSatisfy({ target.table.chunks[$0.ordinal].length == $0.bytes.count }),
+                    try target.store(chunks.map { $0.ordinal..<$0.ordinal + 1 }, chunks.map(\.bytes)) == nil
+                else { return false }
+                rest.withLock { $0.subtract(chunks.map(\.ordinal)) }
+                return true
+            }
+            guard rest.withLock(\.isEmpty) else { throw PullFailure(holdersTried: 1, reason: "chunks are missing") }
+            try await BlockingThread.runPooled {
+                try target.seal()
+                FileTree.remove(directory)
+            }
+        }
+    }
+
     /// Returns a layer's manifest from the cache or from its holders, without storing the layer.
     ///
     /// - Throws: `PullFailure` if no holder sends it; `CancellationError`.

@@ -81,7 +81,7 @@ package final class ZstdCoder: @unchecked Sendable {
     /// Decompresses a frame of exactly `count` bytes; returns nil if it is corrupt or has another length.
     ///
     /// At most `count` bytes are allocated, whatever the frame declares.
-    static func decompress(_ encoded: ArraySlice<UInt8>, count: Int) -> [UInt8]? {
+    package static func decompress(_ encoded: ArraySlice<UInt8>, count: Int) -> [UInt8]? {
         let bytes = [UInt8](unsafeUninitializedCapacity: count) { buffer, filled in
             let destination = UnsafeMutableRawBufferPointer(start: buffer.baseAddress, count: count)
             filled =

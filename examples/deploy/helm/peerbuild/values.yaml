@@ -37,6 +37,21 @@ persistence:
   # With `securityMode: rootless`, user 1000 must own it.
   hostPath: ""
 
+# Keeps the cache in object storage too; see docs/how-to/cache-bucket.md.
+cacheBucket:
+  # s3://BUCKET/PREFIX. Empty uses no bucket.
+  url: ""
+  # A Secret whose entry `key` is from `peerbuild keygen`. The chart makes none, because it must outlive the release.
+  keySecret: ""
+  # A Secret with AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY. Empty uses the identity of serviceAccountName.
+  credentialsSecret: ""
+  # Empty values use the node's defaults.
+  endpoint: ""
+  region: ""
+  maxSize: ""
+  maxAge: ""
+  readOnly: false
+
 # The text of peerbuild.toml. A change restarts the pods, one at a time.
 config: ""
 extraArgs: []

@@ -160,6 +160,22 @@ spec:
               valueFrom:
                 secretKeyRef: {name: {{ include "peerbuild.keySecret" $ }}, key: key}
             {{- end }}
+            {{- $bucket := $.Values.cacheBucket | default dict }}
+            {{- if $bucket.url }}
+            {{- range $suffix, $key := dict "" "url" "_ENDPOINT" "endpoint" "_REGION" "region" "_MAX_SIZE" "maxSize" "_MAX_AGE" "maxAge" "_READ_ONLY" "readOnly" }}
+            {{- with get $bucket $key }}
+            - {name: PEERBUILD_CACHE_BUCKET{{ $suffix }}, value: {{ quote . }}}
+            {{- end }}
+            {{- end }}
+            - name: PEERBUILD_CACHE_BUCKET_KEY
+              valueFrom:
+                secretKeyRef: {name: {{ required "set cacheBucket.keySecret to a Secret with the bucket's key" $bucket.keySecret }}, key: key}
+            {{- range $name := empty $bucket.credentialsSecret | ternary list (list "AWS_ACCESS_KEY_ID" "AWS_SECRET_ACCESS_KEY") }}
+            - name: {{ $name }}
+              valueFrom:
+                secretKeyRef: {name: {{ $bucket.credentialsSecret }}, key: {{ $name }}}
+            {{- end }}
+            {{- end }}
             {{- range $name, $value := .env }}
             - {name: {{ $name }}, value: {{ quote $value }}}
             {{- end }}

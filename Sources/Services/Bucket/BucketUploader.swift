@@ -1,0 +1,205 @@
+internal import Cluster
+internal import ClusterCache
+internal import ClusterModel
+internal import ContentStore
+internal import OCI
+internal import Snapshots
+internal import Synchronization
+internal import Tasks
+
+/// Uploads what the node's services offer.
+///
+/// It has no queue: each round asks for all that was used since the start of the last complete one.
+final class BucketUploader: Sendable {
+    /// The contents and bytes after which the index is written, so that a killed node loses little.
+    private static let batchContentsMax = 32
+    private static let batchBytesMax: Int64 = 256 << 20
+    /// Smaller contents are uploaded together, because their time is spent on round trips.
+    private static let smallBytesMax: Int64 = 4 << 20
+    /// The seconds between the time of a record and its transaction, at most.
+    private static let overlapSeconds: Int64 = 5
+
+    private let client: BucketClient
+    private let sources: [any BucketSource]
+    private let stores: NodeStores
+    private let integrity: StoreIntegrity
+    private let lock = KeyedLock<NoKey>()
+    /// The uploaded contents that no index file names yet; they outlast a failure of their batch.
+    private let unpublished = Mutex<[BucketItem.Key: BucketItem]>([:])
+    private let since = Atomic<Int64>(0)
+    /// The number of results, cache mounts and saved images that the bucket lacks.
+    let backlog = Atomic(0)
+    /// `UploadRound.isPartial` of the last drain.
+    let wasPartial = Atomic(false)
+
+    init(_ client: BucketClient, sources: [any BucketSource], stores: NodeStores, integrity: StoreIntegrity) {
+        (self.client, self.sources, self.stores, self.integrity) = (client, sources, stores, integrity)
+    }
+
+    /// Runs one round; returns false if something has to wait for a running step or for another node's upload.
+    ///
+    /// A drain offers all that has not expired. With `onlyCounts`, the round only updates the backlog.
+    @discardableResult
+    func upload(isDrain: Bool = false, onlyCounts: Bool = false) async throws -> Bool {
+        try await lock.withLock {
+            let (start, pins) = (UnixTime.seconds, LayerPins(stores.snapshots))
+            defer { pins.release() }
+            unpublished.withLock { $0 = $0.filter { $1.created > start - BucketCollector.orphanSeconds / 2 } }
+            let oldest = max(
+                start - client.settings.ageMax.components.seconds, isDrain ? 0 : since.load(ordering: .relaxed))
+            var round = UploadRound(bucket: client, since: oldest, isDrain: isDrain, pins: pins)
+            round.removalsLost = client.index.current.lost.values.max() ?? 0
+            for source in sources { try await source.addOffers(to: &round) }
+            var (rest, left) = (round.offers.filter(isDue).sorted { $0.cost > $1.cost }[...], round.postponed)
+            func count() {
+                backlog.store(left + rest.count { $0.items.first?.key.kind != .profile }, ordering: .relaxed)
+            }
+            count()
+            guard !onlyCounts else { return false }
+            var budget = client.settings.bytesMax
+            while !rest.isEmpty || client.state.withLock({ !$0.queued.isEmpty }) {
+                var (batch, contents) = ([UploadRound.Offer](), [BucketItem.Key: Content]())
+                while contents.count < Self.batchContentsMax,
+                    contents.values.reduce(0, { $0 + $1.bytes }) < Self.batchBytesMax, let offer = rest.popFirst()
+                {
+                    // What exceeds the bucket's limit would only displace the rest of the round.
+                    guard let new = missingContents(of: offer)?.filter({ contents[$0.key] == nil }),
+                        case let bytes = new.values.reduce(0, { $0 + $1.bytes }), bytes <= budget
+                    else {
+                        round.isPartial = true
+                        continue
+                    }
+                    budget -= bytes
+                    contents.merge(new) { $1 }
+                    batch.append(offer)
+                }
+                try await upload(batch, contents, isLast: rest.isEmpty)
+                left += batch.count(where: isDue)
+                count()
+                if rest.isEmpty { break }
+            }
+            if isDrain { wasPartial.store(round.isPartial, ordering: .relaxed) }
+            if left == 0 { since.store(start - Self.overlapSeconds, ordering: .relaxed) }
+            return left == 0
+        }
+    }
+
+    private func isDue(_ offer: UploadRound.Offer) -> Bool {
+        let index = client.index.current
+        return !offer.items.allSatisfy { index.has($0, slack: client.useResolution) && client.isComplete($0) }
+    }
+
+    private struct Content {
+        let bytes: Int64
+        let access: BucketItem.Access
+        let base: Digest?
+    }
+
+    /// Returns nil if this node has lost one of them.
+    private func missingContents(of offer: UploadRound.Offer) -> [BucketItem.Key: Content]? {
+        var missing: [BucketItem.Key: Content] = [:]
+        for item in offer.items {
+            for key in item.contents where !client.contains(key) {
+                let size =
+                    key.kind == .layer
+                    ? try? stores.snapshots.bytes(of: key.name) : try? stores.blobs.size(of: key.name)
+                guard let size else { return nil }
+                missing[key] = Content(bytes: size, access: item.access, base: offer.base)
+            }
+        }
+        return missing
+    }
+
+    /// Uploads the contents that no other node is uploading, and then writes the items whose contents are complete.
+    private func upload(_ offers: [UploadRound.Offer], _ contents: [BucketItem.Key: Content], isLast: Bool) async throws
+    {
+        let claims = await contents.concurrentMap(limit: Self.batchContentsMax) { [client] key, content in
+            await client.tryClaim("upload \(key.kind) \(key.name)").map { (key: key, content: content, claim: $0) }
+        }.compactMap(\.self)
+        var failure: (any Error)?
+        do {
+            // The last holders of these claims have written their files by now.
+            try await client.refresh()
+            try await client.reporting(to: \.writeFailure) {
+                for isSmall in [true, false] {
+                    let missing = claims.filter { claim in
+                        (claim.content.bytes <= Self.smallBytesMax) == isSmall && !client.contains(claim.key)
+                            && unpublished.withLock { $0[claim.key] == nil }
+                    }
+                    _ = try await missing.concurrentMap(limit: isSmall ? ObjectStore.readsMax : 1) { claim in
+                        let item = try await self.upload(claim.key, claim.content)
+                        self.unpublished.withLock { $0[claim.key] = item }
+                    }
+                }
+                try await client.index.storeRemovals()
+                try await publish(offers, isLast: isLast)
+            }
+        } catch { failure = error }
+        for held in claims { await held.claim.release() }
+        if let failure { throw failure }
+    }
+
+    /// Returns nil if the content was evicted or is corrupt, or if its base is damaged.
+    private func upload(_ key: BucketItem.Key, _ content: Content) async throws -> BucketItem? {
+        let pins = LayerPins(stores.snapshots)
+        defer { pins.release() }
+        let packs: [Pack]
+        do {
+            if key.kind == .blob {
+                guard try await stores.blobs.hasIntact(key.name) else { return nil }
+                packs = [try await client.packs.upload(blob: stores.blobs.reader(of: key.name))]
+            } else {
+                guard pins.hold([key.name]) else { return nil }
+                // The item gives its readers the keys of the base's packs.
+                let bases = content.base.map { client.items(.init(.layer, $0)) } ?? []
+                let lost = client.index.current.lostPacks.union(client.state.withLock(\.lostPacks))
+                let base = bases.last { $0.access.isImplied(by: content.access) }?.packs.filter {
+                    !lost.contains($0.id)
+                }
+                packs = try await client.packs.upload(layer: key.name, base: base ?? [])
+            }
+        } catch let damage as PackStore.Damage {
+            await client.report(damage)
+            return nil
+        } catch is SnapshotError {
+            _ = try await integrity.verify([key.name])
+            return nil
+        }
+        return BucketItem(key, access: content.access, value: Pack.encode(packs), at: UnixTime.seconds)
+    }
+
+    private func publish(_ offers: [UploadRound.Offer], isLast: Bool) async throws {
+        var (index, items) = (client.index.current, [BucketItem.ID: BucketItem]())
+        func add(_ item: BucketItem) {
+            index.insert(item)
+            items[item.id] = item
+        }
+        // Exports wait for their layers.
+        let queued = client.state.withLock(\.queued).filter { isLast || $1.key.kind == .lostPack }
+        for item in unpublished.withLock(\.values) { add(item) }
+        var groups = offers.map(\.items)
+        for var item in queued.values {
+            guard item.key.kind == .export || item.key.kind == .lostPack else {
+                // A use must not bring back what a collection or a loss of removals has dropped.
+                if index.has(item, slack: .max) { groups.append([item]) }
+                continue
+            }
+            let readers = item.contents.flatMap { index.items[$0] ?? [] }.map(\.access)
+            (item.access, item.contents) = (readers.min { $0.level.rawValue < $1.level.rawValue } ?? item.access, [])
+            add(item)
+        }
+        for group in groups where group.flatMap(\.contents).allSatisfy({ index.content($0) != nil }) {
+            for item in group where !index.has(item, slack: client.useResolution) {
+                // This gives the item's readers the keys of the packs, and keeps those from a collection in progress.
+                for var content in item.contents.compactMap({ index.content($0) }) {
+                    content.access = item.access
+                    add(content)
+                }
+                add(item)
+            }
+        }
+        if !items.isEmpty { try await client.index.write(Array(items.values), from: index) }
+        unpublished.withLock { $0 = [:] }
+        client.state.withLock { $0.queued = $0.queued.filter { queued[$0.key] == nil } }
+    }
+}

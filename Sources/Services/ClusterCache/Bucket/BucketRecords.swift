@@ -1,0 +1,125 @@
+internal import CacheMap
+package import CacheRecords
+package import Cluster
+internal import ClusterModel
+package import OCI
+package import Solver
+internal import SwiftProtobuf
+internal import Tasks
+
+/// Chooses the cache records of this node that are worth a place in the bucket.
+package struct BucketRecords: BucketSource {
+    /// A result stays out if its steps make its layers faster than this, at which a download would be no gain.
+    private static let bytesPerSecond = 200e6
+    /// Up to this size it is stored anyway, because a step that runs again makes all later ones run too.
+    private static let smallBytesMax: Int64 = 64 << 20
+    /// The most records of one round; the index has no room for many more.
+    private static let recordsMax = 20_000
+    private static let aliasesMax = 4
+
+    package let bucketKind = BucketItem.Kind.record
+    private let store: RecordStore
+    private let records: RecordIndex
+    private let dialer: any PeerDialer
+
+    package init(store: RecordStore, records: RecordIndex, dialer: any PeerDialer) {
+        (self.store, self.records, self.dialer) = (store, records, dialer)
+    }
+
+    package func addOffers(to round: inout UploadRound) async throws {
+        round = try await BlockingThread.run { [round] in
+            var round = round
+            let bucket = round.bucket
+            let (used, lost) = (try used(since: round.since), round.removalsLost)
+            let safe = used.filter {
+                !$0.lineage.runs.contains { $0.id > Lineage.Run.remote && $0.id / 1_000_000_000 < lost }
+            }
+            if used.count >= Self.recordsMax || safe.count < used.count { round.isPartial = true }
+            for record in Self.worthStoring(safe, isStored: { bucket.contains(.init(.layer, $0)) }) {
+                round.offers.append(.init(try items(of: record, in: bucket), cost: record.cost))
+                for write in bucket.missingWrites(of: record.lineage) {
+                    if write.node == dialer.selfID { round.neededMounts.insert(write.mount) }
+                    if !dialer.isLive(write.node) { round.isPartial = true }
+                }
+            }
+            return round
+        }
+    }
+
+    package func obsolete(among items: [BucketItem]) -> [BucketItem] {
+        items.filter { item in FoundRecord(item).map { records.isValid($0, in: $0.scope) } != true }
+    }
+
+    /// Returns the valid records that were used since a time, and those that they were built on.
+    private func used(since: Int64) throws -> [CacheRecord] {
+        var (found, seen) = ([CacheRecord](), Set<CacheKey>())
+        for key in try store.keys(usedSince: since, atMost: Self.recordsMax) where !seen.contains(key) {
+            guard let last = try store.record(for: key), !last.isBuildSpecific else { continue }
+            let ancestors = last.lineage.runs.flatMap { last.scope.readable.map($0.key.scoped) }
+            for key in [key] + ancestors where seen.insert(key).inserted && records.localOrKeyOnly(key) != nil {
+                guard var record = try store.record(for: key), record.key == key else { continue }
+                record.lastUsed = last.lastUsed
+                found.append(record)
+            }
+        }
+        return found
+    }
+
+    /// Returns the records whose new layers take longer to make than to download, and those that need no others.
+    static func worthStoring(_ records: [CacheRecord], isStored: (Digest) -> Bool) -> [CacheRecord] {
+        let costs = Dictionary(
+            records.compactMap { record in record.outputs.layers.last.map { ($0.id, record.cost) } },
+            uniquingKeysWith: max)
+        var chosen: Set<Digest> = []
+        return records.sorted { $0.cost > $1.cost }.filter { record in
+            let new = record.outputs.layers.filter { !chosen.contains($0.id) && !isStored($0.id) }
+            let seconds = max(record.cost, new.reduce(0) { $0 + costs[$1.id, default: 0] })
+            guard new.totalBytes <= smallBytesMax || Double(new.totalBytes) <= seconds * bytesPerSecond else {
+                return false
+            }
+            chosen.formUnion(new.map(\.id))
+            return true
+        }
+    }
+
+    private func items(of record: CacheRecord, in bucket: any CacheBucket) throws -> [BucketItem] {
+        var found = FoundRecord(record, holders: [])
+        let version = found.bucketVersion
+        // A record does not name the private sources of its graph, so only its executor knows that there were none.
+        let access =
+            bucket[markOf: version].map { BucketItem.Access(record.scope, mark: $0.union(record.lineage.accessMark)) }
+            ?? bucket.items(.init(.record, record.key.digest)).filter { $0.version == version }.map(\.access).min {
+                $0.level.rawValue < $1.level.rawValue
+            }
+            ?? .init(record.scope, .secret)
+        // Each commit may add an alias for its build context. Those of other stages come first, because they save steps.
+        let aliases = try store.aliasesWithReads(of: record.key)
+            .filter { records.invalidations.table.isValid($0.reads, in: record.scope) }
+            .sorted { $0.reads.runs.count > $1.reads.runs.count }
+        return try ([(record.key, Lineage())] + aliases.prefix(Self.aliasesMax)).map { key, reads in
+            found.reads = reads
+            var item = BucketItem(
+                .init(.record, key.digest),
+                version: reads.runs.isEmpty ? version : Digest.of(version.bytes + reads.encoded),
+                access: access, value: try PeerMessage.record(found).serializedBytes(), at: record.created)
+            (item.contents, item.lastUsed) = (record.outputs.layers.map { .init(.layer, $0.id) }, record.lastUsed)
+            return item
+        }
+    }
+}
+
+extension FoundRecord {
+    /// Decodes an item of the kind `record`.
+    package init?(_ item: BucketItem) {
+        guard let record = try? PeerMessage.record(Peerbuild_Peer_V1_Record(serializedBytes: item.value)) else {
+            return nil
+        }
+        self = record
+        result.holders = [.bucket]
+    }
+
+    /// Identifies this result among all of its key.
+    package var bucketVersion: Digest {
+        Digest.of(scopedKey.digest.bytes + result.outputs.flatMap { $0?.id.bytes ?? [0] } + result.lineage.encoded)
+    }
+}

@@ -1,0 +1,127 @@
+package import CacheMap
+package import Cluster
+package import ClusterModel
+package import OCI
+package import Snapshots
+internal import Tasks
+package import Transfer
+
+/// The cache bucket as the other services use it: the holder that is asked last, in the target `Bucket`.
+///
+/// Only the `async` methods make requests. See docs/dev/decisions/026-cache-bucket.md.
+package protocol CacheBucket: AnyObject, Sendable {
+    /// Whether the bucket responds, and its removals were read recently enough to use anything from it.
+    var isUsable: Bool { get }
+    var isReadOnly: Bool { get }
+    /// Whether the last upload of a drain has left nothing behind.
+    var hasDrained: Bool { get }
+    /// Returns the items of a key, oldest first, also if the bucket is not usable or their contents are lost.
+    func items(_ key: BucketItem.Key) -> [BucketItem]
+    /// Whether the index lists a layer or blob, and no reader has found it damaged.
+    func contains(_ content: BucketItem.Key) -> Bool
+    /// Records the use of an item with the next upload, or adds an export, which gets the readers of its layer.
+    func use(_ item: BucketItem)
+    /// The access marks of the results that this node has made recently, by the versions of their items.
+    subscript(markOf version: Digest) -> AccessMark? { get set }
+
+    /// Reads the index again, because another node seems to know more; it waits for a few seconds at most.
+    func catchUp() async
+    /// Stores the entries of the replicated maps that the bucket lacks; returns why they are not durable yet.
+    func storeRemovals() async -> String?
+    /// Returns the verified manifest of a layer, or throws `LayersUnavailable`.
+    func manifest(of layer: Digest) async throws -> LayerManifest
+    /// Stores a layer or a part of it, once for the cluster: if a peer has downloaded it, `pull` gets it from there.
+    ///
+    /// - Throws: `LayersUnavailable`, `SnapshotError`, `CancellationError`.
+    func fetch(
+        _ layer: Digest, part: LayerManifest?, observer: PullObserver, orPull pull: (PeerID) async throws -> Void
+    ) async throws
+    /// Passes the bytes of a blob to `sink` in order; the caller verifies them.
+    func read(blob: Digest, to sink: ([UInt8]) throws -> Void) async throws
+}
+
+extension CacheBucket {
+    package func isComplete(_ item: BucketItem) -> Bool { item.contents.allSatisfy(contains) }
+
+    /// Returns the writes to cache mounts in a lineage that no complete snapshot has, and records a use of the others.
+    package func missingWrites(of lineage: Lineage) -> [(mount: CacheKey, node: PeerID, time: Int64)] {
+        lineage.cacheMountWrites.filter { write in
+            let found = items(.init(.mount, write.mount.digest)).last {
+                $0.writers[write.node] ?? 0 >= write.time && isComplete($0)
+            }
+            if let found { use(found) }
+            return found == nil
+        }
+    }
+}
+
+/// A service that keeps one kind of item in the bucket.
+package protocol BucketSource: Sendable {
+    var bucketKind: BucketItem.Kind { get }
+    /// Offers what this node has made or used since `round.since`; what the bucket has is not uploaded again.
+    func addOffers(to round: inout UploadRound) async throws
+    /// Returns those complete items of one key, which are sorted oldest first, that nothing will use again.
+    func obsolete(among items: [BucketItem]) -> [BucketItem]
+    /// Receives the items that are new in the index, for a service that does not look them up.
+    func restore(_ items: [BucketItem]) async
+}
+
+extension BucketSource {
+    package func restore(_ items: [BucketItem]) async {}
+}
+
+/// What the sources of a node offer for one upload.
+package struct UploadRound: Sendable {
+    /// Items that become visible together, after their contents.
+    package struct Offer: Sendable {
+        package var items: [BucketItem]
+        /// The seconds that it would take to make them again; the highest cost goes first.
+        package var cost: Double
+        /// A layer in the bucket that has most of the same chunks, and whose packs the items' readers may read.
+        package var base: Digest?
+
+        package init(_ items: [BucketItem], cost: Double, base: Digest? = nil) {
+            (self.items, self.cost, self.base) = (items, cost, base)
+        }
+    }
+
+    package let bucket: any CacheBucket
+    /// A Unix time in seconds.
+    package let since: Int64
+    package let isDrain: Bool
+    /// Lasts until the end of the upload.
+    package let pins: LayerPins
+    package var offers: [Offer] = []
+    /// The number of things that can only be offered later.
+    package var postponed = 0
+    /// Whether the node has something of value that the bucket cannot get.
+    package var isPartial = false
+    /// The Unix second at which the bucket was found to have lost removals, which may cover any earlier result.
+    package var removalsLost: Int64 = 0
+    /// The markers of the cache mounts whose writes on this node the offered records need.
+    package var neededMounts: Set<CacheKey> = []
+
+    package init(bucket: any CacheBucket, since: Int64, isDrain: Bool, pins: LayerPins) {
+        (self.bucket, self.since, self.isDrain, self.pins) = (bucket, since, isDrain, pins)
+    }
+}
+
+extension DrainReplicator {
+    /// Returns a replicator that does nothing once the bucket has all of the node's data, and `condition` holds.
+    package func unless(
+        drainedTo bucket: (any CacheBucket)?, and condition: @escaping @Sendable () -> Bool = { true }
+    ) -> any DrainReplicator {
+        SkippableReplicator(base: self) { bucket?.hasDrained == true && condition() }
+    }
+}
+
+private struct SkippableReplicator: DrainReplicator {
+    let base: any DrainReplicator
+    let isSkipped: @Sendable () -> Bool
+
+    func replicateForDrain() async { if !isSkipped() { await base.replicateForDrain() } }
+
+    var remainder: DrainRemainder {
+        get async { isSkipped() ? DrainRemainder(0, "") : await base.remainder }
+    }
+}

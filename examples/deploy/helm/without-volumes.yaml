@@ -1,0 +1,10 @@
+# A pool on local disks that may shrink to zero, because a bucket keeps its cache. See docs/how-to/cache-bucket.md.
+image: registry.example/peerbuild:dev
+persistence:
+  enabled: false
+cacheBucket:
+  url: s3://builds/cache
+  keySecret: bucket
+  # Leave this out with a pod identity, and set serviceAccountName.
+  credentialsSecret: bucket
+  maxSize: 500GB
