@@ -50,7 +50,7 @@ extension EndToEnd {
             try await withWorkspace { workspace in
                 try workspace.write(TeamsSandbox.machines, to: "before.sh")
                 try workspace.write(TeamsSandbox.checks, to: "after.sh")
-                let output = try await follow("how-to/set-up-teams", in: workspace)
+                let output = try await follow("tutorials/two-teams", in: workspace)
                 #expect(output.contains("all checks passed"), "\(output)")
             }
         }

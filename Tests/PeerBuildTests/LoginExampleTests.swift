@@ -6,11 +6,11 @@ internal import Testing
 
 @testable internal import PeerBuild
 
-/// The rules of docs/how-to/oidc.md, with tokens in the formats that the vendors document.
+/// The rules of docs/how-to/secure/roles.md, with tokens in the formats that the vendors document.
 struct LoginExampleTests {
     /// Returns the name and the scope that the first matching rule gives.
     private func login(_ issuer: String, _ claims: String) throws -> String? {
-        let page = URL(filePath: #filePath).appending(path: "../../../docs/how-to/oidc.md").standardized
+        let page = URL(filePath: #filePath).appending(path: "../../../docs/how-to/secure/roles.md").standardized
         let blocks = try String(contentsOf: page, encoding: .utf8).components(separatedBy: "```")
         let toml = blocks.filter { $0.hasPrefix("toml") }.map { $0.dropFirst("toml".count) }.joined()
         let rules = try #require(try ConfigurationFile.parse(toml, path: "oidc.md").loginRules)

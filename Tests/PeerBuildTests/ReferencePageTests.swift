@@ -63,12 +63,12 @@ internal import Testing
             table(NodeConfiguration.registrySettings, defaults: RegistryHostConfiguration()),
             "## Cache scopes",
             """
-            Each `[scope."PATTERN"]` table configures the [cache scopes](../how-to/cache-scopes.md) that match, such as
+            Each `[scope."PATTERN"]` table configures the [cache scopes](../how-to/secure/teams.md) that match, such as
             `shop/main` or `shop/main/pr-*`. `/` is the root scope. Restrictions also apply to their descendants.
             """,
             table(NodeConfiguration.scopeSettings, defaults: ScopePolicy()),
             "## Login rules",
-            "Each `[[login.rule]]` table maps [OIDC tokens](../how-to/oidc.md) to a role and a scope.",
+            "Each `[[login.rule]]` table maps [OIDC tokens](../how-to/secure/roles.md) to a role and a scope.",
             table(NodeConfiguration.loginRuleSettings, defaults: LoginRule()),
             "## Garbage collection policies",
             "`[[worker.oci.gcpolicy]]` tables replace the default policies. They are applied in order.",

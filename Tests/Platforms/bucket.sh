@@ -30,12 +30,12 @@ is_warm() { # HOST
 scale_to_zero() {
     reset_kubernetes
     start_bucket client 9000
-    follow client cache-bucket "Run a pool without volumes on Kubernetes" 1
+    follow client deploy/cache-bucket "Run a pool without volumes on Kubernetes" 1
     await 60 "three members" has_pods 3
     [ -z "$(in_namespace get pvc --no-headers)" ]
     build_through_service
     build_commit client 1 first
-    follow client cache-bucket "Run a pool without volumes on Kubernetes" 2
+    follow client deploy/cache-bucket "Run a pool without volumes on Kubernetes" 2
     await 60 "three members" has_pods 3
     is_warm client
 }
@@ -48,10 +48,10 @@ test_kubernetes_bucket() {
 replace_builder() {
     start_docker runner 19
     start_bucket runner 9001
-    follow runner cache-bucket "Use it with buildx's docker-container driver" 1
+    follow runner deploy/cache-bucket "Use it with buildx's docker-container driver" 1
     build_commit runner 1 first
-    follow runner cache-bucket "Use it with buildx's docker-container driver" 2
-    follow runner cache-bucket "Use it with buildx's docker-container driver" 1
+    follow runner deploy/cache-bucket "Use it with buildx's docker-container driver" 2
+    follow runner deploy/cache-bucket "Use it with buildx's docker-container driver" 1
     is_warm runner
 }
 

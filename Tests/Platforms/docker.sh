@@ -17,7 +17,7 @@ drops_forwarded_packets() { on "$1" iptables -S FORWARD | grep -x -- '-P FORWARD
 
 # Builds the example with the selected builder, and runs it.
 build_example() { # HOST
-    follow "$1" docker "Build an image"
+    follow "$1" deploy/docker-swarm-nomad "Build an image"
     on "$1" docker run --rm hello | grep 'equal nodes built together'
     on "$1" docker rmi hello
 }
@@ -32,7 +32,7 @@ network_context() {
 node_in_docker() { # CGROUP_VERSION
     start_docker "v$1" "1$1" "$1"
     [ "$(on "v$1" docker info --format '{{.CgroupVersion}}')" = "$1" ]
-    follow "v$1" docker "Run a node in Docker"
+    follow "v$1" deploy/docker-swarm-nomad "Run a node in Docker"
     build_example "v$1"
     drops_forwarded_packets "v$1"
 }
@@ -79,13 +79,13 @@ test_docker() {
 
 compose_cluster() {
     start_docker compose 13
-    follow compose docker "Run three nodes with Compose"
+    follow compose deploy/docker-swarm-nomad "Run three nodes with Compose"
     await 60 "three members" has_members 3 on compose docker exec peerbuild-c-1
     build_example compose
 }
 
 other_builder() { # HEADING
-    follow compose docker "$1"
+    follow compose deploy/docker-swarm-nomad "$1"
     build_example compose
 }
 
@@ -110,9 +110,9 @@ swarm_cluster() {
     on build-2 docker swarm join --token "$(on build-1 docker swarm join-token -q worker)" "$(host_address build-1):2377"
     # The client is on build-1, and connects to the other machine.
     on build-1 sh -c "echo $(host_address build-2) build.example >>/etc/hosts"
-    follow build-1 swarm "Deploy on Docker Swarm"
+    follow build-1 deploy/docker-swarm-nomad "Deploy on Docker Swarm"
     for host in build-1 build-2; do await 300 "two members on $host" has_members 2 on $host docker exec peerbuild-node; done
-    follow build-1 swarm "Connect buildx"
+    follow build-1 deploy/docker-swarm-nomad "Connect buildx"
     build_example build-1
 }
 
@@ -129,7 +129,7 @@ node_was_replaced() { [ "$(node_container "$1")" != "$2" ] && has_members 2 on "
 swarm_update() {
     local first second
     first=$(node_container build-1) second=$(node_container build-2)
-    follow build-1 swarm "Restart or upgrade"
+    follow build-1 deploy/docker-swarm-nomad "Restart or upgrade"
     await 120 "a new node on build-1" node_was_replaced build-1 "$first"
     await 120 "a new node on build-2" node_was_replaced build-2 "$second"
     rebuild_is_cached build-1
@@ -164,7 +164,7 @@ client {
 }
 END
     # shellcheck disable=SC2016 # Markdown
-    sed -n '/^```hcl/,/^```$/{/^```/!p}' "$repository/docs/how-to/nomad.md" >>"$work/$1.hcl"
+    sed -n '/^```hcl/,/^```$/{/^```/!p}' "$repository/docs/how-to/deploy/docker-swarm-nomad.md" >>"$work/$1.hcl"
     daemon "$1" nomad agent -config "$work/$1.hcl"
 }
 
@@ -176,9 +176,9 @@ nomad_cluster() {
     start_nomad nomad-2 32 false
     await 180 "two Nomad clients" has_nomad_clients
     on nomad-1 sh -c "echo $(host_address nomad-2) build.example >>/etc/hosts"
-    follow nomad-1 nomad "Deploy on Nomad"
+    follow nomad-1 deploy/docker-swarm-nomad "Deploy on Nomad"
     await 300 "two members" has_members 2 in_nomad_task nomad-2
-    follow nomad-1 nomad "Connect buildx"
+    follow nomad-1 deploy/docker-swarm-nomad "Connect buildx"
     build_example nomad-1
 }
 

@@ -18,15 +18,15 @@ reset_kubernetes() {
 }
 
 build_through_service() {
-    follow client kubernetes "Connect buildx" 1
-    follow client kubernetes "Connect buildx" 2
-    follow client kubernetes "Build an image"
+    follow client deploy/kubernetes "Connect buildx" 1
+    follow client deploy/kubernetes "Connect buildx" 2
+    follow client deploy/kubernetes "Build an image"
     grep reachable "$work/hosts/client/home/hello/facts/network"
 }
 
 install_chart() { # HEADING
     reset_kubernetes
-    follow client kubernetes "$1"
+    follow client deploy/kubernetes "$1"
     await 60 "three members" has_pods 3
 }
 
@@ -59,7 +59,7 @@ secrets() { in_namespace get secrets peerbuild-{key,ca,tls,client-tls,metrics-tl
 change_settings() {
     local before
     before=$(secrets)
-    follow client kubernetes "Change settings"
+    follow client deploy/kubernetes "Change settings"
     [ "$(secrets)" = "$before" ]
     await 60 "three members" has_pods 3
     in_pod peerbuild-0 peerbuild status --format json | tee /dev/stderr |
@@ -85,14 +85,14 @@ containers() { in_namespace get pods -o jsonpath='{.items[*].status.containerSta
 renew_certificates() {
     local old new before address
     old=$(server_certificate) before=$(containers)
-    follow client kubernetes "Renew certificates"
+    follow client deploy/kubernetes "Renew certificates"
     new=$(server_certificate)
     [ "$new" != "$old" ]
     for address in $(in_namespace get pods -o jsonpath='{.items[*].status.podIP}'); do
         await 180 "the new certificate at $address" serves_certificate "$address" "$new"
     done
     [ "$(containers)" = "$before" ]
-    follow client kubernetes "Build an image"
+    follow client deploy/kubernetes "Build an image"
 }
 
 # The only step writes a random number, so a repeated build has the same result only if the step did not run again.
@@ -130,19 +130,19 @@ END
     trap "touch '$load/stop'" EXIT
     for number in 1 2 3; do
         start_client "load-$number" "4$number"
-        follow "load-$number" kubernetes "Connect buildx" 1
-        follow "load-$number" kubernetes "Connect buildx" 2
+        follow "load-$number" deploy/kubernetes "Connect buildx" 1
+        follow "load-$number" deploy/kubernetes "Connect buildx" 2
         load_client "load-$number" &
         clients+=($!)
     done
     more_builds 12
-    follow client kubernetes "Restart and scale" 1
+    follow client deploy/kubernetes "Restart and scale" 1
     await 120 "three members" has_pods 3
     more_builds 12
-    follow client kubernetes "Restart and scale" 2
+    follow client deploy/kubernetes "Restart and scale" 2
     await 120 "nine members" has_pods 9
     more_builds 30
-    follow client kubernetes "Restart and scale" 3
+    follow client deploy/kubernetes "Restart and scale" 3
     await 400 "two members" has_pods 2
     more_builds 12
     await 900 "100 builds" has_builds 100
@@ -167,12 +167,12 @@ upgrade_after_scaling() {
     in_namespace scale statefulset peerbuild --replicas 2
     on client helm --namespace peerbuild upgrade peerbuild examples/deploy/helm/peerbuild --reuse-values
     [ "$(replicas)" = 2 ]
-    follow client kubernetes "Restart and scale" 4
+    follow client deploy/kubernetes "Restart and scale" 4
     [ "$(replicas)" = 4 ]
 }
 
 build_with_service_account() {
-    follow client kubernetes "Build from a pod"
+    follow client deploy/kubernetes "Build from a pod"
     in_namespace logs --selector app.kubernetes.io/name=peerbuild --tail -1 |
         grep -F kubernetes:peerbuild:default | grep -F succeeded
     # The same job in another namespace matches no rule.
@@ -224,7 +224,7 @@ test_kubernetes_rootless() {
 
 install_and_build() { # HEADING
     reset_kubernetes
-    follow client kubernetes "$1"
+    follow client deploy/kubernetes "$1"
     build_through_service
 }
 
@@ -275,17 +275,17 @@ scale_from_zero() {
     # An API group without a server would block the deletion of the namespace.
     trap 'kube delete apiservice v1beta1.external.metrics.k8s.io --ignore-not-found' EXIT
     reset_kubernetes
-    follow client autoscaling "Autoscale on Kubernetes"
-    follow client kubernetes "Connect buildx" 1
-    follow client kubernetes "Connect buildx" 2
+    follow client deploy/kubernetes "Autoscale on Kubernetes"
+    follow client deploy/kubernetes "Connect buildx" 1
+    follow client deploy/kubernetes "Connect buildx" 2
     start_metrics_adapter
     on client helm --namespace peerbuild upgrade peerbuild examples/deploy/helm/peerbuild --reuse-values \
         --set autoscaling.scaleDownSeconds=15
     await 240 "no workers" has_no_workers
-    follow client autoscaling "Read the cluster's load"
+    follow client deploy/kubernetes "Read the cluster's load"
     began=$SECONDS
     # The example has three independent steps, and a pod has two slots.
-    follow client kubernetes "Build an image" &
+    follow client deploy/kubernetes "Build an image" &
     build=$!
     await 120 "several workers" has_several_workers
     detail "0 -> $(replicas) pods"
@@ -313,8 +313,8 @@ scale_two_sizes() {
         --values examples/deploy/helm/two-sizes.yaml --set autoscaling.type=hpa,autoscaling.scaleDownSeconds=15 \
         --set={,pools.large.}resources.requests.{cpu=200m,memory=256Mi}
     in_namespace rollout status statefulset/peerbuild-coordinator --timeout 300s
-    follow client kubernetes "Connect buildx" 1
-    follow client kubernetes "Connect buildx" 2
+    follow client deploy/kubernetes "Connect buildx" 1
+    follow client deploy/kubernetes "Connect buildx" 2
     start_metrics_adapter
     await 240 "no large workers" has_no_large_workers
     allocate 50 small
@@ -335,8 +335,8 @@ test_kubernetes_autoscaling() {
 use_driver() { # NUMBER
     reset_kubernetes
     kube create namespace peerbuild
-    follow client kubernetes "Use buildx's kubernetes driver" "$1"
-    follow client kubernetes "Build an image"
+    follow client deploy/kubernetes "Use buildx's kubernetes driver" "$1"
+    follow client deploy/kubernetes "Build an image"
     grep reachable "$work/hosts/client/home/hello/facts/network"
 }
 
@@ -351,15 +351,15 @@ pull_is_refused() { in_namespace get events --field-selector involvedObject.name
 start_from_saved_image() {
     local heading="Start a pod from a saved image"
     install_chart "Deploy on Kubernetes"
-    follow client kubernetes "$heading" 1
-    follow client kubernetes "Connect buildx" 1
-    follow client kubernetes "Connect buildx" 2
+    follow client deploy/kubernetes "$heading" 1
+    follow client deploy/kubernetes "Connect buildx" 1
+    follow client deploy/kubernetes "Connect buildx" 2
     # The cluster IP stands in for a load balancer.
     on kube sh -c 'echo "$0 peerbuild.example" >>/etc/hosts' \
         "$(in_namespace get service peerbuild -o jsonpath='{.spec.clusterIP}')"
     cp -r "$work/hosts/client/home/peerbuild-client" "$work/hosts/kube/home"
-    follow kube kubernetes "$heading" 2
-    follow client kubernetes "$heading" 3
+    follow kube deploy/kubernetes "$heading" 2
+    follow client deploy/kubernetes "$heading" 3
     in_namespace logs hello | grep 'equal nodes built together'
     in_namespace run anonymous --image peerbuild.example:7980/hello:1 --image-pull-policy Always --restart Never
     await 60 "the refusal of a pull without a secret" pull_is_refused

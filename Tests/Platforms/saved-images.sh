@@ -31,8 +31,8 @@ exec '$peerbuild' "\$@" --addr tcp://peerbuild.example:1234 \\
 END
     await 60 "three members" has_members 3 on puller
     run_commands puller "$create --use"
-    follow puller pull-tokens "Trust the cluster's CA"
-    follow puller pull-tokens "Pull saved images with a token"
+    follow puller build/saved-images "Trust the cluster's CA"
+    follow puller build/saved-images "Pull saved images with a token"
 }
 
 # Prints the digest of the bytes that a registry serves for a name.
@@ -40,10 +40,10 @@ served_digest() { on puller skopeo inspect --raw "docker://$1" | sha256sum | sed
 
 test_and_promote() {
     local tested tag
-    follow puller test-and-promote "Build, test and promote an image with buildx"
-    follow puller test-and-promote Test | grep 'equal nodes built together'
-    follow puller test-and-promote Promote
-    follow puller test-and-promote "Promote without downloading"
+    follow puller build/saved-images "Build, test and promote an image with buildx"
+    follow puller build/saved-images Test | grep 'equal nodes built together'
+    follow puller build/saved-images Promote
+    follow puller build/saved-images "Promote without downloading"
     tested=$(on puller sh -c 'docker image inspect --format "{{index .RepoDigests 0}}" "$(cat candidate)"')
     for tag in 1.0 stable; do
         [ "$(served_digest registry.example/hello:$tag)" = "${tested#*@}" ]
@@ -52,7 +52,7 @@ test_and_promote() {
     done
     on puller docker logout $own_registry
     if on puller docker pull $own_registry/hello:candidate; then fail "Docker pulled without a token"; fi
-    follow puller pull-tokens "Pull saved images with a token"
+    follow puller build/saved-images "Pull saved images with a token"
 }
 
 test_saved_images() {

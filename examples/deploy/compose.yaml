@@ -1,4 +1,4 @@
-# Three nodes on one machine. See docs/how-to/docker.md.
+# Three nodes on one machine. See docs/how-to/deploy/docker-swarm-nomad.md.
 name: peerbuild
 
 x-node: &node

@@ -1,4 +1,4 @@
-# A node on every Nomad client. See docs/how-to/nomad.md.
+# A node on every Nomad client. See docs/how-to/deploy/docker-swarm-nomad.md.
 
 variable "image" {
   type    = string

@@ -1,4 +1,4 @@
-# A node on every machine of a swarm. See docs/how-to/swarm.md.
+# A node on every machine of a swarm. See docs/how-to/deploy/docker-swarm-nomad.md.
 # Swarm cannot run privileged containers, so each task starts the node through its machine's Docker and forwards signals to it.
 version: "3.9"
 

@@ -48,7 +48,7 @@ extension NodeFault: CustomStringConvertible {
             "overlayfs cannot be mounted; the node needs CAP_SYS_ADMIN, and a --root on a disk that overlayfs can write to"
         case .device:
             "it has no such device; `buildctl debug workers -v` lists the devices defined in /etc/cdi and /var/run/cdi"
-        case .privileges: "it is rootless; use a node that runs as root (docs/how-to/rootless.md)"
+        case .privileges: "it is rootless; use a node that runs as root (docs/how-to/deploy/rootless.md)"
         case .other: "it cannot run steps; see its log"
         }
     }

@@ -3,7 +3,7 @@ package import Authorization
 package import ClusterModel
 internal import Tasks
 
-/// The resources of a node that are divided among scopes and clients; see docs/how-to/limit-scopes.md.
+/// The resources of a node that are divided among scopes and clients; see docs/how-to/secure/teams.md.
 ///
 /// Connections, slots and the memory of steps are divided by their owners, among the same accounts.
 package struct NodeShares: Sendable {

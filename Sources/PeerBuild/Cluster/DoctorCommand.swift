@@ -82,7 +82,7 @@ struct DoctorCommand: AsyncParsableCommand {
             let configuration = try loaded.configuration.prepared()
             let source = loaded.files.isEmpty ? "no file" : loaded.files.joined(separator: ", ")
             let warnings = loaded.warnings.map {
-                Finding(.warning, .configuration, $0, remedy: "see docs/how-to/use-buildkitd-toml.md")
+                Finding(.warning, .configuration, $0, remedy: "see docs/how-to/deploy/migrate.md")
             }
             let silent = Logger(label: "doctor") { _ in SwiftLogNoOpLogHandler() }
             return ([Finding(.ok, .configuration, "valid (\(source))")] + warnings).map { $0.at(configuration.name) }

@@ -29,7 +29,7 @@ enum BuildkitdKeys {
         [
             (["worker", worker, "apparmor-profile"], "AppArmor profiles"),
             (["worker", worker, "selinux"], "SELinux labels"),
-            (["worker", worker, "userRemapUnsupported"], "user remapping (see docs/how-to/rootless.md)"),
+            (["worker", worker, "userRemapUnsupported"], "user remapping (see docs/how-to/deploy/rootless.md)"),
             (["cache", "gha", "verify", "required"], "signed caches"),
             // The name in BuildKit's documentation.
             (["ghacache", "verify", "required"], "signed caches"),

@@ -147,6 +147,6 @@ package enum RootlessNamespace {
         }
         return RootlessError(
             "cannot create a user namespace (\(error)); in a container, disable the seccomp and AppArmor "
-                + "profiles (docs/how-to/rootless.md)")
+                + "profiles (docs/how-to/deploy/rootless.md)")
     }
 }

@@ -1,4 +1,4 @@
-/// The shell code around the commands of docs/how-to/set-up-teams.md.
+/// The shell code around the commands of docs/tutorials/two-teams.md.
 enum TeamsSandbox {
     /// Makes this shell's namespaces the first machine, adds the second, and serves GitHub's issuer with its own key.
     ///

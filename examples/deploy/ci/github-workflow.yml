@@ -1,5 +1,5 @@
 # Builds on a PeerBuild cluster that the runner can reach. The job logs in with its OIDC token, so the cluster needs no
-# stored secret; see docs/how-to/oidc.md. peerbuild-ca.pem is the certificate of the cluster's CA, in the repository.
+# stored secret; see docs/how-to/secure/roles.md. peerbuild-ca.pem is the certificate of the cluster's CA, in the repository.
 name: image
 
 on:

@@ -1,5 +1,5 @@
 # Builds on a PeerBuild cluster. The job needs no privileges, no Docker and no cache flags.
-# It logs in with its OIDC token; see docs/how-to/oidc.md. peerbuild-ca.pem is the certificate of the cluster's CA, in
+# It logs in with its OIDC token; see docs/how-to/secure/roles.md. peerbuild-ca.pem is the certificate of the cluster's CA, in
 # the repository.
 image:
   name: registry.example/peerbuild:dev

@@ -1,4 +1,4 @@
-# Builds on a PeerBuild cluster with only a service account token. See "Build from a pod" in docs/how-to/kubernetes.md.
+# Builds on a PeerBuild cluster with only a service account token. See "Build from a pod" in docs/how-to/deploy/kubernetes.md.
 apiVersion: batch/v1
 kind: Job
 metadata:

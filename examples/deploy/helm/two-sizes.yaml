@@ -1,5 +1,5 @@
 # Values for the chart: small workers for most steps, and large ones that start only for steps that need their memory.
-# See docs/how-to/autoscaling.md.
+# See docs/how-to/deploy/kubernetes.md.
 coordinators:
   replicas: 2
   resources:

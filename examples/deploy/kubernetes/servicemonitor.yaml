@@ -1,4 +1,4 @@
-# Rendered from the chart by scripts/check-examples --update. See docs/how-to/kubernetes.md.
+# Rendered from the chart by scripts/check-examples --update. See docs/how-to/deploy/kubernetes.md.
 ---
 apiVersion: monitoring.coreos.com/v1
 kind: ServiceMonitor

@@ -28,7 +28,8 @@ extension ContainerExecutor {
         let message = "steps have no \(missing.joined(separator: " and no ")) limit, so a step can exhaust the machine"
         guard UserNamespace.current == nil else {
             return Finding(
-                .warning, .cgroups, message, remedy: "delegate a cgroup v2 to the node (docs/how-to/rootless.md)")
+                .warning, .cgroups, message,
+                remedy: "delegate a cgroup v2 to the node (docs/how-to/deploy/rootless.md)")
         }
         guard isCreated else {
             return Finding(

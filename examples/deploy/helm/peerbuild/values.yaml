@@ -1,4 +1,4 @@
-# See docs/how-to/kubernetes.md and docs/how-to/autoscaling.md.
+# See docs/how-to/deploy/kubernetes.md and docs/how-to/deploy/kubernetes.md.
 
 # Where you pushed peerbuild-image.tar, or peerbuild-image-rootless.tar for `securityMode: rootless`.
 image: registry.example/peerbuild:dev
@@ -37,7 +37,7 @@ persistence:
   # With `securityMode: rootless`, user 1000 must own it.
   hostPath: ""
 
-# Keeps the cache in object storage too; see docs/how-to/cache-bucket.md.
+# Keeps the cache in object storage too; see docs/how-to/deploy/cache-bucket.md.
 cacheBucket:
   # s3://BUCKET/PREFIX. Empty uses no bucket.
   url: ""
@@ -142,7 +142,7 @@ tls:
     # Empty creates a certificate authority for this release. Every certificate of the issuer is accepted as a client.
     issuerRef: {}
 
-# Patterns for client certificates, such as CN=peerbuild-client. See docs/how-to/roles.md.
+# Patterns for client certificates, such as CN=peerbuild-client. See docs/how-to/secure/roles.md.
 roles:
   admin: []
   build: []
@@ -157,7 +157,7 @@ roles:
 # The `[scope."PATTERN"]` tables of peerbuild.toml. For example: {shop/main: {share-secret-results: true}}
 scopes: {}
 
-# The exchange of OIDC tokens for client certificates, on port 7980 of the Service. See docs/how-to/oidc.md.
+# The exchange of OIDC tokens for client certificates, on port 7980 of the Service. See docs/how-to/secure/roles.md.
 login:
   # Adds pods that have the CA's key, run no steps and accept no builds. The other pods forward logins to them.
   enabled: false
