@@ -47,10 +47,10 @@ END
 push_image() { on network skopeo copy -q "oci:$1" "docker://registry.example/$2"; } # LAYOUT:TAG NAME
 
 # Adds a layer that trusts the test registry, as the image trusts public ones.
-push_peerbuild() { # ARCHIVE TAG
+push_peerbuild() { # image|rootless TAG
     local layout=$work/layout tag
     mkdir "$layout"
-    tar -xf "$cache/package/$1" -C "$layout"
+    tar -xf "$(packaged "$cache/package" "$1")" -C "$layout"
     tag=$(umoci list --layout "$layout")
     umoci insert --image "$layout:$tag" "$work/registry.crt" /etc/ssl/certs/ca-certificates.crt
     push_image "$layout:$tag" "peerbuild:$2"
@@ -77,13 +77,13 @@ END
 publish_images() {
     local rootless= inputs
     if selected 'compose|kubernetes-(rootless|driver)'; then rootless=rootless; fi
-    inputs=$(find "$peerbuild" packaging scripts/package -type f,l | sort | xargs -d '\n' cat | sha256sum)
+    inputs=$(find "$peerbuild" packaging scripts/package scripts/lib/release.sh -type f,l | sort | xargs -d '\n' cat | sha256sum)
     if ! grep -qsF "$inputs image $rootless" "$cache/package/inputs"; then
         rm -f "$cache/package/inputs"
         PEERBUILD_BINARY=$peerbuild XZ_LEVEL=0 scripts/package "$cache/package" image $rootless
         echo "$inputs image $rootless" >"$cache/package/inputs"
     fi
     publish_examples
-    push_peerbuild peerbuild-image.tar dev
-    if [ -n "$rootless" ]; then push_peerbuild peerbuild-image-rootless.tar dev-rootless; fi
+    push_peerbuild image dev
+    if [ -n "$rootless" ]; then push_peerbuild rootless dev-rootless; fi
 }

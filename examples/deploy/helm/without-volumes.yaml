@@ -1,5 +1,4 @@
 # A pool on local disks that may shrink to zero, because a bucket keeps its cache. See docs/how-to/deploy/cache-bucket.md.
-image: registry.example/peerbuild:dev
 persistence:
   enabled: false
 cacheBucket:

@@ -1,5 +1,6 @@
 apiVersion: v2
 name: peerbuild
 description: A masterless cluster of container image builders
-# The chart is installed from its directory. To publish it, set the version with `helm package --version`.
+# scripts/release replaces both with PeerBuild's version. appVersion is the tag of the image.
 version: 0.0.0
+appVersion: dev

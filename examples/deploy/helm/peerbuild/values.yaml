@@ -1,7 +1,9 @@
 # See docs/how-to/deploy/kubernetes.md and docs/how-to/deploy/kubernetes.md.
 
-# Where you pushed peerbuild-image.tar, or peerbuild-image-rootless.tar for `securityMode: rootless`.
-image: registry.example/peerbuild:dev
+# Where the images of the release were pushed. The tag is the chart's appVersion, with -rootless in that securityMode.
+imageRepository: registry.example/peerbuild
+# A complete image name, to use instead.
+image: ""
 imagePullPolicy: IfNotPresent
 # For example: [{name: registry-credentials}]
 imagePullSecrets: []

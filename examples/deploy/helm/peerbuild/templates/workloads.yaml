@@ -84,7 +84,12 @@ spec:
       {{- end }}
       containers:
         - name: node
-          image: {{ required "set image to the place where you pushed peerbuild-image.tar" .image }}
+          {{- if .image }}
+          image: {{ .image }}
+          {{- else }}
+          {{- $repository := required "set imageRepository to the place where you pushed the images" .imageRepository }}
+          image: {{ $repository }}:{{ $.Chart.AppVersion }}{{ if $rootless }}-rootless{{ end }}
+          {{- end }}
           imagePullPolicy: {{ .imagePullPolicy }}
           args:
             - node
