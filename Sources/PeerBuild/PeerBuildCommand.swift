@@ -9,7 +9,7 @@ internal import Processes
 /// The `peerbuild` executable.
 @main
 struct PeerBuildCommand: AsyncParsableCommand {
-    /// The packages and the images take their version from here.
+    /// The only place where the version is written; `scripts/lib/release.sh` reads this line.
     static let version = "0.2.0-dev"
 
     static let configuration = CommandConfiguration(
@@ -32,6 +32,7 @@ struct PeerBuildCommand: AsyncParsableCommand {
             CommandGroup(
                 name: "Cluster",
                 subcommands: [
+                    InitCommand.self,
                     NodeCommand.self, StatusCommand.self, TopCommand.self, DrainCommand.self, CordonCommand.self,
                     UncordonCommand.self, LeaveCommand.self, KeygenCommand.self, KeysCommand.self, CertCommand.self,
                     LoginCommand.self, WhoAmICommand.self,

@@ -40,6 +40,39 @@ extension EndToEnd {
             }
         }
 
+        @Test func `a node with the files of init serves its client over TLS, and reports its commit`() async throws {
+            try await withWorkspace { workspace in
+                let (peerbuild, out) = (try TestNode.binary(), workspace.path + "/cluster")
+                let command = [peerbuild, "init", "--out", out, "*.example", "127.0.0.1", "::1"]
+                #expect(try await workspace.check(command).hasSuffix(" tcp://127.0.0.1:1234\n"))
+                #expect(try await workspace.run(command).errors.contains("choose a new directory"))
+                let issued = try await workspace.check([
+                    peerbuild, "cert", "issue", "--ca-dir", out, "--name", "a", "--role", "build", "--out", out + "/a",
+                ])
+                #expect(issued.hasSuffix(" tcp://127.0.0.1:1234\n"))
+
+                let files = """
+                    ip link set lo up && mount -t tmpfs tmpfs /run && mkdir /run/etc && cp -a \(out)/node /run/etc/peerbuild &&
+                    mount -t overlay none -o lowerdir=/run/etc:/etc /etc && exec "$@"
+                    """
+                let node = try workspace.start([
+                    "unshare", "--mount", "--net", "sh", "-c", files, "sh", peerbuild, "node", "--root", out + "/root",
+                    "--config", "/etc/peerbuild/peerbuild.toml", "--drain-timeout", "0s", "--seed-timeout", "0s",
+                ])
+                try await eventually("the node serves", state: { node.errors }) { node.errors.contains("serves") }
+                let status = try await workspace.check([
+                    "nsenter", "--net", "--target", "\(node.pid)", peerbuild, "status", "--addr",
+                    "tcp://127.0.0.1:1234",
+                    "--tlscacert", out + "/client/ca.pem", "--tlscert", out + "/client/cert.pem", "--tlskey",
+                    out + "/client/key.pem",
+                ])
+                let version = try await workspace.check([peerbuild, "version"])
+                    .replacing("peerbuild ", with: "version: ").replacing(" (commit ", with: "+").replacing(
+                        ")", with: "")
+                #expect(status.contains(version), "\(status)")
+            }
+        }
+
         @Test func `the commands of buildx's drivers start a builder, probe it and build through it`() async throws {
             try await withWorkspace { workspace in
                 // The container's files that the drivers rely on.

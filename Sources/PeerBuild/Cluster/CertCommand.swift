@@ -14,6 +14,9 @@ struct CertCommand: ParsableCommand {
         commandName: "cert", abstract: "Create and revoke TLS certificates",
         subcommands: [Initialize.self, Issue.self, Revoke.self])
 
+    /// The default lifetimes of certificates.
+    static let (nodeTTL, clientTTL) = ("8760h", "720h")
+
     struct Initialize: ParsableCommand {
         static let configuration = CommandConfiguration(
             commandName: "init", abstract: "Create a certificate authority (CA) and the nodes' certificate",
@@ -23,7 +26,7 @@ struct CertCommand: ParsableCommand {
         var hosts: [String]
         @OptionGroup var authority: AuthorityFlags
         @Option(help: ArgumentHelp("Lifetime of the nodes' certificate", valueName: "duration"))
-        var ttl = "8760h"
+        var ttl = CertCommand.nodeTTL
         @Option(help: ArgumentHelp("Directory for the nodes' files (default: node in --ca-dir)", valueName: "dir"))
         var out: String?
 
@@ -60,7 +63,7 @@ struct CertCommand: ParsableCommand {
         @Option(help: "Cache scope of the client, such as shop/main (default: the root scope)")
         var scope: String?
         @Option(help: ArgumentHelp("Lifetime of the certificate", valueName: "duration"))
-        var ttl = "720h"
+        var ttl = CertCommand.clientTTL
         @Option(help: ArgumentHelp("Directory for ca.pem, cert.pem and key.pem", valueName: "dir"))
         var out: String
         @OptionGroup var authority: AuthorityFlags
@@ -92,8 +95,11 @@ struct CertCommand: ParsableCommand {
             }
             // buildx cannot use a client that only reads metrics.
             guard granted >= .read else { return }
-            let hosts = CertificateAuthority.names(in: authority.nodeDirectory + "/cert.pem").hosts
-            let host = hosts.first { !$0.hasPrefix("*") }.map { $0.contains(":") ? "[\($0)]" : $0 }
+            // `cert init` writes the first file, and `init` the second.
+            let hosts = ["/cert.pem", "/tls/cert.pem"].flatMap {
+                CertificateAuthority.names(in: authority.nodeDirectory + $0).hosts
+            }
+            let host = CertCommand.addressable(hosts).first
             if addr == nil, host == nil {
                 Terminal.printError(
                     "warning: found no host in \(authority.nodeDirectory)/cert.pem; replace HOST below, or use --addr")
@@ -158,6 +164,11 @@ struct CertCommand: ParsableCommand {
             + quoted(options.joined(separator: ",")) + " " + quoted(address)
     }
 
+    /// Returns the hosts that are no wildcards, in the form that can precede a port.
+    static func addressable(_ hosts: [String]) -> [String] {
+        hosts.filter { !$0.hasPrefix("*") }.map { $0.contains(":") ? "[\($0)]" : $0 }
+    }
+
     struct AuthorityFlags: ParsableArguments {
         @Option(name: .customLong("ca-dir"), help: ArgumentHelp("Directory of the CA", valueName: "dir"))
         var directory = "peerbuild-ca"
@@ -175,14 +186,14 @@ struct CertCommand: ParsableCommand {
         }
     }
 
-    private static func seconds(_ ttl: String) throws -> Int {
+    static func seconds(_ ttl: String) throws -> Int {
         guard let duration = GoDuration.parse(ttl), duration >= .seconds(1) else {
             throw CommandError(usage: "--ttl: \"\(ttl)\" must be a duration of at least 1s, such as 90m or 720h")
         }
         return Int(duration.components.seconds)
     }
 
-    private static func write(_ issued: CertificateAuthority.Issued, signedBy ca: String, to directory: String) throws {
+    static func write(_ issued: CertificateAuthority.Issued, signedBy ca: String, to directory: String) throws {
         try write([("key.pem", issued.key), ("cert.pem", issued.certificate), ("ca.pem", ca)], to: directory)
     }
 
@@ -194,7 +205,7 @@ struct CertCommand: ParsableCommand {
                 atPath: directory, withIntermediateDirectories: true, attributes: [.posixPermissions: 0o700])
             for (name, text) in files {
                 let path = directory + "/" + name
-                let mode: mode_t = name.hasSuffix("key.pem") ? 0o600 : 0o644
+                let mode: mode_t = name == "key" || name.hasSuffix("key.pem") ? 0o600 : 0o644
                 let descriptor = open(path, O_WRONLY | O_CREAT | O_EXCL | O_CLOEXEC, mode)
                 guard descriptor >= 0 else {
                     let reason = String(cString: strerror(errno))

@@ -37,8 +37,11 @@ struct KeygenCommand: ParsableCommand {
                         for: scope.flatMap { CacheScope($0) } ?? .root, includesPrivateSources: privateSources))
             } catch { throw CommandError("\(error)") }
         }
+        Terminal.printResult(Self.newKey())
+    }
+
+    static func newKey() -> String {
         var random = SystemRandomNumberGenerator()
-        let key = (0..<Self.keyBytes).map { _ in UInt8.random(in: .min ... .max, using: &random) }
-        Terminal.printResult(Data(key).base64EncodedString())
+        return Data((0..<keyBytes).map { _ in UInt8.random(in: .min ... .max, using: &random) }).base64EncodedString()
     }
 }

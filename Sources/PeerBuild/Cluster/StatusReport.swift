@@ -57,6 +57,7 @@ extension Peerbuild_V1_StatusResponse {
         for paragraph in totals.compactMap(\.self) + gossip.warnings.map({ "warning: \($0)" }) {
             text += "\n\n" + TextTable.paragraph(paragraph, columns: columns)
         }
+        if let versions { text += "\n\n" + TextTable.paragraph(versions, columns: columns) }
         if !scopes.isEmpty { text += "\n\n" + scopeTable(columns: columns) }
         if !activities.isEmpty { text += "\n\n" + activityTable(columns: columns) }
         if let notice = UnansweredNodes.notice(unansweredNodes) {
@@ -75,6 +76,16 @@ extension Peerbuild_V1_StatusResponse {
                 header, buildRows,
                 overflowing: [.below("IDENTITY"), .below("SCOPE"), .below("STARTED"), .below("COORDINATOR")],
                 columns: columns)
+    }
+
+    /// The version of the live members, or each version with its members if they differ.
+    private var versions: String? {
+        let groups = Dictionary(grouping: members.filter { $0.state == "alive" && !$0.version.isEmpty }, by: \.version)
+        guard groups.count > 1 else { return groups.keys.first.map { "version: \($0)" } }
+        let parts = groups.sorted { $0.key < $1.key }.map { version, members in
+            "\(version) (\(members.map(\.name).joined(separator: ", ")))"
+        }
+        return "versions: " + parts.joined(separator: ", ")
     }
 
     private func activityTable(columns: Int) -> String {

@@ -145,7 +145,7 @@ extension NodeConfiguration {
         }
         result.process.trustsExternalCA = api.tlsCA.map(CertificateAuthority.hasExternal) ?? false
         result.process.treeSender = FSUtilTreeSender()
-        result.process.version = PeerBuildCommand.version
+        result.process.version = VersionCommand.versionWithCommit
         result.process.startSeconds = UInt32(clamping: Int(Date().timeIntervalSince1970))
         result.process.randomSeed = RandomBytes.seed()
         // As in BuildKit: containers that need --no-process-sandbox have no /dev/net/tun either.

@@ -1,0 +1,67 @@
+internal import ArgumentParser
+internal import Authorization
+internal import ClusterModel
+internal import Foundation
+internal import GRPCTransport
+
+/// `peerbuild init`: what `keygen`, `cert init` and `cert issue` create, and a configuration file that uses it.
+struct InitCommand: ParsableCommand {
+    static let configuration = CommandConfiguration(
+        commandName: "init", abstract: "Create the key, certificates and configuration of a new cluster",
+        discussion: """
+            Writes a certificate authority (CA), the directory node with the files for /etc/peerbuild on every \
+            machine, and the directory client with an administrator's certificate. Prints the \
+            `docker buildx create` command that uses it.
+            """)
+
+    @Argument(help: ArgumentHelp("DNS names or IP addresses of the machines", valueName: "host"))
+    var hosts: [String]
+    @Option(help: ArgumentHelp("Directory to create", valueName: "dir"))
+    var out = "peerbuild-cluster"
+
+    func run() throws {
+        let seeds = CertCommand.addressable(hosts)
+        guard let first = seeds.first else {
+            throw CommandError(usage: "all hosts are wildcards; name at least one machine, which the others join")
+        }
+        guard access(out, F_OK) != 0 else {
+            throw CommandError("\(out) exists, and may have the keys of a cluster; choose a new directory with --out")
+        }
+        let issuer = try CertificateAuthority()
+        let authority = try issuer.export()
+        let node = try issuer.issueServer(hosts: hosts, seconds: CertCommand.seconds(CertCommand.nodeTTL))
+        let client = try issuer.issueClient(
+            name: "admin", role: .admin, scope: .root, seconds: CertCommand.seconds(CertCommand.clientTTL))
+
+        try CertCommand.write([("ca-key.pem", authority.key), ("ca.pem", authority.certificate)], to: out)
+        try CertCommand.write(
+            [("key", KeygenCommand.newKey() + "\n"), ("peerbuild.toml", Self.settings(seeds: seeds))], to: out + "/node"
+        )
+        try CertCommand.write(node, signedBy: authority.certificate, to: out + "/node/tls")
+        try CertCommand.write(client, signedBy: authority.certificate, to: out + "/client")
+        Terminal.printError(
+            "Created \(out). Keep it secret. Copy the files of \(out)/node to /etc/peerbuild on each machine, "
+                + "start the nodes, and connect with this command:")
+        Terminal.printResult(CertCommand.buildxCommand(directory: out + "/client", address: "tcp://\(first):1234"))
+    }
+
+    /// The hosts need no escaping, because the certificate has accepted them.
+    private static func settings(seeds: [String]) -> String {
+        """
+        # Node configuration: see peerbuild.toml(5). After a change: systemctl restart peerbuild
+
+        [grpc]
+        address = ["unix:///run/peerbuild/peerbuild.sock", "tcp://0.0.0.0:1234"]
+
+        [grpc.tls]
+        ca = "/etc/peerbuild/tls/ca.pem"
+        cert = "/etc/peerbuild/tls/cert.pem"
+        key = "/etc/peerbuild/tls/key.pem"
+
+        [cluster]
+        key-file = "/etc/peerbuild/key"
+        join = [\(seeds.map { "\"\($0):7946\"" }.joined(separator: ", "))]
+
+        """
+    }
+}
