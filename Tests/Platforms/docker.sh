@@ -112,7 +112,7 @@ swarm_cluster() {
     on build-1 sh -c "echo $(host_address build-2) build.example >>/etc/hosts"
     follow build-1 deploy/docker-swarm-nomad "Deploy on Docker Swarm"
     for host in build-1 build-2; do await 300 "two members on $host" has_members 2 on $host docker exec peerbuild-node; done
-    follow build-1 deploy/docker-swarm-nomad "Connect buildx"
+    follow build-1 deploy/docker-swarm-nomad "Connect buildx to Swarm or Nomad"
     build_example build-1
 }
 
@@ -129,7 +129,7 @@ node_was_replaced() { [ "$(node_container "$1")" != "$2" ] && has_members 2 on "
 swarm_update() {
     local first second
     first=$(node_container build-1) second=$(node_container build-2)
-    follow build-1 deploy/docker-swarm-nomad "Restart or upgrade"
+    follow build-1 deploy/docker-swarm-nomad "Restart or upgrade on Swarm"
     await 120 "a new node on build-1" node_was_replaced build-1 "$first"
     await 120 "a new node on build-2" node_was_replaced build-2 "$second"
     rebuild_is_cached build-1
@@ -164,7 +164,8 @@ client {
 }
 END
     # shellcheck disable=SC2016 # Markdown
-    sed -n '/^```hcl/,/^```$/{/^```/!p}' "$repository/docs/how-to/deploy/docker-swarm-nomad.md" >>"$work/$1.hcl"
+    sed -n '/^## Deploy on Nomad/,/^```$/p' "$repository/docs/how-to/deploy/docker-swarm-nomad.md" |
+        sed '1,/^```hcl/d; $d' >>"$work/$1.hcl"
     daemon "$1" nomad agent -config "$work/$1.hcl"
 }
 
@@ -178,7 +179,7 @@ nomad_cluster() {
     on nomad-1 sh -c "echo $(host_address nomad-2) build.example >>/etc/hosts"
     follow nomad-1 deploy/docker-swarm-nomad "Deploy on Nomad"
     await 300 "two members" has_members 2 in_nomad_task nomad-2
-    follow nomad-1 deploy/docker-swarm-nomad "Connect buildx"
+    follow nomad-1 deploy/docker-swarm-nomad "Connect buildx to Swarm or Nomad"
     build_example nomad-1
 }
 
