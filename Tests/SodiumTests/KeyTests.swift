@@ -167,8 +167,9 @@ final class ScratchDirectory {
     }
 
     /// RFC 8439 §2.8.2 has another nonce; AES-256-GCM: NIST's test case 14 (16 zero bytes, zero key, zero nonce).
-    @Test func `AES-256-GCM gives the published result`() throws {
-        guard RecordAlgorithm.available.contains(.aes256GCM) else { return }
+    @Test(.enabled(if: try String(contentsOfFile: "/proc/cpuinfo", encoding: .utf8).contains(" aes ")))
+    func `a CPU with AES instructions prefers AES-256-GCM, and gives the published result`() throws {
+        try #require(RecordAlgorithm.available.first == .aes256GCM)
         let key = try RecordKey(
             try SecretBytes(count: 32) { $0.update(repeating: 0, count: 32) }, algorithm: .aes256GCM)
         var text = [UInt8](repeating: 0, count: 32)

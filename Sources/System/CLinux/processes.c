@@ -87,7 +87,6 @@ static pid_t spawn_here(const struct linux_spawn_request *request, int *failure)
     return pid;
 }
 
-#if defined(__x86_64__)
 struct birth {
     const struct linux_spawn_request *request;
     volatile int error;
@@ -99,7 +98,7 @@ __attribute__((noreturn, no_sanitize("address", "thread"))) static void be_born(
 }
 
 // Like spawn_here, but starts the child in another cgroup. Only clone3 can do that, and glibc 2.36 has no wrapper for it. A
-// child that shares our memory cannot return from syscall(2), so the call is made in assembly. The portable version below
+// child that shares our memory cannot return from syscall(2), so the call is made in assembly. A call without CLONE_VM
 // copies the page tables: 7 ms of CPU time instead of 0.1 ms for a parent with 200 MB RSS, and a short step takes 30 ms.
 static pid_t spawn_in_group(const struct linux_spawn_request *request, int *failure) {
     _Alignas(16) char stack[64 << 10];
@@ -107,37 +106,28 @@ static pid_t spawn_in_group(const struct linux_spawn_request *request, int *fail
     struct clone_args how = {
         .flags = CLONE_VM | CLONE_VFORK | CLONE_INTO_CGROUP, .exit_signal = SIGCHLD, .stack = (uintptr_t)stack,
         .stack_size = sizeof stack, .cgroup = (uint64_t)request->group};
+#if defined(__x86_64__)
     long result = SYS_clone3;
     __asm__ volatile("syscall; test %%rax, %%rax; jnz 1f; mov %[birth], %%rdi; call *%[child]; 1:"
                      : "+a"(result)
                      : "D"(&how), "S"(sizeof how), [birth] "d"(&birth), [child] "b"(be_born)
                      : "rcx", "r11", "cc", "memory");
+#elif defined(__aarch64__)
+    register long number __asm__("x8") = SYS_clone3;
+    register long first __asm__("x0") = (long)&how;
+    register long second __asm__("x1") = sizeof how;
+    __asm__ volatile("svc #0; cbnz x0, 1f; mov x0, %[birth]; blr %[child]; 1:"
+                     : "+r"(first)
+                     : "r"(number), "r"(second), [birth] "r"(&birth), [child] "r"(be_born)
+                     : "cc", "memory");
+    long result = first;
+#else
+#error "PeerBuild supports amd64 and arm64"
+#endif
     if (result < 0) return errno = (int)-result, -1;
     *failure = birth.error;
     return (pid_t)result;
 }
-#else
-// Starts a child in another cgroup. vfork cannot do that, so the child has a copy of our memory and reports through a pipe.
-static pid_t spawn_in_group(const struct linux_spawn_request *request, int *failure) {
-    int report[2];
-    if (pipe2(report, O_CLOEXEC) < 0) return -1;
-    struct clone_args how = {
-        .flags = CLONE_INTO_CGROUP, .exit_signal = SIGCHLD, .cgroup = (uint64_t)request->group};
-    pid_t pid = (pid_t)syscall(SYS_clone3, &how, sizeof how);
-    if (pid == 0) {
-        int error = become(request);
-        (void)!write(report[1], &error, sizeof error);
-        _exit(127);
-    }
-    int error = errno;
-    close(report[1]);
-    // A successful execve closes the pipe.
-    if (pid > 0 && read(report[0], failure, sizeof *failure) < (ssize_t)sizeof *failure) *failure = 0;
-    close(report[0]);
-    errno = error;
-    return pid;
-}
-#endif
 
 pid_t linux_spawn(const struct linux_spawn_request *request, int *pidfd) {
     int failure = 0;

@@ -8,13 +8,19 @@ package enum RecordAlgorithm: UInt8, Sendable, CaseIterable, CustomStringConvert
     case aes256GCM = 2
 
     /// The algorithms that this machine supports, best first.
-    package static let available: [RecordAlgorithm] = {
+    package static let available: [RecordAlgorithm] = (hasAESInstructions ? [.aes256GCM] : []) + [.chacha20Poly1305]
+
+    /// Whether the CPU has the instructions for AES and for the carry-less multiplication of GCM.
+    private static var hasAESInstructions: Bool {
+        #if arch(arm64)
+        // libsodium 1.0.18 knows only those of x86, but libcrypto uses these.
+        let needed = UInt(HWCAP_AES | HWCAP_PMULL)
+        return getauxval(UInt(AT_HWCAP)) & needed == needed
+        #else
         // libsodium detects CPU features only during its initialisation.
-        guard (try? SodiumLibrary.start()) != nil, crypto_aead_aes256gcm_is_available() == 1 else {
-            return [.chacha20Poly1305]
-        }
-        return [.aes256GCM, .chacha20Poly1305]
-    }()
+        return (try? SodiumLibrary.start()) != nil && crypto_aead_aes256gcm_is_available() == 1
+        #endif
+    }
 
     /// The display name.
     package var description: String {
