@@ -73,6 +73,25 @@ extension EndToEnd {
             }
         }
 
+        @Test func `a build without a platform warns if the default depends on the node`() async throws {
+            try await withWorkspace { workspace in
+                let cluster = try await TestCluster.start(["a"], in: workspace)
+                let first = try cluster["a"]
+                let context = try workspace.context("FROM scratch\nCOPY Dockerfile /\n")
+                func warns(_ flags: String...) async throws -> Bool {
+                    try await first.mustBuild(context, base: cluster.base, flags + ["-o", workspace.path + "/out"])
+                        .errors.contains("by default, but node b for linux/s390x")
+                }
+                let other = try TestNode(
+                    "b", in: workspace, join: [try await first.peerAddress()], keyFile: workspace.path + "/key",
+                    more: ["--platform", "linux/s390x"])
+                try await other.start()
+                try await first.waitForMember("b", "alive")
+                #expect(try await warns())
+                #expect(try await !warns("--platform", "linux/amd64"))
+            }
+        }
+
         // MARK: Step networks
 
         @Test func `steps avoid a node while its firewall forwards nothing`() async throws {
