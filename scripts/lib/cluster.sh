@@ -43,6 +43,18 @@ build_any() {
     [ -x "$peerbuild" ] || fail "there is no executable $peerbuild"
 }
 
+# Puts prometheus and promtool into the PATH. Debian's package is only unpacked, because it would start a service.
+need_prometheus() {
+    local directory=$PWD/.build/prometheus
+    PATH=$directory/usr/bin:$PATH
+    if command -v promtool >/dev/null; then return; fi
+    mkdir -p "$directory"
+    (
+        cd "$directory" && { apt-get -qq download prometheus || { apt-get -qq update && apt-get -qq download prometheus; }; } &&
+            dpkg -x prometheus_*.deb unpacked && mv unpacked/usr .
+    ) 2>"$directory/log" || fail "cannot download Debian's package prometheus ($(tail -n 1 "$directory/log")); install promtool"
+}
+
 # Creates a working directory, which is removed on every exit of the script.
 make_work() {
     work=$(mktemp -d "${TMPDIR:-/var/tmp}/peerbuild-XXXXXX")

@@ -1,4 +1,4 @@
-# See docs/how-to/deploy/kubernetes.md and docs/how-to/deploy/kubernetes.md.
+# See docs/how-to/deploy/kubernetes.md.
 
 # Where the images of the release were pushed. The tag is the chart's appVersion, with -rootless in that securityMode.
 imageRepository: registry.example/peerbuild
@@ -197,3 +197,13 @@ serviceMonitor:
   # Needs the Prometheus operator.
   enabled: false
   labels: {}
+
+# The alerts of files/alerts.yaml, for the targets of the ServiceMonitor. See docs/how-to/operate/monitor.md#alerts.
+prometheusRule:
+  enabled: false
+  labels: {}
+  # The URL of a copy of the repository's directory docs, which makes each alert's runbook_url a link.
+  docsURL: ""
+  # Replaces fields of an alert, or removes it. For example:
+  #   {PeerBuildNodeDown: {for: 15m, labels: {severity: critical}}, PeerBuildBuildsFailing: false}
+  overrides: {}
