@@ -110,10 +110,11 @@ start_host() {
         on "$1" ip link add lan address 02:00:00:00:00:01 type bridge
         on "$1" sh -ec "ip address add $subnet.1/24 dev lan; ip link set lan up"
     else
-        # The kernel removes the interface of a stopped host with a delay, so each one gets a new name.
-        ip link add "host$!" netns "$(cat "$work/hosts/network/pid")" type veth \
+        # The kernel removes the interface of a stopped host with a delay. Until then, it would answer for this address.
+        on network ip link delete "host$2" 2>/dev/null || true
+        ip link add "host$2" netns "$(cat "$work/hosts/network/pid")" type veth \
             peer name eth0 address "$(printf '02:00:00:00:00:%02x' "$2")" netns "$(cat "$dir/pid")"
-        on network ip link set "host$!" master lan up
+        on network ip link set "host$2" master lan up
         on "$1" sh -ec "ip address add $subnet.$2/24 dev eth0; ip link set eth0 up; ip route add default via $subnet.1"
     fi
 }

@@ -1,12 +1,16 @@
 # Sourced by scripts/test-platforms: a Kubernetes cluster on the host `kube`, with kubelet, containerd, kube-proxy and CoreDNS.
 # Nothing in it enforces a NetworkPolicy.
 
+chart_url=oci://registry.example/charts/peerbuild
+
 kube() { on kube kubectl "$@"; }
 
 start_kubernetes() {
     local dir=$work/hosts/kube address=$subnet.2 token
     umoci config --image "$work/busybox:latest" --tag pause --config.cmd sleep --config.cmd 2147483647
     push_image "$work/busybox:pause" pause
+    helm package "$repository/examples/deploy/helm/peerbuild" --destination "$work/chart"
+    on network helm push "$work"/chart/*.tgz "${chart_url%/*}"
     start_host kube 2
     # A cgroup weighs as much as one process by default, and this one has the control plane and all pods.
     on kube sh -c '[ ! -e "$0" ] || echo 4096 >"$0"' /sys/fs/cgroup/cpu/cpu.shares

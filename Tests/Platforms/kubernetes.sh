@@ -30,6 +30,22 @@ install_chart() { # HEADING
     await 60 "three members" has_pods 3
 }
 
+# What a new user does: the page's first command, then those for a workstation.
+quick_start() {
+    local began
+    reset_kubernetes
+    start_client laptop 5
+    began=$SECONDS
+    follow laptop deploy/kubernetes "Deploy on Kubernetes"
+    follow laptop deploy/kubernetes "Connect buildx" 1
+    follow laptop deploy/kubernetes "Connect buildx" 3
+    follow laptop deploy/kubernetes "Build an image"
+    detail "$((SECONDS - began)) s"
+    [ $((SECONDS - began)) -le 300 ]
+    grep reachable "$work/hosts/laptop/home/hello/facts/network"
+    has_pods 3
+}
+
 # From the start of the last container until each node has logged that the two others have joined.
 check_formation() {
     local pod started formed
@@ -165,7 +181,7 @@ replicas() { in_namespace get statefulset peerbuild -o jsonpath='{.spec.replicas
 
 upgrade_after_scaling() {
     in_namespace scale statefulset peerbuild --replicas 2
-    on client helm --namespace peerbuild upgrade peerbuild examples/deploy/helm/peerbuild --reuse-values
+    on client helm --namespace peerbuild upgrade peerbuild $chart_url --reuse-values
     [ "$(replicas)" = 2 ]
     follow client deploy/kubernetes "Restart and scale" 4
     [ "$(replicas)" = 4 ]
@@ -182,7 +198,7 @@ build_with_service_account() {
     await 120 "the denial" is_denied
     in_namespace delete job build
     in_pod peerbuild-0 test ! -e /etc/peerbuild/ca
-    on client helm --namespace peerbuild upgrade peerbuild examples/deploy/helm/peerbuild --reuse-values --set login.enabled=false
+    on client helm --namespace peerbuild upgrade peerbuild $chart_url --reuse-values --set login.enabled=false
     in_namespace rollout status statefulset/peerbuild
     await 120 "three members" has_pods 3
 }
@@ -191,7 +207,7 @@ is_denied() { kube logs job/build | grep -F 'no login.rule matches'; }
 
 test_kubernetes_privileged() {
     ensure_kubernetes
-    scenario "Kubernetes: helm install with only the image set" install_chart "Deploy on Kubernetes"
+    scenario "Kubernetes: from nothing to three nodes and a build over TLS in five minutes" quick_start
     [ "$outcome" = ok ] || return 0
     scenario "Kubernetes: the cluster forms within 5 s" check_formation
     scenario "Kubernetes: buildx builds the example over TLS through the Service" build_through_service
@@ -220,6 +236,36 @@ test_kubernetes_rootless() {
     [ "$outcome" = ok ] || return 0
     scenario "Kubernetes, rootless: buildx builds the example over TLS through the Service" build_without_privileges
     scenario "Kubernetes, rootless: roll out and scale 3 -> 9 -> 2 under load" roll_and_scale_under_load
+}
+
+is_refused() { # HOST
+    ! on "$1" "$peerbuild" status --addr tcp://peerbuild.peerbuild.svc:1234 --tlscacert peerbuild-client/ca.crt \
+        --tlscert peerbuild-client/tls.crt --tlskey peerbuild-client/tls.key
+} 2>&1
+is_revoked() { is_refused "$1" | grep -F revoked; }
+
+restore_release() {
+    local pod
+    install_chart "Deploy on Kubernetes"
+    follow client deploy/kubernetes "Connect buildx" 1
+    in_pod peerbuild-1 peerbuild cert revoke peerbuild-client
+    follow client operate/backup "Back up on Kubernetes"
+    cp -r "$work/hosts/client/home"/{backup-*,peerbuild-client} "$work"
+    reset_kubernetes
+    cp -r "$work"/{backup-*,peerbuild-client} "$work/hosts/client/home"
+    follow client operate/backup "Restore on Kubernetes" 1
+    is_refused client
+    for pod in 0 1 2; do in_pod peerbuild-$pod peerbuild cert revoke --list | grep -x peerbuild-client; done
+    follow client operate/backup "Restore on Kubernetes" 2
+    await 180 "the former CA, and the denial of its revoked client" is_revoked client
+    in_pod peerbuild-2 peerbuild cert revoke --undo peerbuild-client
+    follow client deploy/kubernetes "Connect buildx" 2
+    follow client deploy/kubernetes "Build an image"
+}
+
+test_kubernetes_backup() {
+    ensure_kubernetes
+    scenario "Kubernetes: a restored release keeps its CA and its revoked identities" restore_release
 }
 
 install_and_build() { # HEADING
@@ -279,7 +325,7 @@ scale_from_zero() {
     follow client deploy/kubernetes "Connect buildx" 1
     follow client deploy/kubernetes "Connect buildx" 2
     start_metrics_adapter
-    on client helm --namespace peerbuild upgrade peerbuild examples/deploy/helm/peerbuild --reuse-values \
+    on client helm --namespace peerbuild upgrade peerbuild $chart_url --reuse-values \
         --set autoscaling.scaleDownSeconds=15
     await 240 "no workers" has_no_workers
     follow client deploy/kubernetes "Read the cluster's load"
@@ -291,7 +337,7 @@ scale_from_zero() {
     detail "0 -> $(replicas) pods"
     wait $build
     detail "the build took $((SECONDS - began)) s"
-    on client helm --namespace peerbuild upgrade peerbuild examples/deploy/helm/peerbuild --reuse-values
+    on client helm --namespace peerbuild upgrade peerbuild $chart_url --reuse-values
     await 400 "no workers" has_no_workers
     detail "back to 0"
 }
@@ -309,7 +355,7 @@ allocate() { # MEBIBYTES NAME
 scale_two_sizes() {
     trap 'kube delete apiservice v1beta1.external.metrics.k8s.io --ignore-not-found' EXIT
     reset_kubernetes
-    on client helm --namespace peerbuild install peerbuild examples/deploy/helm/peerbuild --create-namespace \
+    on client helm --namespace peerbuild install peerbuild $chart_url --create-namespace \
         --values examples/deploy/helm/two-sizes.yaml --set autoscaling.type=hpa,autoscaling.scaleDownSeconds=15 \
         --set={,pools.large.}resources.requests.{cpu=200m,memory=256Mi}
     in_namespace rollout status statefulset/peerbuild-coordinator --timeout 300s
