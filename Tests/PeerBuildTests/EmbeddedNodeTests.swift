@@ -16,6 +16,9 @@ import Testing
             [cluster]
             key-file = "/absent"
             slots = 0
+            spare-slots = 3
+            [log]
+            level = "debug"
             """
         try file.write(toFile: path, atomically: false, encoding: .utf8)
         let configuration = try EmbeddedNode.configuration(environment: [
@@ -27,6 +30,8 @@ import Testing
         #expect(configuration.cluster.join.isEmpty)
         #expect(configuration.cluster.keyFile == nil)
         #expect(configuration.worker.slots > 0)
+        #expect(configuration.worker.spareSlots == 3)
+        #expect(configuration.log.level == .error)
         #expect(configuration.root == "/state/peerbuild")
     }
 }

@@ -12,7 +12,10 @@ internal import Logging
 struct EmbeddedNode {
     private static let shutdownGracePeriod = Duration.milliseconds(200)
     private static let name = "embedded"
-    private static let ignoredTables = ["cluster.", "grpc.", "http.", "login.", "roles."]
+    /// The prefixes of the keys that would make it a member, let others reach it, or take the directory of a node.
+    private static let ignoredKeys = ["cluster.", "grpc.", "http.", "login.", "roles.", "root"]
+    /// The exceptions, which concern how a node runs its own steps.
+    private static let keptKeys = ["cluster.spare-slots", "cluster.local-cache-mounts"]
     /// The maximum wait for other commands that use the state directory.
     private static let lockTimeout = Duration.seconds(3_600)
     private static let lockPollInterval = Duration.milliseconds(200)
@@ -22,7 +25,7 @@ struct EmbeddedNode {
     /// The address of its client API.
     let address: APIAddress
     private let running: RunningNode
-    private let directory: String
+    private let scratch: ScratchDirectories
 
     /// Whether an earlier command has left state.
     static var hasState: Bool { FileManager.default.fileExists(atPath: root(ProcessInfo.processInfo.environment)) }
@@ -59,17 +62,22 @@ struct EmbeddedNode {
         }
     }
 
-    /// Reads the settings of `peerbuild node`, without those that would make it a member or let others reach it.
+    /// Reads the settings of `peerbuild node`, and warns about those that do not apply.
     static func configuration(environment: [String: String]) throws(ConfigurationError) -> NodeConfiguration {
         let files = ConfigurationFile.defaultPaths(environment: environment, asBuildkitd: false)
         var values = try SettingValues.read(environment: environment, defaultFiles: files).values
-        let slots = values[\.worker.slots]
-        for setting in NodeConfiguration.settings where ignoredTables.contains(where: setting.key.hasPrefix) {
+        var ignored: [String] = []
+        for setting in NodeConfiguration.settings {
+            guard let value = values[setting.property], !applies(value, key: setting.key) else { continue }
+            ignored.append(value.isFromFile ? setting.key : setting.variable ?? setting.key)
             values[setting.property] = nil
         }
+        if !ignored.isEmpty {
+            values.warnings.append("a build in this process ignores " + ignored.joined(separator: ", "))
+        }
         values.loginRules = nil
-        // No other node could run its steps.
-        if slots?.texts != ["0"] { values[\.worker.slots] = slots }
+        // The log shares standard error with the progress of the build.
+        if values[\.log.level] == nil { values.set(\.log.level, ["error"], origin: nil) }
         let loaded = try LoadedConfiguration(values)
         for warning in loaded.warnings { Terminal.printError("peerbuild: warning: \(warning)") }
         var configuration = loaded.configuration
@@ -78,26 +86,34 @@ struct EmbeddedNode {
         return configuration
     }
 
+    private static func applies(_ value: SettingValues.Value, key: String) -> Bool {
+        // No other node could run its steps.
+        if key == "cluster.slots" { return value.texts != ["0"] }
+        // The file configures the log of a service.
+        if key.hasPrefix("log.") { return !value.isFromFile }
+        return keptKeys.contains(key) || !ignoredKeys.contains(where: key.hasPrefix)
+    }
+
     private static func attempt(_ configuration: NodeConfiguration) async throws -> EmbeddedNode {
-        let directory = FileManager.default.temporaryDirectory.appendingPathComponent("peerbuild-\(getpid())").path
+        // Not named after the process ID, which is the same in containers that share a temporary directory.
+        let scratch = ScratchDirectories()
         do {
-            try FileManager.default.createDirectory(
-                atPath: directory, withIntermediateDirectories: true, attributes: [.posixPermissions: 0o700])
-            let socket = directory + "/peerbuild.sock"
+            let socket = try scratch.make() + "/peerbuild.sock"
             var configuration = configuration
             configuration.api.addresses = [.unix(path: socket)]
-            let running = try await RunningNode.start(
-                configuration.prepared(), logger: LogSetup.logger(level: .error, format: .text))
-            return EmbeddedNode(address: .unix(path: socket), running: running, directory: directory)
+            let logger = LogSetup.logger(level: configuration.log.level, format: configuration.log.format)
+            let running = try await RunningNode.start(configuration.prepared(), logger: logger)
+            return EmbeddedNode(address: .unix(path: socket), running: running, scratch: scratch)
         } catch {
-            try? FileManager.default.removeItem(atPath: directory)
+            scratch.remove()
             throw error
         }
     }
 
+    /// Stops the node, after its last upload to the cache bucket.
     func stop() async {
         await running.stop(grace: Self.shutdownGracePeriod)
-        try? FileManager.default.removeItem(atPath: directory)
+        scratch.remove()
     }
 
     private static func root(_ environment: [String: String]) -> String {
