@@ -234,7 +234,7 @@ internal import Testing
 
     @Test func `the metadata file has Base64-encoded descriptors as JSON objects`() throws {
         let descriptor = Data(#"{"size":3}"#.utf8).base64EncodedString()
-        let data = try BuildMetadata.json(of: ["containerimage.descriptor": descriptor, "image.name": "a"])
+        let data = BuildMetadata.json(of: ["containerimage.descriptor": descriptor, "image.name": "a"])
         let object = try #require(JSONSerialization.jsonObject(with: data) as? [String: Any])
         #expect((object["containerimage.descriptor"] as? [String: Int])?["size"] == 3)
         #expect(object["image.name"] as? String == "a")

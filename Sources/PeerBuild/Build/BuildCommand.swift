@@ -2,6 +2,7 @@ internal import ArgumentParser
 internal import Client
 internal import Exporters
 internal import Foundation
+internal import GoFormats
 
 /// `peerbuild build`.
 struct BuildCommand: AsyncParsableCommand {
@@ -23,14 +24,12 @@ struct BuildCommand: AsyncParsableCommand {
         let scratch = ScratchDirectories()
         defer { scratch.remove() }
         let system = BuildPlan.ClientSystem(
-            environment: environment, standardInput: Self.readStandardInput, temporaryDirectory: scratch.make,
+            environment: environment, standardInput: BuildPlan.ClientSystem.readStandardInput,
+            temporaryDirectory: scratch.make,
             remoteDockerfile: try await RemoteDockerfile.download(options.file))
         let plan = try BuildPlan(options, system)
         try plan.requireDockerfile()
-        if isatty(STDOUT_FILENO) == 1, plan.request.exporters.contains(where: { $0.target == .standardOutput }) {
-            throw CommandError(
-                usage: "--output would write an archive to the terminal; add dest=FILE, or redirect it")
-        }
+        try plan.rejectArchiveOnTerminal()
         var request = plan.request
         request.credentials = try BuildRunner.credentials(environment)
         for warning in plan.warnings where !options.quiet { Terminal.printError("peerbuild: \(warning)") }
@@ -70,7 +69,7 @@ struct BuildCommand: AsyncParsableCommand {
             try OutputPath.write((imageID ?? "").utf8, to: file, flag: "--iidfile")
         }
         if let file = options.metadataFile {
-            try OutputPath.write(try BuildMetadata.json(of: response), to: file, flag: "--metadata-file")
+            try OutputPath.write(BuildMetadata.json(of: response), to: file, flag: "--metadata-file")
         }
         if options.quiet, let imageID { Terminal.printResult(imageID) }
     }
@@ -80,37 +79,24 @@ struct BuildCommand: AsyncParsableCommand {
         if let file = options.metadataFile {
             var values = outcome.metadata.mapValues { String(decoding: $0, as: UTF8.self) }
             values["result.json"] = outcome.metadata["result.json"].map { Data($0).base64EncodedString() }
-            try OutputPath.write(try BuildMetadata.json(of: values), to: file, flag: "--metadata-file")
+            try OutputPath.write(BuildMetadata.json(of: values), to: file, flag: "--metadata-file")
         }
         Terminal.printResult(text)
         guard status == 0 else { throw ExitCode(status) }
-    }
-
-    private static func readStandardInput() throws -> [UInt8] {
-        var data = Data()
-        while let piece = try FileHandle.standardInput.read(upToCount: 1 << 20), !piece.isEmpty {
-            data += piece
-            guard data.count <= BuildPlan.standardInputBytesMax else {
-                throw CommandError("standard input has more than \(BuildPlan.standardInputBytesMax) bytes")
-            }
-        }
-        return Array(data)
     }
 }
 
 /// `--metadata-file`.
 enum BuildMetadata {
-    /// Formats the exporters' response.
+    /// Formats the exporters' response with the white space of BuildKit's clients, because jobs search it with grep.
     ///
     /// Values that are base64-encoded JSON objects are decoded.
-    static func json(of response: [String: String]) throws -> Data {
-        let values = response.mapValues { text -> Any in
-            guard let data = Data(base64Encoded: text),
-                let object = try? JSONSerialization.jsonObject(with: data) as? [String: Any]
-            else { return text }
-            return object
+    static func json(of response: [String: String]) -> Data {
+        let values = response.mapValues { text -> JSONValue in
+            let value = Data(base64Encoded: text).flatMap { JSONValue(parsing: [UInt8]($0)) }
+            guard let value, !value.members.isEmpty else { return .string(text) }
+            return value
         }
-        return try JSONSerialization.data(
-            withJSONObject: values, options: [.prettyPrinted, .sortedKeys, .withoutEscapingSlashes])
+        return Data(JSONValue(sorting: values).indented)
     }
 }

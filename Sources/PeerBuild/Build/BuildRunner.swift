@@ -13,6 +13,8 @@ struct BuildRunner {
     var detaches = false
     /// Whether a successful build ends with a summary, in the human-readable progress modes.
     var summarises = false
+    /// Receives each update of the progress, whatever the progress mode.
+    var observer: @Sendable (ProgressUpdate) -> Void = { _ in }
 
     private var mode: ProgressMode {
         progress ?? environment["BUILDKIT_PROGRESS"].flatMap { try? ProgressMode.parse($0) } ?? .auto
@@ -34,7 +36,8 @@ struct BuildRunner {
         let addresses = try embedded.map { [$0.address] } ?? node.choice(environment: environment).addresses
         let (trace, exporter) = Tracing.ofClient(environment)
         let (start, summarises) = (ContinuousClock.now, summarises && mode != .quiet && mode != .rawjson)
-        let result = await withProgress(then: { await embedded?.stop() }) { [detaches, tls = node.tls] display in
+        let result = await withProgress(then: { await embedded?.stop() }) {
+            [detaches, observer, tls = node.tls] display in
             var request = request
             request.trace = trace
             if detaches {
@@ -50,6 +53,7 @@ struct BuildRunner {
                 Terminal.printError(
                     "peerbuild: the node at \(address) is unreachable (\(reason)); failing over to the next node")
             } report: {
+                observer($0)
                 await display.show($0)
             }
             return (outcome, await display.summary, start.duration(to: .now) / .seconds(1))

@@ -21,7 +21,7 @@ struct HistoryCommand: ParsableCommand {
     private static let buildHelp: ArgumentHelp = "Reference of the build (default: the newest build)"
 
     /// Returns the matching records, newest first.
-    private static func records(
+    static func records(
         at connection: NodeConnection, reference: String = "", filters: [String] = [], limit: Int32
     ) async throws -> [Record] {
         let request = Moby_Buildkit_V1_BuildHistoryRequest.with {
@@ -103,7 +103,10 @@ struct HistoryCommand: ParsableCommand {
         enum Progress: String, ExpressibleByArgument, CaseIterable { case plain, rawjson }
 
         func run() async throws {
-            let mode: ProgressMode = progress == .plain ? .plain : .rawjson
+            try await Self.print(of: build, as: progress == .plain ? .plain : .rawjson, at: node)
+        }
+
+        static func print(of build: String?, as mode: ProgressMode, at node: ConnectionFlags) async throws {
             let display = ProgressDisplay(
                 mode.printer(isTerminal: false, columns: Terminal.columns), write: Terminal.writeResult)
             try await node.withAnyNode { connection in

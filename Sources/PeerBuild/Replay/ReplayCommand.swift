@@ -62,7 +62,7 @@ struct ReplayCommand: AsyncParsableCommand {
             .run(request)
         if let file = options.metadataFile {
             try OutputPath.write(
-                try BuildMetadata.json(of: outcome.exporterResponse), to: file, flag: "--metadata-file")
+                BuildMetadata.json(of: outcome.exporterResponse), to: file, flag: "--metadata-file")
         }
         guard let archive else { return }
         // The build handled its own signals. From here on, a signal only has to remove the temporary files.

@@ -39,7 +39,7 @@ extension ClientBuild {
         onFailover: @Sendable (APIAddress, any Error) -> Void,
         report: @escaping @Sendable (ProgressUpdate) async -> Void
     ) async throws -> Outcome {
-        let reference = randomID()
+        let reference = request.reference ?? randomID()
         let hasFailedOver = Mutex(false)
         let failover = FailoverState()
         var failoverOrder = addresses

@@ -236,6 +236,7 @@ package struct ClientBuild: Sendable {
     private func frontendRequest() -> Moby_Buildkit_V1_Frontend_SolveRequest {
         var message = Moby_Buildkit_V1_Frontend_SolveRequest()
         message.frontend = request.frontend
+        if let definition = request.definition { message.definition = definition }
         message.frontendOpt = request.attributes
         message.allowResultReturn = true
         message.allowResultArrayRef = true

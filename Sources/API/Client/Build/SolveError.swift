@@ -46,10 +46,11 @@ package struct SolveError: Error, Sendable, CustomStringConvertible {
         }
     }
 
+    /// The lines of the source files that caused the error.
+    package var excerpts: String { sources.map(\.excerpt).joined() }
+
     /// The message and the marked lines of each source, as `docker build` shows them.
-    package var description: String {
-        sources.map(\.excerpt).joined() + "ERROR: failed to solve: \(message)"
-    }
+    package var description: String { excerpts + "ERROR: failed to solve: \(message)" }
 
     /// JSON of BuildKit's `errdefs.Source`.
     private struct SourceDetail: Decodable {

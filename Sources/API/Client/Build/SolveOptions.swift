@@ -3,8 +3,12 @@ package import LLB
 
 /// The options of a build that a client submits, like BuildKit's `SolveOpt`.
 package struct SolveOptions: Sendable {
-    /// The name of the frontend.
+    /// Identifies the build on the nodes; nil for a random reference.
+    package var reference: String?
+    /// The name of the frontend; empty if there is a `definition`.
     package var frontend = "dockerfile.v0"
+    /// The LLB to solve without a frontend.
+    package var definition: Pb_Definition?
     /// Frontend options as BuildKit names them, such as `filename` and `build-arg:NAME`.
     package var attributes: [String: String] = [:]
     /// Directories that the node may read, by the name of their local source.
@@ -23,7 +27,7 @@ package struct SolveOptions: Sendable {
     /// Distinguishes contexts that have the same name but come from different directories.
     package var sharedKey = ""
     package var credentials = DockerConfig()
-    /// Source policy rules that replace sources.
+    /// Source policy rules, which replace or deny sources.
     package var replacements: [Moby_Buildkit_V1_Sourcepolicy_Rule] = []
     /// Whether steps reach the network only through the recording proxy.
     package var usesProxyNetwork = false

@@ -167,8 +167,12 @@ package struct UnreachableError: Error, Sendable, CustomStringConvertible {
 }
 
 extension UnreachableError {
+    package init(at address: APIAddress, reason: String) {
+        self.init(failures: [Failure(address: address, reason: reason)])
+    }
+
     /// Creates the error for a call after the connection has closed.
     init(endedAt address: APIAddress) {
-        self.init(failures: [Failure(address: address, reason: "the connection has ended")])
+        self.init(at: address, reason: "the connection has ended")
     }
 }

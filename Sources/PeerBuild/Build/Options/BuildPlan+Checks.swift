@@ -33,10 +33,34 @@ extension BuildPlan {
         try require("--constraint", options.constraints, "KEY=VALUE or KEY!=VALUE") {
             $0.split(separator: ",").allSatisfy { $0.contains("=") && !$0.hasPrefix("=") && !$0.hasPrefix("!=") }
         }
-        try require("--allow", request.entitlements, "network.host, security.insecure or device[=NAME]") {
-            [.networkHost, .securityInsecure].contains(Entitlement($0)) || Entitlement($0).isDevice
-        }
+        try checkEntitlements()
         if let problem = DockerfileBuild.problem(in: request.attributes) { throw CommandError(usage: problem) }
+    }
+
+    func checkEntitlements() throws(CommandError) {
+        for text in request.entitlements where !Entitlement(text).isDevice {
+            guard [.networkHost, .securityInsecure].contains(Entitlement(text)) else {
+                throw CommandError(usage: "--allow \(text): must be network.host, security.insecure or device[=NAME]")
+            }
+        }
+    }
+
+    /// Rejects destinations of exporters that cannot be written.
+    func checkOutputs() throws(CommandError) {
+        for exporter in request.exporters {
+            switch exporter.target {
+            case .file(let path): try OutputPath.checkFile(path, flag: "--output", createsParents: true)
+            case .directory(let path), .layout(let path): try OutputPath.checkDirectory(path, flag: "--output")
+            case .none, .standardOutput, .dockerEngine: continue
+            }
+        }
+    }
+
+    func rejectArchiveOnTerminal() throws(CommandError) {
+        guard isatty(STDOUT_FILENO) == 1, request.exporters.contains(where: { $0.target == .standardOutput }) else {
+            return
+        }
+        throw CommandError(usage: "--output would write an archive to the terminal; add dest=FILE, or redirect it")
     }
 
     /// Returns whether the policy next to the Dockerfile applies.

@@ -16,15 +16,28 @@ struct BuildPlan {
         var temporaryDirectory: () throws -> String
         /// The downloaded Dockerfile, if `-f` is an HTTP or HTTPS URL.
         var remoteDockerfile: [UInt8]?
+
+        static func readStandardInput() throws -> [UInt8] {
+            var data = Data()
+            while let piece = try FileHandle.standardInput.read(upToCount: 1 << 20), !piece.isEmpty {
+                data += piece
+                guard data.count <= BuildPlan.standardInputBytesMax else {
+                    throw CommandError("standard input has more than \(BuildPlan.standardInputBytesMax) bytes")
+                }
+            }
+            return Array(data)
+        }
     }
 
     static let defaultDockerfile = "Dockerfile"
-    /// The maximum size of a Dockerfile or archive on standard input.
+    /// The maximum size of a Dockerfile, an archive or LLB on standard input.
     static let standardInputBytesMax = 1 << 30
 
-    private(set) var request = SolveOptions()
+    var request = SolveOptions()
     /// Warnings to print before the build.
-    private(set) var warnings: [String] = []
+    var warnings: [String] = []
+
+    init() {}
 
     init(_ options: BuildFlags, _ system: ClientSystem) throws {
         request.attributes["filename"] = Self.defaultDockerfile
@@ -32,7 +45,11 @@ struct BuildPlan {
         addDockerfileOptions(options, system)
         request.attributes.merge(try options.resources.attributes()) { $1 }
         warnings += options.ignored.warnings
-        try addArguments(options, system)
+        try addArguments(options.buildArguments, system)
+        for text in options.labels {
+            let pair = text.contains("=") ? try Self.pair(text, flag: "--label") : (text, "")
+            request.attributes["label:" + pair.0] = pair.1
+        }
         try addNetwork(options)
         for text in options.buildContexts where !text.isEmpty { try addNamedContext(text) }
         for text in options.secrets where !text.isEmpty { try addSecret(text, system) }
@@ -54,13 +71,7 @@ struct BuildPlan {
             (request.isDryRun, request.isInternal, request.cacheExports) = (true, true, [])
         } else {
             request.exporters = try OutputFlags(options).exporters
-            for exporter in request.exporters {
-                switch exporter.target {
-                case .file(let path): try OutputPath.checkFile(path, flag: "--output", createsParents: true)
-                case .directory(let path), .layout(let path): try OutputPath.checkDirectory(path, flag: "--output")
-                case .none, .standardOutput, .dockerEngine: continue
-                }
-            }
+            try checkOutputs()
             if request.exporters.isEmpty, options.outputs.isEmpty {
                 warnings.append(
                     "no output is given, so the result stays only in the build cache; "
@@ -194,8 +205,8 @@ struct BuildPlan {
         request.attributes["peerbuild.cache-ttl"] = options.cacheTTL
     }
 
-    private mutating func addArguments(_ options: BuildFlags, _ system: ClientSystem) throws {
-        for text in options.buildArguments {
+    mutating func addArguments(_ arguments: [String], _ system: ClientSystem) throws {
+        for text in arguments {
             if text.contains("=") {
                 let (name, value) = try Self.pair(text, flag: "--build-arg")
                 request.attributes["build-arg:" + name] = value
@@ -207,10 +218,6 @@ struct BuildPlan {
         let epoch = "SOURCE_DATE_EPOCH"
         if request.attributes["build-arg:" + epoch] == nil, let value = system.environment[epoch], !value.isEmpty {
             request.attributes["build-arg:" + epoch] = value
-        }
-        for text in options.labels {
-            let pair = text.contains("=") ? try Self.pair(text, flag: "--label") : (text, "")
-            request.attributes["label:" + pair.0] = pair.1
         }
     }
 
@@ -236,7 +243,7 @@ struct BuildPlan {
 
     // MARK: Secrets and agents
 
-    private mutating func addSecret(_ text: String, _ system: ClientSystem) throws {
+    mutating func addSecret(_ text: String, _ system: ClientSystem) throws {
         let fields = try CSVFields(text, flag: "--secret")
         guard let id = fields["id"], !id.isEmpty else { throw CommandError(usage: "--secret \(text): id is missing") }
         for field in fields.fields where !["id", "src", "source", "env", "type"].contains(field.key) {
@@ -273,7 +280,7 @@ struct BuildPlan {
         for text in agents { try addAgent(text, system) }
     }
 
-    private mutating func addAgent(_ text: String, _ system: ClientSystem) throws {
+    mutating func addAgent(_ text: String, _ system: ClientSystem) throws {
         let pair = text.split(separator: "=", maxSplits: 1).map(String.init)
         guard let socket = pair.count == 2 ? pair[1] : system.environment["SSH_AUTH_SOCK"], let id = pair.first else {
             throw CommandError("--ssh \(text): no SSH agent; start one with ssh-agent or use ID=SOCKET")
@@ -291,35 +298,43 @@ struct BuildPlan {
 
     private mutating func addCache(_ options: BuildFlags, _ system: ClientSystem) throws {
         // One flag may list several images.
-        for text in options.cacheFrom.flatMap({ $0.contains("=") ? [$0] : $0.split(separator: ",").map(String.init) }) {
-            var option = try Self.cacheOption(text, flag: "--cache-from", system)
-            if option.type == "local", option.attributes["digest"] == nil {
-                guard let cache = LocalCacheDirectory(option.attributes, key: "src") else {
-                    throw CommandError(usage: "--cache-from \(text): src is missing; add src=DIRECTORY")
-                }
-                // The first run of a CI job has no cache yet.
-                do { option.attributes["digest"] = try cache.manifestDigest() } catch {
-                    warnings.append("--cache-from \(text) is skipped: \(error)")
-                    continue
-                }
-            }
-            request.cacheImports.append(option)
-        }
-        request.cacheExports = try options.cacheTo.filter { !$0.isEmpty }
-            .map { try Self.cacheOption($0, flag: "--cache-to", system) }
+        let imports = options.cacheFrom.flatMap { $0.contains("=") ? [$0] : $0.split(separator: ",").map(String.init) }
+        try addCacheImports(imports, flag: "--cache-from", system)
+        try addCacheExports(options.cacheTo, flag: "--cache-to", system)
         if BuildxSyntax.boolean(request.attributes["build-arg:BUILDKIT_INLINE_CACHE"] ?? "") == true,
             !request.cacheExports.contains(where: { $0.type == "inline" })
         {
             request.cacheExports.append(.init(type: "inline", attributes: [:]))
         }
-        for option in request.cacheExports where option.type == "local" {
-            if let path = option.attributes["dest"] { try OutputPath.checkDirectory(path, flag: "--cache-to") }
+    }
+
+    mutating func addCacheImports(_ texts: [String], flag: String, _ system: ClientSystem) throws {
+        for text in texts where !text.isEmpty {
+            var option = try Self.cacheOption(text, flag: flag, system)
+            if option.type == "local", option.attributes["digest"] == nil {
+                guard let cache = LocalCacheDirectory(option.attributes, key: "src") else {
+                    throw CommandError(usage: "\(flag) \(text): src is missing; add src=DIRECTORY")
+                }
+                // The first run of a CI job has no cache yet.
+                do { option.attributes["digest"] = try cache.manifestDigest() } catch {
+                    warnings.append("\(flag) \(text) is skipped: \(error)")
+                    continue
+                }
+            }
+            request.cacheImports.append(option)
         }
         guard !request.cacheImports.isEmpty else { return }
         let imports = request.cacheImports.map {
             JSONValue(["Type": $0.type, "Attrs": JSONValue(sorting: $0.attributes)])
         }
         request.attributes["cache-imports"] = try imports.jsonLine()
+    }
+
+    mutating func addCacheExports(_ texts: [String], flag: String, _ system: ClientSystem) throws {
+        request.cacheExports = try texts.filter { !$0.isEmpty }.map { try Self.cacheOption($0, flag: flag, system) }
+        for option in request.cacheExports where option.type == "local" {
+            if let path = option.attributes["dest"] { try OutputPath.checkDirectory(path, flag: flag) }
+        }
     }
 
     private static func cacheOption(
@@ -366,18 +381,20 @@ struct BuildPlan {
         return bytes.count >= 262 && bytes[257..<262].elementsEqual("ustar".utf8)
     }
 
-    private static func checkDirectory(_ path: String, _ what: String) throws(CommandError) {
+    static func checkDirectory(_ path: String, _ what: String, remedy: String? = nil) throws(CommandError) {
         guard let status = stat.of(path, followingLinks: true) else {
-            throw CommandError("\(what) \(path) does not exist; specify a directory, such as . for the current one")
+            throw CommandError(
+                "\(what) \(path) does not exist; " + (remedy ?? "specify a directory, such as . for the current one"))
         }
         guard status.isDirectory else {
-            throw CommandError("\(what) \(path) is not a directory; specify a directory, and the Dockerfile with -f")
+            throw CommandError(
+                "\(what) \(path) is not a directory; " + (remedy ?? "specify a directory, and the Dockerfile with -f"))
         }
     }
 
     /// Returns a key that is stable for a directory on one machine, so that the node reuses the previous build's
     /// context.
-    private static func sharedKey(_ directory: String) -> String {
+    static func sharedKey(_ directory: String) -> String {
         let path = URL(fileURLWithPath: directory).standardizedFileURL.path
         let place = Digest.of(Array((ProcessInfo.processInfo.hostName + ":" + path).utf8))
         return URL(fileURLWithPath: path).lastPathComponent + ":" + place.hex.prefix(16)

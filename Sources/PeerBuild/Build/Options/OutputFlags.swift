@@ -31,6 +31,20 @@ struct OutputFlags {
             }
             for text in options.annotations where !text.isEmpty { try Self.annotate(&exporters[index], text) }
         }
+        try checkTargets()
+    }
+
+    /// Parses the `--output` flags of buildctl, which writes an archive without `dest` to standard output.
+    init(buildctl outputs: [String]) throws(CommandError) {
+        for text in outputs {
+            guard var exporter = try Self.exporter(text) else { continue }
+            if [.dockerEngine, .file("")].contains(exporter.target) { exporter.target = .standardOutput }
+            exporters.append(exporter)
+        }
+        try checkTargets()
+    }
+
+    private func checkTargets() throws(CommandError) {
         let onStandardOutput = exporters.count { $0.target == .standardOutput }
         guard exporters.count(where: { $0.layoutDirectory != nil }) < 2 else {
             throw CommandError(usage: "only one --output can have tar=false")

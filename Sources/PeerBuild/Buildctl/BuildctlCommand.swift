@@ -1,0 +1,172 @@
+internal import ArgumentParser
+internal import Client
+internal import Foundation
+internal import GRPCCore
+internal import GoFormats
+internal import Interfaces
+internal import Protos
+internal import SwiftProtobuf
+
+/// The executable under the name `buildctl`, with the commands and flags of BuildKit's client.
+struct BuildctlCommand: ParsableCommand {
+    static let configuration = CommandConfiguration(
+        commandName: "buildctl", abstract: "Use a PeerBuild node with the commands of BuildKit's client",
+        subcommands: [
+            BuildctlBuild.self, BuildctlDiskUsage.self, BuildctlPrune.self, BuildctlPruneHistories.self,
+            BuildctlDebug.self, Dial.self,
+        ])
+    static let syntax = BuildxSyntax.Flags(
+        switches: ["debug", "wait", "no-cache", "proxy-network", "verbose", "all", "pin", "unpin", "delete", "help"],
+        letters: ["o": "output", "f": "filter", "v": "verbose", "h": "help", "H": "addr"], allowsSingleDash: true)
+
+    @OptionGroup var global: BuildctlFlags
+
+    /// Runs a command line; like buildctl, it exits with 1 after any error.
+    static func runOrExit(_ arguments: [String]) async {
+        do {
+            try await parseAndRun(BuildxSyntax.normalized(arguments, of: syntax))
+        } catch {
+            guard !exitCode(for: error).isSuccess else { exit(withError: error) }
+            if let error = error as? SolveError {
+                Terminal.printError(error.excerpts + "error: failed to solve: \(error.message)")
+            } else if exitCode(for: error) == .validationFailure {
+                Terminal.printError(
+                    "error: \(message(for: error))\nThis is PeerBuild's buildctl; --help lists what it supports.")
+            } else {
+                Terminal.printError("error: " + (error is CancellationError ? "cancelled" : message(for: error)))
+            }
+            Foundation.exit(ExitStatus.failed)
+        }
+    }
+
+    /// `buildctl dial-stdio`, which the drivers of buildx and `ssh://` addresses run beside the node.
+    struct Dial: AsyncParsableCommand {
+        static let configuration = CommandConfiguration(
+            commandName: "dial-stdio", abstract: "Proxy standard input and output to the node")
+        /// buildx runs the command as soon as the container has started, and does not retry.
+        private static let startTimeoutSeconds: UInt32 = 30
+
+        @OptionGroup var global: BuildctlFlags
+
+        func run() async throws {
+            let addresses = try global.addresses()
+            let address = try await BuildctlFlags.retry(seconds: global.timeout ?? Self.startTimeoutSeconds) {
+                try await NodeConnection.firstListening(addresses)
+            }
+            guard case .unix(let path) = address else {
+                throw CallError("dial-stdio needs the node's Unix socket; select it with --addr unix:///PATH")
+            }
+            try await StdioProxy.run(to: path)
+        }
+    }
+}
+
+/// The global flags of buildctl.
+struct BuildctlFlags: ParsableArguments {
+    /// As in buildctl.
+    private static let waitTimeoutSeconds: UInt32 = 5
+    /// The timeout of one attempt of `--wait`.
+    private static let attemptTimeout = Duration.seconds(5)
+    private static let retryDelay = Duration.milliseconds(100)
+
+    @OptionGroup var node: ConnectionFlags
+    @Option(
+        name: .customLong("tlsdir"), help: "Directory with ca.pem, cert.pem and key.pem, or ca.crt, tls.crt and tls.key"
+    )
+    var tlsDirectory: String?
+    @Flag(help: "Wait until the node answers") var wait = false
+    @Option(help: "Seconds after which --wait fails, or 0 for no timeout (default: \(waitTimeoutSeconds))")
+    var timeout: UInt32?
+    @Flag(help: "Print the response of the exporters") var debug = false
+    @Option(help: "Ignored; messages are always text") var logFormat: String?
+
+    /// Returns the addresses from the flag or the environment, or else the sockets of `buildkitd` and `peerbuild node`.
+    func addresses() throws -> [APIAddress] {
+        let choice = try node.choice(environment: ProcessInfo.processInfo.environment)
+        return try (choice.isExplicit ? [] : APIAddress.list(BuildkitdArguments.socket)) + choice.addresses
+    }
+
+    /// Returns flags that name the node, so that no embedded node is started, and with `--wait` waits for it.
+    func connection() async throws -> ConnectionFlags {
+        if let logFormat, !["", "text"].contains(logFormat) {
+            Terminal.printError("warning: --log-format \(logFormat) has no effect; use --progress rawjson")
+        }
+        var flags = try withTLSDirectory()
+        var addresses = try addresses()
+        if wait {
+            try await Self.retry(seconds: timeout ?? Self.waitTimeoutSeconds) { [addresses, tls = flags.tls] in
+                try await NodeConnection.with(anyOf: addresses, tls: tls, Self.requireAnswer)
+            }
+        }
+        // The default sockets may belong to unrelated nodes, so a build must not fail over between them.
+        if try !node.choice(environment: ProcessInfo.processInfo.environment).isExplicit {
+            addresses = [try await NodeConnection.firstListening(addresses)]
+        }
+        flags.address = addresses.map(\.description).joined(separator: ",")
+        return flags
+    }
+
+    /// Repeats `attempt` while no node is reachable; without a timeout if `seconds` is 0.
+    static func retry<Result>(seconds: UInt32, _ attempt: () async throws -> Result) async throws -> Result {
+        let deadline = ContinuousClock.now + .seconds(seconds)
+        while true {
+            do { return try await attempt() } catch let error as UnreachableError {
+                guard seconds == 0 || .now < deadline, !error.isDenied else { throw error }
+                try await Task.sleep(for: retryDelay)
+            }
+        }
+    }
+
+    /// Throws `UnreachableError` if the node does not serve yet; the command's own call reports other errors.
+    @Sendable private static func requireAnswer(_ connection: NodeConnection) async throws {
+        var options = NodeConnection.options
+        options.timeout = attemptTimeout
+        do { _ = try await connection.control.listWorkers(.init(), options: options) } catch let error as RPCError {
+            guard [.unavailable, .deadlineExceeded].contains(error.code) else { return }
+            throw UnreachableError(at: connection.address, reason: error.message)
+        }
+    }
+
+    private func withTLSDirectory() throws -> ConnectionFlags {
+        var flags = node
+        // Scripts pass unset variables as empty values.
+        for path in [\ConnectionFlags.authority, \.certificate, \.key, \.serverName] where flags[keyPath: path] == "" {
+            flags[keyPath: path] = nil
+        }
+        guard let directory = tlsDirectory, !directory.isEmpty else { return flags }
+        guard flags.tls == nil else {
+            throw CommandError(usage: "--tlsdir cannot be used with --tlscacert, --tlscert or --tlskey")
+        }
+        func file(_ names: String...) throws -> String {
+            guard let path = names.map({ directory + "/" + $0 }).first(where: FileManager.default.fileExists(atPath:))
+            else { throw CommandError("--tlsdir \(directory) has neither \(names.joined(separator: " nor "))") }
+            return path
+        }
+        flags.authority = try file("ca.pem", "ca.crt")
+        flags.certificate = try file("cert.pem", "tls.crt")
+        flags.key = try file("key.pem", "tls.key")
+        return flags
+    }
+}
+
+/// buildctl's `--format`, of whose Go templates only the one for JSON is supported.
+struct BuildctlFormat: ParsableArguments {
+    @Option(help: "Print JSON: json or '{{json .}}'") var format: String?
+
+    var isJSON: Bool { format?.isEmpty == false }
+
+    func validate() throws {
+        guard let format, !["", "json", "{{json.}}"].contains(format.filter { $0 != " " }) else { return }
+        throw ValidationError("--format \(format): other templates than '{{json .}}' are not supported; use it with jq")
+    }
+
+    /// Formats a time as Go's `encoding/json` does.
+    static func text(_ time: Google_Protobuf_Timestamp) -> String {
+        Timestamp(seconds: time.seconds, nanoseconds: UInt32(clamping: time.nanos)).rfc3339
+    }
+
+    /// Formats `NAME:<tab>VALUE` lines, without those whose value is empty.
+    static func fields(_ fields: [(String, String)]) -> String {
+        fields.filter { !$0.1.isEmpty }.map { "\($0):\t\($1)" }.joined(separator: "\n")
+    }
+}
