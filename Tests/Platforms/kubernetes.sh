@@ -48,10 +48,11 @@ quick_start() {
 
 # From the start of the last container until each node has logged that the two others have joined.
 check_formation() {
-    local pod started formed
-    started=$(for pod in 0 1 2; do in_namespace logs --timestamps peerbuild-$pod | sed -n 1p; done | sort | tail -n 1)
-    formed=$(for pod in 0 1 2; do
-        in_namespace logs --timestamps peerbuild-$pod | grep -F 'member joined' | sed -n 2p | grep .
+    local pod pods started formed
+    pods=$(in_namespace get pods -o name)
+    started=$(for pod in $pods; do in_namespace logs --timestamps "$pod" | sed -n 1p; done | sort | tail -n 1)
+    formed=$(for pod in $pods; do
+        in_namespace logs --timestamps "$pod" | grep -F 'member joined' | sed -n 2p | grep .
     done | sort | tail -n 1)
     formed=$(($(date -d "${formed%% *}" +%s%3N) - $(date -d "${started%% *}" +%s%3N)))
     detail "$formed ms after the last pod's start"
@@ -381,15 +382,24 @@ test_kubernetes_autoscaling() {
 use_driver() { # NUMBER
     reset_kubernetes
     kube create namespace peerbuild
+    variables=("PATH=$(dirname "$peerbuild"):$PATH")
     follow client deploy/kubernetes "Use buildx's kubernetes driver" "$1"
     follow client deploy/kubernetes "Build an image"
     grep reachable "$work/hosts/client/home/hello/facts/network"
+}
+
+driver_cluster() {
+    local pod
+    use_driver 3
+    for pod in $(in_namespace get pods -o name); do await 120 "three members at $pod" has_members 3 in_pod "$pod"; done
+    check_formation
 }
 
 test_kubernetes_driver() {
     ensure_kubernetes
     scenario "Kubernetes: buildx's kubernetes driver" use_driver 1
     scenario "Kubernetes: buildx's kubernetes driver with rootless=true" use_driver 2
+    scenario "Kubernetes: three pods of buildx's kubernetes driver form a cluster within 5 s" driver_cluster
 }
 
 pull_is_refused() { in_namespace get events --field-selector involvedObject.name=anonymous | grep -E '401|authorization failed'; }
