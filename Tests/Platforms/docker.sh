@@ -75,6 +75,8 @@ test_docker() {
     scenario "Docker's FORWARD DROP: steps of a container on the host's network have a network" node_on_host_network v2
     scenario "Docker's FORWARD DROP: steps of peerbuild build on the host have a network" build_beside_docker v2
     scenario "Docker: --load sends only the layers that the engine lacks" load_missing_layers v2
+    scenario "Docker: IMAGE build DIR uses the mounted configuration, and keeps its cache on a volume" one_shot v2
+    scenario "Docker: buildctl-daemonless.sh builds, and exits with the build's status" daemonless v2
 }
 
 compose_cluster() {

@@ -4,22 +4,28 @@ ADD debian.tar /
 ENV PATH=/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin
 RUN --network=none --mount=source=peerbuild.deb,target=/tmp/peerbuild.deb \
     dpkg --log=/dev/null --install /tmp/peerbuild.deb \
-    && ln -s peerbuild /usr/bin/buildkitd && ln -s peerbuild /usr/bin/buildctl
+    && rm -f /var/log/alternatives.log \
+    && ln -s peerbuild /usr/bin/buildkitd && ln -sf peerbuild /usr/bin/buildctl
 COPY --chmod=755 entrypoint /usr/bin/peerbuild-entrypoint
+COPY --chmod=755 buildctl-daemonless.sh /usr/bin/
+# `peerbuild build` without a node keeps its cache on the volume, apart from that of a node.
+ENV XDG_STATE_HOME=/var/lib/peerbuild/embedded
 LABEL org.opencontainers.image.title=PeerBuild org.opencontainers.image.licenses=Apache-2.0
 EXPOSE 7946/tcp 7946/udp
 ENTRYPOINT ["/usr/bin/peerbuild-entrypoint"]
 
 FROM base AS rootless
 # A setuid newuidmap would need CAP_SYS_ADMIN; with a file capability it does not. No other program may make the user root.
-# buildx mounts its volume at /home/user/.local/share/buildkit.
+# buildx mounts its volume at /home/user/.local/share/buildkit. BuildKit's rootless image has its socket in /run/user/1000.
 RUN --network=none useradd --uid 1000 --no-log-init user \
     && echo user:100000:65536 | tee /etc/subuid >/etc/subgid \
     && find / -xdev -type f -perm /6000 -exec chmod ug-s {} + \
     && setcap cap_setuid=ep /usr/bin/newuidmap cap_setgid=ep /usr/bin/newgidmap \
     && mkdir -p /home/user/.local/share/buildkit /var/lib/peerbuild /run/peerbuild /run/buildkit \
     && chown -R user:user /home/user /var/lib/peerbuild /run/peerbuild /run/buildkit \
-    && ln -s /home/user/.local/share/buildkit /var/lib/buildkit
+    && ln -s /home/user/.local/share/buildkit /var/lib/buildkit \
+    && install -d -o user -g user /run/user/1000 && ln -s /run/buildkit /run/user/1000/buildkit
+COPY --chmod=755 rootlesskit /usr/bin/
 # These give the node the same directory and socket as in the other image.
 ENV HOME=/home/user XDG_DATA_HOME=/var/lib XDG_RUNTIME_DIR=/run
 USER 1000:1000
