@@ -328,7 +328,7 @@ let package = Package(
                 "Admission", "Authorization", "Bucket", "CCommit", "Client", "ClusterModel", "ControlAPI", "COpenSSL",
                 "Daemon",
                 "Dashboard",
-                "DashboardModel", "DockerfileFrontend", "Execution", "Exporters", "Files", "GarbageCollection",
+                "DockerfileFrontend", "Execution", "Exporters", "Files", "GarbageCollection",
                 "GoFormats", "GRPCTransport", "History", "HTTP", "HTTPServing", "ImageDiff", "Interfaces", "LLB", "OCI",
                 "Processes", "Protos", "Provenance", "Registry", "Rootless", "Sodium", "Telemetry", "TOMLKit",
                 "TraceExport", "Worker", argumentParser, grpcCore, logging, protobuf,

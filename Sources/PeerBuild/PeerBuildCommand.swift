@@ -32,10 +32,9 @@ struct PeerBuildCommand: AsyncParsableCommand {
             CommandGroup(
                 name: "Cluster",
                 subcommands: [
-                    InitCommand.self,
-                    NodeCommand.self, StatusCommand.self, TopCommand.self, DrainCommand.self, CordonCommand.self,
-                    UncordonCommand.self, LeaveCommand.self, KeygenCommand.self, KeysCommand.self, CertCommand.self,
-                    LoginCommand.self, WhoAmICommand.self,
+                    InitCommand.self, NodeCommand.self, StatusCommand.self, TopCommand.self, DashboardCommand.self,
+                    DrainCommand.self, CordonCommand.self, UncordonCommand.self, LeaveCommand.self, KeygenCommand.self,
+                    KeysCommand.self, CertCommand.self, LoginCommand.self, WhoAmICommand.self,
                 ]),
             CommandGroup(
                 name: "Cache",

@@ -100,7 +100,7 @@ import Testing
             #expect(clients.indices.filter { list.revokes(clients[$0].name) } == expected, "\(pattern)")
             #expect(clients.indices.filter { clients[$0].isMatched(by: pattern) } == expected, "\(pattern)")
             let tokens = try clients.map {
-                try PullToken(for: $0, scope: $0.scope, repositories: [], seconds: 9, at: 0)
+                try AccessToken(for: $0, scope: $0.scope, repositories: [], seconds: 9, at: 0)
             }
             #expect(tokens.indices.filter { list.revokes(tokens[$0].identity.name) } == expected, "\(pattern)")
         }

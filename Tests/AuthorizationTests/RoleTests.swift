@@ -74,10 +74,10 @@ import Testing
         let client = mapping.identity(
             of: ClientCertificate(
                 fields: [.commonName: ["monitor"]], expiry: 100, isFromClusterCA: false, hasServerKey: false))
-        let paths = AccessRules.readPaths.union(AccessRules.metricsPaths).union(["/v2/", "/app.js"])
+        let paths = AccessRules.dashboardPaths.union(AccessRules.metricsPaths).union(["/v2/", "/v2/app.js"])
         let allowed = paths.filter { client.denial(of: $0, needing: AccessRules.role(forPath: $0), at: 0) == nil }
         #expect(allowed == ["/metrics", "/api/v1/load"])
-        let methods = ["WhoAmI", "Status", "IssuePullToken"].filter {
+        let methods = ["WhoAmI", "Status", "IssueToken"].filter {
             client.denial(of: $0, needing: AccessRules.role(forMethod: "peerbuild.v1.Cluster/" + $0), at: 0) == nil
         }
         #expect(methods == ["WhoAmI"])

@@ -64,17 +64,18 @@ struct TerminalOutputTests {
         summary.record(update)
         var report = BuildSummary.Report()
         (report.coordinator, report.coordinatorSlots, report.nodes, report.bytesPulled) = ("n", 1, 2, 2_000_000)
+        report.bytesServed = ["m": 2_000_000, "bucket": 3_000_000]
         report.vertices = [("a", "n", 4.0), ("b", "m", 6), ("c", "n", 2)].map { digest, node, seconds in
             .with { ($0.digest, $0.node, $0.outcome, $0.seconds) = (digest, node, "executed", seconds) }
         }
         #expect(
             summary.text(seconds: 10, report: report, columns: 80) == """
 
-                Built in 10.0s: 4 steps, 1 cached, 3 ran at m, n
+                Built in 10.0s: 5 steps, 1 internal, 1 cached, 3 ran at m, n
                   critical path  8.0s in 2 steps
                                  6.0s b @m
                                  2.0s c @n
-                  moved          2.00MB between nodes
+                  moved          2.00MB between nodes, 3.00MB from the bucket
                   on one node    about 14.0s at n with 1 slot, 1.4 times as long
                 """)
     }

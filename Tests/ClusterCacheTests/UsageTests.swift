@@ -1,4 +1,5 @@
 import CacheRecords
+import Cluster
 import ClusterModel
 import ContentStore
 import Execution
@@ -31,20 +32,40 @@ struct UsageTests {
         _ = try await handle.run(exporting: BuildResult(references: .single(try await handle.load(definition))))
     }
 
-    @Test func `a load report has the cache size without reading the layer directory`() async throws {
-        try await TestCluster.with(1) { cluster in
+    @Test func `the members report the total of du, after a build and after a prune`() async throws {
+        try await TestCluster.with(2) { cluster in
             let node = cluster.nodes[0]
-            try await build(["echo 12345 > /a"], at: node, "b", cluster)
-            let layers = node.settings.root + "/snapshots/layers"
-            try FileManager.default.moveItem(atPath: layers, toPath: layers + "-aside")
-            // The node also reports by itself, and an older report may arrive after this one.
-            try await TestCluster.wait("the report has the bytes of all layers") {
-                await node.component(LoadReporter.self).report()
-                let bytes = await node.members().first?.cacheBytes ?? 0
-                return bytes == node.parts.snapshots.totals.bytes && bytes > 6
+            @Sendable func reported() async -> [Int64] {
+                var sizes: [Int64] = []
+                for observer in cluster.nodes {
+                    let member = await observer.members().first { $0.name == node.settings.name }
+                    sizes.append(Int64(member?.cacheBytes ?? 0))
+                }
+                return sizes
             }
-            try FileManager.default.moveItem(atPath: layers + "-aside", toPath: layers)
+            // It is no layer, so only a scan finds it.
+            let blobBytes: Int64 = 8 << 20
+            _ = try await node.cache.diskUsage()
+            try node.parts.blobs.put([UInt8](repeating: 7, count: Int(blobBytes)))
+            try await build(["echo 12345 > /a"], at: node, "b", cluster)
+            try await TestCluster.wait("both have the blob") { await reported().allSatisfy { $0 >= blobBytes } }
+            try await TestCluster.wait("both have the total of du") {
+                let total = try await node.cache.diskUsage().records.reduce(0) { $0 + $1.size }
+                return await reported() == [total, total]
+            }
+            try await node.cache.removeUsage(try await node.cache.diskUsage().records) { _ in }
+            try await TestCluster.wait("the blob is gone") { await reported().allSatisfy { $0 < blobBytes } }
         }
+    }
+
+    @Test func `bytes from the bucket are not counted as pulled from other nodes`() {
+        let (stats, counters, peer) = (TransferStats(), RuntimeCounters(), PeerID(rawValue: 1))
+        for (bytes, holder) in [(Int64(5), peer), (70, PeerID.bucket)] {
+            stats.add(pulled: bytes, from: holder)
+            counters.add(pulled: bytes, from: holder)
+        }
+        #expect(stats.value.pulled == 5 && stats.value.served == [peer: 5, .bucket: 70])
+        #expect(counters.current.layerBytesPulled == 5)
     }
 
     @Test func `du shows each entry's age and origin, and a prune right after a build leaves nothing`()

@@ -15,7 +15,7 @@ struct AccessRuleTests {
         ReleaseContainer ExecProcess ReadFileContainer ReadDirContainer StatFileContainer Warn Return
         """,
         "Content": "Info List Read", "Builds": "Watch Attach Why HandOver Cancel",
-        "Cluster": "Status Explain DiskUsage IssuePullToken WhoAmI", "Images": "List Inspect Remove Push",
+        "Cluster": "Status Explain DiskUsage IssueToken WhoAmI", "Images": "List Inspect Remove Push",
     ]
     /// The methods that neither return nor change anything of a build.
     private static let unscoped = [
@@ -37,8 +37,8 @@ struct AccessRuleTests {
         let scoped: Set = [
             "/metrics", "/live/events", "/live/builds", "/live/build", "/live/why", "/live/log", "/live/images",
         ]
-        let unscoped: Set = ["/", "/api/v1/load"]
-        #expect(AccessRules.readPaths.union(AccessRules.metricsPaths) == scoped.union(unscoped))
+        let unscoped: Set = ["/api/v1/load"]
+        #expect(AccessRules.dashboardPaths.union(AccessRules.metricsPaths) == scoped.union(unscoped))
     }
 
     @Test func `the health service knows the other services`() async throws {

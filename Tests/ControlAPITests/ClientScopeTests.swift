@@ -177,7 +177,7 @@ struct ClientScopeTests {
 
             let server = clients.main.server
             let anonymous = server.records(server.viewer(ofPath: "/live/builds", certificate: nil, from: "test"))
-            #expect(await anonymous.newest().isEmpty)
+            #expect(await anonymous.newest(50).isEmpty)
             #expect(await anonymous.timeline(of: "of-main") == nil)
             #expect(await server.records(.unrestricted).timeline(of: "of-main") != nil)
         }

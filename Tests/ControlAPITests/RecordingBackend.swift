@@ -263,8 +263,11 @@ struct LoneNode: ClusterView {
         revoked.fulfil(identity)
         return []
     }
-    func signPullToken(_ token: PullToken) throws -> String { throw BuildError("the node has no key") }
-    func verifyPullToken(_ text: String) -> PullToken? { nil }
+    func signToken(_ token: AccessToken, for purpose: AccessToken.Purpose) throws -> String {
+        throw BuildError("the node has no key")
+    }
+    func verifyToken(_ text: String, for purpose: AccessToken.Purpose) -> AccessToken? { nil }
+    func dashboardURL(isClientRemote: Bool) -> String? { nil }
     var registryHosts: [String] { [] }
     func report(ofBuild reference: String?, for viewer: BuildViewer) async -> BuildReport? { nil }
     func setDraining(node: String, _ draining: Bool) async throws { throw BuildError("no member is named \(node)") }

@@ -13,7 +13,7 @@ internal import Testing
     @Test func `a viewer gets only the builds of its scope, also through another node`() throws {
         let scopes = try ["", "shop", "shop/pr-7", "bank"].map { try #require(CacheScope($0)) }
         let timelines = scopes.enumerated().map { index, scope in
-            var summary = BuildTimeline.Summary(reference: "\(index)", attributes: [:], imageNames: [], started: 1)
+            var summary = BuildTimeline.Summary(reference: "\(index)", name: "", started: 1)
             summary.scope = scope
             return BuildTimeline(summary, steps: [])
         }
@@ -30,6 +30,44 @@ internal import Testing
         #expect(keys(all, BuildViewer(.root, includesDescendants: false)) == ["b/0"])
         tracker.show([], in: &table)
         #expect(keys(table.changes(since: cursor), BuildViewer(scopes[3])) == ["b/3"])
+    }
+
+    @Test func `a scoped viewer gets the members and their health, but no savings or transfers`() throws {
+        let changes = ItemTable.Changes(["m/1", "n", "d", "t/1", "b/root"].map { ItemLine($0).bytes })
+        let seen = changes.lines(for: BuildViewer(try #require(CacheScope("shop"))))
+        #expect(seen.map { String(decoding: $0, as: UTF8.self) } == ["m/1\t{}", "n\t{}"])
+    }
+
+    @Test func `builds have the names that buildx gives them, without credentials`() {
+        let rows: [(attributes: [String: String], directory: String, name: String)] = [
+            (["filename": "Dockerfile"], "shop", "shop"), (["target": "test"], "shop", "shop (test)"),
+            (["filename": "Dockerfile.dev"], "shop", "shop/Dockerfile.dev"),
+            (["vcs:localdir:context": ".", "vcs:localdir:dockerfile": "docker"], "shop", "shop/docker"),
+            (["vcs:localdir:context": "services/api", "target": "test"], "api", "services/api (test)"),
+            (["build-arg:BUILDKIT_BUILD_NAME": "nightly", "target": "test"], "shop", "nightly"),
+            (["context": "https://me:pw@git.example/shop.git#main"], "", "https://xxxxx@git.example/shop.git#main"),
+            (["context": "http://buildkit-session/abc", "target": "test"], "", "test"), ([:], "", "app:1"),
+        ]
+        for row in rows { #expect(BuildName.of(row.attributes, directory: row.directory, image: "app:1") == row.name) }
+    }
+
+    @Test func `separate builders pull a base image once each, also after a restart`() {
+        let image = [Digest.of([1]): Int64(300), Digest.of([2]): 50]
+        var (nodes, pulled) = ([SeparateBuilder(), SeparateBuilder(), SeparateBuilder()], Int64(0))
+        for build in 0..<12 {
+            pulled += nodes[build % 3].use(blobs: image)
+            nodes[build % 3] = SeparateBuilder(text: nodes[build % 3].text + "1 1 0 0 0 -350\n")
+        }
+        #expect(pulled == 3 * 350)
+        #expect(HourlySavings(text: nodes[0].text + "1 1 0 0 0 -350\n").text == "1 1 0 0 0 -350\n")
+    }
+
+    @Test func `a separate builder forgets the least recently used digests`() {
+        var builder = SeparateBuilder()
+        let digests = (0..<2 * SeparateBuilder.digestsMax).map { Digest.of(Array("\($0)".utf8)) }
+        for digest in digests { _ = builder.use(digest) }
+        let isNew = [digests[digests.count - 1], digests[0]].map { builder.use($0) }
+        #expect(isNew == [false, true])
     }
 
     @Test(arguments: UInt64(0)..<8) func `a reader's table converges after any number of changes`(seed: UInt64) {
@@ -91,7 +129,7 @@ internal import Testing
     @Test func `each change of a step emits one line, and a removed build leaves no lines`() {
         let progress = VertexProgress(digest: Digest.of([1]), inputs: [], name: "RUN make")
         var timeline = BuildTimeline(
-            BuildTimeline.Summary(reference: "x", attributes: [:], imageNames: [], started: 0),
+            BuildTimeline.Summary(reference: "x", name: "", started: 0),
             steps: [StepTimeline(progress, kind: .run, report: nil, activity: StepActivity())])
         var (timelines, table) = (TimelineTracker(), ItemTable(number: 1))
         timelines.show([timeline], in: &table)

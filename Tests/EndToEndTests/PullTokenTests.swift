@@ -74,7 +74,7 @@ extension EndToEnd {
                 ]
                 #expect(output.split(separator: "\n").map(String.init) == expected)
                 for record in [
-                    "identity=shop method=peerbuild.v1.Cluster/IssuePullToken outcome=succeeded",
+                    "identity=shop method=peerbuild.v1.Cluster/IssueToken outcome=succeeded",
                     "identity=shop method=/v2/app/manifests/1 outcome=denied",
                 ] {
                     try await eventually("an audit record", state: { node.log }) { node.log.contains(record) }

@@ -19,7 +19,7 @@ TIMEOUT = 90
 class Browser:
     """A browser with one tab. `errors` collects the page's exceptions and Content Security Policy violations."""
 
-    def __init__(self):
+    def __init__(self, host="127.0.0.1"):
         self.directory = tempfile.mkdtemp(prefix="peerbuild-browser-")
         theirs_in, self.writer = os.pipe()
         self.reader, theirs_out = os.pipe()
@@ -28,11 +28,11 @@ class Browser:
             for number, pipe in enumerate([fcntl.fcntl(end, fcntl.F_DUPFD, 10) for end in (theirs_in, theirs_out)], 3):
                 os.dup2(pipe, number)
 
-        # Chromium's sandbox does not work as root. DNS is disabled so that the browser only connects to loopback.
+        # Chromium's sandbox does not work as root. DNS is disabled so that the browser only connects to `host`.
         self.process = subprocess.Popen(
             ["chromium", "--headless", "--no-sandbox", "--disable-gpu", "--remote-debugging-pipe", "--no-first-run",
              "--disable-background-networking", "--disable-component-update", "--disable-dev-shm-usage", "--no-proxy-server",
-             "--host-resolver-rules=MAP * ~NOTFOUND, EXCLUDE 127.0.0.1", "--hide-scrollbars",
+             f"--host-resolver-rules=MAP * ~NOTFOUND, EXCLUDE {host}", "--hide-scrollbars",
              f"--user-data-dir={self.directory}", "about:blank"],
             preexec_fn=pass_pipes, close_fds=False, start_new_session=True, stdin=subprocess.DEVNULL,
             stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL, env={**os.environ, "HOME": self.directory})
@@ -125,6 +125,14 @@ class Browser:
 
     def click(self, selector, text=""):
         self.until(lambda: self.value(f"({self.element(selector, text)}.click(), true)"), f"{selector} with {text!r}")
+
+    def texts(self, selector):
+        return self.value(f"[...document.querySelectorAll({json.dumps(selector)})].map(e => e.textContent)")
+
+    def enter(self, selector, text):
+        """Sets the value of an input or a select element."""
+        self.value(f"Object.assign(document.querySelector({json.dumps(selector)}), {{value: {json.dumps(text)}}})"
+                   ".dispatchEvent(new Event('input', {bubbles: true}))")
 
     def look(self, width, height, scheme):
         self.width = width

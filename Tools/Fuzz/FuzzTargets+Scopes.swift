@@ -114,7 +114,7 @@ extension FuzzTargets {
             text("cache scope", "shop/main/pr-7") { CacheScope($0) != nil },
             text("scope pattern", "shop/*/pr-*") { ScopePattern($0) != nil },
             text("scope rule", "shop/main:OU=shop*") { ScopeRule($0) != nil },
-            text("pull token", "9\nshop/main\napp team/app\nci") { PullToken(claims: Array($0.utf8)) != nil },
+            text("pull token", "9\nshop/main\napp team/app\nci") { AccessToken(claims: Array($0.utf8)) != nil },
             text("certificate URI", "peerbuild:client?role=build&scope=shop/main") {
                 let certificate = ClientCertificate(
                     fields: [.uri: [$0]], expiry: 9, isFromClusterCA: true, hasServerKey: false)

@@ -31,7 +31,7 @@ package enum AccessRules {
         "peerbuild.v1.Images": [.read: ["List", "Inspect"], .build: ["Remove", "Push"]],
         "peerbuild.v1.Cluster": [
             .noAccess: ["WhoAmI"],
-            .read: ["Status", "Explain", "DiskUsage", "IssuePullToken"],
+            .read: ["Status", "Explain", "DiskUsage", "IssueToken"],
             .build: ["Diagnose"],
             .admin: ["Drain", "DrainFully", "Leave", "Keys", "RevokeIdentity", "Prune"],
         ],
@@ -56,17 +56,16 @@ package enum AccessRules {
     package static let openPaths: Set<String> = ["/livez", "/readyz", loginPath]
     /// The paths with totals, which show no build.
     package static let metricsPaths: Set<String> = ["/metrics", "/api/v1/load"]
-    /// The other paths, except for static files.
-    package static let readPaths: Set<String> = [
-        "/", "/live/events", "/live/builds", "/live/build", "/live/why", "/live/log",
-        "/live/images",
+    /// The paths with the dashboard's data, whose clients may have a dashboard token instead of a certificate.
+    package static let dashboardPaths: Set<String> = [
+        "/live/events", "/live/builds", "/live/build", "/live/why", "/live/log", "/live/images",
     ]
-    /// The extensions of the dashboard's static files.
+    /// The extensions of the dashboard's static files, which need no role: they have no data, and send the token.
     private static let assetExtensions = [".html", ".css", ".js", ".svg"]
 
     /// Whether a client whose certificate has expired may still call a method on a connection on which its build runs.
     package static func mayFinishBuild(_ method: String) -> Bool {
-        method != solve && !method.hasPrefix("peerbuild.v1.Images/") && method != "peerbuild.v1.Cluster/IssuePullToken"
+        method != solve && !method.hasPrefix("peerbuild.v1.Images/") && method != "peerbuild.v1.Cluster/IssueToken"
     }
 
     /// Returns the role that a method, given as `SERVICE/METHOD`, needs.
@@ -84,6 +83,7 @@ package enum AccessRules {
         if openPaths.contains(path) { return .noAccess }
         if metricsPaths.contains(path) { return .metrics }
         if isRegistryPath(path) { return pull }
-        return readPaths.contains(path) || assetExtensions.contains { path.hasSuffix($0) } ? .read : nil
+        if dashboardPaths.contains(path) { return .read }
+        return path == "/" || assetExtensions.contains { path.hasSuffix($0) } ? .noAccess : nil
     }
 }

@@ -209,7 +209,8 @@ package final class Node: Sendable {
             blobs: stores.blobs, disk: disk, shares: shares, logger: logger)
         let shownBuilds = DashboardBuilds(
             root: stores.root, url: settings.dashboardLink(advertising: peers.address), records: stores.records,
-            digests: digests, dialer: cluster, jobs: jobs)
+            digests: digests, dialer: cluster, jobs: jobs, registryBytesPulled: { counters.current.registryBytesPulled }
+        )
         let builds = BuildController(
             coordinator: coordinator, scheduler: scheduler, name: settings.name,
             worker: settings.workerDescription(id: root.selfID),
@@ -235,9 +236,10 @@ package final class Node: Sendable {
                 scopes: scopes, stores: stores, integrity: integrity, cluster: cluster,
                 drainTimeout: settings.cluster.drainTimeout, jobs: jobs)
         }
+        let cacheSize = CacheSize { stores.snapshots.totals.bytes }
         let status = NodeStatus(
             settings: settings, stores: stores, peers: peers, builds: builds, executor: executor, steps: steps,
-            health: health, disk: disk, counters: counters, drain: drain, bucket: bucketService)
+            health: health, disk: disk, cacheSize: cacheSize, counters: counters, drain: drain, bucket: bucketService)
         let dashboard = DashboardService(node: status, builds: shownBuilds, dialer: cluster, shares: shares, jobs: jobs)
         let doctor = Doctor(
             settings, peers: peers, health: health, steps: steps, snapshots: snapshots, bucket: bucketService)
@@ -304,7 +306,8 @@ package final class Node: Sendable {
             doctor,
             ScopeUsageService(counters: counters.scopes, dialer: cluster),
             LoadReporter(
-                requests: loadRequests, peers: peers, stores: stores, slots: slots, activities: executor.activities,
+                requests: loadRequests, peers: peers, stores: stores, cacheSize: cacheSize, slots: slots,
+                activities: executor.activities,
                 dispatcher: dispatcher, health: health, capabilities: capabilities,
                 machine: MachineSampler(root: stores.root),
                 platforms: settings.worker.platforms),
@@ -328,7 +331,9 @@ package final class Node: Sendable {
                 gossipPeriod: peers.gossipPeriod),
             policies: scopes, stores: stores, records: records, users: resultUsers, blobIndex: blobIndex,
             digests: digests, dialer: cluster, probeLayer: { probe.probeLayer }, hasPeerCalls: { drain.peerCalls > 0 })
-        let cache = NodeCache(layers: layers, owners: listed, disk: disk, scopeUsage: counters.scopes)
+        let cache = NodeCache(
+            layers: layers, owners: listed, disk: disk, scopeUsage: counters.scopes, size: cacheSize,
+            isBusy: { drain.peerCalls > 0 || builds.hasBuilds })
         drains = DrainService(
             cluster: cluster,
             own: NodeDrain(

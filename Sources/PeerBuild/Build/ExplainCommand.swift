@@ -42,8 +42,10 @@ struct ExplainCommand: AsyncParsableCommand {
             ("left out", response.bytesLeftOut),
         ].map { "\($0.0) \(ByteSize.format(Int64(clamping: $0.1)))" }.joined(separator: ", ")
         let saved = Int64(clamping: response.bytesDeduplicated &+ response.bytesResumed &+ response.bytesLeftOut)
-        let served = response.bytesServed.sorted { $0.key < $1.key }
+        let served = response.bytesServed.filter { $0.key != Peerbuild_V1_ExplainResponse.bucketName }
+            .sorted { $0.key < $1.key }
             .map { "\($0.key) \(ByteSize.format(Int64(clamping: $0.value)))" }.joined(separator: ", ")
+        let bucket = Int64(clamping: response.bucketBytes)
         let sums = """
             executed \(response.executed), cached \(response.cached), \
             moved \(ByteSize.format(Int64(clamping: response.bytesPulled)))\
@@ -51,6 +53,7 @@ struct ExplainCommand: AsyncParsableCommand {
             prefetched \(ByteSize.format(Int64(clamping: response.bytesPrefetched))), \
             saved \(ByteSize.format(saved)) (\(kinds)), \
             registries \(ByteSize.format(Int64(clamping: response.registryBytes))), \
+            \(bucket > 0 ? "bucket \(ByteSize.format(bucket)), " : "")\
             amplification \(String(format: "%.2f", amplification))
             """
         let attemptsOverflow: TextTable.Overflow = attempts > executed.count ? .below("ATTEMPTS") : .hidden("ATTEMPTS")

@@ -1,6 +1,5 @@
 internal import ArgumentParser
 internal import Client
-internal import DashboardModel
 internal import Foundation
 internal import GRPCCore
 internal import GoFormats
@@ -158,11 +157,7 @@ struct HistoryCommand: ParsableCommand {
 }
 
 extension HistoryCommand.Record {
-    fileprivate var name: String {
-        let names = exporters.compactMap { $0.attrs["name"] }
-        return BuildTimeline.Summary(reference: ref, attributes: frontendAttrs, imageNames: names, started: 0).name
-    }
-
+    fileprivate var name: String { exporterResponse["peerbuild.name"] ?? "" }
     fileprivate var scope: String { exporterResponse["peerbuild.scope"] ?? "/" }
     fileprivate var identity: String { exporterResponse["peerbuild.identity"] ?? "" }
     fileprivate var images: [String] { result.results.sorted { $0.key < $1.key }.map(\.value.digest) }

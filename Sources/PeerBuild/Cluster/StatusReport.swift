@@ -53,7 +53,7 @@ extension Peerbuild_V1_StatusResponse {
                 .below("LABELS"), platforms, .hidden("KEYS"), .hidden("AGE"), .hidden("MEMORY FREE"), .below("ADDRESS"),
                 .hidden("CPU"),
             ], columns: columns)
-        let totals = [counters.moved, counters.bucket.isEmpty ? nil : BucketService.summary(of: counters.bucket)]
+        let totals = [counters.transfers, counters.bucket.isEmpty ? nil : BucketService.summary(of: counters.bucket)]
         for paragraph in totals.compactMap(\.self) + gossip.warnings.map({ "warning: \($0)" }) {
             text += "\n\n" + TextTable.paragraph(paragraph, columns: columns)
         }
@@ -153,15 +153,16 @@ extension Peerbuild_V1_Counters {
         ])
     }
 
-    /// One line with the bytes that the node has transferred and saved, or nil if all are zero.
-    var moved: String? {
-        let parts = [
-            ("pulled", layerBytesPulled), ("served", layerBytesServed), ("from registries", registryBytesPulled),
-            ("saved by sharing", layerBytesDeduplicated), ("by resuming", layerBytesResumed),
-            ("by leaving out", layerBytesLeftOut),
-        ]
-        guard parts.contains(where: { $0.1 > 0 }) else { return nil }
-        return "moved: " + parts.map { "\($0.0) \(ByteSize.format(Int64(clamping: $0.1)))" }.joined(separator: ", ")
+    /// A paragraph about the layers that the node has transferred, or nil if there were none.
+    var transfers: String? {
+        func size(_ bytes: UInt64) -> String { ByteSize.format(Int64(clamping: bytes)) }
+        let avoided = layerBytesDeduplicated &+ layerBytesResumed &+ layerBytesLeftOut
+        guard [layerBytesPulled, layerBytesServed, registryBytesPulled, avoided].contains(where: { $0 > 0 }) else {
+            return nil
+        }
+        return "Since its start, this node has downloaded \(size(registryBytesPulled)) from registries and "
+            + "\(size(layerBytesPulled)) from other nodes, and has sent \(size(layerBytesServed)) to other nodes."
+            + (avoided > 0 ? " It skipped \(size(avoided)) that it already had or did not need." : "")
     }
 }
 

@@ -53,16 +53,10 @@ struct ImageTokenCommand: AsyncParsableCommand {
     }
 
     func run() async throws {
-        guard let lifetime = GoDuration.parse(ttl) else {
-            throw CommandError(usage: "--ttl: \"\(ttl)\" must be a duration, such as 10m or 8h")
-        }
-        let request = Peerbuild_V1_IssuePullTokenRequest.with {
-            ($0.scope, $0.repositories, $0.ttlSeconds) = (
-                selection.scope ?? "", repository, lifetime.components.seconds
-            )
-        }
-        let issued = try await selection.node.call("image token") {
-            try await $0.cluster.issuePullToken(request, options: $1)
+        var request = try Peerbuild_V1_IssueTokenRequest(scope: selection.scope, ttl: ttl)
+        request.repositories = repository
+        let issued = try await selection.node.call("image token") { [request] in
+            try await $0.cluster.issueToken(request, options: $1)
         }
         let expires = Timestamp(seconds: issued.expires).rfc3339
         if issued.shortened {
@@ -94,5 +88,16 @@ struct ImageTokenCommand: AsyncParsableCommand {
         let config = ["auths": Dictionary(hosts.map { ($0, credentials) }) { first, _ in first }]
         return Secret(
             metadata: ["name": name ?? "peerbuild-pull"], data: [".dockerconfigjson": Data(try config.jsonLine().utf8)])
+    }
+}
+
+extension Peerbuild_V1_IssueTokenRequest {
+    /// Takes the values of `--scope` and `--ttl`.
+    init(scope: String?, ttl: String) throws {
+        guard let lifetime = GoDuration.parse(ttl) else {
+            throw CommandError(usage: "--ttl: \"\(ttl)\" must be a duration, such as 10m or 8h")
+        }
+        self.init()
+        (self.scope, ttlSeconds) = (scope ?? "", lifetime.components.seconds)
     }
 }

@@ -68,21 +68,25 @@ struct HTTPPort {
         let routes = Routes(node: node, records: running.server.records) { running.server.certificateExpiry }
         let authorize: HTTPServer.Authorizer = { [hasTLS, api = running.server] request, certificate, client in
             guard let role = AccessRules.role(forPath: request.path) else { return .text("not found", status: 404) }
+            let authorization = request.headers["authorization"]
             // The handler has authorized a pull. A download may outlast its credentials, but not its identity.
             guard !Routes.registryPaths.contains(request.path) else {
-                let isRevoked = api.isRevoked(certificate: certificate, authorization: request.headers["authorization"])
+                let isRevoked = api.isRevoked(
+                    path: request.path, certificate: certificate, authorization: authorization)
                 return isRevoked ? .text("the client is revoked", status: 403) : nil
             }
-            // Without client certificates, every client may use every path.
-            guard hasTLS else { return nil }
-            return api.denial(ofPath: request.path, needing: role, certificate: certificate, from: client)
-                .map { .text($0, status: 403) }
+            let denial = api.denial(
+                ofPath: request.path, needing: role, certificate: certificate, authorization: authorization,
+                hasTLS: hasTLS, from: client)
+            return denial.map { .text($0, status: 403) }
         }
         let server = try HTTPServer(
             listening: socket.descriptor, access: access, openPaths: AccessRules.openPaths,
             passwordPaths: Routes.registryPaths, authorize: authorize,
             accounts: { [hasTLS, api = running.server] request in
-                api.account(certificate: request.certificate, authorization: request.headers["authorization"])
+                api.account(
+                    path: request.path, certificate: request.certificate,
+                    authorization: request.headers["authorization"])
                     ?? (hasTLS ? nil : .root)
             },
             handler: { [hasTLS, api = running.server] request in
@@ -93,16 +97,19 @@ struct HTTPPort {
                             authorization: request.headers["authorization"], from: request.address)
                     }
                 }
-                if hasTLS, !AccessRules.openPaths.contains(request.path) {
+                let authorization = request.headers["authorization"]
+                let viewer = api.viewer(
+                    ofPath: request.path, certificate: request.certificate, authorization: authorization,
+                    from: request.address)
+                if hasTLS || authorization != nil, AccessRules.role(forPath: request.path) != .noAccess {
                     if let refusal = await node.waitForRevocations() { return .text(refusal, status: 503) }
-                    // The revocations may have arrived only now.
+                    // The revocations may have arrived only now, and the viewer's credentials must still be valid.
                     if let denial = authorize(request, request.certificate, request.address) { return denial }
                 }
-                let viewer = api.viewer(ofPath: request.path, certificate: request.certificate, from: request.address)
                 return await routes.respond(request, for: viewer)
             })
         let moved = takenPort.map { "; port \($0) is in use; set another one with --http" } ?? ""
-        logger.notice("the dashboard and metrics are at \(node.dashboardURL ?? "\(address)")\(moved)")
+        logger.notice("the dashboard and metrics are at \(node.httpURL ?? "\(address)")\(moved)")
         return server
     }
 }

@@ -13,6 +13,8 @@ internal import Worker
 extension NodeCommand {
     /// The time that calls and connections get to finish during shutdown.
     private static let shutdownGracePeriod = Duration.seconds(3)
+    /// A file that only the container image has.
+    private static let imageEntrypoint = "/usr/bin/peerbuild-entrypoint"
 
     /// Runs a node until a signal or `peerbuild leave` stops it.
     static func serve(_ loaded: LoadedConfiguration, inherited: InheritedSockets) async throws {
@@ -31,6 +33,7 @@ extension NodeCommand {
             configuration.process.httpAddress = port?.address
             configuration.process.httpHasTLS = port?.hasTLS ?? false
             configuration.process.certifiedHosts = port?.certifiedHosts ?? []
+            configuration.process.isInContainer = FileManager.default.fileExists(atPath: imageEntrypoint)
             let service = try await RunningNode.start(configuration, inherited: inherited, logger: logger)
             setSocketOwners(api, except: inherited.addresses, logger)
             let web: HTTPServer?

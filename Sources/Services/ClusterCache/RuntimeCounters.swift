@@ -1,3 +1,4 @@
+internal import Cluster
 internal import ClusterModel
 package import DashboardModel
 package import Interfaces
@@ -18,8 +19,9 @@ package final class RuntimeCounters: Sendable {
     /// The most recent transfers from other nodes.
     package var pulls: RecentPulls { recent.withLock { $0 } }
 
-    /// Counts content bytes received from a peer.
+    /// Counts content bytes received from a peer; the bucket has counters of its own.
     func add(pulled bytes: Int64, from peer: PeerID) {
+        guard peer != .bucket else { return }
         add(\.layerBytesPulled, UInt64(max(0, bytes)))
         recent.withLock { $0.add(bytes, from: peer, at: UnixTime.now()) }
     }
@@ -50,7 +52,7 @@ package final class TransferStats: Sendable {
 
     func add(pulled amount: Int64, from peer: PeerID) {
         bytes.withLock {
-            $0.pulled &+= amount
+            if peer != .bucket { $0.pulled &+= amount }
             $0.served[peer, default: 0] &+= amount
         }
     }

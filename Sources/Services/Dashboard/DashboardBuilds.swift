@@ -2,6 +2,7 @@ package import CacheRecords
 package import Cluster
 package import DashboardModel
 internal import Interfaces
+package import OCI
 internal import Synchronization
 internal import Tasks
 
@@ -21,21 +22,25 @@ package final class DashboardBuilds: BuildObserver {
     /// `url` is that of the node's dashboard, if it serves one; a shared URL also leads to other nodes.
     package init(
         root: String, url: (address: String, isShared: Bool)?, records: RecordStore, digests: CacheMapShell,
-        dialer: any PeerDialer, jobs: TaskRegistry
+        dialer: any PeerDialer, jobs: TaskRegistry, registryBytesPulled: @escaping @Sendable () -> UInt64
     ) {
         self.jobs = jobs
-        savings = SavingsStore(path: root + "/savings", records: records, digests: digests, dialer: dialer)
+        savings = SavingsStore(
+            path: root + "/savings", records: records, digests: digests, dialer: dialer,
+            registryBytesPulled: registryBytesPulled)
         links = DashboardLinks(own: url, dialer: dialer)
     }
 
     /// The finished builds, newest first.
     var finished: [BuildTimeline] { ended.withLock { $0.reversed() } }
 
-    package func link(to reference: String) async -> String? { await links.link(to: reference) }
+    package func link(to reference: String, isClientRemote: Bool) async -> String? {
+        await links.link(to: reference, isClientRemote: isClientRemote)
+    }
 
-    package func ended(_ timeline: BuildTimeline, registryBytesSaved: Int64) {
+    package func ended(_ timeline: BuildTimeline, imageBlobs: [Digest: Int64]) {
         keep(timeline)
-        jobs.start { [savings] in await savings.count(timeline, registryBytes: registryBytesSaved) }
+        jobs.start { [savings] in await savings.count(timeline, imageBlobs: imageBlobs) }
     }
 
     /// Keeps the final timeline of a build.

@@ -8,7 +8,8 @@ internal import Synchronization
 /// Chooses the address in a build's dashboard link.
 ///
 /// The link must still work after the coordinator has died. It uses the shared URL if one is configured, or else the
-/// next node's dashboard. It uses the coordinator's own only if the client could reach no other.
+/// next node's dashboard. It uses the coordinator's own only if the client could reach no other. A client on another
+/// machine gets no loopback address.
 final class DashboardLinks: Sendable {
     /// The maximum time that a build waits for a peer's address.
     ///
@@ -24,17 +25,24 @@ final class DashboardLinks: Sendable {
 
     /// This node's dashboard URL, such as `http://127.0.0.1:7980`.
     ///
-    /// Nil if the node serves no dashboard.
+    /// Nil if it has none that a browser can open.
     let own: (address: String, isShared: Bool)?
     private let dialer: any PeerDialer
     private let neighbour = Mutex<(id: PeerID, address: String?, queriedAt: ContinuousClock.Instant)?>(nil)
 
     init(own: (address: String, isShared: Bool)?, dialer: any PeerDialer) { (self.own, self.dialer) = (own, dialer) }
 
-    func link(to reference: String) async -> String? {
+    func link(to reference: String, isClientRemote: Bool) async -> String? {
         guard let own else { return nil }
-        let address = (own.isShared ? nil : await neighbourAddress()) ?? own.address
+        let neighbour = own.isShared ? nil : await neighbourAddress()
+        let reachable = neighbour.flatMap { Self.address($0, isOnThisMachine: !isClientRemote) }
+        guard let address = reachable ?? ownAddress(isClientRemote: isClientRemote) else { return nil }
         return reference.addingPercentEncoding(withAllowedCharacters: Self.plain).map { "\(address)/#b/\($0)" }
+    }
+
+    /// Returns the shared URL or this node's own, if the client can open it.
+    func ownAddress(isClientRemote: Bool) -> String? {
+        own.flatMap { $0.isShared ? $0.address : Self.address($0.address, isOnThisMachine: !isClientRemote) }
     }
 
     private func neighbourAddress() async -> String? {
@@ -52,7 +60,7 @@ final class DashboardLinks: Sendable {
         return address
     }
 
-    /// Returns a peer's URL if this node's client can open it.
+    /// Returns a node's URL if the client can open it.
     private static func address(_ text: String, isOnThisMachine: Bool) -> String? {
         guard text.utf8.count <= addressBytesMax, text.utf8.allSatisfy({ (0x21..<0x7F).contains($0) }),
             let url = URL(string: text), ["http", "https"].contains(url.scheme), let host = url.host()

@@ -21,6 +21,8 @@ package struct DashboardRoutes: Sendable {
     ]
     /// The interval at which a log stream sends a zero byte, so that the server does not close it as idle.
     private static let keepaliveInterval = Duration.seconds(10)
+    /// The number of finished builds that the dashboard lists, and that it searches.
+    private static let buildsMax = (listed: 50, searched: 500)
     /// The number of saved images that the dashboard lists.
     private static let imagesMax = 200
 
@@ -49,7 +51,9 @@ package struct DashboardRoutes: Sendable {
         let (build, step) = (request.query["build"] ?? "", request.query["step"] ?? "")
         switch request.path {
         case "/live/events": return Self.lines(.stream { try await events(to: $0) })
-        case "/live/builds": return Self.lines(.bytes(await records.newest()))
+        case "/live/builds":
+            let count = request.query["search"] == nil ? Self.buildsMax.listed : Self.buildsMax.searched
+            return Self.lines(.bytes(await records.newest(count)))
         case "/live/build":
             return await records.timeline(of: build).map { Self.lines(.bytes($0)) }
                 ?? .text("no live node has a record of this build", status: 404)
@@ -98,6 +102,7 @@ package struct DashboardRoutes: Sendable {
     }
 
     private func events(to stream: ResponseStream) async throws {
+        try await stream.write("@ \(viewer.scope) scope\n")
         do { try await cluster.watch(for: viewer) { try await stream.write($0) } } catch {
             try Task.checkCancellation()
             try await stream.write("! \(error)\n")

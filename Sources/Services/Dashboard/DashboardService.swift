@@ -33,6 +33,9 @@ package final class DashboardService: NodeComponent {
     /// The event stream for dashboards and `peerbuild top`.
     package var cluster: any DashboardStream { all }
 
+    /// Returns the URL at which a client can open the dashboard, or nil if the node knows none.
+    package func url(isClientRemote: Bool) -> String? { builds.links.ownAddress(isClientRemote: isClientRemote) }
+
     package func register(in services: inout PeerServiceRegistry) {
         services.register(.live) { stream, _ in try await self.serve(stream) }
     }

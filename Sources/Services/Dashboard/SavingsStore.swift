@@ -26,31 +26,65 @@ final class SavingsStore: Sendable {
     private let records: RecordStore
     private let digests: CacheMapShell
     private let dialer: any PeerDialer
-    private let state: Mutex<(hours: HourlySavings, isWritten: Bool)>
+    /// Returns the node's total since its start.
+    private let registryBytesPulled: @Sendable () -> UInt64
+    /// The part of that total that has been subtracted from the savings.
+    private let subtractedBytes = Mutex<UInt64>(0)
+    private let state: Mutex<(hours: HourlySavings, builder: SeparateBuilder, isWritten: Bool)>
 
-    init(path: String, records: RecordStore, digests: CacheMapShell, dialer: any PeerDialer) {
+    init(
+        path: String, records: RecordStore, digests: CacheMapShell, dialer: any PeerDialer,
+        registryBytesPulled: @escaping @Sendable () -> UInt64
+    ) {
+        self.registryBytesPulled = registryBytesPulled
         self.path = path
         self.records = records
         self.digests = digests
         self.dialer = dialer
-        state = Mutex((HourlySavings(text: (try? String(contentsOfFile: path, encoding: .utf8)) ?? ""), true))
+        let text = (try? String(contentsOfFile: path, encoding: .utf8)) ?? ""
+        state = Mutex((HourlySavings(text: text), SeparateBuilder(text: text), true))
     }
 
-    var line: ItemLine { state.withLock { $0.hours.line } }
+    var line: ItemLine {
+        subtractPulls()
+        return state.withLock { $0.hours.line }
+    }
+
+    /// Subtracts the node's new pulls from registries, which it also makes for the builds of other nodes.
+    private func subtractPulls() {
+        var counts = HourlySavings.Counts()
+        counts.registryBytes = subtractedBytes.withLock { subtracted in
+            let total = registryBytesPulled()
+            return -Int64(clamping: total &- exchange(&subtracted, with: total))
+        }
+        if counts.registryBytes != 0 { add(counts) }
+    }
+
+    private func add(_ counts: HourlySavings.Counts) {
+        state.withLock { state in
+            state.hours.add(counts, at: UnixTime.now())
+            state.isWritten = false
+        }
+    }
 
     /// Counts a finished build.
     ///
     /// The run time of a cached step is in its record, on the node that ran it.
-    func count(_ timeline: BuildTimeline, registryBytes: Int64) async {
+    func count(_ timeline: BuildTimeline, imageBlobs: [Digest: Int64]) async {
         var counts = HourlySavings.Counts()
-        (counts.builds, counts.registryBytes) = (1, registryBytes)
+        (counts.builds, counts.registryBytes) = (1, state.withLock { $0.builder.use(blobs: imageBlobs) })
         var (keys, nodes) = ([Digest](), [String?]())
         for step in timeline.steps where step.kind == .run {
             switch step.state(in: timeline.summary.reference) {
-            case .ran: counts.ran += 1
+            case .ran:
+                counts.ran += 1
+                if let key = step.activity.key { _ = state.withLock { $0.builder.use(key) } }
             case .here, .peer, .cached, .shared:
+                // A separate builder shares steps between its own builds too.
+                guard let key = step.activity.key, state.withLock({ $0.builder.use(key) }),
+                    (step.activity.build ?? timeline.summary.reference) == timeline.summary.reference
+                else { continue }
                 counts.saved += 1
-                guard let key = step.activity.key else { continue }
                 keys.append(key)
                 nodes.append(step.report?.node)
             case .pending, .queued, .running, .following, .loaded, .failed, .cancelled: break
@@ -65,10 +99,7 @@ final class SavingsStore: Sendable {
             for (index, milliseconds) in zip(unknown, found) { saved[index] = milliseconds }
         }
         counts.savedMilliseconds = saved.reduce(0) { $0 + Int64($1) }
-        state.withLock { state in
-            state.hours.add(counts, at: UnixTime.now())
-            state.isWritten = false
-        }
+        add(counts)
     }
 
     /// Returns the run time for each scoped key, or 0 if it is unknown.
@@ -105,7 +136,11 @@ final class SavingsStore: Sendable {
     ///
     /// Errors are ignored, because only the counts are lost.
     func write() {
-        guard let text = state.withLock({ exchange(&$0.isWritten, with: true) ? nil : $0.hours.text }) else { return }
+        subtractPulls()
+        let text: String? = state.withLock { state in
+            exchange(&state.isWritten, with: true) ? nil : state.builder.text + state.hours.text
+        }
+        guard let text else { return }
         try? Data(text.utf8).write(to: URL(filePath: path))
     }
 }

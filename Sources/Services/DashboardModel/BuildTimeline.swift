@@ -1,4 +1,5 @@
 package import ClusterModel
+package import OCI
 
 /// The dashboard's view of one running or finished build.
 package struct BuildTimeline: Sendable, Hashable {
@@ -10,8 +11,12 @@ package struct BuildTimeline: Sendable, Hashable {
     /// The build without its steps.
     package struct Summary: Sendable, Hashable {
         package var reference: String
-        /// The display name, or empty if the request has no hint for one.
+        /// The result of `BuildName`, which may be empty.
         package var name: String
+        /// The names of the images that it exports, separated by commas.
+        package var images = ""
+        /// The verified name of its client, or empty.
+        package var client = ""
         package var scope = CacheScope.root
         package var coordinator = ""
         /// Nanoseconds since 1970.
@@ -19,25 +24,21 @@ package struct BuildTimeline: Sendable, Hashable {
         package var ended: Int64?
         /// The error of a failed build.
         package var error: String?
-        /// The number of all steps, including those beyond `stepsMax`.
+        /// The number of all vertices in its progress output, as buildx counts them, including those beyond `stepsMax`.
         package var total = 0
         package var completed = 0
         package var cached = 0
 
-        /// Names the build after its image, else its target, else its context.
-        package init(reference: String, attributes: [String: String], imageNames: [String], started: Int64) {
-            self.reference = reference
-            self.started = started
-            let image = imageNames.first?.split(separator: ",").first
-            let context = attributes["vcs:localdir:context"]?.split(separator: "/").last
-            let hints = [image.map(String.init), attributes["target"], context.map(String.init)]
-            name = hints.compactMap(\.self).first { !$0.isEmpty && $0 != "." } ?? ""
+        package init(reference: String, name: String, started: Int64) {
+            (self.reference, self.name, self.started) = (reference, name, started)
         }
 
         /// The summary's line, with the key `b/REFERENCE`.
         package var line: ItemLine {
             var line = ItemLine("b/\(reference)")
             line.add("name", name)
+            line.add("images", images)
+            line.add("client", client)
             line.add("scope", scope.path)
             line.add("home", coordinator)
             line.add("start", time: started)
@@ -74,8 +75,8 @@ package struct BuildTimeline: Sendable, Hashable {
 
 /// Observes the builds that a node coordinates.
 package protocol BuildObserver: Sendable {
-    /// Returns the URL of the build in the dashboard, or nil if there is no dashboard.
-    func link(to reference: String) async -> String?
-    /// Receives a build's final timeline, and the bytes of the images that it used without pulling them.
-    func ended(_ timeline: BuildTimeline, registryBytesSaved: Int64)
+    /// Returns the URL of the build in the dashboard, or nil if its client could open none.
+    func link(to reference: String, isClientRemote: Bool) async -> String?
+    /// Receives a build's final timeline, and the sizes of the blobs of the base images that it needed.
+    func ended(_ timeline: BuildTimeline, imageBlobs: [Digest: Int64])
 }

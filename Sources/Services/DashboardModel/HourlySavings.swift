@@ -1,4 +1,4 @@
-/// The work that a node's builds saved, for each hour of the last day.
+/// The work that a node's builds saved compared with a `SeparateBuilder`, for each hour of the last day.
 ///
 /// The dashboard sums the hours since the viewer's midnight.
 package struct HourlySavings: Sendable, Hashable {
@@ -11,11 +11,11 @@ package struct HourlySavings: Sendable, Hashable {
         package var builds: Int64 = 0
         /// RUN steps that were executed.
         package var ran: Int64 = 0
-        /// RUN steps that were cached, or shared with another build.
+        /// RUN steps that were new to the node, and that the builds of other nodes had run or were running.
         package var saved: Int64 = 0
         /// The original run time of the saved steps, where a node knows it.
         package var savedMilliseconds: Int64 = 0
-        /// The bytes of images that builds used without pulling them.
+        /// The bytes of base images that were new to the node, less its pulls; only the sum over all nodes is a saving.
         package var registryBytes: Int64 = 0
 
         package init() {}
@@ -34,8 +34,8 @@ package struct HourlySavings: Sendable, Hashable {
     /// Parses the output of `text`, and skips invalid lines.
     package init(text: String = "") {
         for line in text.split(separator: "\n").suffix(Self.hoursMax) {
-            let numbers = line.split(separator: " ").compactMap { UInt64($0).flatMap(Int64.init(exactly:)) }
-            guard numbers.count == 6, numbers[0] < Int64.max / Self.nanosecondsPerHour else { continue }
+            let numbers = line.split(separator: " ").compactMap { Int64($0) }
+            guard numbers.count == 6, (0..<Int64.max / Self.nanosecondsPerHour).contains(numbers[0]) else { continue }
             hours[numbers[0]] = Counts(Array(numbers.dropFirst()))
         }
     }

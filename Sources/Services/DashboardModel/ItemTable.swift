@@ -152,8 +152,14 @@ extension ItemTable.Changes {
     package static let chunkBytes = 64 << 10
 
     /// Returns the lines that a viewer may see, without their scope prefixes.
+    ///
+    /// Every viewer sees the members and their health, as in `peerbuild status`. Savings and transfers are in the root
+    /// scope, because they result from the builds of all scopes.
     package func lines(for viewer: BuildViewer) -> [[UInt8]] {
-        lines.compactMap { line in ItemTable.split(line[...]).flatMap { viewer.sees($0.scope) ? Array($0.item) : nil } }
+        lines.compactMap { line in
+            if line.starts(with: "m/".utf8) || line.starts(with: "n\t".utf8) { return line }
+            return ItemTable.split(line[...]).flatMap { viewer.sees($0.scope) ? Array($0.item) : nil }
+        }
     }
 
     /// Writes the newline-terminated lines in chunks, so that a slow reader holds only one chunk.

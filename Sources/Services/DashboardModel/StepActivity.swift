@@ -1,3 +1,4 @@
+package import ClusterModel
 package import OCI
 
 /// The scheduling details of a vertex that are in neither BuildKit's progress nor the build's report.
@@ -5,8 +6,10 @@ package struct StepActivity: Sendable, Hashable {
     /// The prefix of the progress message that a step shows while another build runs it.
     package static let followingWait = "waiting for another build"
 
-    /// The build that requested the execution first.
+    /// The build that requested the execution first; empty if that belongs to a scope that must stay hidden.
     package var build: String?
+    /// The scope of that build.
+    package var scope = CacheScope.root
     /// The cache key, which equal steps of other coordinators share.
     package var key: Digest?
     /// The time at which its inputs were ready and it started to wait for a node, in nanoseconds since 1970.

@@ -25,6 +25,8 @@ package final class HTTPServer: Sendable {
         case loopback
         case everybody
         /// TLS clients with a certificate signed by the authority; the values are PEM texts.
+        ///
+        /// If the server has an `Authorizer`, that also decides about clients without one.
         case certified(authority: String, certificate: String, key: String)
 
         package var hasTLS: Bool { if case .certified = self { true } else { false } }
@@ -212,8 +214,8 @@ package final class HTTPServer: Sendable {
         }
         guard passwordPaths?.contains(request.path) != true else { return nil }
         let certificate = Self.certificate(of: connection)
-        let denial = authorize?(request, certificate, Self.address(of: connection))
-        guard case .certified = access, certificate == nil else { return denial }
+        if let authorize { return authorize(request, certificate, Self.address(of: connection)) }
+        guard case .certified = access, certificate == nil else { return nil }
         return .text("this node requires an unexpired client certificate signed by its --tlscacert", status: 403)
     }
 

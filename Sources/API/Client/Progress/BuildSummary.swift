@@ -40,7 +40,7 @@ package struct BuildSummary: Sendable {
         // Sorting by completion puts inputs before their consumers.
         let steps = vertices.values.filter { vertex in
             guard vertex.endTime != nil, vertex.error.isEmpty else { return false }
-            if let known = reported[vertex.digest] { return known.outcome != "loaded" }
+            if let known = reported[vertex.digest] { return vertex.cached || known.outcome != "loaded" }
             return vertex.cached || report == nil && !vertex.inputs.isEmpty
         }.sorted { ($0.endTime ?? 0, $0.digest) < ($1.endTime ?? 0, $1.digest) }
         let runs = steps.filter { !$0.cached }.map { vertex in
@@ -48,7 +48,7 @@ package struct BuildSummary: Sendable {
             let known = reported[vertex.digest]
             return Run(vertex: vertex, seconds: max(0, known?.seconds ?? shown), node: known?.node)
         }
-        var lines = ScreenText.wrapped(Self.headline(steps, reported, seconds: seconds, report), to: columns)
+        var lines = ScreenText.wrapped(headline(steps, reported, seconds: seconds, report), to: columns)
         let available = columns - Self.labelColumns
         func add(_ label: String, _ texts: [String]) {
             for (index, text) in texts.enumerated() {
@@ -60,6 +60,7 @@ package struct BuildSummary: Sendable {
         let moved = [
             (sent.values.reduce(0, &+), "from this client"),
             (Int64(clamping: report?.bytesPulled ?? 0), "between nodes"),
+            (Int64(clamping: report?.bucketBytes ?? 0), "from the bucket"),
             (Int64(clamping: report?.registryBytes ?? 0), "from registries"),
         ].filter { $0.0 > 0 }.map { "\(ProgressText.bytes($0.0)) \($0.1)" }
         add("moved", ScreenText.wrapped(moved.isEmpty ? "nothing" : moved.joined(separator: ", "), to: available))
@@ -77,21 +78,23 @@ package struct BuildSummary: Sendable {
         "\(number) \(thing)\(number == 1 ? "" : "s")"
     }
 
-    private static func headline(
+    /// Counts all vertices, as buildx and the history do; those that only load or export something are internal.
+    private func headline(
         _ steps: [ProgressUpdate.Vertex], _ reported: [String: Peerbuild_V1_VertexReport], seconds: Double,
         _ report: Report?
     ) -> String {
         let known = steps.compactMap { reported[$0.digest] }
         let cached = steps.count(where: \.cached)
         let (atPeers, shared) = (known.count { $0.outcome == "cached-peer" }, known.count { $0.outcome == "merged" })
-        var text = "Built in \(time(seconds)): \(count(steps.count, "step")), \(cached) cached"
+        var text = "Built in \(Self.time(seconds)): \(Self.count(vertices.count, "step")), "
+        text += "\(vertices.count - steps.count) internal, \(cached) cached"
         if atPeers > 0 { text += " (\(atPeers) found at other nodes)" }
         if shared > 0 { text += ", \(shared) shared with other builds" }
         guard steps.count > cached + shared else { return text }
         text += ", \(steps.count - cached - shared) ran"
         let nodes = Set(known.filter { $0.outcome == "executed" }.map(\.node)).sorted()
         guard (report?.nodes ?? 0) > 1, !nodes.isEmpty else { return text }
-        return text + " at " + (nodes.count > namedMax ? "\(nodes.count) nodes" : nodes.joined(separator: ", "))
+        return text + " at " + (nodes.count > Self.namedMax ? "\(nodes.count) nodes" : nodes.joined(separator: ", "))
     }
 
     /// Returns the longest chain of dependent steps.
@@ -143,4 +146,12 @@ package struct BuildSummary: Sendable {
         let capacity = count(Int(report.coordinatorSlots), "slot")
         return "about \(time(estimate)) at \(report.coordinator) with \(capacity), \(ratio) times as long"
     }
+}
+
+extension BuildSummary.Report {
+    /// The name of the cache bucket in `bytesServed`.
+    package static let bucketName = "bucket"
+
+    /// The bytes that came from the cache bucket, which `bytesPulled` does not include.
+    package var bucketBytes: UInt64 { bytesServed[Self.bucketName] ?? 0 }
 }

@@ -147,22 +147,24 @@ struct ClusterService: Peerbuild_V1_Cluster.SimpleServiceProtocol {
         return response
     }
 
-    func issuePullToken(
-        request: Peerbuild_V1_IssuePullTokenRequest, context: ServerContext
-    ) async throws -> Peerbuild_V1_IssuePullTokenResponse {
+    func issueToken(
+        request: Peerbuild_V1_IssueTokenRequest, context: ServerContext
+    ) async throws -> Peerbuild_V1_IssueTokenResponse {
         let (client, scope) = (try context.client, try context.selectedScope(request.scope))
         let (now, seconds) = (Int(Date().timeIntervalSince1970), Int(request.ttlSeconds))
         let token = try await Self.failing(with: .invalidArgument) {
-            try PullToken(for: client, scope: scope, repositories: request.repositories, seconds: seconds, at: now)
+            try AccessToken(for: client, scope: scope, repositories: request.repositories, seconds: seconds, at: now)
         }
-        let text = try await Self.failing(with: .internalError) { try cluster.signPullToken(token) }
+        let purpose: AccessToken.Purpose = request.dashboard ? .dashboard : .pull
+        let text = try await Self.failing(with: .internalError) { try cluster.signToken(token, for: purpose) }
         authorizer.audit(
             "succeeded", context.descriptor.fullyQualifiedMethod, by: client, from: context.remotePeer,
-            target: scope.description)
+            target: "\(purpose.rawValue):\(scope)")
         return .with {
             ($0.token, $0.scope, $0.expires) = (text, scope.description, Int64(token.expiry))
             ($0.shortened, $0.required) = (token.expiry < now + seconds, requiresCertificates)
             $0.registries = cluster.registryHosts
+            $0.dashboardURL = cluster.dashboardURL(isClientRemote: context.isRemote) ?? ""
         }
     }
 

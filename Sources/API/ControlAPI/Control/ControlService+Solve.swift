@@ -35,7 +35,9 @@ extension ControlService {
         else {
             throw RPCError(code: .invalidArgument, message: "in a scope, Solve needs a Ref in ASCII without spaces")
         }
-        let client = ClientTraits(headerValues: Array(request.metadata[stringValues: ClientTraits.header]))
+        var traits = ClientTraits(headerValues: Array(request.metadata[stringValues: ClientTraits.header]))
+        traits.isRemote = context.isRemote
+        let client = traits
         let isDryRun = request.metadata[stringValues: DryRunReport.header].contains { _ in true }
         let listing = BuildListing(isListed: !isDryRun && !Self.mayBeProbe(request.message))
         return try await telemetry.around(request, context, listing) { steps in

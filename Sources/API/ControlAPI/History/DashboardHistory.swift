@@ -8,17 +8,15 @@ internal import Protos
 struct DashboardHistory: DashboardHistoryReader {
     /// The key in a record's `exporterResponse` for the digest of the timeline blob.
     static let timelineKey = "peerbuild.story"
-    /// The number of builds that the dashboard lists.
-    private static let newestMax = 50
     /// Concurrent dashboards share a list of this age.
     private static let listMaxAge = Duration.seconds(1)
 
     let history: VisibleHistory
     let running: any RunningBuilds
 
-    func newest() async -> [UInt8] {
+    func newest(_ count: Int) async -> [UInt8] {
         let ended = await history.outlines(noOlderThan: Self.listMaxAge).filter { $0.completed != nil && !$0.isDeleted }
-        return await history.entries(of: ended.suffix(Self.newestMax).map(\.reference)).flatMap(Self.line)
+        return await history.entries(of: ended.suffix(count).map(\.reference)).flatMap(Self.line)
     }
 
     func timeline(of reference: String) async -> [UInt8]? {
@@ -64,8 +62,10 @@ struct DashboardHistory: DashboardHistoryReader {
     private static func line(_ entry: HistoryEntry) -> [UInt8] {
         guard !entry.isDeleted, let record = HistoryRecord.message(entry) else { return [] }
         var summary = BuildTimeline.Summary(
-            reference: entry.reference, attributes: record.frontendAttrs,
-            imageNames: record.exporters.compactMap { $0.attrs["name"] }, started: entry.created)
+            reference: entry.reference, name: record.exporterResponse[HistoryRecord.nameKey] ?? "",
+            started: entry.created)
+        summary.images = record.exporters.compactMap { $0.attrs["name"] }.joined(separator: ",")
+        summary.client = record.exporterResponse[HistoryRecord.identityKey] ?? ""
         (summary.ended, summary.error) = (entry.completed, record.hasError ? record.error.message : nil)
         (summary.total, summary.cached) = (Int(record.numTotalSteps), Int(record.numCachedSteps))
         (summary.completed, summary.scope) = (Int(record.numCompletedSteps), entry.scope)

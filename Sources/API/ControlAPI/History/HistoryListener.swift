@@ -65,7 +65,9 @@ struct HistoryListener {
 enum HistoryRecord {
     /// The keys in a record's `exporterResponse` for the build's scope and its client's verified name.
     static let (scopeKey, identityKey) = ("peerbuild.scope", "peerbuild.identity")
-    static let ownerKeys = [scopeKey, identityKey]
+    /// The key for the result of `BuildName`.
+    static let nameKey = "peerbuild.name"
+    static let ownerKeys = [scopeKey, identityKey, nameKey]
     /// The start of all keys that the node writes, and that a result's metadata therefore cannot set.
     static let ownKeyPrefix = "peerbuild."
 

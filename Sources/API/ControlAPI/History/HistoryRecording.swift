@@ -1,4 +1,5 @@
 internal import ClusterModel
+internal import DashboardModel
 internal import Foundation
 internal import GRPCCore
 internal import Interfaces
@@ -62,6 +63,7 @@ final class HistoryRecording: Sendable {
         scope = request.identity.scope
         let owner = [
             HistoryRecord.scopeKey: request.identity.scope.path, HistoryRecord.identityKey: request.identity.client,
+            HistoryRecord.nameKey: BuildName.of(request),
         ]
         let created = UnixTime.now()
         self.created = created

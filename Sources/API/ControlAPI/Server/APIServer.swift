@@ -131,28 +131,42 @@ package final class APIServer: Sendable {
     /// The registered methods, as `SERVICE/METHOD`.
     package var methods: [String] { services.methods.map(\.fullyQualifiedMethod) }
 
-    /// Returns why a request on an HTTP port with mutual TLS is denied, or nil if it is allowed.
+    /// Returns why a request on the HTTP port, outside `/v2/`, is denied; nil if it is allowed.
     ///
-    /// `certificate` is the client's verified certificate in DER.
-    package func denial(ofPath path: String, needing role: Role, certificate: [UInt8]?, from address: String) -> String?
-    {
+    /// `certificate` is the client's verified certificate in DER. A dashboard token in the `Authorization` header takes
+    /// precedence over it. A port without TLS allows requests with neither.
+    package func denial(
+        ofPath path: String, needing role: Role, certificate: [UInt8]?, authorization: String?, hasTLS: Bool,
+        from address: String
+    ) -> String? {
+        if let (text, purpose) = ClientAuthorizer.token(for: path, in: authorization) {
+            guard let token = authorizer.cluster.verifyToken(text, for: purpose) else {
+                handshakes.log("HTTP request denied", client: address, reason: "no valid token", denying: path)
+                return "the dashboard link is not valid for this cluster"
+            }
+            return authorizer.denial(of: path, needing: role, with: token, from: address)
+        }
+        guard hasTLS, role != .noAccess else { return nil }
         guard let certificate, let described = tls?.context.describe(verified: certificate) else {
             // Anyone can cause this, so it is logged at the rate of failed handshakes.
             handshakes.log("HTTP request denied", client: address, reason: "no valid client certificate", denying: path)
             return "this node requires an unexpired client certificate signed by its --tlscacert"
+                + (AccessRules.dashboardPaths.contains(path) ? ", or a dashboard link" : "")
         }
         return authorizer.denial(of: path, needing: role, by: authorizer.roles.identity(of: described), from: address)
     }
 
     /// Returns the builds that an allowed request on the HTTP port may see.
     ///
-    /// Where the client API requires certificates, a request without one sees only the builds of the root scope.
-    package func viewer(ofPath path: String, certificate: [UInt8]?, from address: String) -> BuildViewer {
-        guard requiresCertificates else { return .unrestricted }
-        guard let certificate, let described = tls?.context.describe(verified: certificate) else {
-            return authorizer.viewer(.anonymous, of: path, from: address, includesDescendants: false)
+    /// Where the client API requires certificates, a request without credentials sees only the root scope's builds.
+    package func viewer(
+        ofPath path: String, certificate: [UInt8]?, authorization: String? = nil, from address: String
+    ) -> BuildViewer {
+        if let identity = identity(path, certificate, authorization) {
+            return authorizer.viewer(identity, of: path, from: address)
         }
-        return authorizer.viewer(authorizer.roles.identity(of: described), of: path, from: address)
+        guard requiresCertificates else { return .unrestricted }
+        return authorizer.viewer(.anonymous, of: path, from: address, includesDescendants: false)
     }
 
     /// Decides a request below `/v2/`, with or without TLS, and records a denial.
@@ -163,7 +177,7 @@ package final class APIServer: Sendable {
         path: String, repository: String?, certificate: [UInt8]?, authorization: String?, from address: String
     ) -> PullAccess {
         if let password = ClientAuthorizer.password(in: authorization) {
-            guard let token = authorizer.cluster.verifyPullToken(password) else {
+            guard let token = authorizer.cluster.verifyToken(password, for: .pull) else {
                 handshakes.log("HTTP request denied", client: address, reason: "no valid pull token", denying: path)
                 return .unauthorized(
                     "the password is not a valid pull token of this cluster; get one with `peerbuild image token`")
@@ -179,24 +193,24 @@ package final class APIServer: Sendable {
     }
 
     /// Whether the client of a request below `/v2/` is revoked; the arguments are those of `pullAccess`.
-    package func isRevoked(certificate: [UInt8]?, authorization: String?) -> Bool {
-        identity(certificate, authorization).map {
+    package func isRevoked(path: String, certificate: [UInt8]?, authorization: String?) -> Bool {
+        identity(path, certificate, authorization).map {
             $0 != .unauthenticatedAdmin && authorizer.cluster.isRevoked($0.name)
         } ?? false
     }
 
     /// Returns whom a request on the HTTP port is charged to; nil if it has neither a valid token nor a certificate.
-    package func account(certificate: [UInt8]?, authorization: String?) -> Account? {
-        (identity(certificate, authorization) ?? identity(certificate, nil)).map {
+    package func account(path: String, certificate: [UInt8]?, authorization: String?) -> Account? {
+        (identity(path, certificate, authorization) ?? identity(path, certificate, nil)).map {
             shares.account(of: $0.scope, client: $0.verifiedName)
         }
     }
 
-    private func identity(_ certificate: [UInt8]?, _ authorization: String?) -> ClientIdentity? {
-        guard let password = ClientAuthorizer.password(in: authorization) else {
+    private func identity(_ path: String, _ certificate: [UInt8]?, _ authorization: String?) -> ClientIdentity? {
+        guard let (text, purpose) = ClientAuthorizer.token(for: path, in: authorization) else {
             return certificate.flatMap { tls?.context.describe(verified: $0) }.map(authorizer.roles.identity(of:))
         }
-        return authorizer.cluster.verifyPullToken(password)?.identity
+        return authorizer.cluster.verifyToken(text, for: purpose)?.identity
     }
 
     /// Reads the TLS files again for new connections; established ones are not affected.

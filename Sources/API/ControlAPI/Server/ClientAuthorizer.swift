@@ -192,6 +192,14 @@ extension ServerContext {
         }
     }
 
+    /// Whether the client has connected from another machine, given a peer such as `unix` or `ipv4:127.0.0.1:50000`.
+    var isRemote: Bool {
+        guard let first = remotePeer.firstIndex(of: ":"), let last = remotePeer.lastIndex(of: ":"), first < last
+        else { return false }
+        let host = String(remotePeer[first..<last].dropFirst()).filter { $0 != "[" && $0 != "]" }
+        return !PeerAddress(host: host, port: 0).isLoopback
+    }
+
     /// The builds that `client` may see.
     var viewer: BuildViewer {
         get throws(RPCError) {

@@ -126,16 +126,16 @@ package enum Peerbuild_V1_Cluster: Sendable {
                 type: .unary
             )
         }
-        /// Namespace for "IssuePullToken" metadata.
-        package enum IssuePullToken: Sendable {
-            /// Request type for "IssuePullToken".
-            package typealias Input = Peerbuild_V1_IssuePullTokenRequest
-            /// Response type for "IssuePullToken".
-            package typealias Output = Peerbuild_V1_IssuePullTokenResponse
-            /// Descriptor for "IssuePullToken".
+        /// Namespace for "IssueToken" metadata.
+        package enum IssueToken: Sendable {
+            /// Request type for "IssueToken".
+            package typealias Input = Peerbuild_V1_IssueTokenRequest
+            /// Response type for "IssueToken".
+            package typealias Output = Peerbuild_V1_IssueTokenResponse
+            /// Descriptor for "IssueToken".
             package static let descriptor = GRPCCore.MethodDescriptor(
                 service: GRPCCore.ServiceDescriptor(fullyQualifiedService: "peerbuild.v1.Cluster"),
-                method: "IssuePullToken",
+                method: "IssueToken",
                 type: .unary
             )
         }
@@ -188,7 +188,7 @@ package enum Peerbuild_V1_Cluster: Sendable {
             Leave.descriptor,
             Keys.descriptor,
             RevokeIdentity.descriptor,
-            IssuePullToken.descriptor,
+            IssueToken.descriptor,
             WhoAmI.descriptor,
             DiskUsage.descriptor,
             Prune.descriptor
@@ -350,23 +350,23 @@ extension Peerbuild_V1_Cluster {
             context: GRPCCore.ServerContext
         ) async throws -> GRPCCore.StreamingServerResponse<Peerbuild_V1_RevokeIdentityResponse>
 
-        /// Handle the "IssuePullToken" method.
+        /// Handle the "IssueToken" method.
         ///
         /// > Source IDL Documentation:
         /// >
-        /// > Signs a short-lived password for pulls of saved images.
+        /// > Signs a short-lived token for pulls of saved images, or for the dashboard.
         ///
         /// - Parameters:
-        ///   - request: A streaming request of `Peerbuild_V1_IssuePullTokenRequest` messages.
+        ///   - request: A streaming request of `Peerbuild_V1_IssueTokenRequest` messages.
         ///   - context: Context providing information about the RPC.
         /// - Throws: Any error which occurred during the processing of the request. Thrown errors
         ///     of type `RPCError` are mapped to appropriate statuses. All other errors are converted
         ///     to an internal error.
-        /// - Returns: A streaming response of `Peerbuild_V1_IssuePullTokenResponse` messages.
-        func issuePullToken(
-            request: GRPCCore.StreamingServerRequest<Peerbuild_V1_IssuePullTokenRequest>,
+        /// - Returns: A streaming response of `Peerbuild_V1_IssueTokenResponse` messages.
+        func issueToken(
+            request: GRPCCore.StreamingServerRequest<Peerbuild_V1_IssueTokenRequest>,
             context: GRPCCore.ServerContext
-        ) async throws -> GRPCCore.StreamingServerResponse<Peerbuild_V1_IssuePullTokenResponse>
+        ) async throws -> GRPCCore.StreamingServerResponse<Peerbuild_V1_IssueTokenResponse>
 
         /// Handle the "WhoAmI" method.
         ///
@@ -563,23 +563,23 @@ extension Peerbuild_V1_Cluster {
             context: GRPCCore.ServerContext
         ) async throws -> GRPCCore.ServerResponse<Peerbuild_V1_RevokeIdentityResponse>
 
-        /// Handle the "IssuePullToken" method.
+        /// Handle the "IssueToken" method.
         ///
         /// > Source IDL Documentation:
         /// >
-        /// > Signs a short-lived password for pulls of saved images.
+        /// > Signs a short-lived token for pulls of saved images, or for the dashboard.
         ///
         /// - Parameters:
-        ///   - request: A request containing a single `Peerbuild_V1_IssuePullTokenRequest` message.
+        ///   - request: A request containing a single `Peerbuild_V1_IssueTokenRequest` message.
         ///   - context: Context providing information about the RPC.
         /// - Throws: Any error which occurred during the processing of the request. Thrown errors
         ///     of type `RPCError` are mapped to appropriate statuses. All other errors are converted
         ///     to an internal error.
-        /// - Returns: A response containing a single `Peerbuild_V1_IssuePullTokenResponse` message.
-        func issuePullToken(
-            request: GRPCCore.ServerRequest<Peerbuild_V1_IssuePullTokenRequest>,
+        /// - Returns: A response containing a single `Peerbuild_V1_IssueTokenResponse` message.
+        func issueToken(
+            request: GRPCCore.ServerRequest<Peerbuild_V1_IssueTokenRequest>,
             context: GRPCCore.ServerContext
-        ) async throws -> GRPCCore.ServerResponse<Peerbuild_V1_IssuePullTokenResponse>
+        ) async throws -> GRPCCore.ServerResponse<Peerbuild_V1_IssueTokenResponse>
 
         /// Handle the "WhoAmI" method.
         ///
@@ -775,23 +775,23 @@ extension Peerbuild_V1_Cluster {
             context: GRPCCore.ServerContext
         ) async throws -> Peerbuild_V1_RevokeIdentityResponse
 
-        /// Handle the "IssuePullToken" method.
+        /// Handle the "IssueToken" method.
         ///
         /// > Source IDL Documentation:
         /// >
-        /// > Signs a short-lived password for pulls of saved images.
+        /// > Signs a short-lived token for pulls of saved images, or for the dashboard.
         ///
         /// - Parameters:
-        ///   - request: A `Peerbuild_V1_IssuePullTokenRequest` message.
+        ///   - request: A `Peerbuild_V1_IssueTokenRequest` message.
         ///   - context: Context providing information about the RPC.
         /// - Throws: Any error which occurred during the processing of the request. Thrown errors
         ///     of type `RPCError` are mapped to appropriate statuses. All other errors are converted
         ///     to an internal error.
-        /// - Returns: A `Peerbuild_V1_IssuePullTokenResponse` to respond with.
-        func issuePullToken(
-            request: Peerbuild_V1_IssuePullTokenRequest,
+        /// - Returns: A `Peerbuild_V1_IssueTokenResponse` to respond with.
+        func issueToken(
+            request: Peerbuild_V1_IssueTokenRequest,
             context: GRPCCore.ServerContext
-        ) async throws -> Peerbuild_V1_IssuePullTokenResponse
+        ) async throws -> Peerbuild_V1_IssueTokenResponse
 
         /// Handle the "WhoAmI" method.
         ///
@@ -944,11 +944,11 @@ extension Peerbuild_V1_Cluster.StreamingServiceProtocol {
             }
         )
         router.registerHandler(
-            forMethod: Peerbuild_V1_Cluster.Method.IssuePullToken.descriptor,
-            deserializer: GRPCProtobuf.ProtobufDeserializer<Peerbuild_V1_IssuePullTokenRequest>(),
-            serializer: GRPCProtobuf.ProtobufSerializer<Peerbuild_V1_IssuePullTokenResponse>(),
+            forMethod: Peerbuild_V1_Cluster.Method.IssueToken.descriptor,
+            deserializer: GRPCProtobuf.ProtobufDeserializer<Peerbuild_V1_IssueTokenRequest>(),
+            serializer: GRPCProtobuf.ProtobufSerializer<Peerbuild_V1_IssueTokenResponse>(),
             handler: { request, context in
-                try await self.issuePullToken(
+                try await self.issueToken(
                     request: request,
                     context: context
                 )
@@ -1081,11 +1081,11 @@ extension Peerbuild_V1_Cluster.ServiceProtocol {
         return GRPCCore.StreamingServerResponse(single: response)
     }
 
-    package func issuePullToken(
-        request: GRPCCore.StreamingServerRequest<Peerbuild_V1_IssuePullTokenRequest>,
+    package func issueToken(
+        request: GRPCCore.StreamingServerRequest<Peerbuild_V1_IssueTokenRequest>,
         context: GRPCCore.ServerContext
-    ) async throws -> GRPCCore.StreamingServerResponse<Peerbuild_V1_IssuePullTokenResponse> {
-        let response = try await self.issuePullToken(
+    ) async throws -> GRPCCore.StreamingServerResponse<Peerbuild_V1_IssueTokenResponse> {
+        let response = try await self.issueToken(
             request: GRPCCore.ServerRequest(stream: request),
             context: context
         )
@@ -1237,12 +1237,12 @@ extension Peerbuild_V1_Cluster.SimpleServiceProtocol {
         )
     }
 
-    package func issuePullToken(
-        request: GRPCCore.ServerRequest<Peerbuild_V1_IssuePullTokenRequest>,
+    package func issueToken(
+        request: GRPCCore.ServerRequest<Peerbuild_V1_IssueTokenRequest>,
         context: GRPCCore.ServerContext
-    ) async throws -> GRPCCore.ServerResponse<Peerbuild_V1_IssuePullTokenResponse> {
-        return GRPCCore.ServerResponse<Peerbuild_V1_IssuePullTokenResponse>(
-            message: try await self.issuePullToken(
+    ) async throws -> GRPCCore.ServerResponse<Peerbuild_V1_IssueTokenResponse> {
+        return GRPCCore.ServerResponse<Peerbuild_V1_IssueTokenResponse>(
+            message: try await self.issueToken(
                 request: request.message,
                 context: context
             ),
@@ -1479,27 +1479,27 @@ extension Peerbuild_V1_Cluster {
             onResponse handleResponse: @Sendable @escaping (GRPCCore.ClientResponse<Peerbuild_V1_RevokeIdentityResponse>) async throws -> Result
         ) async throws -> Result where Result: Sendable
 
-        /// Call the "IssuePullToken" method.
+        /// Call the "IssueToken" method.
         ///
         /// > Source IDL Documentation:
         /// >
-        /// > Signs a short-lived password for pulls of saved images.
+        /// > Signs a short-lived token for pulls of saved images, or for the dashboard.
         ///
         /// - Parameters:
-        ///   - request: A request containing a single `Peerbuild_V1_IssuePullTokenRequest` message.
-        ///   - serializer: A serializer for `Peerbuild_V1_IssuePullTokenRequest` messages.
-        ///   - deserializer: A deserializer for `Peerbuild_V1_IssuePullTokenResponse` messages.
+        ///   - request: A request containing a single `Peerbuild_V1_IssueTokenRequest` message.
+        ///   - serializer: A serializer for `Peerbuild_V1_IssueTokenRequest` messages.
+        ///   - deserializer: A deserializer for `Peerbuild_V1_IssueTokenResponse` messages.
         ///   - options: Options to apply to this RPC.
         ///   - handleResponse: A closure which handles the response and returns its result to
         ///       the caller. Returning from the closure will cancel the RPC if it hasn't
         ///       already finished.
         /// - Returns: The result of `handleResponse`.
-        func issuePullToken<Result>(
-            request: GRPCCore.ClientRequest<Peerbuild_V1_IssuePullTokenRequest>,
-            serializer: some GRPCCore.MessageSerializer<Peerbuild_V1_IssuePullTokenRequest>,
-            deserializer: some GRPCCore.MessageDeserializer<Peerbuild_V1_IssuePullTokenResponse>,
+        func issueToken<Result>(
+            request: GRPCCore.ClientRequest<Peerbuild_V1_IssueTokenRequest>,
+            serializer: some GRPCCore.MessageSerializer<Peerbuild_V1_IssueTokenRequest>,
+            deserializer: some GRPCCore.MessageDeserializer<Peerbuild_V1_IssueTokenResponse>,
             options: GRPCCore.CallOptions,
-            onResponse handleResponse: @Sendable @escaping (GRPCCore.ClientResponse<Peerbuild_V1_IssuePullTokenResponse>) async throws -> Result
+            onResponse handleResponse: @Sendable @escaping (GRPCCore.ClientResponse<Peerbuild_V1_IssueTokenResponse>) async throws -> Result
         ) async throws -> Result where Result: Sendable
 
         /// Call the "WhoAmI" method.
@@ -1846,33 +1846,33 @@ extension Peerbuild_V1_Cluster {
             )
         }
 
-        /// Call the "IssuePullToken" method.
+        /// Call the "IssueToken" method.
         ///
         /// > Source IDL Documentation:
         /// >
-        /// > Signs a short-lived password for pulls of saved images.
+        /// > Signs a short-lived token for pulls of saved images, or for the dashboard.
         ///
         /// - Parameters:
-        ///   - request: A request containing a single `Peerbuild_V1_IssuePullTokenRequest` message.
-        ///   - serializer: A serializer for `Peerbuild_V1_IssuePullTokenRequest` messages.
-        ///   - deserializer: A deserializer for `Peerbuild_V1_IssuePullTokenResponse` messages.
+        ///   - request: A request containing a single `Peerbuild_V1_IssueTokenRequest` message.
+        ///   - serializer: A serializer for `Peerbuild_V1_IssueTokenRequest` messages.
+        ///   - deserializer: A deserializer for `Peerbuild_V1_IssueTokenResponse` messages.
         ///   - options: Options to apply to this RPC.
         ///   - handleResponse: A closure which handles the response and returns its result to
         ///       the caller. Returning from the closure will cancel the RPC if it hasn't
         ///       already finished.
         /// - Returns: The result of `handleResponse`.
-        package func issuePullToken<Result>(
-            request: GRPCCore.ClientRequest<Peerbuild_V1_IssuePullTokenRequest>,
-            serializer: some GRPCCore.MessageSerializer<Peerbuild_V1_IssuePullTokenRequest>,
-            deserializer: some GRPCCore.MessageDeserializer<Peerbuild_V1_IssuePullTokenResponse>,
+        package func issueToken<Result>(
+            request: GRPCCore.ClientRequest<Peerbuild_V1_IssueTokenRequest>,
+            serializer: some GRPCCore.MessageSerializer<Peerbuild_V1_IssueTokenRequest>,
+            deserializer: some GRPCCore.MessageDeserializer<Peerbuild_V1_IssueTokenResponse>,
             options: GRPCCore.CallOptions = .defaults,
-            onResponse handleResponse: @Sendable @escaping (GRPCCore.ClientResponse<Peerbuild_V1_IssuePullTokenResponse>) async throws -> Result = { response in
+            onResponse handleResponse: @Sendable @escaping (GRPCCore.ClientResponse<Peerbuild_V1_IssueTokenResponse>) async throws -> Result = { response in
                 try response.message
             }
         ) async throws -> Result where Result: Sendable {
             try await self.client.unary(
                 request: request,
-                descriptor: Peerbuild_V1_Cluster.Method.IssuePullToken.descriptor,
+                descriptor: Peerbuild_V1_Cluster.Method.IssueToken.descriptor,
                 serializer: serializer,
                 deserializer: deserializer,
                 options: options,
@@ -2201,30 +2201,30 @@ extension Peerbuild_V1_Cluster.ClientProtocol {
         )
     }
 
-    /// Call the "IssuePullToken" method.
+    /// Call the "IssueToken" method.
     ///
     /// > Source IDL Documentation:
     /// >
-    /// > Signs a short-lived password for pulls of saved images.
+    /// > Signs a short-lived token for pulls of saved images, or for the dashboard.
     ///
     /// - Parameters:
-    ///   - request: A request containing a single `Peerbuild_V1_IssuePullTokenRequest` message.
+    ///   - request: A request containing a single `Peerbuild_V1_IssueTokenRequest` message.
     ///   - options: Options to apply to this RPC.
     ///   - handleResponse: A closure which handles the response and returns its result to
     ///       the caller. Returning from the closure will cancel the RPC if it hasn't
     ///       already finished.
     /// - Returns: The result of `handleResponse`.
-    package func issuePullToken<Result>(
-        request: GRPCCore.ClientRequest<Peerbuild_V1_IssuePullTokenRequest>,
+    package func issueToken<Result>(
+        request: GRPCCore.ClientRequest<Peerbuild_V1_IssueTokenRequest>,
         options: GRPCCore.CallOptions = .defaults,
-        onResponse handleResponse: @Sendable @escaping (GRPCCore.ClientResponse<Peerbuild_V1_IssuePullTokenResponse>) async throws -> Result = { response in
+        onResponse handleResponse: @Sendable @escaping (GRPCCore.ClientResponse<Peerbuild_V1_IssueTokenResponse>) async throws -> Result = { response in
             try response.message
         }
     ) async throws -> Result where Result: Sendable {
-        try await self.issuePullToken(
+        try await self.issueToken(
             request: request,
-            serializer: GRPCProtobuf.ProtobufSerializer<Peerbuild_V1_IssuePullTokenRequest>(),
-            deserializer: GRPCProtobuf.ProtobufDeserializer<Peerbuild_V1_IssuePullTokenResponse>(),
+            serializer: GRPCProtobuf.ProtobufSerializer<Peerbuild_V1_IssueTokenRequest>(),
+            deserializer: GRPCProtobuf.ProtobufDeserializer<Peerbuild_V1_IssueTokenResponse>(),
             options: options,
             onResponse: handleResponse
         )
@@ -2567,11 +2567,11 @@ extension Peerbuild_V1_Cluster.ClientProtocol {
         )
     }
 
-    /// Call the "IssuePullToken" method.
+    /// Call the "IssueToken" method.
     ///
     /// > Source IDL Documentation:
     /// >
-    /// > Signs a short-lived password for pulls of saved images.
+    /// > Signs a short-lived token for pulls of saved images, or for the dashboard.
     ///
     /// - Parameters:
     ///   - message: request message to send.
@@ -2581,19 +2581,19 @@ extension Peerbuild_V1_Cluster.ClientProtocol {
     ///       the caller. Returning from the closure will cancel the RPC if it hasn't
     ///       already finished.
     /// - Returns: The result of `handleResponse`.
-    package func issuePullToken<Result>(
-        _ message: Peerbuild_V1_IssuePullTokenRequest,
+    package func issueToken<Result>(
+        _ message: Peerbuild_V1_IssueTokenRequest,
         metadata: GRPCCore.Metadata = [:],
         options: GRPCCore.CallOptions = .defaults,
-        onResponse handleResponse: @Sendable @escaping (GRPCCore.ClientResponse<Peerbuild_V1_IssuePullTokenResponse>) async throws -> Result = { response in
+        onResponse handleResponse: @Sendable @escaping (GRPCCore.ClientResponse<Peerbuild_V1_IssueTokenResponse>) async throws -> Result = { response in
             try response.message
         }
     ) async throws -> Result where Result: Sendable {
-        let request = GRPCCore.ClientRequest<Peerbuild_V1_IssuePullTokenRequest>(
+        let request = GRPCCore.ClientRequest<Peerbuild_V1_IssueTokenRequest>(
             message: message,
             metadata: metadata
         )
-        return try await self.issuePullToken(
+        return try await self.issueToken(
             request: request,
             options: options,
             onResponse: handleResponse

@@ -188,7 +188,7 @@ package nonisolated struct Peerbuild_V1_RevokeIdentityResponse: Sendable {
   package init() {}
 }
 
-package nonisolated struct Peerbuild_V1_IssuePullTokenRequest: Sendable {
+package nonisolated struct Peerbuild_V1_IssueTokenRequest: Sendable {
   // SwiftProtobuf.Message conformance is added in an extension below. See the
   // `Message` and `Message+*Additions` files in the SwiftProtobuf library for
   // methods supported on all messages.
@@ -201,12 +201,15 @@ package nonisolated struct Peerbuild_V1_IssuePullTokenRequest: Sendable {
 
   package var ttlSeconds: Int64 = 0
 
+  /// Whether the token opens the dashboard, instead of pulling saved images.
+  package var dashboard: Bool = false
+
   package var unknownFields = SwiftProtobuf.UnknownStorage()
 
   package init() {}
 }
 
-package nonisolated struct Peerbuild_V1_IssuePullTokenResponse: Sendable {
+package nonisolated struct Peerbuild_V1_IssueTokenResponse: Sendable {
   // SwiftProtobuf.Message conformance is added in an extension below. See the
   // `Message` and `Message+*Additions` files in the SwiftProtobuf library for
   // methods supported on all messages.
@@ -224,8 +227,11 @@ package nonisolated struct Peerbuild_V1_IssuePullTokenResponse: Sendable {
   /// The HOST[:PORT] names from which clients pull.
   package var registries: [String] = []
 
-  /// Whether the node asks pullers for a password.
+  /// Whether the node asks for a token.
   package var required: Bool = false
+
+  /// Empty if the node knows no URL that the client can open.
+  package var dashboardURL: String = String()
 
   package var unknownFields = SwiftProtobuf.UnknownStorage()
 
@@ -973,9 +979,9 @@ nonisolated extension Peerbuild_V1_RevokeIdentityResponse: SwiftProtobuf.Message
   }
 }
 
-nonisolated extension Peerbuild_V1_IssuePullTokenRequest: SwiftProtobuf.Message, SwiftProtobuf._MessageImplementationBase, SwiftProtobuf._ProtoNameProviding {
-  package static let protoMessageName: String = _protobuf_package + ".IssuePullTokenRequest"
-  package static let _protobuf_nameMap = SwiftProtobuf._NameMap(bytecode: "\0\u{1}scope\0\u{1}repositories\0\u{3}ttl_seconds\0")
+nonisolated extension Peerbuild_V1_IssueTokenRequest: SwiftProtobuf.Message, SwiftProtobuf._MessageImplementationBase, SwiftProtobuf._ProtoNameProviding {
+  package static let protoMessageName: String = _protobuf_package + ".IssueTokenRequest"
+  package static let _protobuf_nameMap = SwiftProtobuf._NameMap(bytecode: "\0\u{1}scope\0\u{1}repositories\0\u{3}ttl_seconds\0\u{1}dashboard\0")
 
   package mutating func decodeMessage<D: SwiftProtobuf.Decoder>(decoder: inout D) throws {
     while let fieldNumber = try decoder.nextFieldNumber() {
@@ -986,6 +992,7 @@ nonisolated extension Peerbuild_V1_IssuePullTokenRequest: SwiftProtobuf.Message,
       case 1: try { try decoder.decodeSingularStringField(value: &self.scope) }()
       case 2: try { try decoder.decodeRepeatedStringField(value: &self.repositories) }()
       case 3: try { try decoder.decodeSingularInt64Field(value: &self.ttlSeconds) }()
+      case 4: try { try decoder.decodeSingularBoolField(value: &self.dashboard) }()
       default: break
       }
     }
@@ -1001,21 +1008,25 @@ nonisolated extension Peerbuild_V1_IssuePullTokenRequest: SwiftProtobuf.Message,
     if self.ttlSeconds != 0 {
       try visitor.visitSingularInt64Field(value: self.ttlSeconds, fieldNumber: 3)
     }
+    if self.dashboard != false {
+      try visitor.visitSingularBoolField(value: self.dashboard, fieldNumber: 4)
+    }
     try unknownFields.traverse(visitor: &visitor)
   }
 
-  package static func ==(lhs: Peerbuild_V1_IssuePullTokenRequest, rhs: Peerbuild_V1_IssuePullTokenRequest) -> Bool {
+  package static func ==(lhs: Peerbuild_V1_IssueTokenRequest, rhs: Peerbuild_V1_IssueTokenRequest) -> Bool {
     if lhs.scope != rhs.scope {return false}
     if lhs.repositories != rhs.repositories {return false}
     if lhs.ttlSeconds != rhs.ttlSeconds {return false}
+    if lhs.dashboard != rhs.dashboard {return false}
     if lhs.unknownFields != rhs.unknownFields {return false}
     return true
   }
 }
 
-nonisolated extension Peerbuild_V1_IssuePullTokenResponse: SwiftProtobuf.Message, SwiftProtobuf._MessageImplementationBase, SwiftProtobuf._ProtoNameProviding {
-  package static let protoMessageName: String = _protobuf_package + ".IssuePullTokenResponse"
-  package static let _protobuf_nameMap = SwiftProtobuf._NameMap(bytecode: "\0\u{1}token\0\u{1}scope\0\u{1}expires\0\u{1}shortened\0\u{1}registries\0\u{1}required\0")
+nonisolated extension Peerbuild_V1_IssueTokenResponse: SwiftProtobuf.Message, SwiftProtobuf._MessageImplementationBase, SwiftProtobuf._ProtoNameProviding {
+  package static let protoMessageName: String = _protobuf_package + ".IssueTokenResponse"
+  package static let _protobuf_nameMap = SwiftProtobuf._NameMap(bytecode: "\0\u{1}token\0\u{1}scope\0\u{1}expires\0\u{1}shortened\0\u{1}registries\0\u{1}required\0\u{3}dashboard_url\0")
 
   package mutating func decodeMessage<D: SwiftProtobuf.Decoder>(decoder: inout D) throws {
     while let fieldNumber = try decoder.nextFieldNumber() {
@@ -1029,6 +1040,7 @@ nonisolated extension Peerbuild_V1_IssuePullTokenResponse: SwiftProtobuf.Message
       case 4: try { try decoder.decodeSingularBoolField(value: &self.shortened) }()
       case 5: try { try decoder.decodeRepeatedStringField(value: &self.registries) }()
       case 6: try { try decoder.decodeSingularBoolField(value: &self.required) }()
+      case 7: try { try decoder.decodeSingularStringField(value: &self.dashboardURL) }()
       default: break
       }
     }
@@ -1053,16 +1065,20 @@ nonisolated extension Peerbuild_V1_IssuePullTokenResponse: SwiftProtobuf.Message
     if self.required != false {
       try visitor.visitSingularBoolField(value: self.required, fieldNumber: 6)
     }
+    if !self.dashboardURL.isEmpty {
+      try visitor.visitSingularStringField(value: self.dashboardURL, fieldNumber: 7)
+    }
     try unknownFields.traverse(visitor: &visitor)
   }
 
-  package static func ==(lhs: Peerbuild_V1_IssuePullTokenResponse, rhs: Peerbuild_V1_IssuePullTokenResponse) -> Bool {
+  package static func ==(lhs: Peerbuild_V1_IssueTokenResponse, rhs: Peerbuild_V1_IssueTokenResponse) -> Bool {
     if lhs.token != rhs.token {return false}
     if lhs.scope != rhs.scope {return false}
     if lhs.expires != rhs.expires {return false}
     if lhs.shortened != rhs.shortened {return false}
     if lhs.registries != rhs.registries {return false}
     if lhs.required != rhs.required {return false}
+    if lhs.dashboardURL != rhs.dashboardURL {return false}
     if lhs.unknownFields != rhs.unknownFields {return false}
     return true
   }

@@ -13,6 +13,8 @@ package struct ClientTraits: Sendable, Hashable {
     package var hasFailedOver = false
     /// Whether the user learns the result only from the history record.
     package var isDetached = false
+    /// Whether the client is on another machine; the node sets this, not the header.
+    package var isRemote = false
     /// The time that the build has run at earlier coordinators.
     package var elapsed = Duration.zero
     /// Attempts of the build's steps whose nodes crashed, as earlier coordinators reported them.

@@ -31,10 +31,12 @@ package protocol ClusterView: Sendable {
     func waitForRevocations() async -> String?
     /// Revokes or restores a client identity on all members, and returns the live ones that did not confirm it.
     func setRevoked(_ identity: String, _ isRevoked: Bool) async throws -> [String]
-    /// Returns the text of a pull token, which all members accept.
-    func signPullToken(_ token: PullToken) throws -> String
-    /// Returns the token, which may have expired, if a member has signed the text.
-    func verifyPullToken(_ text: String) -> PullToken?
+    /// Returns the text of a token, which all members accept for that purpose.
+    func signToken(_ token: AccessToken, for purpose: AccessToken.Purpose) throws -> String
+    /// Returns the token, which may have expired, if a member has signed the text for that purpose.
+    func verifyToken(_ text: String, for purpose: AccessToken.Purpose) -> AccessToken?
+    /// Returns the URL at which a client can open this node's dashboard, or nil if the node knows none.
+    func dashboardURL(isClientRemote: Bool) -> String?
     /// The `HOST[:PORT]` names from which clients pull saved images.
     var registryHosts: [String] { get }
     /// Returns the report of a build that this node coordinated, by default the last one.

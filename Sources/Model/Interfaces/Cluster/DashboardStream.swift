@@ -12,8 +12,8 @@ package protocol DashboardStream: Sendable {
 
 /// Reads the history of all nodes in the line format of `DashboardStream`.
 package protocol DashboardHistoryReader: Sendable {
-    /// Returns a line for each of the newest finished builds.
-    func newest() async -> [UInt8]
+    /// Returns a line for each of the `count` newest finished builds.
+    func newest(_ count: Int) async -> [UInt8]
     /// Returns the lines of a finished build and its steps; nil if no live node has its record.
     func timeline(of reference: String) async -> [UInt8]?
     /// Returns the reasons for a step's cache miss as a JSON object, which has an `error` member if they are unknown.

@@ -4,7 +4,7 @@ package import ClusterModel
 package struct TransferredBytes: Sendable, Hashable {
     /// From other nodes.
     package var pulled: Int64 = 0
-    /// `pulled`, by the node that served it.
+    /// `pulled` by the node that served it, and the bytes from the cache bucket under its id.
     package var served: [PeerID: Int64] = [:]
     /// The part of `pulled` that arrived before the work waited for it.
     package var prefetched: Int64 = 0

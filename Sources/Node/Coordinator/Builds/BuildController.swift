@@ -110,7 +110,8 @@ package final class BuildController: BuildBackend, NodeComponent {
         }
         try build.admit(request.options)
         try build.admit(request.cacheImports)
-        if build.isShown, let link = await observer.link(to: request.reference) {
+        if build.isShown, let link = await observer.link(to: request.reference, isClientRemote: request.client.isRemote)
+        {
             build.progress.keep(link: link)
         }
         let isNew = try state.withLock { state in
@@ -202,14 +203,15 @@ package final class BuildController: BuildBackend, NodeComponent {
 
     private static func timeoutJob(of build: Build) -> String { "timeout of build " + build.request.reference }
 
+    package var hasBuilds: Bool { state.withLock { !$0.running.isEmpty } }
+
     /// The running builds, for the dashboard.
     package var timelines: [BuildTimeline] { state.withLock { Array($0.running.values) }.compactMap(\.timeline) }
 
     private func ended(_ build: Build) {
         jobs.cancel(Self.timeoutJob(of: build))
         if let timeline = build.timeline {
-            let saved = build.progress.updateTimeline { $0.imageBytes } &- timeline.registryBytes
-            observer.ended(timeline, registryBytesSaved: max(0, saved))
+            observer.ended(timeline, imageBlobs: build.progress.updateTimeline { $0.imageBlobs })
         }
         state.withLock { $0.running[build.request.reference] = nil }
         guard build.request.listing.isListed, !build.request.isDryRun else { return }

@@ -14,9 +14,9 @@ extension Build {
     var timeline: BuildTimeline? {
         guard isShown else { return nil }
         var summary = BuildTimeline.Summary(
-            reference: request.reference, attributes: request.attributes,
-            imageNames: request.exporters.compactMap { $0.attributes["name"] }, started: progress.started)
-        summary.scope = request.identity.scope
+            reference: request.reference, name: BuildName.of(request), started: progress.started)
+        summary.images = request.exporters.compactMap { $0.attributes["name"] }.joined(separator: ",")
+        (summary.scope, summary.client) = (request.identity.scope, request.identity.client)
         summary.coordinator = node.dialer.name(of: node.dialer.selfID)
         return progress.timeline(summary)
     }
@@ -29,20 +29,24 @@ extension Build {
     func closeTimeline(failure: String?) async {
         guard isShown else { return }
         let outcomes = await node.solver.outcomes(for: id)
+        let hasImports = !imports.isEmpty
         progress.updateTimeline { notes in
             var (blobs, others) = ([Digest: Int64](), Set<Digest>())
             for (digest, outcome) in outcomes {
                 if notes.activities[digest]?.key == nil {
                     notes.activities[digest, default: .init()].key = outcome.key?.digest
                 }
+                // A cache hit skips its image, whose blobs are then known only as the lowest layers of results. Those
+                // cannot be told from the blobs of a remote cache.
+                guard !hasImports || notes.kinds[digest] == .image else { continue }
                 for blob in outcome.result?.outputs.flatMap({ $0?.layers.compactMap(\.blob) ?? [] }) ?? [] {
                     blobs[blob.digest] = max(0, blob.size)
                     if notes.kinds[digest] == .source { others.insert(blob.digest) }
                 }
             }
-            // A cache hit skips its image, whose blobs are then known only as the lowest layers of results.
-            if notes.kinds.values.contains(.image) {
-                notes.imageBytes = blobs.filter { !others.contains($0.key) }.values.reduce(0, &+)
+            // A build without commands may need no layer of its images, and one that failed may not have come to them.
+            if failure == nil, notes.kinds.values.contains(.image), notes.kinds.values.contains(.run) {
+                notes.imageBlobs = blobs.filter { !others.contains($0.key) }
             }
             (notes.ended, notes.failure) = (UnixTime.now(), failure)
         }
@@ -56,8 +60,8 @@ struct TimelineNotes: Sendable {
     /// Nanoseconds since 1970.
     var ended: Int64?
     var failure: String?
-    /// The size of the registry blobs that the build used.
-    var imageBytes: Int64 = 0
+    /// The sizes of the blobs of the base images that the build needed.
+    var imageBlobs: [Digest: Int64] = [:]
 
     mutating func record(_ vertex: Vertex) {
         kinds[vertex.digest] =
@@ -66,12 +70,5 @@ struct TimelineNotes: Sendable {
             case .source(let source): source.imageName != nil ? .image : .source
             default: .files
             }
-    }
-}
-
-extension BuildTimeline {
-    /// The bytes pulled from registries for the steps that ran for this build.
-    var registryBytes: Int64 {
-        steps.filter { $0.state(in: summary.reference) == .ran }.reduce(0) { $0 &+ ($1.report?.moved.registry ?? 0) }
     }
 }

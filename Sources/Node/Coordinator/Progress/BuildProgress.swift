@@ -210,15 +210,17 @@ package final class BuildProgress: Sendable {
         state.withLock { state in
             (timeline.summary.ended, timeline.summary.error) = (state.notes.ended, state.notes.failure)
             for digest in state.order {
-                guard let vertex = state.vertices[digest], !vertex.name.hasPrefix(Self.linkPrefix) else { continue }
+                guard let vertex = state.vertices[digest] else { continue }
                 timeline.summary.total += 1
                 if vertex.completed != nil { timeline.summary.completed += 1 }
                 if vertex.isCached { timeline.summary.cached += 1 }
                 guard timeline.steps.count < BuildTimeline.stepsMax else { continue }
+                var activity = state.notes.activities[digest] ?? StepActivity()
+                if activity.build != nil, !summary.scope.contains(activity.scope) { activity.build = "" }
                 timeline.steps.append(
                     StepTimeline(
                         vertex, kind: state.notes.kinds[digest] ?? .other, report: state.reports[digest],
-                        activity: state.notes.activities[digest] ?? StepActivity()))
+                        activity: activity))
             }
         }
         return timeline

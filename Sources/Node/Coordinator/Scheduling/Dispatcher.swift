@@ -119,7 +119,7 @@ package final class Dispatcher: Sendable {
         let profile = await scheduler.profile(of: work.vertex.name, in: work.step.build.scope)
         work.memory = MemoryNeed(profile, limitBytes: work.step.memoryLimitBytes)
         work.step.estimate?.cpus = profile?.cpus
-        activity.expectedSeconds = profile?.seconds
+        (activity.scope, activity.expectedSeconds) = (work.step.build.scope, profile?.seconds)
         work.broadcaster.updateActivity { $0 = activity }
         do {
             let charge = try await executor.shares.share(of: .vertices, for: work.step.build)

@@ -17,6 +17,7 @@ struct LoadReporter: NodeComponent {
     let requests: LatestValue<Void>
     let peers: PeerNetwork
     let stores: NodeStores
+    let cacheSize: CacheSize
     let slots: Slots
     let activities: Activities
     let dispatcher: Dispatcher
@@ -57,7 +58,7 @@ struct LoadReporter: NodeComponent {
         await peers.cluster.handle(.loadChanged(record))
         var cacheSummary = CacheSummary()
         cacheSummary.cacheKeys = UInt32(clamping: position.count)
-        cacheSummary.cacheBytes = UInt64(clamping: stores.snapshots.totals.bytes)
+        cacheSummary.cacheBytes = UInt64(clamping: cacheSize.bytes)
         cacheSummary.mapEpoch = position.epoch
         cacheSummary.mapSequence = position.sequence
         await peers.cluster.handle(.cacheSummaryChanged(cacheSummary))

@@ -4,6 +4,7 @@ internal import Cluster
 internal import ClusterCache
 package import ClusterModel
 internal import Coordinator
+internal import Dashboard
 internal import Execution
 package import Interfaces
 internal import Login
@@ -70,11 +71,15 @@ extension Node: ClusterView {
         return unconfirmed + ["bucket (\(problem))"]
     }
 
-    package func signPullToken(_ token: PullToken) throws -> String { try peers.pullTokens.sign(token) }
-
-    package func verifyPullToken(_ text: String) -> PullToken? {
-        peers.pullTokens.verify(text, at: PeerLinks.unixSeconds)
+    package func signToken(_ token: AccessToken, for purpose: AccessToken.Purpose) throws -> String {
+        try peers.tokens.sign(token, for: purpose)
     }
+
+    package func verifyToken(_ text: String, for purpose: AccessToken.Purpose) -> AccessToken? {
+        peers.tokens.verify(text, for: purpose, at: PeerLinks.unixSeconds)
+    }
+
+    package func dashboardURL(isClientRemote: Bool) -> String? { dashboard.url(isClientRemote: isClientRemote) }
 
     package var registryHosts: [String] { settings.registryHosts(advertising: peers.address) }
 

@@ -30,6 +30,7 @@ struct NodeStatus: Sendable {
     let steps: ContainerExecutor
     let health: RuntimeHealth
     let disk: GarbageCollector
+    let cacheSize: CacheSize
     let counters: RuntimeCounters
     let drain: DrainTracker
     let bucket: BucketService?
@@ -68,6 +69,7 @@ struct NodeStatus: Sendable {
                 view.running = UInt32(clamping: current.running)
                 view.queued = UInt32(clamping: current.queued)
                 view.cacheKeys = UInt64(clamping: keys)
+                view.cacheBytes = UInt64(clamping: cacheSize.bytes)
                 view.conditions += bucket?.problems.map(\.condition.rawValue) ?? []
             }
             return view
@@ -192,7 +194,7 @@ extension NodeStatus: DashboardSource {
         let disk = FileSystem.space(at: stores.root)
         line.add("free", number: disk.map { $0.free / Self.freeSpaceStep * Self.freeSpaceStep })
         line.add("disk", number: disk?.total)
-        line.add("cache", number: Int64(clamping: stores.snapshots.totals.bytes))
+        line.add("cache", number: cacheSize.bytes)
         line.add("drain", drain.admissionGate.refusal == nil ? nil : drain.lastProgress.withLock { $0 })
         line.add("bucket", bucket.map { BucketService.summary(of: $0.counters) })
         var warnings = await peers.cluster.warnings + (bucket?.problems.map(\.description) ?? [])

@@ -20,7 +20,7 @@ struct PeerNetwork: Sendable {
     let digests: CacheMapShell
     let maps: ReplicatedMaps
     let keys: KeyShell
-    let pullTokens: PullTokenSigner
+    let tokens: AccessTokenSigner
     let stalls: StallMonitor
     let seeds: SeedResolver
     let discovery: MDNSDiscovery?
@@ -100,7 +100,7 @@ struct PeerNetwork: Sendable {
             graceSeconds: UInt64(settings.cluster.keyGracePeriod.components.seconds), logger: logger,
             loadChanged: loadChanged,
             mapKeyChanged: { [digests] in await digests.rekey($0) })
-        pullTokens = try PullTokenSigner(clusterName: settings.cluster.name) { [keys] in keys.ring }
+        tokens = try AccessTokenSigner(clusterName: settings.cluster.name) { [keys] in keys.ring }
         discovery =
             settings.cluster.usesMulticastDNS
             ? MDNSDiscovery(

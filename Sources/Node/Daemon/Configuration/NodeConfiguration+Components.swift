@@ -87,16 +87,17 @@ extension NodeConfiguration {
 
     /// Returns the URL in the dashboard links of builds, and whether it leads to other nodes too.
     ///
-    /// It has the node's DNS name from the certificate if that lacks its address.
+    /// With TLS, its host is one that the node's certificate has. Nil if the node knows no URL that a browser can open.
     func dashboardLink(advertising peerAddress: PeerAddress) -> (address: String, isShared: Bool)? {
-        guard let address = httpAddress(advertising: peerAddress) else { return nil }
         if let shared = http.dashboardURL { return (shared, true) }
-        let label = String(name.prefix { $0 != "." })
-        let certified = process.certifiedHosts.map { $0.hasPrefix("*.") ? label + String($0.dropFirst()) : $0 }
-            .first { $0.prefix { $0 != "." } == label }
-        if process.httpHasTLS, !process.certifiedHosts.contains(address.host), let certified {
-            return ("https://\(certified):\(address.port)", false)
+        guard var address = httpAddress(advertising: peerAddress) else { return nil }
+        guard process.httpHasTLS else { return process.isInContainer ? nil : ("http://\(address)", false) }
+        if !process.certifiedHosts.contains(address.host) {
+            let label = String(name.prefix { $0 != "." })
+            let names = process.certifiedHosts.map { $0.hasPrefix("*.") ? label + String($0.dropFirst()) : $0 }
+            guard let certified = names.first(where: { $0.prefix { $0 != "." } == label }) else { return nil }
+            address.host = certified
         }
-        return httpURL(advertising: peerAddress).map { ($0, false) }
+        return ("https://\(address)", false)
     }
 }

@@ -430,6 +430,8 @@ package struct NodeConfiguration: Sendable {
         /// The address that the HTTP server is bound to, or nil if it is off.
         package var httpAddress: PeerAddress?
         package var httpHasTLS = false
+        /// Whether the node runs in PeerBuild's container image, where clients cannot reach its own addresses.
+        package var isInContainer = false
         /// The DNS names and IP addresses in the node's certificate.
         package var certifiedHosts: [String] = []
         /// The builds of the client API, which peers may follow and cancel; nil without one.

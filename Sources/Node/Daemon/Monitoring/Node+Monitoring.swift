@@ -28,7 +28,7 @@ extension Node {
     }
 
     /// The URL of this node's HTTP port, or nil if it is off.
-    package var dashboardURL: String? { settings.httpURL(advertising: peers.address) }
+    package var httpURL: String? { settings.httpURL(advertising: peers.address) }
 
     /// Returns the load of the cluster as this node sees it.
     package func clusterLoad(memoryAboveBytes: Int64? = nil) async -> ClusterLoad {

@@ -250,6 +250,7 @@ package struct BlobFetcher: Sendable {
         guard sources.registry == nil, let bucket else { throw failure }
         if download.written > 0 { try download.restart() }
         do { try await bucket.read(blob: digest, to: download.write) } catch is LayersUnavailable { throw failure }
+        TransferStats.current?.add(pulled: download.written, from: .bucket)
         try await download.commit()
     }
 

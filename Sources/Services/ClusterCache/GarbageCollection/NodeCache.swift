@@ -29,13 +29,24 @@ package struct NodeCache: LocalCache, CollectedStorage, NodeComponent {
     private let owners: [any CacheOwner]
     private let disk: GarbageCollector
     private let scopeUsage: ScopeUsageCounters
+    private let size: CacheSize
+    private let isBusy: @Sendable () -> Bool
 
-    package init(layers: CachedLayers, owners: [any CacheOwner], disk: GarbageCollector, scopeUsage: ScopeUsageCounters)
-    {
+    /// `isBusy` returns whether the node works for a build.
+    package init(
+        layers: CachedLayers, owners: [any CacheOwner], disk: GarbageCollector, scopeUsage: ScopeUsageCounters,
+        size: CacheSize, isBusy: @escaping @Sendable () -> Bool
+    ) {
         (self.layers, self.owners, self.disk, self.scopeUsage) = (layers, owners, disk, scopeUsage)
+        (self.size, self.isBusy) = (size, isBusy)
     }
 
-    package func run() async { await disk.run(on: self) }
+    package func run() async {
+        async let collections: Void = disk.run(on: self)
+        // The garbage collector reports failures of its own scans.
+        await size.refresh(isBusy: isBusy) { _ = try? await diskUsage() }
+        await collections
+    }
 
     package func diskUsage() async throws -> DiskUsageReport {
         try await BlockingThread.run { try layers.stores.snapshots.trim() }
@@ -51,6 +62,7 @@ package struct NodeCache: LocalCache, CollectedStorage, NodeComponent {
         let space = disk.disk()
         let report = DiskUsageReport(records: entries, freeBytes: space?.free ?? 0, diskBytes: space?.total ?? 0)
         scopeUsage.measured(report.withSavedImagesInRoot.bytesByScope)
+        size.measured(entries.reduce(0) { $0 + $1.size })
         return report
     }
 
@@ -66,6 +78,7 @@ package struct NodeCache: LocalCache, CollectedStorage, NodeComponent {
         _ records: [CacheUsage], leasedUntil: ContinuousClock.Instant?,
         removed: @escaping @Sendable (CacheUsage) async throws -> Void
     ) async throws {
+        defer { size.invalidate() }
         // The next scan updates the sizes of the scopes.
         if records.contains(where: { !$0.scope.isRoot }) { await disk.recordActivity() }
         // Remove other entries before layers, so that a full disk has space for the changes to the records.

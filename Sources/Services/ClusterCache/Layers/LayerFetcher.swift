@@ -236,7 +236,7 @@ package struct LayerFetcher: Sendable {
         observer.received = { peer, content, _ in
             tally?.add(pulled: content, from: PeerID(rawValue: peer))
             counters.add(pulled: content, from: PeerID(rawValue: peer))
-            if isPrefetch { counters.add(\.layerBytesPrefetched, UInt64(content)) }
+            if isPrefetch, peer != PeerID.bucket.rawValue { counters.add(\.layerBytesPrefetched, UInt64(content)) }
         }
         observer.deduplicated = { bytes in
             tally?.add(\.deduplicated, bytes)

@@ -2,11 +2,12 @@
 
 import {criticalPath, ordered, took, words} from './graph.js';
 import {allBuilds, find, now} from './model.js';
-import {badge, buildLink, buildState, count, duration, h, meter, moment, parts, size, sum, tile, title} from './format.js';
+import {badge, buildLink, buildState, count, duration, h, meter, moment, owner, parts, size, sum, tile, title} from './format.js';
 
 const lasted = build => (build.end ?? build.isLost ?? now()) - build.start;
 const operations = build => ordered(build).filter(step => step.kind === 'run' || step.kind === 'files');
 const isSaved = step => ['here', 'peer', 'cached', 'shared', 'following'].includes(step.state);
+const cached = build => `${build.cached ?? 0} of ${build.total ?? 0}`;
 const moved = build => sum(ordered(build).filter(step => !isSaved(step)), step => step.pulled);
 const back = h('a.back', {href: '#'}, '← Cluster');
 
@@ -18,6 +19,7 @@ export function missing(ref, build) {
 
 export function head(build) {
   const steps = operations(build), ran = steps.filter(step => step.state === 'ran'), path = [...criticalPath(build)];
+  const shared = steps.filter(step => step.state === 'shared' || step.state === 'following').length;
   const waited = sum(path, step => step.queued && (step.start ?? step.end ?? now()) - step.queued);
   const others = allBuilds().filter(other => other.ref !== build.ref && other.end).sort((a, b) => (b.name === build.name) - (a.name === build.name));
   return [
@@ -26,13 +28,14 @@ export function head(build) {
       h('select', {'data-action': 'compare', 'aria-label': 'Compare with another build', 'disabled': !others.length}, h('option', {value: ''}, 'Compare with…'),
         others.slice(0, 50).map(other => h('option', {value: other.ref}, `${title(other)}, ${moment(other.start, now())}, ${duration(lasted(other))}`))),
       h('button', {'data-action': 'trace'}, '↓ Chrome trace'))),
-    h('p', `Started at ${moment(build.start, now())}${build.home ? ` at node ${build.home}` : ''} · `, h('code', build.ref)),
+    h('p', ['Started', owner(build), `at ${moment(build.start, now())}`, build.home && `on node ${build.home}`].filter(Boolean).join(' '),
+      build.images && [' · ', h('code', build.images)], ' · ', h('code', build.ref)),
     h('p.error', build.isLost && !build.end ? `Node ${build.home} is unreachable. If the client fails over to another node, this page follows it.` : build.error),
     h('div.tiles',
       tile(duration(lasted(build)), build.end ? `for ${duration(sum(ran, step => took(step, build)))} of work on ${count(new Set(ran.map(step => step.node)).size, 'node')}`
         : `${build.completed ?? 0} of ${count(build.total ?? 0, 'step')} done`),
       tile(duration(sum(path, step => took(step, build))), `on the critical path${waited >= 100 ? `, and ${duration(waited)} waiting` : ''}`),
-      tile(`${steps.filter(isSaved).length} of ${steps.length}`, 'steps cached or shared'),
+      tile(cached(build), `steps cached${shared ? `, and ${shared} shared with other builds` : ''}`),
       tile(size(moved(build)), 'transferred between nodes')),
   ];
 }
@@ -66,7 +69,7 @@ export function comparison(...refs) {
     back, h('h1', Math.abs(gain) < 100 ? 'Both builds took the same time' : `The later build was ${duration(Math.abs(gain))} ${gain > 0 ? 'faster' : 'slower'}`),
     h('div.tiles', builds.map((build, side) => tile(duration(lasted(build)),
       [`${side ? 'later' : 'earlier'}: `, h('a', {href: buildLink(build.ref)}, title(build)), `, ${moment(build.start, now())}, ${buildState(build)[1]} · `
-        + `${operations(build).filter(isSaved).length} of ${operations(build).length} steps cached or shared · ${size(moved(build))} transferred`]))),
+        + `${cached(build)} steps cached · ${size(moved(build))} transferred`]))),
     h('section.card', h('div.pair.hint', ['step', 'earlier', 'later', 'change'].map(name => h('span', name))),
       pairs.map(pair => h('div.pair', h('code', (pair[1] ?? pair[0]).name), pair.map(cell), change(pair)))),
   ];

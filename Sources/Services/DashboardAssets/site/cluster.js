@@ -1,10 +1,12 @@
 // The text panels of the cluster view: summary, queue, savings, builds, saved images and node health.
 
 import {allBuilds, hue, model, now, savedImages} from './model.js';
-import {badge, buildLink, buildState, count, duration, h, meter, moment, parts, size, sum, tile, title} from './format.js';
+import {badge, buildLink, buildState, count, duration, h, meter, moment, owner, parts, size, sum, tile, title} from './format.js';
 
 // The lists that the user has expanded.
 export const opened = new Set();
+// What the user searches the builds for: all of the words, and a state.
+export const filter = {words: [], state: ''};
 
 function firstOf(name, things, limit, row) {
   const isOpen = opened.has(name);
@@ -39,26 +41,29 @@ export function headline() {
     return [h('h1', `${count(builds, 'build')} running`), h('p', [`${count(running.length, 'step')} running on ${slots}`, ...more].filter(Boolean).join(' · '))];
   }
   return [
-    h('h1', 'Nothing to build'),
+    h('h1', model.scope === '/' ? 'Nothing to build' : `Nothing to build in ${model.scope}`),
     h('p', `${slots}. Start with `, h('code', 'peerbuild build .'),
-      model.members.length === 1 && [' or add a node with ', h('code', 'peerbuild node --join')]),
+      model.members.length === 1 && model.scope === '/' && [' or add a node with ', h('code', 'peerbuild node --join')]),
   ];
 }
 
 export function saved() {
+  // The savings are those of all scopes.
+  if (model.scope !== '/') return [];
   const midnight = new Date(now()).setHours(0, 0, 0, 0);
   const hours = [...model.sources.values()].flatMap(source => source.hours ?? []).filter(hour => hour.start + 3600e3 > midnight);
-  const total = name => sum(hours, hour => hour[name]), commands = total('saved') + total('ran');
+  // One node's share is negative if it pulled for the others.
+  const total = name => Math.max(0, sum(hours, hour => hour[name]));
   const bars = name => {
     const values = Array(24).fill(0);
     for (const hour of hours) values[Math.max(0, Math.min(23, Math.floor((hour.start - midnight) / 3600e3)))] += hour[name];
     const most = Math.max(1, ...values);
-    return h('span.bars', {title: 'Each hour since midnight'}, values.map(value => h('i', {'--share': (value / most).toFixed(2)})));
+    return h('span.bars', {title: 'Each hour since midnight'}, values.map(value => h('i', {'--share': Math.max(0, value / most).toFixed(2)})));
   };
   return [
-    tile(String(total('saved')), `executions saved today${commands ? `, of ${commands}` : ''}`, bars('saved')),
-    tile(duration(total('time')), 'of work saved today', bars('time')),
-    tile(size(total('registry')), 'not pulled from registries', bars('registry')),
+    tile(String(total('saved')), 'fewer RUN steps today than with separate builders', bars('saved')),
+    tile(duration(total('time')), 'less run time today', bars('time')),
+    tile(size(total('registry')), 'less pulled from registries today', bars('registry')),
   ];
 }
 
@@ -102,14 +107,22 @@ export function queue() {
   ];
 }
 
+const isFiltered = () => filter.words.length || filter.state;
+function matches(build) {
+  const text = [title(build), build.images, build.client, build.scope, build.ref].join(' ').toLowerCase();
+  return (!filter.state || buildState(build)[1] === filter.state) && filter.words.every(word => text.includes(word));
+}
+
+export const buildsNote = () => isFiltered() && `${allBuilds().filter(matches).length} of the newest ${allBuilds().length}`;
+
 export function builds() {
-  const all = allBuilds();
+  const all = allBuilds().filter(matches);
   const row = build => h('a.row', {href: buildLink(build.ref)},
     h('span.main', h('span.line', chip(build), badge(...buildState(build))),
-      h('small', [moment(build.start, now()), build.home && `at ${build.home}`, `${build.completed ?? 0} of ${count(build.total ?? 0, 'step')}`,
-        build.cached && `${build.cached} cached`].filter(Boolean).join(' · '))),
+      h('small', [moment(build.start, now()), owner(build), build.home && `on ${build.home}`, `${build.completed ?? 0} of ${count(build.total ?? 0, 'step')}`,
+        build.cached && `${build.cached} cached`].filter(Boolean).map((fact, index) => [index && ' · ', h('span.fact', fact)]))),
     h('span.side', {'--hue': hue(build)}, h('b', duration((build.end ?? build.isLost ?? now()) - build.start)), !build.end && meter(build.completed / build.total)));
-  return [heading('Builds', ''), all.length ? firstOf('builds', all, 12, row) : h('p.empty', 'The cluster has built nothing yet.')];
+  return all.length ? firstOf('builds', all, 12, row) : h('p.empty', isFiltered() ? 'No build matches.' : 'There are no builds yet.');
 }
 
 export function images() {
@@ -137,7 +150,9 @@ function condition(member, node, running) {
   if (problems.length) return [2, `${name} ${problems.join(', and ')}`];
   if (flags.includes('draining')) return [1, `${name} is cordoned: it gets no new steps${running ? `, and has ${count(running, 'step')} left` : ''}`];
   if (!node) return now() - model.since < 3e3 ? [0, `${name} is connecting…`] : [1, `${name} sends no dashboard data; it has version ${member.version}`];
-  return [node.warnings ? 1 : 0, `${name} is ${node.warnings ? 'up' : 'healthy'} and ${running ? `runs ${count(running, 'step')}` : 'is idle'}`];
+  // It may run steps of other scopes.
+  const idle = model.scope === '/' ? ' and is idle' : '';
+  return [node.warnings ? 1 : 0, `${name} is ${node.warnings ? 'up' : 'healthy'}${running ? ` and runs ${count(running, 'step')}` : idle}`];
 }
 
 export function health() {
@@ -149,7 +164,7 @@ export function health() {
   }).sort((a, b) => b.level - a.level);
   const row = ({member, node, level, words}) => h('div.row',
     h(`span.sign.${['ran', 'queued', 'failed'][level]}`, member.state === 'left' ? '–' : ['✓', '!', '✕'][level]),
-    h('span.main', h('span', words), node && h('small', `${size(node.cache)} of layers${node.disk ? ` · ${size(node.free)} of ${size(node.disk)} free` : ''}`),
+    h('span.main', h('span', words), node && h('small', `${size(node.cache)} of cache${node.disk ? ` · ${size(node.free)} of ${size(node.disk)} free` : ''}`),
       node?.bucket && h('small', node.bucket), node?.warnings?.map(warning => h('small', warning))),
     node?.disk && h('span.side', h('small', `disk ${Math.round(100 - 100 * node.free / node.disk)} % full`), meter(1 - node.free / node.disk)));
   const unhealthy = nodes.filter(node => node.level).length;

@@ -1,13 +1,15 @@
 // The lanes: a row for each slot of each node, on a canvas that draws only the visible part.
 
 import {hue, model, now} from './model.js';
-import {buildLink, duration, parts, size, title} from './format.js';
+import {buildLink, count, duration, parts, size, title} from './format.js';
 
 const scroller = document.getElementById('lanes-scroll'), canvas = scroller.querySelector('canvas');
 const pen = canvas.getContext('2d');
 const axis = 26, thin = 7, padding = 7, heightMax = 560, arrowsMax = 24;
 // A coordinator learns that a step has finished shortly after the next step has taken its slot.
 const overlap = 1500;
+// A box has room only for the build's target, or for the end of its path.
+const shortTitle = build => / \((.+)\)$/.exec(title(build))?.[1] ?? title(build).split('/').pop();
 const usualHint = 'A box is a step in a slot, a thin line is work on files and images, an arrow is a layer transfer.';
 
 const spanMax = 600e3, busySpanMax = () => Math.max(30e3, width * 60);
@@ -130,7 +132,8 @@ function drawLabel(lane, left, right) {
   pen.fillText(cut(String(member.name), left - 22, 7.6), 16, lane.y + 17);
   pen.font = `11px ${colours.font}`;
   pen.fillStyle = colours.faint;
-  const load = `${lane.running}/${member.slots ?? 0}${lane.queued ? left < 100 ? ` +${lane.queued}` : ` busy, ${lane.queued} wait` : ' busy'}`;
+  // In a scope, the other slots may be busy too.
+  const load = model.scope !== '/' ? count(member.slots ?? 0, 'slot') : `${lane.running}/${member.slots ?? 0}${lane.queued ? left < 100 ? ` +${lane.queued}` : ` busy, ${lane.queued} wait` : ' busy'}`;
   pen.fillText(!isUp ? member.state : member.conditions?.includes('draining') ? 'draining' : load, 16, lane.y + 33, left - 20);
 }
 
@@ -158,7 +161,7 @@ function drawSteps(lane, x, left, time) {
     pen.fillStyle = step.state === 'failed' ? colours.failed : paint('box-edge', build);
     pen.fillRect(start, box[1], Math.min(3, box[2]), box[3]);
     const sign = {failed: '✕ ', cancelled: '⊘ '}[step.state] ?? (step.end ? '' : '▶ ');
-    step.label ??= `${sign}${title(build).split('/').pop()} · ${parts(step).command.replace(/^RUN /, '')}`;
+    step.label ??= `${sign}${shortTitle(build)} · ${parts(step).command.replace(/^RUN /, '')}`;
     pen.fillStyle = colours.ink;
     if (box[2] > 30) pen.fillText(cut(step.label, box[2] - 10, 6.3), start + 7, box[1] + slot / 2 - 0.5, box[2] - 10);
     hits.push({box, link: buildLink(build.ref, step.id), words: () => `${title(build)}: ${step.name}, ${duration((step.end ?? now()) - step.start)}`});

@@ -4,7 +4,7 @@ import {comparison, head, missing} from './build.js';
 import * as cluster from './cluster.js';
 import {graph, timeline, trace} from './graph.js';
 import * as lanes from './lanes.js';
-import {find, follow, model} from './model.js';
+import {find, follow, get, model, searchHistory} from './model.js';
 import {closeLog, stepPanel} from './step.js';
 import {h, show, title} from './format.js';
 
@@ -18,9 +18,28 @@ let resume, hasResumed = false;
 model.turn = () => new Promise(resolve => { resume = resolve; });
 
 function connectionBadge() {
+  if (model.link === 'denied') return h('span.badge.pending', '○ no access');
   if (model.link === 'lost') return h('span.badge.failed', `✕ ${model.error || 'the node does not answer'}; trying again`);
   const own = model.members.find(member => member.self);
   return h(`span.badge.${own ? 'ran' : 'pending'}`, own ? `● live from ${own.name}` : '○ connecting');
+}
+
+const scopeBadge = () => model.scope !== '/' && model.link !== 'denied' && h('span.badge.here', `scope ${model.scope}`);
+
+const access = () => [
+  h('h1', 'Open the dashboard with a link'),
+  model.error && h('p.error', model.error),
+  h('p', 'Run this command with your client certificate, and open the link that it prints. This page then continues.'),
+  h('pre', `peerbuild dashboard --url ${new URL('.', location).href.slice(0, -1)}`),
+];
+
+// Moves the token of a link from `peerbuild dashboard` out of the address bar, so that a copied URL does not have it.
+function takeToken() {
+  const token = /^#token=([\w%]+)$/.exec(location.hash)?.[1];
+  if (!token) return false;
+  history.replaceState(null, '', location.pathname);
+  try { localStorage.token = decodeURIComponent(token); } catch { return false; }
+  return true;
 }
 
 const spans = () => [[0, 'auto'], [60e3, '1 min'], [600e3, '10 min']].map(([span, name]) =>
@@ -45,18 +64,20 @@ function buildParts(ref, id) {
 function navigate() {
   const before = route;
   try { route = location.hash.slice(1).split('/').map(decodeURIComponent); } catch { route = []; }
-  const view = route[0] === 'b' && route[1] ? 'build' : route[0] === 'c' && route[2] ? 'comparison' : 'cluster';
+  const view = model.link === 'denied' ? 'access' : route[0] === 'b' && route[1] ? 'build' : route[0] === 'c' && route[2] ? 'comparison' : 'cluster';
   for (const main of document.querySelectorAll('main')) main.hidden = main.id !== view;
   element('step').classList.toggle('chosen', Boolean(route[2]));
   if (before[0] !== route[0] || before[1] !== route[1]) scrollTo(0, 0);
   document.title = 'PeerBuild';
   closeLog();
-  parts = [part('link', connectionBadge), ...{
+  parts = [part('link', connectionBadge), part('scope', scopeBadge), ...{
+    access: () => [part('access', access)],
     build: () => buildParts(route[1], route[2]),
     comparison: () => [part('comparison', () => comparison(route[1], route[2]))],
     cluster: () => [
       () => { lanes.arrange(); show(element('spans'), spans()); }, lanes.draw,
       ...['headline', 'saved', 'queue', 'builds', 'images', 'health'].map(name => part(name, cluster[name])),
+      part('builds-note', cluster.buildsNote),
     ],
   }[view]()];
   todo = [];
@@ -87,7 +108,7 @@ function connectIfVisible() {
   stream?.abort();
   clearTimeout(timer);
   cancelAnimationFrame(frame);
-  if (document.hidden) return closeLog();
+  if (document.hidden || model.link === 'denied') return closeLog();
   stream = new AbortController();
   follow(stream.signal);
   tick();
@@ -100,15 +121,18 @@ function applyTheme(theme = sessionStorage.theme ?? (prefersDark.matches ? 'dark
   isChanged = true;
 }
 
+function save(blob, download) {
+  const href = URL.createObjectURL(blob);
+  Object.assign(document.createElement('a'), {href, download}).click();
+  setTimeout(() => URL.revokeObjectURL(href), 60e3);
+}
+
 const actions = {
   theme() { applyTheme(sessionStorage.theme = document.documentElement.dataset.theme === 'dark' ? 'light' : 'dark'); },
   span(value) { lanes.view.span = Number(value); },
   open(name) { if (!cluster.opened.delete(name)) cluster.opened.add(name); },
-  trace() {
-    const href = URL.createObjectURL(new Blob([JSON.stringify(trace(find(route[1])))], {type: 'application/json'}));
-    Object.assign(document.createElement('a'), {href, download: `${route[1]}.trace.json`}).click();
-    setTimeout(() => URL.revokeObjectURL(href), 60e3);
-  },
+  trace() { save(new Blob([JSON.stringify(trace(find(route[1])))], {type: 'application/json'}), `${route[1]}.trace.json`); },
+  async log(path) { await get(path, null).then(answer => answer.text()).then(text => save(new Blob([text.replaceAll('\0', '')]), `${route[1]}.${route[2]}.log`), () => {}); },
 };
 addEventListener('click', ({target}) => {
   const data = target.closest?.('button')?.dataset;
@@ -116,13 +140,23 @@ addEventListener('click', ({target}) => {
   isChanged = true;
 });
 addEventListener('change', ({target}) => {
+  if (target.dataset.action !== 'compare') return;
   if (target.value) location.hash = `#c/${encodeURIComponent(target.value)}/${encodeURIComponent(route[1])}`;
   target.value = '';
 });
-addEventListener('hashchange', navigate);
+element('filters').addEventListener('input', () => {
+  Object.assign(cluster.filter, {words: element('search').value.toLowerCase().split(/\s+/).filter(Boolean), state: element('state').value});
+  searchHistory();
+  isChanged = true;
+});
+// Another token may have another scope, so the page starts from scratch.
+addEventListener('hashchange', () => takeToken() ? location.reload() : navigate());
+addEventListener('storage', ({key, newValue}) => { if (key === 'token' && newValue) location.reload(); });
 document.addEventListener('visibilitychange', connectIfVisible);
 prefersDark.addEventListener('change', () => applyTheme());
 model.onChange = () => { isChanged = true; };
+model.onDenial = () => { connectIfVisible(); navigate(); };
+takeToken();
 applyTheme();
 navigate();
 connectIfVisible();

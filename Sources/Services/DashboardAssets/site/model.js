@@ -7,7 +7,7 @@ const lostTTL = 600e3, recordsMax = 24;
 export const model = {
   sources: new Map(), // by node id; '-' has the members
   members: [], builds: new Map(), lost: new Map(), records: new Map(), newest: [],
-  offset: 0, link: 'connecting', error: '', since: 0, ends: 0, onChange() {},
+  scope: '/', offset: 0, link: 'connecting', error: '', since: 0, ends: 0, onChange() {}, onDenial() {},
   turn: async () => {}, // resolves in a frame that has no other work
 };
 // The node's time. It stops while the connection is lost, which freezes the view.
@@ -67,12 +67,23 @@ function markFollowers() {
 }
 const byName = new Intl.Collator([], {numeric: true});
 
+// Fetches data with the token of the last dashboard link. The storage is per origin, so links to builds use it too.
+export async function get(path, signal = AbortSignal.timeout(30e3)) {
+  const {token} = localStorage, answer = await fetch(path, {signal, headers: token ? {Authorization: `Bearer ${token}`} : {}});
+  if (answer.status !== 403 || localStorage.token !== token) return answer;
+  // Without the token, a reload can use a client certificate.
+  delete localStorage.token;
+  const error = (await answer.text()).trim();
+  if (model.link !== 'denied') Object.assign(model, {link: 'denied', error: token ? error : ''}).onDenial();
+  throw new RangeError(error);
+}
+
 // Streams a response as text. Aborts if no data arrives for `timeout` milliseconds.
 export async function read(path, signal, timeout, takeText) {
   const late = new AbortController();
   let timer = setTimeout(() => late.abort(), timeout);
   try {
-    const answer = await fetch(path, {signal: AbortSignal.any([signal, late.signal])});
+    const answer = await get(path, AbortSignal.any([signal, late.signal]));
     if (!answer.ok) throw new RangeError((await answer.text()).trim());
     const reader = answer.body.pipeThrough(new TextDecoderStream()).getReader();
     for (let piece; !(piece = await reader.read()).done;) {
@@ -86,12 +97,13 @@ export async function read(path, signal, timeout, takeText) {
 // Reads the event stream until the signal aborts, and reconnects whenever it breaks.
 export async function follow(signal) {
   while (!signal.aborted) {
-    let rest = '', source = newSource(), isFirst = true, arrived = 0;
+    let rest = '', source = newSource(), isFirst = true, arrived = 0, reason = '';
     const sources = new Map();
     const takeLine = line => {
       if (line[0] === '!') throw new RangeError(line.slice(2));
       if (line[0] !== '@') return take(source, line);
       const [, name, word] = line.split(' ');
+      if (word === 'scope') return model.scope = name;
       if (word === 'now') {
         // The sample with the lowest delay is the best estimate of the clock offset.
         const offset = name - arrived;
@@ -120,16 +132,16 @@ export async function follow(signal) {
         rest = lines.pop();
         lines.forEach(takeLine);
       });
-    } catch (error) { model.error = error instanceof RangeError ? error.message : ''; }
+    } catch (error) { reason = error instanceof RangeError ? error.message : ''; }
     if (signal.aborted) return;
-    Object.assign(model, {lostAt: now(), link: 'lost'});
+    Object.assign(model, {lostAt: now(), link: 'lost', error: reason});
     model.onChange();
     await new Promise(resolve => setTimeout(resolve, retryDelay));
   }
 }
 
 async function fetchBuilds(path) {
-  const answer = await fetch(path, {signal: AbortSignal.timeout(30e3)}), source = newSource();
+  const answer = await get(path), source = newSource();
   if (answer.ok) for (const line of (await answer.text()).split('\n')) if (line) take(source, line);
   return [...source.builds.values()];
 }
@@ -153,12 +165,17 @@ export function find(ref) {
 }
 
 const list = {ends: -1, fetchAt: 0};
+// Makes the list reach further into the history from now on.
+export function searchHistory() { if (!list.isSearched) Object.assign(list, {isSearched: true, ends: -1, fetchAt: 0}); }
+
 // Returns the builds of the stream and the history: running builds first, then the newest.
 export function allBuilds() {
   if (list.ends !== model.ends && Date.now() > list.fetchAt) {
+    const {isSearched} = list, {ends} = model;
     list.fetchAt = Infinity;
-    fetchBuilds('live/builds').then(builds => { model.newest = builds; list.ends = model.ends; }, () => {})
-      .then(() => { list.fetchAt = Date.now() + 30e3; model.onChange(); });
+    fetchBuilds(isSearched ? 'live/builds?search' : 'live/builds')
+      .then(builds => { if (isSearched === list.isSearched) [model.newest, list.ends] = [builds, ends]; }, () => {})
+      .then(() => { if (isSearched === list.isSearched) list.fetchAt = Date.now() + 30e3; model.onChange(); });
   }
   const builds = new Map([...model.lost.values(), ...model.newest, ...model.builds.values()].map(build => [build.ref, build]));
   return [...builds.values()].sort((a, b) => !b.end - !a.end || (a.end ? b.end - a.end : a.start - b.start));
@@ -169,7 +186,7 @@ const saved = {fetchAt: 0, images: {}};
 export function savedImages() {
   if (Date.now() > saved.fetchAt) {
     saved.fetchAt = Infinity;
-    fetch('live/images', {signal: AbortSignal.timeout(30e3)}).then(answer => answer.json()).then(images => { saved.images = images; }, () => {})
+    get('live/images').then(answer => answer.json()).then(images => { saved.images = images; }, () => {})
       .then(() => { saved.fetchAt = Date.now() + 5e3; model.onChange(); });
   }
   return saved.images;

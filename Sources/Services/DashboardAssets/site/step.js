@@ -1,10 +1,10 @@
 // The panel of one step: its placement, the cause of its cache miss, and its output.
 
 import {shortage, took, words} from './graph.js';
-import {model, partner, read} from './model.js';
+import {get, model, partner, read} from './model.js';
 import {badge, buildLink, duration, h, size, title} from './format.js';
 
-// The number of log characters that the page keeps. The link beside the log has all of it.
+// The number of log characters that the page keeps. The download beside the log has all of it.
 const logMax = 60e3;
 let log = {}, reasons = {};
 
@@ -63,7 +63,7 @@ function whyNotCached(step, build) {
   // The history record is written shortly after the build finishes.
   if (reasons.path !== path || Date.now() > reasons.retryAt) {
     const own = reasons = {path, answer: reasons.path === path ? reasons.answer : undefined};
-    fetch(path).then(answer => answer.json()).catch(() => ({error: 'The node does not respond.'})).then(answer => {
+    get(path).then(answer => answer.json()).catch(() => ({error: 'The node does not respond.'})).then(answer => {
       Object.assign(own, {answer, retryAt: answer.error ? Date.now() + 3e3 : undefined});
       model.onChange();
     });
@@ -95,7 +95,7 @@ export function stepPanel(step, build) {
     h('div.title', badge(step.state, words(step, build)), h('a.close', {'href': buildLink(build.ref), 'aria-label': 'Close'}, '✕')),
     h('div.inside',
       h('code.name', step.name), h('p.hint', facts.filter(Boolean).join(' · ')), h('p.error', step.error),
-      h('div.title', h('h3', 'Output'), h('a.hint', {href: path, target: '_blank'}, log.isCut ? 'truncated; open the full log' : 'as text')),
+      h('div.title', h('h3', 'Output'), h('button.hint', {'data-action': 'log', 'data-value': path, 'disabled': !build.end}, `${log.isCut ? 'truncated; ' : ''}download${build.end ? '' : ' when the build has ended'}`)),
       h('div.log', {tabindex: 0}, h('pre', log.shown || (log.retryAt ? 'The output is currently unavailable.' : step.end && (log.isOver || !build.end) ? 'No output.' : '…'))),
       h('h3', 'Why here'), whyHere(step, build),
       hasRun && [h('h3', 'Why not cached'), whyNotCached(step, build)]),

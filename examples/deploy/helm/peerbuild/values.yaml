@@ -184,11 +184,27 @@ login:
 # peerbuild.example:7980. They are added to the server certificate; an IP address also needs tls.extraIPAddresses.
 registryNames: []
 
+# See docs/how-to/operate/dashboard.md.
+dashboard:
+  # The URL at which browsers reach the Service RELEASE-http, such as https://builds.example. Builds and
+  # `peerbuild dashboard` print links to it. If it is empty, builds print no link.
+  url: ""
+  # Annotations of that Service.
+  serviceAnnotations: {}
+  ingress:
+    # Routes the host of `url` to that Service. The controller must connect with HTTPS, and needs no client certificate.
+    # If networkPolicy.monitoring is set, it must include the controller.
+    enabled: false
+    className: ""
+    annotations: {}
+    # A Secret with the certificate for that host. Empty uses the controller's default certificate.
+    tlsSecret: ""
+
 networkPolicy:
   # Only the release's own pods may reach the peer port.
   enabled: true
   # `from` rules for the client API and for the HTTP port. Empty allows every source; both ports require a client certificate,
-  # except for logins and pulls with a token. With `login.enabled` or `registryNames`, clients may also reach the HTTP port.
+  # except for logins, pulls and dashboard links. With `login.enabled` or `registryNames`, clients may also reach the HTTP port.
   # Kubernetes pulls images from the addresses of its machines.
   clients: []
   monitoring: []

@@ -51,6 +51,9 @@ kind: Service
 metadata:
   name: {{ .Release.Name }}-http
   labels: {{- include "peerbuild.selector" . | nindent 4 }}
+  {{- with (.Values.dashboard).serviceAnnotations }}
+  annotations: {{- toYaml . | nindent 4 }}
+  {{- end }}
 spec:
   selector: {{- include "peerbuild.trustedSelector" . | nindent 4 }}
   ports:

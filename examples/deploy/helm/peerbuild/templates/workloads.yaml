@@ -145,6 +145,9 @@ spec:
             - --role-build=URI=peerbuild:client?*
             {{- end }}
             {{- end }}
+            {{- with ($.Values.dashboard).url }}
+            - {{ printf "--page-url=%s" . | quote }}
+            {{- end }}
             {{- range $.Values.registryNames }}
             - {{ printf "--registry-name=%s" . | quote }}
             {{- end }}

@@ -2,20 +2,20 @@ import Authorization
 import ClusterModel
 import Testing
 
-struct PullTokenTests {
+struct AccessTokenTests {
     private static let scope = CacheScope("shop/main") ?? .root
 
     private func token(
         name: String = "ci", repositories: [String] = [], seconds: Int = 60, certificateExpiry: Int = .max
-    ) throws -> PullToken {
+    ) throws -> AccessToken {
         let client = ClientIdentity(name: name, role: .admin, expiry: certificateExpiry)
-        return try PullToken(for: client, scope: Self.scope, repositories: repositories, seconds: seconds, at: 1_000)
+        return try AccessToken(for: client, scope: Self.scope, repositories: repositories, seconds: seconds, at: 1_000)
     }
 
     @Test(arguments: ["ci", "", "github:acme/shop", "a\n\nb c"], [[], ["app"], ["app", "team/app"]])
     func `claims survive encoding, whatever the client's name contains`(name: String, repositories: [String]) throws {
         let original = try token(name: name, repositories: repositories)
-        #expect(PullToken(claims: original.claims) == original)
+        #expect(AccessToken(claims: original.claims) == original)
     }
 
     @Test func `an administrator's token only reads`() throws {
@@ -26,6 +26,7 @@ struct PullTokenTests {
     func `a token ends with its lifetime or its certificate`(certificateExpiry: Int, last: Int) throws {
         let token = try token(certificateExpiry: certificateExpiry)
         #expect(token.access(to: "app", at: last) == .allowed(Self.scope))
+        #expect(token.dashboardDenial(at: last) == nil && token.dashboardDenial(at: last + 1) != nil)
         guard case .unauthorized = token.access(to: nil, at: last + 1) else { throw Unexpected() }
     }
 
@@ -37,14 +38,14 @@ struct PullTokenTests {
         guard case .denied = token.access(to: other, at: 1_000) else { throw Unexpected() }
     }
 
-    @Test(arguments: [Int.min, 0, PullToken.secondsMax + 1, Int.max])
+    @Test(arguments: [Int.min, 0, AccessToken.secondsMax + 1, Int.max])
     func `a lifetime outside the limits is refused`(seconds: Int) {
-        #expect(throws: PullToken.Invalid.self) { try token(seconds: seconds) }
+        #expect(throws: AccessToken.Invalid.self) { try token(seconds: seconds) }
     }
 
     @Test(arguments: [[""], ["a b"], ["a\nb"], ["app:1"], ["App"], Array(repeating: "app", count: 17)])
     func `invalid repositories are refused`(repositories: [String]) {
-        #expect(throws: PullToken.Invalid.self) { try token(repositories: repositories) }
+        #expect(throws: AccessToken.Invalid.self) { try token(repositories: repositories) }
     }
 
     private struct Unexpected: Error {}

@@ -1,9 +1,14 @@
 package import ClusterModel
 
-/// What a pull token permits: to pull saved images as a reader in one scope, for a limited time.
+/// What a token permits: to pull saved images or to open the dashboard, as a reader in one scope, for a limited time.
 ///
 /// Nodes store no tokens. The text of a token has these claims and their signature.
-package struct PullToken: Sendable, Hashable {
+package struct AccessToken: Sendable, Hashable {
+    /// What a token is signed for; it is invalid for anything else.
+    package enum Purpose: String, Sendable, CaseIterable {
+        case pull, dashboard
+    }
+
     /// The longest lifetime, which equals the default grace period of a retired cluster key.
     package static let secondsMax = 24 * 3600
     /// With both limits, a token fits into a header of 8 KiB, which proxies accept.
@@ -58,10 +63,10 @@ package struct PullToken: Sendable, Hashable {
 
     /// The identity of whoever presents it.
     package var identity: ClientIdentity {
-        ClientIdentity(name: name, role: AccessRules.pull, scope: scope, expiry: expiry)
+        ClientIdentity(name: name, role: .read, scope: scope, expiry: expiry)
     }
 
-    /// Decides a request for a repository, or with nil for `/v2/` itself, at a Unix time.
+    /// Decides a pull from a repository, or with nil for `/v2/` itself, at a Unix time.
     package func access(to repository: String?, at now: Int) -> PullAccess {
         guard now <= expiry else {
             return .unauthorized("the pull token has expired; get a new one with `peerbuild image token`")
@@ -71,6 +76,9 @@ package struct PullToken: Sendable, Hashable {
             "the pull token is limited to \(repositories.joined(separator: ", ")); get one for "
                 + "\(ClientIdentity.escaped(repository)) with `peerbuild image token`")
     }
+
+    /// Returns why it no longer opens the dashboard at a Unix time, or nil if it does.
+    package func dashboardDenial(at now: Int) -> String? { now <= expiry ? nil : "the dashboard link has expired" }
 
     private static func isRepository(_ text: String) -> Bool {
         (1...repositoryBytesMax).contains(text.utf8.count)
