@@ -95,7 +95,7 @@ struct BoundsTests {
         #expect(try delta([2, 0, 0, 0, 9, 0, 1, 0, 0]).adds == [9, 10])
         #expect(try delta([1, 255, 255, 255, 255, 0]).adds == [.max])
         let far = MapDelta(
-            epoch: 1, sequence: 1, root: 0, isPartial: true, adds: [0, .max], removes: [1, 2, .max - 1])
+            epoch: 1, sequence: 1, root: 0, isPartial: true, adds: [0, .max], removes: [1, 2, UInt32.max - 1])
         var writer = ByteWriter()
         far.encode(into: &writer)
         #expect(try MapDelta(decoding: writer.bytes) == far && writer.bytes.count == far.byteCount)

@@ -59,7 +59,7 @@ struct SequenceTests {
             last: try SavedPosition(decoding: saved.encoded()))
         #expect(owner.epoch == 5 && owner.sequence == .max - 2)
         owner.add(entry(5))
-        #expect(owner.flush(at: start).map(\.sequence) == [.max - 1])
+        #expect(owner.flush(at: start).map(\.sequence) == [UInt32.max - 1])
         owner.add(entry(6))
         #expect(owner.flush(at: start).isEmpty && owner.epoch == 6 && owner.sequence == 0)
         let grown = try digest(keys: 0..<7)

@@ -85,7 +85,8 @@ struct KeyRingBoundsTests {
         try ring.remove(Self.print(2), graceSeconds: 0, now: 10)
         #expect(ring.entries.count == 2)
         try ring.remove(Self.print(3), graceSeconds: .max, now: 10)
-        #expect(ring.entries.last?.retiredUntil == 10 + 7 * 86_400)
+        let week: UInt64 = 7 * 86_400
+        #expect(ring.entries.last?.retiredUntil == 10 + week)
         let until = try #require(ring.entries.last)
         #expect(until.opens(at: 10 + 7 * 86_400 - 1) && !until.opens(at: 10 + 7 * 86_400))
         // A second removal can shorten it but never extend it.

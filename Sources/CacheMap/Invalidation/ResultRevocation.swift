@@ -147,8 +147,9 @@ extension Lineage {
 extension CacheKey {
     /// Missing words are 0.
     init(words: [UInt64]) {
-        let bytes = (0..<Digest.byteCount).map { index in
-            UInt8(truncatingIfNeeded: index / 8 < words.count ? words[index / 8] >> (56 - index % 8 * 8) : 0)
+        let bytes = (0..<Digest.byteCount).map { (index: Int) -> UInt8 in
+            let shift: Int = 56 - index % 8 * 8
+            return index / 8 < words.count ? UInt8(truncatingIfNeeded: words[index / 8] >> shift) : 0
         }
         guard let digest = Digest(bytes: bytes) else { preconditionFailure("a digest of \(bytes.count) bytes") }
         self.init(digest)

@@ -16,6 +16,6 @@ package enum Redaction {
         guard let at = authority.lastIndex(of: "@") else { return text }
         let parts = authority[..<at].split(separator: ":", maxSplits: 1, omittingEmptySubsequences: false)
         let masked = parts.map { $0.isEmpty ? "" : mask }.joined(separator: ":")
-        return text[..<scheme.upperBound] + masked + rest[at...]
+        return "\(text[..<scheme.upperBound])\(masked)\(rest[at...])"
     }
 }

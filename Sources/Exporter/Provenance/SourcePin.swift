@@ -62,7 +62,7 @@ package enum SourcePin {
         let authority = rest.prefix { !"/?#".contains($0) }
         guard authority.hasPrefix(mask), let at = authority.lastIndex(of: "@") else { return address }
         let user = address.hasPrefix("ssh://") ? "git@" : ""
-        return address[..<scheme.upperBound] + user + rest[rest.index(after: at)...]
+        return "\(address[..<scheme.upperBound])\(user)\(rest[rest.index(after: at)...])"
     }
 
     /// Returns the digests of the sources that `steps` read, by a name that pinning does not change.

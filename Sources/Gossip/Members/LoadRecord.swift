@@ -114,7 +114,7 @@ package struct LoadRecord: Hashable, Sendable {
     /// `memory` and `demand` as they are encoded.
     private var resources: [Int] {
         get {
-            let sizes = [
+            let sizes: [Int64] = [
                 memory?.totalBytes ?? 0, memory?.untrustedBytes ?? 0, demand.queuedBytes, demand.runningBytes,
                 demand.largestBytes,
             ]

@@ -98,7 +98,7 @@ struct BucketCollector: Sendable {
             }
             try await client.objects.delete(unused.values.joined().map { client.packs.prefix + $0.name })
         }
-        let old = index.names(.base) + index.names(.items) + index.damaged
+        let old = index.names(.base) + index.names(.items) + Array(index.damaged)
         do {
             try await client.index.write(plan.kept, as: .base, from: index, replacing: old)
             // Other nodes may have named some of the packs meanwhile.

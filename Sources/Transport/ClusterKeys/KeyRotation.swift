@@ -288,7 +288,7 @@ package struct KeyRotation<Key: RingKey>: Sendable {
                 try ring.remove(key, graceSeconds: grace, now: moment.unixSeconds)
             }
         case .rotate(let fresh):
-            let key = ring.installed.dropFirst().first { $0.generation == 0 }?.key ?? fresh
+            let key: Key = ring.installed.dropFirst().first { $0.generation == 0 }?.key ?? fresh
             command.rotation = Rotation(key: key)
             start(command) { ring throws(KeyRingError) in try ring.install(key) }
         }

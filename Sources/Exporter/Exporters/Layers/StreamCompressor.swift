@@ -19,11 +19,13 @@ struct StreamCompressor: ~Copyable {
     }
 
     private let state: State
-    private var buffer = [UInt8](repeating: 0, count: StreamCompressor.outBytes)
+    private var buffer: [UInt8]
 
     /// `lookup` supplies the gzip sections that need not be compressed again.
     init(_ compression: LayerCompression, lookup: GzipWriter.Lookup? = nil) throws(ExportError) {
+        // Everything that can throw precedes the first field, as in every initializer of a noncopyable type.
         state = try Self.open(compression, lookup)
+        buffer = [UInt8](repeating: 0, count: Self.outBytes)
     }
 
     deinit {

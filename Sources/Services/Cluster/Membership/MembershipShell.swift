@@ -81,9 +81,13 @@ package actor MembershipShell {
     /// Starts the protocol; `output` is called on the event loop's thread.
     package func begin(seeds: [PeerAddress], _ output: @escaping @Sendable (Output) -> Void) throws {
         self.output = output
+        let wake: @Sendable () -> Void = { [weak self] in self?.assumeIsolated { $0.woke() } }
+        let receive: @Sendable (ReceivedDatagram) -> Void = { [weak self] datagram in
+            self?.assumeIsolated { $0.received(datagram) }
+        }
         try links.assumeIsolated { links in
-            try links.setWakeHandler { [weak self] in self?.assumeIsolated { $0.woke() } }
-            links.setDatagramHandler { [weak self] datagram in self?.assumeIsolated { $0.received(datagram) } }
+            try links.setWakeHandler(wake)
+            links.setDatagramHandler(receive)
         }
         readWallClock()
         handle(.join(seeds: seeds))

@@ -33,10 +33,9 @@ extension PeerLinks {
         guard pending.count >= WireLimits.pendingHandshakesMax else { return true }
         var queue = EvictionQueue()
         for link in pending { queue.insert(EvictionQueue.Entry(number: link.number, source: link.address.host)) }
-        guard let victim = queue.victim, let oldest = table[victim.number],
-            queue.count(from: victim.source) > queue.count(from: source) + 1
-                || oldest.started.duration(to: now) >= WireLimits.pendingHandshakeGracePeriod
-        else { return false }
+        guard let victim = queue.victim, let oldest = table[victim.number] else { return false }
+        let isOverdue = oldest.started.duration(to: now) >= WireLimits.pendingHandshakeGracePeriod
+        guard isOverdue || queue.count(from: victim.source) > queue.count(from: source) + 1 else { return false }
         telemetry.counted.handshakesTimedOut += 1
         close(oldest, "too many pending handshakes")
         return true
