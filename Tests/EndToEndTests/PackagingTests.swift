@@ -43,7 +43,7 @@ extension EndToEnd {
         @Test func `a node with the files of init serves its client over TLS, and reports its commit`() async throws {
             try await withWorkspace { workspace in
                 let (peerbuild, out) = (try TestNode.binary(), workspace.path + "/cluster")
-                let command = [peerbuild, "init", "--out", out, "*.example", "127.0.0.1", "::1"]
+                let command = [peerbuild, "init", "--out", out, "*.example", "127.0.0.1", "127.0.0.1"]
                 #expect(try await workspace.check(command).hasSuffix(" tcp://127.0.0.1:1234\n"))
                 #expect(try await workspace.run(command).errors.contains("choose a new directory"))
                 let issued = try await workspace.check([
@@ -57,7 +57,7 @@ extension EndToEnd {
                     """
                 let node = try workspace.start([
                     "unshare", "--mount", "--net", "sh", "-c", files, "sh", peerbuild, "node", "--root", out + "/root",
-                    "--config", "/etc/peerbuild/peerbuild.toml", "--drain-timeout", "0s", "--seed-timeout", "0s",
+                    "--config", "/etc/peerbuild/peerbuild.toml", "--drain-timeout", "0s",
                 ])
                 try await eventually("the node serves", state: { node.errors }) { node.errors.contains("serves") }
                 let status = try await workspace.check([

@@ -218,7 +218,8 @@ struct CertCommand: ParsableCommand {
             }
         } catch {
             for path in created { unlink(path) }
-            throw error as? CommandError ?? CommandError("cannot write to \(directory): \(error.localizedDescription)")
+            throw error as? CommandError
+                ?? CommandError("cannot create or write to \(directory); choose a new, writable directory")
         }
     }
 

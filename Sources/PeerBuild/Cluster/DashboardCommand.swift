@@ -32,8 +32,9 @@ struct DashboardCommand: AsyncParsableCommand {
         let base = url ?? issued.dashboardURL
         guard !base.isEmpty else {
             throw CommandError(
-                "the node knows no address at which a browser can reach its dashboard; start the nodes with --page-url "
-                    + "(dashboard.url in the Helm chart), or forward a node's HTTP port and name it with --url")
+                "the node knows no address at which a browser can reach its dashboard; start the nodes with "
+                    + "--http 0.0.0.0:7980, and behind a load balancer with --page-url (dashboard.url in the Helm chart); "
+                    + "or forward a node's HTTP port and name it with --url")
         }
         let page = base.hasSuffix("/") ? base : base + "/"
         if !issued.required {

@@ -20,7 +20,8 @@ struct InitCommand: ParsableCommand {
     var out = "peerbuild-cluster"
 
     func run() throws {
-        let seeds = CertCommand.addressable(hosts)
+        var seen: Set<String> = []
+        let seeds = CertCommand.addressable(hosts).filter { seen.insert($0).inserted }
         guard let first = seeds.first else {
             throw CommandError(usage: "all hosts are wildcards; name at least one machine, which the others join")
         }
@@ -47,21 +48,26 @@ struct InitCommand: ParsableCommand {
 
     /// The hosts need no escaping, because the certificate has accepted them.
     private static func settings(seeds: [String]) -> String {
-        """
-        # Node configuration: see peerbuild.toml(5). After a change: systemctl restart peerbuild
+        // The only machine has nobody to wait for, but machines that are added later get the same file.
+        let timeout = seeds.count == 1 ? "seed-timeout = \"2s\"\n" : ""
+        return """
+            # Node configuration: see peerbuild.toml(5). After a change: systemctl restart peerbuild
 
-        [grpc]
-        address = ["unix:///run/peerbuild/peerbuild.sock", "tcp://0.0.0.0:1234"]
+            [grpc]
+            address = ["unix:///run/peerbuild/peerbuild.sock", "tcp://0.0.0.0:1234"]
 
-        [grpc.tls]
-        ca = "/etc/peerbuild/tls/ca.pem"
-        cert = "/etc/peerbuild/tls/cert.pem"
-        key = "/etc/peerbuild/tls/key.pem"
+            [grpc.tls]
+            ca = "/etc/peerbuild/tls/ca.pem"
+            cert = "/etc/peerbuild/tls/cert.pem"
+            key = "/etc/peerbuild/tls/key.pem"
 
-        [cluster]
-        key-file = "/etc/peerbuild/key"
-        join = [\(seeds.map { "\"\($0):7946\"" }.joined(separator: ", "))]
+            [http]
+            address = "0.0.0.0:7980"
 
-        """
+            [cluster]
+            key-file = "/etc/peerbuild/key"
+            join = [\(seeds.map { "\"\($0):7946\"" }.joined(separator: ", "))]
+            \(timeout)
+            """
     }
 }
