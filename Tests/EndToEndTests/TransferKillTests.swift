@@ -167,7 +167,8 @@ extension EndToEnd {
                 if fault == .pullerKilled { try await puller.crash() }
                 try await holder.crash()
                 let result = try await build.end()
-                #expect(result.status == 0 && !result.errors.contains("error-1"), "\(result.errors)")
+                // sha256sum exits with 1 after an I/O error. The shell may see 137 just before it is killed too.
+                #expect(result.status == 0 && !result.errors.contains("error-1\n"), "\(result.errors)")
                 #expect(result.errors.ranges(of: "read-early").count >= 2, "\(result.errors)")
                 #expect(try workspace.text(of: tree + "/sum").hasSuffix("/large\n"))
                 if fault == .pullerKilled { try await puller.start() }
