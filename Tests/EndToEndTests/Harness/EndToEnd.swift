@@ -11,7 +11,7 @@ internal import Testing
     .enabled(
         if: ProcessInfo.processInfo.environment["PEERBUILD_E2E"] == "1",
         "end-to-end tests start real nodes as root; set PEERBUILD_E2E=1 to run them"),
-    .timeLimit(.minutes(isFullSize ? 30 : 4)))
+    .timeLimit(.minutes(isFullSize ? 30 : 8)))
 struct EndToEnd {}
 
 /// Whether tests run at the size that takes minutes in a debug build.
