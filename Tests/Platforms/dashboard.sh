@@ -7,10 +7,11 @@ join_team() { # HOST NAME SCOPE
     mkdir -p -m 700 "$work/chart-ca" "$home/peerbuild-client"
     in_namespace get secret peerbuild-ca -o jsonpath='{.data.tls\.crt}' | base64 -d >"$work/chart-ca/ca.pem"
     in_namespace get secret peerbuild-ca -o jsonpath='{.data.tls\.key}' | base64 -d | install -m 600 /dev/stdin "$work/chart-ca/ca-key.pem"
-    "$peerbuild" cert issue --ca-dir "$work/chart-ca" --name "$2" --role build --scope "$3" --out "$home/issued"
-    cp "$home/issued/ca.pem" "$home/peerbuild-client/ca.crt"
-    cp "$home/issued/cert.pem" "$home/peerbuild-client/tls.crt"
-    cp "$home/issued/key.pem" "$home/peerbuild-client/tls.key"
+    cp "$work/chart-ca/ca.pem" "$home/peerbuild-client/ca.crt"
+    openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -noenc -days 1 -subj "/CN=$2" \
+        -CA "$work/chart-ca/ca.pem" -CAkey "$work/chart-ca/ca-key.pem" -addext basicConstraints=CA:FALSE \
+        -addext extendedKeyUsage=clientAuth -addext "subjectAltName=URI:peerbuild:client?role=build&scope=$3" \
+        -keyout "$home/peerbuild-client/tls.key" -out "$home/peerbuild-client/tls.crt"
     follow "$1" deploy/kubernetes "Connect buildx" 2
     mkdir "$home/${3%%/*}"
     cat >"$home/${3%%/*}/Dockerfile" <<'END'
