@@ -71,6 +71,25 @@ import Transfer
         return a.files
     }
 
+    @Test func `deleted files stay deleted after their tombstones were dropped`() throws {
+        var (active, absent) = (Node(writer: 1), Node(writer: 2))
+        try active.write(at: 1) { $0 = ["d/deleted": "1", "rewritten": "1", "kept": "1"] }
+        try absent.merge(active)
+        try active.write(at: 2) { files in
+            files = ["kept": "1"]
+            for number in 0..<100_000 { files["\(number)"] = "1" }
+        }
+        try active.write(at: 3) { $0 = ["kept": "1"] }
+        try absent.write(at: 4) { ($0["d/new"], $0["rewritten"]) = ("2", "2") }
+        let touch = absent.replica.vector.nextStamp(writer: 2, unixMilliseconds: 5)
+        _ = absent.replica.record(try Self.tree(absent.files, modified: 5), at: touch)
+        for var (node, other) in [(active, absent), (absent, active)] {
+            try node.merge(other)
+            try other.merge(node)
+            #expect(node.files == ["d/new": "2", "rewritten": "2", "kept": "1"] && other.files == node.files)
+        }
+    }
+
     @Test func `a scope keeps its own changes, and follows its parent on all other paths`() throws {
         var (parent, child) = (Node(writer: 1), Node(writer: 2, scope: try #require(CacheScope("a"))))
         try parent.write(at: 10) { $0 = ["changed": "1", "deleted": "1", "untouched": "1"] }

@@ -10,7 +10,7 @@ package struct MountReplica: Sendable {
     package static let indexName = Array(".peerbuild-mount-index".utf8)
     /// The number of deletions kept, about 10 MB of paths.
     ///
-    /// A replica that missed an older one restores the file.
+    /// Older ones follow from the version vector; see `forgottenDeletions`.
     static let tombstonesMax = 100_000
     private static let format: UInt8 = 2
     /// The maximum size of a file that may be a lock, such as one with a process ID and a host name.
@@ -176,6 +176,8 @@ package struct MountReplica: Sendable {
             merged.records[path] = record
             taken.insert(path)
         }
+        let deleted = forgottenDeletions(in: other) + other.forgottenDeletions(in: self)
+        for path in deleted { merged.records[path]?.entry = nil }
         // For hard links whose target lost the merge: the path that now holds the content, by side and target.
         var promoted: [Bool: [[UInt8]: [UInt8]]] = [:]
         for entry in merged.entries {
@@ -195,8 +197,16 @@ package struct MountReplica: Sendable {
                 promoted[isTaken, default: [:]][target] = entry.path
             }
         }
+        // These records have the stamps of the deleted writes, so as tombstones they would lose to them.
+        for path in deleted where merged[path] == nil { merged.records[path] = nil }
         merged.dropOldTombstones()
         return merged
+    }
+
+    /// Returns the paths of `other` that this replica has seen and deleted, and whose tombstones it has dropped.
+    private func forgottenDeletions(in other: MountReplica) -> [[UInt8]] {
+        guard records.count >= Self.tombstonesMax else { return [] }
+        return other.records.compactMap { records[$0] == nil && vector.hasSeen($1.changed) ? $0 : nil }
     }
 
     /// Restores the deleted parents of a surviving path.

@@ -80,6 +80,9 @@ package struct VersionVector: Hashable, Sendable {
         return stamp == .initial || (times.count == Self.writersMax && times.values.allSatisfy { $0 > stamp.time })
     }
 
+    /// Like `contains`, but false for the writes of dropped writers, which the replica may never have had.
+    func hasSeen(_ stamp: WriteStamp) -> Bool { stamp.time <= times[stamp.writer, default: 0] }
+
     /// The vector of a replica that contains the writes of both.
     package func merging(_ other: VersionVector) -> VersionVector {
         var merged = self
