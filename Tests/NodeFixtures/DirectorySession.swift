@@ -5,6 +5,7 @@ import LLB
 import OCI
 import Protos
 import Synchronization
+import Tasks
 
 /// A client with one directory and some secrets, in this process.
 final class DirectorySession: ClientSession {
@@ -96,7 +97,7 @@ final class DirectorySession: ClientSession {
         throw NotServed()
     }
 
-    func waitUntilClosed() async {}
+    func waitUntilClosed() async { try? await Promise<Void>().value }
 
     private struct EmptyStore: SessionContentStore {
         func size(of digest: Digest) async throws -> Int64? { nil }

@@ -120,20 +120,21 @@ package actor LocalSources {
     ///
     /// Files come from the last layer with the same patterns, and from the last one with any patterns, so the targets of
     /// a bake send their shared files once. If there is neither, they come from a replica on another node; `waits` shows
-    /// that wait.
+    /// that wait. Only a client that `canFailOver` gets a replica.
     package func tree(
         _ request: DirectoryRequest, hint: String, session: any ClientSession, scope: CacheScope,
-        waits: @escaping OperationContext.Progress = { _ in },
+        canFailOver: Bool = false, waits: @escaping OperationContext.Progress = { _ in },
         progress: @escaping @Sendable (Int64) -> Void
     ) async throws -> LayerChain {
         try await CorruptDataError.retrying { @Sendable _ in
             let sync = Sync(request, hint: hint, session, scope, held: LayerPins(snapshots))
-            return try await run(sync, request, session: session, waits: waits, progress: progress)
+            return try await run(
+                sync, request, session: session, canFailOver: canFailOver, waits: waits, progress: progress)
         }
     }
 
     private func run(
-        _ sync: Sync, _ request: DirectoryRequest, session: any ClientSession,
+        _ sync: Sync, _ request: DirectoryRequest, session: any ClientSession, canFailOver: Bool,
         waits: @escaping OperationContext.Progress, progress: @escaping @Sendable (Int64) -> Void
     ) async throws -> LayerChain {
         defer {
@@ -141,7 +142,7 @@ package actor LocalSources {
             sync.unlock()
         }
         let (replicaName, compares) = (Digest.of(Array(sync.name.utf8)), request.comparison == .metadata)
-        let replicator = cluster.flatMap { $0.usesReplicas && !sync.isKeyless ? $0.replicator : nil }
+        let replicator = cluster.flatMap { $0.usesReplicas && canFailOver && !sync.isKeyless ? $0.replicator : nil }
         let isNew = compares && earlier(than: sync).isEmpty
         let replica = isNew ? await replicator?.restore(replicaName, held: sync.held, waits) : nil
         let staged = try StagedLayer(in: snapshots)

@@ -126,6 +126,24 @@ struct CoordinatorFailoverTests {
         }
     }
 
+    @Test func `only the context of a client that can fail over is replicated`() async throws {
+        try await TestCluster.with(2) { cluster in
+            var layers: [Digest] = []
+            for canFailOver in [false, true] {
+                let name = "\(canFailOver)"
+                try Data(name.utf8).write(to: URL(fileURLWithPath: cluster.context + "/" + name))
+                let session = DirectorySession(id: name, directory: cluster.context, sharedKey: name)
+                let tree = try await cluster.nodes[0].contexts.tree(
+                    DirectoryRequest(name: "context"), hint: "", session: session, scope: .root,
+                    canFailOver: canFailOver, progress: { _ in })
+                layers += tree.layers.map(\.id)
+            }
+            let (other, replicated) = (cluster.nodes[1].stores.snapshots, layers[1])
+            try await TestCluster.wait("the other node has a replica") { other.contains(replicated) }
+            #expect(!other.contains(layers[0]))
+        }
+    }
+
     // MARK: Requester connections
 
     @Test func `a broken link marks the requester as lost, but a closed stream does not`() async throws {

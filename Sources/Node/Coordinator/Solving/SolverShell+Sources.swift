@@ -23,7 +23,8 @@ extension SolverShell {
             let reader = SourceClients(
                 owner: try await owner(of: vertex, id: id, client), clients: session(of: id),
                 sessions: sessions(of: id), held: held, scope: client.identity.scope, isDryRun: dryRun != nil,
-                ignoresCache: client.ignoresCache || vertex.metadata.ignoreCache || solver.hasUncachedConsumer(id))
+                ignoresCache: client.ignoresCache || vertex.metadata.ignoreCache || solver.hasUncachedConsumer(id),
+                canFailOver: client.traits.hasOtherNodes || client.traits.hasFailedOver)
             let charge = try await dispatcher.executor.shares.share(of: .sources, for: client.identity)
                 .waitForOne(showing: { broadcaster.status($0) })
             defer { charge.end() }

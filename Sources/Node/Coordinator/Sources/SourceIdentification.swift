@@ -151,7 +151,9 @@ struct SourceIdentification: SourceResolver {
         let received = Mutex<Int64>(0)
         let hint = attributes["local.sharedkeyhint"] ?? ""
         let chain = try await pinnedSnapshot(for: reader, progress) { [request] in
-            try await local.tree(request, hint: hint, session: session, scope: scope, waits: progress) { bytes in
+            try await local.tree(
+                request, hint: hint, session: session, scope: scope, canFailOver: reader.canFailOver, waits: progress
+            ) { bytes in
                 received.withLock { $0 = bytes }
                 progress(ProgressStatus(label, action: "transferring", current: bytes))
             }
@@ -409,6 +411,8 @@ package struct SourceClients: Sendable {
     var isDryRun = false
     /// Whether the build, the source or a step that reads it ignores the cache.
     var ignoresCache = false
+    /// Whether the client would continue at another node if this one failed.
+    var canFailOver = false
 }
 
 /// The session that a source names is not open.
