@@ -153,7 +153,8 @@ let package = Package(
 
         // Storage.
         target("Archive", in: "Sources/Storage", ["CISAL", "CZstd", "Files", "OCI", "Transfer"]),
-        target("ContentStore", in: "Sources/Storage", ["CDeflate", "ClusterModel", "Files", "OCI", "Tasks"]),
+        target(
+            "ContentStore", in: "Sources/Storage", ["CDeflate", "COpenSSL", "ClusterModel", "Files", "OCI", "Tasks"]),
         target("ImageDiff", in: "Sources/Storage", ["Archive", "Files", "OCI", "Registry", "Transfer"]),
         target(
             "Registry", in: "Sources/Storage",

@@ -6,6 +6,9 @@ internal import Tasks
 
 /// Writes a blob to a temporary file and hashes it on the way.
 package final class BlobWriter: Sendable {
+    /// Write-back starts after this many bytes, so that the commit has little left to wait for.
+    private static let writeBackBytes: Int64 = 16 << 20
+
     private struct State {
         /// Nil after commit or abort.
         var file: FileDescriptor?
@@ -51,6 +54,7 @@ package final class BlobWriter: Sendable {
             state.hasher.update(bytes)
             state.checksum = ChecksumCache.checksum(bytes, after: state.checksum)
             state.written += Int64(bytes.count)
+            if state.written % Self.writeBackBytes < bytes.count { file.startWriteback() }
         }
     }
 

@@ -1,3 +1,4 @@
+internal import COpenSSL
 package import OCI
 internal import Synchronization
 
@@ -10,15 +11,28 @@ package final class GzipSectionIndex: Sendable {
     private static let generationMax = 4096
 
     /// Everything that determines a section's compressed bytes.
+    ///
+    /// The content is identified by Poly1305 (RFC 8439), which is several times as fast as SHA-256. Neither the secret nor
+    /// a tag leaves the process, so two sections of 1 MiB that anyone has chosen collide with a probability of 2⁻⁸⁷.
     package struct Key: Sendable, Hashable {
-        private let plain: Digest
+        private static let secret = (0..<32).map { _ in UInt8.random(in: 0 ... .max) }
+
+        private var tag = SIMD2<UInt64>()
         private let level: Int
         private let isWithinFile: Bool
 
         package init(plain: [UInt8], level: Int, isWithinFile: Bool = false) {
-            self.plain = Digest.of(plain)
             self.level = level
             self.isWithinFile = isWithinFile
+            withUnsafeMutableBytes(of: &tag) { tag in
+                let made = EVP_Q_mac(
+                    nil, "POLY1305", nil, nil, nil, Self.secret, Self.secret.count, plain, plain.count,
+                    tag.bindMemory(to: UInt8.self).baseAddress, tag.count, nil)
+                guard made == nil else { return }
+                // OpenSSL's FIPS provider has no Poly1305.
+                ERR_clear_error()
+                tag.copyBytes(from: Digest.of(Self.secret + plain).bytes.prefix(tag.count))
+            }
         }
     }
 
