@@ -99,7 +99,7 @@ package final class LayerPuller: Sendable {
         var candidates = holders.filter(\.isKnown) + holders.filter { !$0.isKnown }
         let answer = try await getManifest(of: id, from: &candidates, holdersTried: holders.count, observer)
         answer.stream.reset()
-        manifestCache.withLock { $0.insert(answer.manifest) }
+        manifestCache.withLock { _ = $0.insert(answer.manifest) }
         return answer.manifest
     }
 

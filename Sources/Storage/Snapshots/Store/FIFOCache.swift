@@ -13,9 +13,6 @@ struct FIFOCache<Value: Sendable>: Sendable {
 
     subscript(id: Digest) -> Value? { values[id]?.value }
 
-    /// Returns the `count` newest values, newest first.
-    func newest(_ count: Int) -> [Value] { order.suffix(count).reversed().compactMap { self[$0] } }
-
     /// Inserts a value; one that alone exceeds the limit stays until the next insertion.
     mutating func insert(_ value: Value, as id: Digest, cost: Int) {
         guard values.updateValue((value, cost), forKey: id) == nil else { return }
@@ -39,6 +36,30 @@ struct FIFOCache<Value: Sendable>: Sendable {
 }
 
 extension FIFOCache<LayerManifest> {
+    /// Smaller manifests are not compared with each other.
+    private static let versionEntriesMin = 1_000
+    private static let versionCandidatesMax = 128
+    /// The earlier versions of a manifest that stay cached beside it.
+    private static let earlierVersionsMax = 4
+
+    /// Returns the manifests that probably have most paths of this one, such as earlier commits; newest first.
+    func versions(of manifest: LayerManifest) -> [LayerManifest] {
+        guard manifest.entries.count >= Self.versionEntriesMin else { return [] }
+        let path = manifest.entries[manifest.entries.count / 2].path
+        return order.suffix(Self.versionCandidatesMax).reversed().compactMap { self[$0] }
+            .filter { $0.entry(at: path) != nil }
+    }
+
     /// Inserts a manifest at the cost of its number of entries; an entry takes about 300 bytes.
-    mutating func insert(_ manifest: LayerManifest) { insert(manifest, as: manifest.id, cost: manifest.entries.count) }
+    ///
+    /// Its oldest versions are evicted unless they are in use, so that the commits of one repository neither fill the
+    /// cache nor displace their base image. Returns their IDs.
+    @discardableResult
+    mutating func insert(_ manifest: LayerManifest, isInUse: (Digest) -> Bool = { _ in false }) -> [Digest] {
+        guard self[manifest.id] == nil else { return [] }
+        let outdated = versions(of: manifest).dropFirst(Self.earlierVersionsMax).map(\.id).filter { !isInUse($0) }
+        for id in outdated { remove(id) }
+        insert(manifest, as: manifest.id, cost: manifest.entries.count)
+        return outdated
+    }
 }

@@ -21,15 +21,12 @@ package final class SnapshotStore: Sendable {
     /// The size of the manifest cache, in manifest entries.
     private static let cachedEntriesMax = 300_000
     private static let cachedTreesMax = 64
-    /// A manifest with this many entries shares memory with a similar one among the `similarCandidatesMax` newest.
-    private static let sharedEntriesMin = 1_000
-    private static let similarCandidatesMax = 128
 
     private struct State {
         var pins = LayerPinCounts()
         var manifests = FIFOCache<LayerManifest>(costMax: cachedEntriesMax)
-        /// Merged trees with their top layers, by chain id.
-        var trees = FIFOCache<(tree: MergedTree, top: Digest)>(costMax: cachedTreesMax)
+        /// Merged trees by chain id, with the layers whose manifests they keep in memory.
+        var trees = FIFOCache<(tree: MergedTree, layers: [Digest])>(costMax: cachedTreesMax)
         var inventory = LayerInventory()
         var quarantineCount = 0
         /// The value of `quarantineCount` after each layer's last quarantine.
@@ -136,21 +133,19 @@ package final class SnapshotStore: Sendable {
     /// The layers of a repository's commits have almost the same entries. Separate copies of their paths would be
     /// most of a node's small allocations, and would fragment its heap as layers come and go.
     func cache(_ manifest: LayerManifest) {
-        var manifest = manifest
-        if manifest.entries.count >= Self.sharedEntriesMin {
-            let path = manifest.entries[manifest.entries.count / 2].path
-            let candidates = state.withLock { $0.manifests.newest(Self.similarCandidatesMax) }
-            if let similar = candidates.first(where: { $0.entry(at: path) != nil }) {
-                guard similar != manifest else { return }
-                manifest = manifest.sharingMemory(with: similar)
+        let versions = state.withLock { $0.manifests.versions(of: manifest) }
+        guard !versions.contains(manifest) else { return }
+        let manifest = versions.first.map(manifest.sharingMemory) ?? manifest
+        state.withLock { state in
+            for layer in state.manifests.insert(manifest, isInUse: state.pins.isPinned) {
+                state.trees.removeAll { $0.layers.contains(layer) }
             }
         }
-        state.withLock { [manifest] in $0.manifests.insert(manifest) }
     }
 
     /// Returns the merged tree of a chain, sharing structure with the trees of its prefixes.
     package func tree(of chain: LayerChain) throws -> MergedTree {
-        guard let top = chain.layers.last?.id else { return MergedTree() }
+        guard !chain.layers.isEmpty else { return MergedTree() }
         let key = chain.id
         if let known = state.withLock({ $0.trees[key]?.tree }) { return known }
         // Start from the longest cached prefix; recursion would be as deep as the chain is long.
@@ -165,7 +160,7 @@ package final class SnapshotStore: Sendable {
             start -= 1
         }
         for layer in chain.layers[start...] { tree = tree.applying(try manifest(of: layer.id)) }
-        state.withLock { [tree] in $0.trees.insert((tree, top), as: key, cost: 1) }
+        state.withLock { [tree] in $0.trees.insert((tree, chain.layers.map(\.id)), as: key, cost: 1) }
         return tree
     }
 
@@ -197,7 +192,7 @@ package final class SnapshotStore: Sendable {
             }
             state.inventory.remove(layer)
             state.manifests.remove(layer)
-            state.trees.removeAll { $0.top == layer }
+            state.trees.removeAll { $0.layers.contains(layer) }
             guard isDamaged else { return }
             state.quarantineCount += 1
             state.quarantined[layer] = state.quarantineCount
