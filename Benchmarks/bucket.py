@@ -179,7 +179,7 @@ def main():
     parser.add_argument("--package", default=".", help="the Go package to build (default: .)")
     parser.add_argument("--minio", metavar="FILE", default="minio")
     options = parser.parse_args()
-    options.peerbuild, options.older = os.environ["PEERBUILD_BINARY"], None
+    options.peerbuild, options.older, options.rootless = os.environ["PEERBUILD_BINARY"], None, None
     if not set(options.rows) <= set(ROWS) or options.rounds < 1:
         parser.error(f"the rows are {', '.join(ROWS)}; --rounds must be at least 1")
     for program in options.buildx, options.buildkitd, options.minio, options.runtime:

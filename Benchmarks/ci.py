@@ -29,6 +29,7 @@ import hashlib
 import itertools
 import json
 import os
+import pwd
 import re
 import shutil
 import signal
@@ -44,7 +45,7 @@ from images import REGISTRY, manifest_of, memory_megabytes, output, push_layout,
 from inputs import TORCH_WHEELS, download, download_weights, make_inputs
 
 NODES = 3
-OURS, THEIRS, OLDER = "peerbuild", "buildkitd", "older"
+OURS, THEIRS, OLDER, ROOTLESS = "peerbuild", "buildkitd", "older", "rootless"
 # The clients of rows 1 and 2. That of buildkitd is always buildx.
 BUILDX, OWN_CLIENT = "buildx", "peerbuild build"
 API_PORTS = range(10_240, 11_264)
@@ -109,7 +110,7 @@ def link_rate(rate):
 class Bench:
     def __init__(self, options, work, stack):
         self.options, self.work, self.inputs = options, work, options.inputs
-        self.sides = [OURS, THEIRS] + [OLDER] * bool(options.older)
+        self.sides = [OURS, THEIRS] + [OLDER] * bool(options.older) + [ROOTLESS] * bool(options.rootless)
         self.figures = collections.defaultdict(lambda: collections.defaultdict(list))
         self.ports = itertools.cycle(API_PORTS)
         self.turns, self.hits = collections.Counter(), collections.Counter()
@@ -125,6 +126,14 @@ class Bench:
         self.debian, self.base = (push_layout(self.inputs / name, name) for name in ("debian", "base"))
         self.base_layers = {layer["digest"]: None for layer in manifest_of(
             f"http://{REGISTRY}/v2/base", self.base.split("@")[1])["layers"]}
+
+    def rootless_launcher(self, root, key):
+        """Gives a node's files to the user of --rootless, and returns the command prefix that runs it as that user."""
+        user = self.options.rootless
+        root.mkdir(exist_ok=True)
+        run("chown", f"{user.pw_uid}:{user.pw_gid}", root, key)
+        run("chmod", "711", self.work, root.parent)
+        return ["setpriv", "--reuid", user.pw_uid, "--regid", user.pw_gid, "--clear-groups", "--reset-env"]
 
     def start_side(self, stack, side, folder, disk_bytes, count, running=(), flags=()):
         """Starts daemons beside those that are running, and returns all `count` of them."""
@@ -148,6 +157,8 @@ class Bench:
                 run("mkfs.ext4", "-q", "-i", "4096", f"{root}.img")
                 run("mount", "--mkdir", "-o", "loop", f"{root}.img", root)
                 stack.callback(run, "umount", "--lazy", root)
+            if side == ROOTLESS:
+                command = self.rootless_launcher(root, key) + command
             builder = f"{name}-{port}"
             run(self.options.buildx, "create", "--name", builder, "--driver", "remote", address)
             process = start(stack, folder / f"{name}.log", command + ["--root", root, "--addr", address],
@@ -642,7 +653,7 @@ class Bench:
         self.print_line(Kind("Afterwards, alternating: the same cluster and a new one, s"), *seconds)
 
     def print_line(self, kind, *sides):
-        ours, theirs, *older = map(statistics.median, sides)
+        ours, theirs, *others = map(statistics.median, sides)
         target = ""
         if kind.ratio_max is not None or kind.figure_max is not None:
             is_met = ours <= (kind.ratio_max * theirs if kind.ratio_max else kind.figure_max)
@@ -651,7 +662,7 @@ class Bench:
             target += ": met" if is_met else ": MISSED"
         ratio = lambda figure: f"{figure / theirs:.3f}" if theirs else ""
         print_cells(kind.name, f"{ours:.2f}", f"{theirs:.2f}", ratio(ours), target,
-                    *(cell for figure in older for cell in (f"{figure:.2f}", ratio(figure))))
+                    *(cell for figure in others for cell in (f"{figure:.2f}", ratio(figure))))
 
     def report(self):
         for kind, figures in self.figures.items():
@@ -695,11 +706,16 @@ def parse_options():
     parser = option_parser("ci", __doc__, ROWS)
     parser.add_argument("--commits", type=int, default=200, help="builds of the soak test (default: 200)")
     parser.add_argument("--older", metavar="FILE", help="measure this PeerBuild executable as a third side")
+    parser.add_argument("--rootless", metavar="USER", help="measure rootless nodes of this user as another side")
     options = parser.parse_args()
     options.peerbuild = os.environ["PEERBUILD_BINARY"]
     if not set(options.rows) <= {*ROWS, "soak"} or options.rounds < 1 or options.commits < 10:
         parser.error("the rows are 1 to 9, disk, package, stream, bake, large, memory and soak; "
                      "--rounds must be at least 1, and --commits at least 10")
+    try:
+        options.rootless = options.rootless and pwd.getpwnam(options.rootless)
+    except KeyError:
+        parser.error(f"there is no user {options.rootless}; name one that has a range in /etc/subuid")
     for program in [options.buildx, options.buildkitd, options.runtime, options.older or options.peerbuild,
                     "docker-registry", "skopeo", "curl", "git", "nft", "tc", "mmdebstrap", "pip"]:
         if not shutil.which(program):
@@ -722,8 +738,8 @@ def main():
         stack.callback(shutil.rmtree, work, ignore_errors=True)
         bench = Bench(options, work, stack)
         if rows := [row for row in options.rows if row in ROWS]:
-            older = ["Older PeerBuild", "Its ratio"] if options.older else []
-            print_header("", "PeerBuild", "buildkitd", "Ratio", "Target", *older)
+            others = [title for side in bench.sides[2:] for title in (f"{side.title()} PeerBuild", "Its ratio")]
+            print_header("", "PeerBuild", "buildkitd", "Ratio", "Target", *others)
         for row in rows:
             try:
                 ROWS[row](bench)
