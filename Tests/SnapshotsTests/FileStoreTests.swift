@@ -40,6 +40,32 @@ internal import Transfer
         #expect(layers[0] == layers[1])
     }
 
+    /// On Linux 6.1 to 7.3, overlayfs sets the time of a metacopy file when it copies up the content.
+    @Test(
+        arguments: [
+            "true", "chmod 600 f", "chmod 644 f", "chown 5:6 f", "mv f g; mv g f", "ln f g", "touch -c -d @9 f",
+            "setfattr -n user.a -v b f",
+        ])
+    func `only a write changes the modification time of a file that is opened`(change: String) throws {
+        if UserNamespace.hasKernel(6, 12) { #expect(TestStore.automaticMount == .metacopy) }
+        let store = try TestStore(mount: TestStore.automaticMount)
+        let chain = try store.layer("seq 99999 > f; chmod 644 f; touch -d @7 f")
+        let unwritten = [
+            ": >> f", ": <> f; : >> f", ": >> f | : >> f | : >> f",
+            "(ulimit -f 1; trap '' XFSZ; true >> f) 2> /dev/null || true; : >> f",
+        ]
+        let written = [
+            "echo >> f", "seq 99999 > f", "touch f", "perl -e 'truncate \"f\", 5; open F, \">>f\"'",
+            "perl -e '$n = -s \"f\"; truncate \"f\", 5; truncate \"f\", $n; open F, \">>f\"'",
+            ": >> f | printf 1 1<> f | : >> f",
+        ]
+        for use in unwritten + written {
+            let expected = written.contains(use) ? "-gt 9" : change.contains("@9") ? "= 9" : "= 7"
+            let check = "test $(stat -c %Y f) \(expected)"
+            _ = try store.layer(over: store.layer(over: chain, "\(change); \(use); \(check)"), check)
+        }
+    }
+
     /// With metacopy, Linux 7.3 fails to link a lower file with EXDEV if its absolute path has more than 256 bytes.
     @Test(arguments: [253, 254]) func `a file with a long path can be linked`(length: Int) throws {
         let store = try TestStore()

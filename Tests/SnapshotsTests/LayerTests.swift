@@ -66,7 +66,7 @@ func tortureChain(_ store: TestStore) throws -> LayerChain {
     }
 
     @Test func `a snapshot without changes produces no layer`() throws {
-        let store = try TestStore()
+        let store = try TestStore(mount: TestStore.automaticMount)
         let base = try store.layer("mkdir -p a/b; echo x > a/b/c")
         #expect(try store.layer(over: base, "cat a/b/c > /dev/null; ls -lR > /dev/null") == base)
         // The file is copied up, but ends up unchanged.
@@ -74,9 +74,8 @@ func tortureChain(_ store: TestStore) throws -> LayerChain {
             over: base, "t=$(stat -c %y a/b); touch a/b/new; rm a/b/new; touch -d \"$t\" a/b")
         #expect(touched == base)
         let moved = try store.layer(
-            over: base, "t=$(stat -c %y a/b); mv a/b/c x; mv x a/b/c; touch -d \"$t\" a/b")
+            over: base, "t=$(stat -c %y a/b); mv a/b/c x; mv x a/b/c; : >> a/b/c; touch -d \"$t\" a/b")
         #expect(moved == base)
-        #expect(try store.layer(over: base, ": >> a/b/c") == base)
         #expect(try store.layer(over: base, "chmod 700 .") != base)
     }
 

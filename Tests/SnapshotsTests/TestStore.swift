@@ -19,11 +19,19 @@ final class TestStore: Sendable {
     let puller: LayerPuller
     private static let numbers = Atomic<Int>(0)
 
+    /// What a node chooses on this kernel.
+    static let automaticMount: LayerMount = {
+        let root = freshDirectory()
+        defer { FileTree.remove(root) }
+        return (try? SnapshotStore(root: root).mounting().mount) ?? .copy
+    }()
+
     init(
         disk: DiskCalls = .system, transferLimits: TransferLimits = TransferLimits(), mount: LayerMount = .metacopy
     ) throws {
         root = Self.freshDirectory()
-        snapshots = try SnapshotStore(root: root + "/store", disk: disk, mount: mount)
+        let mode: LayerMountMode = mount == Self.automaticMount ? .automatic : mount == .copy ? .copy : .metacopy
+        snapshots = try SnapshotStore(root: root + "/store", disk: disk, mount: mode)
         puller = LayerPuller(into: snapshots, limits: transferLimits)
     }
 

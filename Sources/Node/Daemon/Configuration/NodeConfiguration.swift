@@ -254,7 +254,7 @@ package struct NodeConfiguration: Sendable {
         package var runtimePath: String?
         package var forbidsNewPrivileges = false
         package var sharesPIDNamespace = false
-        package var layerMount = LayerMount.metacopy
+        package var layerMount = LayerMountMode.automatic
         package var disablesLayerStreaming = false
         package var networkMode = StepNetworkMode.automatic
         package var networkRange: IPv4Subnet?
@@ -302,7 +302,7 @@ package struct NodeConfiguration: Sendable {
                 help: "Run steps in the PID namespace of a rootless node, for unprivileged containers"),
             Setting(
                 \.worker.layerMount, .choice("mode"), .flag("layer-mount"), key: "worker.oci.layer-mount",
-                help: "Mount layers with metacopy, where the kernel allows it, or as a copy"),
+                help: "Set how layers are mounted: auto, metacopy or copy"),
             Setting(
                 \.worker.disablesLayerStreaming, .boolean, .flag("no-layer-streaming"),
                 key: "worker.oci.no-layer-streaming",

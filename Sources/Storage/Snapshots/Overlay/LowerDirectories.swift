@@ -12,6 +12,15 @@ package enum LayerMount: String, Sendable, CaseIterable {
     case copy
 }
 
+/// The values of `--layer-mount`.
+package enum LayerMountMode: String, Sendable, CaseIterable {
+    /// Metacopy where `CopyUpMonitor` works, and otherwise copies.
+    case automatic = "auto"
+    /// Metacopy wherever it can be mounted; a copy-up can change a file's modification time.
+    case metacopy
+    case copy
+}
+
 /// The cache of layers as directories that overlayfs can mount, which are made from manifests when they are needed.
 ///
 /// They are never synced. They are in `lower/<boot id>-<device>-<inode>`, so neither a reboot nor a copy of the root

@@ -27,6 +27,7 @@ struct UpperDirectoryDiff {
     ) throws {
         var scanner = TreeScanner(form: .overlayUpper)
         scanner.copied = copied
+        scanner.lowers = lowers
         scanner.checksums = store.checksums
         scanner.willRead = Self.startingWriteBack(store.writeBack, over: lowers)
         try scanner.scan(FileDescriptor.directory(path))

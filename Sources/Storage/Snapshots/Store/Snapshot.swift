@@ -13,6 +13,7 @@ package final class ActiveSnapshot: Sendable {
     let pinned: [Digest]
     /// Set if the snapshot was mounted before its layers had arrived.
     let stream: StreamedChain?
+    let created = ContinuousClock.now
     /// Writers may report their byte counts here, which starts write-back early and shortens the commit.
     package let writes: PendingWrites
     private let isOpen = Mutex(true)

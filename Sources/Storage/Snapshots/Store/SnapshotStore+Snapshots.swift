@@ -68,9 +68,7 @@ extension SnapshotStore {
     }
 
     /// Creates a snapshot's directory, which is relative to `root`, and mounts an overlay at `merged` in it.
-    private func mount(
-        _ lowers: Lowers, in relative: String, under rootEntry: LayerEntry, isWritable: Bool
-    ) throws(SnapshotError) {
+    private func mount(_ lowers: Lowers, in relative: String, under rootEntry: LayerEntry, isWritable: Bool) throws {
         let (directory, upper, hasMetacopy) = (root + "/" + relative, relative + "/upper", lowers.mount == .metacopy)
         for name in ["", "/upper", "/merged"] + (isWritable ? ["/work"] : []) { try makeDirectory(directory + name) }
         // The uppermost directory provides the root's metadata.
@@ -80,7 +78,9 @@ extension SnapshotStore {
         if hasMetacopy || paths.isEmpty {
             // The whiteout hides the store from the mount, but not from the redirects of the layers below it.
             let whiteout = root + "/mask/" + FileStore.name
-            guard mknod(whiteout, S_IFCHR, 0) == 0 || errno == EEXIST else { throw .last("mknod c 0 0", whiteout) }
+            guard mknod(whiteout, S_IFCHR, 0) == 0 || errno == EEXIST else {
+                throw SnapshotError.last("mknod c 0 0", whiteout)
+            }
             paths = ["mask"] + paths + (hasMetacopy ? ["files", lowers.streamed].compactMap(\.self) : [])
         }
         try SnapshotError.converting(
@@ -88,6 +88,9 @@ extension SnapshotStore {
                 base: root, lowers: isWritable ? paths : [upper] + paths, upper: isWritable ? upper : nil,
                 work: isWritable ? relative + "/work" : nil, target: relative + "/merged", links: relative + "/links",
                 hasMetacopy: hasMetacopy, hasXino: lowers.streamed != nil))
+        guard hasMetacopy, isWritable, mountMode == .automatic else { return }
+        let monitor = try CopyUpMonitor.shared.get()
+        try SnapshotError.converting(monitor.watch(directory + "/work"))
     }
 
     /// Returns the directories of pinned layers, which are given lowest first.
@@ -112,10 +115,7 @@ extension SnapshotStore {
             if let chosen { return chosen }
             var result = (mount: LayerMount.copy, reason: "Linux allows no metacopy mounts in a user namespace")
             do {
-                if UserNamespace.current == nil {
-                    try probeMetacopy()
-                    result = (.metacopy, "the kernel supports it")
-                }
+                if UserNamespace.current == nil { result = try probeMetacopy() }
             } catch {
                 if case SnapshotError.diskFull = error { throw error }
                 result.reason = "a metacopy mount failed (\(error))"
@@ -125,7 +125,7 @@ extension SnapshotStore {
         }
     }
 
-    private func probeMetacopy() throws {
+    private func probeMetacopy() throws -> (mount: LayerMount, reason: String) {
         let (relative, text) = ("work/\(nextNumber())", Array("text".utf8))
         let directory = root + "/" + relative
         defer { release(directory, []) }
@@ -137,9 +137,18 @@ extension SnapshotStore {
         }
         let lowers = [relative + "/metadata", relative + "/data"]
         try mount(Lowers(paths: lowers, mount: .metacopy), in: relative, under: Self.defaultRoot, isWritable: true)
-        guard try readFile(directory + "/merged/file") == text else {
+        let path = directory + "/merged/file"
+        guard try readFile(path) == text else {
             throw SnapshotError.unsupported(path: root, "overlayfs does not follow redirects")
         }
+        guard mountMode == .automatic else { return (.metacopy, "--layer-mount is metacopy") }
+        // The first call copies up the metadata, and the second the content.
+        guard utimensat(AT_FDCWD, path, [.omit, timespec()], 0) == 0 else {
+            throw SnapshotError.last("utimensat", path)
+        }
+        let keepsTime = try SnapshotError.converting(FileDescriptor.open(path, O_WRONLY)).status?.st_mtim.tv_sec == 0
+        return keepsTime
+            ? (.metacopy, "the kernel supports it") : (.copy, "metacopy changes modification times on this kernel")
     }
 
     /// Unmounts and removes a snapshot's directory as far as it exists, and unpins its layers.
@@ -200,6 +209,9 @@ extension SnapshotStore {
             unpin(work.pinned)
         }
         try SnapshotError.converting(MountTable.unmount(work.path))
+        if let failure = CopyUpMonitor.failure(since: work.created) {
+            throw SnapshotError.unsupported(path: work.path, "a copy-up failed (\(failure)); run the build again")
+        }
         try work.stream?.waitForLayers()
         let lowers = LayerStack(try work.chain.layers.map { try self.manifest(of: $0.id) }[...])
         let changes = try UpperDirectoryDiff(at: work.upperPath, over: lowers, knowing: copied, in: self) {

@@ -46,6 +46,7 @@ package final class SnapshotStore: Sendable {
     let files: FileStore
     let lowerDirectories: LowerDirectories
     let allowsStreaming: Bool
+    let mountMode: LayerMountMode
     /// Nil until `mounting` has probed the kernel.
     let chosenMount = Mutex<(mount: LayerMount, reason: String)?>(nil)
     private let state = Mutex(State())
@@ -53,19 +54,17 @@ package final class SnapshotStore: Sendable {
 
     /// Opens the store at `root`, and removes the mounts, work directories and unfinished layers of an earlier process.
     ///
-    /// `mount` is the way to mount layers where the kernel allows it.
-    ///
     /// - Throws: `SnapshotError` if the directories cannot be created or cleaned.
     package init(
         root: String, disk: DiskCalls = .system,
-        mount: LayerMount = .metacopy, allowsStreaming: Bool = true
+        mount: LayerMountMode = .automatic, allowsStreaming: Bool = true
     ) throws {
         guard let resolved = realpath(root, nil) ?? { mkdir(root, 0o700) == 0 ? realpath(root, nil) : nil }() else {
             throw SnapshotError.last("realpath", root)
         }
         defer { free(resolved) }
         self.root = String(cString: resolved)
-        (self.disk, self.allowsStreaming) = (disk, allowsStreaming)
+        (self.disk, self.allowsStreaming, mountMode) = (disk, allowsStreaming, mount)
         partialPulls = PartialPulls(root: self.root)
         writeBack = WriteBack(root: self.root, disk: disk)
         let recovery = CrashRecovery(root: self.root, disk: disk)
@@ -90,7 +89,7 @@ package final class SnapshotStore: Sendable {
         guard let resolved = realpath(root, nil) else { throw SnapshotError.last("realpath", root) }
         defer { free(resolved) }
         self.root = String(cString: resolved)
-        (disk, allowsStreaming) = (.system, false)
+        (disk, allowsStreaming, mountMode) = (.system, false, .automatic)
         (files, lowerDirectories) = (try FileStore(root: self.root), LowerDirectories(root: self.root))
         partialPulls = PartialPulls(root: self.root)
         writeBack = WriteBack(root: self.root, disk: disk)

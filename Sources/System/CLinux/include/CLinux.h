@@ -1,6 +1,7 @@
 #pragma once
-// Swift's Glibc module lacks this header.
+// Swift's Glibc module lacks these headers.
 #include <malloc.h>
+#include <sys/fanotify.h>
 
 #include "connections.h"
 #include "filesystem.h"
