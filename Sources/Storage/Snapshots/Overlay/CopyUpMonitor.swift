@@ -52,7 +52,7 @@ struct CopyUpMonitor: Sendable {
         if event.mask != .open {
             // The system call has ended without a third open: it was truncate(2), or the copy was interrupted.
             guard copies[inode]?.thread == event.thread, let copy = copies.removeValue(forKey: inode) else { return }
-            if isMetacopy, event.mask.contains(.closeWrite) { Self.restore(copy.before.st_mtim, of: file) }
+            if isMetacopy, event.mask.contains(.closeWrite) { Self.restore(copy.before, of: file) }
         } else if isMetacopy || status.st_nlink == 0 && status.st_size == 0 {
             copies[inode] = isMetacopy ? (event.thread, status) : nil
             Self.recordingFailure { try events.add(isMetacopy ? .close : .open, to: file) }
@@ -61,16 +61,20 @@ struct CopyUpMonitor: Sendable {
             let before = copies.removeValue(forKey: inode)?.before
             // Concurrent opens queue behind this one, so nothing is written before the time is restored.
             restoring.async {
-                if let before, before.st_size == status.st_size { Self.restore(before.st_mtim, of: file) }
+                if let before { Self.restore(before, of: file) }
                 events.remove([.open, .close], from: file)
                 events.allow(event)
             }
         }
     }
 
-    private static func restore(_ time: timespec, of file: FileDescriptor) {
+    private static func restore(_ before: stat, of file: FileDescriptor) {
         defer { withExtendedLifetime(file) {} }
-        recordingFailure { try SystemError.check(futimens(file.number, [.omit, time]), "futimens") }
+        recordingFailure {
+            try SystemError.check(futimens(file.number, [.omit, before.st_mtim]), "futimens")
+            // Another process may call truncate(2) at any time, which causes no event.
+            if file.status?.st_size != before.st_size { try SystemError.check(futimens(file.number, nil), "futimens") }
+        }
     }
 
     private static func recordingFailure(_ body: () throws -> Void) {
