@@ -162,7 +162,9 @@ struct TreeScanner {
         return vanished
     }
 
-    /// Scans one name; returns whether it is a directory to enter. `lowers` is nil in a new directory.
+    /// Scans one name; returns whether it is a directory to enter.
+    ///
+    /// `lowers` is nil in a new directory.
     private mutating func scan(_ child: DirectoryEntry, over lowers: LayerStack?) throws(SnapshotError) -> Bool {
         let (status, path) = (try child.status(), child.path)
         let type = status.fileType
