@@ -42,8 +42,11 @@ package actor KeyShell: NodeComponent {
     /// The ring that the links use.
     private var used: ClusterKeyRing
     private let persisted: Mutex<ClusterKeyRing>
-    /// The task that applies the newest ring to the links, while it runs.
-    private var applying: Task<Void, Never>?
+    /// Applies the newest ring to the links.
+    private let applying = SingleFlight<NoKey, Void> { work in
+        Task { await work() }
+        return true
+    }
     private var wakeAt = MonotonicInstant.zero
     private var sleep: Task<Void, Never>?
     private let (exchanged, exchangeFeed) = AsyncStream.makeStream(of: Exchange.self)
@@ -193,7 +196,7 @@ package actor KeyShell: NodeComponent {
                 "primary": "\(ring.entries[0].fingerprint)", "installed": "\(ring.installed.count)",
                 "retired": "\(ring.entries.count - ring.installed.count)",
             ])
-        if applying == nil { applying = Task { await applyRing() } }
+        applying.start { await self.applyRing() }
         return true
     }
 
@@ -228,7 +231,8 @@ package actor KeyShell: NodeComponent {
             if fresh.mapKey != before.mapKey { await mapKeyChanged(fresh.mapKey) }
             loadChanged()
         }
-        applying = nil
+        // Before the next change of the ring, which this run would miss.
+        applying.forget()
     }
 
     private func perform(_ exchange: Exchange) async {
@@ -255,10 +259,11 @@ package actor KeyShell: NodeComponent {
         tokens += 1
         let token = tokens
         handle(.exchangeRequested(token: token, theirs))
+        defer { answers[token] = nil }
         // The links must accept the keys that the peer may use once it has the reply.
-        await applying?.value
+        try await applying.current()?.value
         // No reply if the ring could not be persisted, because a restart would forget it.
-        if let ring = answers.removeValue(forKey: token) { try await stream.send(ring.encoded()) }
+        if let ring = answers[token] { try await stream.send(ring.encoded()) }
         await stream.finish()
     }
 
@@ -282,6 +287,6 @@ package actor KeyShell: NodeComponent {
             handle(.ordered(token: token, order))
         }
         // The links must use the new ring before the command returns.
-        await applying?.value
+        try await applying.current()?.value
     }
 }

@@ -77,4 +77,6 @@ extension SingleFlight where Key == NoKey {
     package func start(_ work: @escaping @Sendable () async throws -> Value) -> Promise<Value> {
         start(NoKey()) { _ in try await work() }
     }
+
+    package func forget() { forget(NoKey()) }
 }

@@ -22,9 +22,6 @@ package final class ReplicatedMaps: NodeComponent {
         var broadcasts: [UInt64: Promise<[PeerID]>] = [:]
         /// Each is fulfilled with the witnesses that its quorum lacks.
         var quorums: [UInt64: Promise<[PeerID]>] = [:]
-        /// The lists of maps with a read in progress, and the results for the readers that came after its start.
-        var reading: Set<[String]> = []
-        var nextReads: [[String]: Promise<Bool>] = [:]
         /// The reading of the clock until which readers wait for `joined`.
         var joinDeadline: Duration
         /// The members that were suspected and have neither died nor left since.
@@ -43,6 +40,9 @@ package final class ReplicatedMaps: NodeComponent {
     private let state: Mutex<State>
     /// Fulfilled once a peer has answered, and so the member list is that of the cluster.
     private let joined = Promise<Void>()
+    /// For each list of maps, the read that waits for the one in progress.
+    private let reads: SingleFlight<[String], Bool>
+    private let readLock = KeyedLock<[String]>()
     private let bootID: UInt64
     private let replicas = Mutex<[String: any AnyStoredReplica]>([:])
     private let storage: any MapStorage
@@ -61,6 +61,7 @@ package final class ReplicatedMaps: NodeComponent {
         let core = MapReplication(selfID: dialer.selfID, random: random)
         state = Mutex(State(core: core, joinDeadline: dialer.clock.elapsed + Self.joinTimeout))
         (self.storage, self.dialer, self.bootID, self.jobs, self.logger) = (storage, dialer, bootID, jobs, logger)
+        reads = SingleFlight(jobs: jobs)
         if !expectsPeers { joined.fulfil(()) }
     }
 
@@ -159,7 +160,7 @@ package final class ReplicatedMaps: NodeComponent {
             if joined.outcome == nil, wait > .zero {
                 _ = try await withTimeout(wait, clock: clock) { try await self.joined.value }
             }
-            while try await !nextRead(of: maps).value { try await clock.sleep(for: Self.retryDelay) }
+            while try await !nextRead(of: maps) { try await clock.sleep(for: Self.retryDelay) }
             for (name, replica) in all where maps.contains(name) { try await replica.waitForObserver() }
             return true
         }
@@ -175,27 +176,15 @@ package final class ReplicatedMaps: NodeComponent {
     /// Returns whether the next read that starts has its quorum.
     ///
     /// Readers share it, so that no number of clients can flood the witnesses.
-    private func nextRead(of maps: [String]) -> Promise<Bool> {
-        let (result, isIdle) = state.withLock { state in
-            let result = state.nextReads[maps] ?? Promise()
-            state.nextReads[maps] = result
-            return (result, state.reading.insert(maps).inserted)
-        }
-        guard isIdle else { return result }
-        jobs.start { [self] in
-            while let next = takeNextRead(of: maps) {
+    private func nextRead(of maps: [String]) async throws -> Bool {
+        try await reads.run(maps) { [self] in
+            try await readLock.withLock(maps) {
+                // A reader that comes from now on may need a write that this read misses.
+                reads.forget(maps)
                 let (number, quorum) = newQuorum()
                 handle(.readRequested(number, maps: maps, hasResumed: await dialer.hasJustResumed()))
-                next.fulfil((try? await quorum.value) == [])
+                return try await quorum.value == []
             }
-        }
-        return result
-    }
-
-    private func takeNextRead(of maps: [String]) -> Promise<Bool>? {
-        state.withLock { state in
-            if state.nextReads[maps] == nil { state.reading.remove(maps) }
-            return state.nextReads.removeValue(forKey: maps)
         }
     }
 

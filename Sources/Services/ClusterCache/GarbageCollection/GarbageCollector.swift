@@ -47,6 +47,9 @@ package actor GarbageCollector {
     /// The minimum time between warnings that no more space can be freed, in nanoseconds.
     private static let warningInterval: Int64 = 600_000_000_000
 
+    /// What the runs of `performRuns` collect.
+    @TaskLocal private static var storage: (any CollectedStorage)?
+
     private let limits: DiskLimits
     private let path: String
     private let logger: Logger
@@ -58,10 +61,9 @@ package actor GarbageCollector {
     private var tracker = DiskUsageTracker()
     private let scopes: ScopePolicies
     nonisolated let ledger = Mutex(DiskLedger())
-    private let (requests, requestFeed) = AsyncStream.makeStream(of: Void.self, bufferingPolicy: .bufferingNewest(1))
-    /// Fulfilled when the run that is requested or in progress ends; nil afterwards.
-    private var currentRun: Promise<Void>?
-    private var isStopped = false
+    private let runs: SingleFlight<NoKey, Void>
+    /// The work that `runs` has started; `performRuns` carries it out.
+    private let startedRuns: AsyncStream<@Sendable () async -> Void>
     /// Fulfilled when the current run starts to evict, or ends without evicting; nil afterwards.
     private var currentPlan: Promise<Void>?
     /// The largest request for the current run, which reads it once, at its start.
@@ -85,6 +87,9 @@ package actor GarbageCollector {
         self.scopes = scopes
         self.layerBytes = layerBytes
         self.disk = disk
+        let (started, feed) = AsyncStream.makeStream(of: (@Sendable () async -> Void).self)
+        startedRuns = started
+        runs = SingleFlight { if case .enqueued = feed.yield($0) { true } else { false } }
     }
 
     /// Shortens the time until the next periodic run.
@@ -92,12 +97,12 @@ package actor GarbageCollector {
 
     /// Applies the policies periodically, and frees space while work writes, until the task is cancelled.
     func run(on storage: any CollectedStorage) async {
-        async let runs: Void = performRuns(on: storage)
+        async let performed: Void = performRuns(on: storage)
         repeat {
             let isScopeAtLimit = ledger.withLock(\.needsScan) && tracker.delayOfScopeRun(at: Self.now) == 0
             if tracker.isDue(at: Self.now) || isScopeAtLimit || needsEarlyRun || needsSpace(for: 0) { begin() }
         } while (try? await Task.sleep(for: Self.pollInterval)) != nil
-        await runs
+        await performed
     }
 
     /// Whether work is approaching the hard limit, where it would have to wait for a run.
@@ -221,35 +226,34 @@ package actor GarbageCollector {
         pending.bytes = max(pending.bytes, request.bytes)
         pending.isUrgent = pending.isUrgent || request.isUrgent
         _ = try? await currentPlan?.value
-        if request.isUrgent || needsSpace(for: request.bytes) { _ = try? await run?.value }
+        if request.isUrgent || needsSpace(for: request.bytes) { _ = try? await run.value }
     }
 
-    private func waitForCurrentRun() async { _ = try? await currentRun?.value }
+    private func waitForCurrentRun() async { _ = try? await runs.current()?.value }
 
     // MARK: Runs
 
-    /// Requests a run unless one is in progress, and returns its end; nil once the node stops.
+    /// Requests a run unless one is in progress, and returns its end, which has failed once the node stops.
     @discardableResult
-    private func begin() -> Promise<Void>? {
-        guard currentRun == nil, !isStopped else { return currentRun }
+    private func begin() -> Promise<Void> {
+        if let run = runs.current() { return run }
+        let run = runs.start { await self.performRun() }
         // Callers that requested space during the last run check again whether it is available.
-        (pending, currentPlan, currentRun) = (SpaceRequest(), Promise(), Promise())
-        requestFeed.yield()
-        return currentRun
+        (pending, currentPlan) = (SpaceRequest(), run.outcome == nil ? Promise() : nil)
+        return run
     }
 
     /// Performs the requested runs, one at a time, until the task is cancelled.
     func performRuns(on storage: any CollectedStorage) async {
-        for await _ in requests where !Task.isCancelled {
-            await collect(storage)
-            currentRun.take()?.fulfil(())
-        }
-        isStopped = true
-        currentPlan.take()?.fulfil(())
-        currentRun.take()?.fulfil(())
+        await Self.$storage.withValue(storage) { for await run in startedRuns { await run() } }
     }
 
-    private func collect(_ backend: any CollectedStorage) async {
+    private func performRun() async {
+        defer {
+            runs.forget()
+            currentPlan.take()?.fulfil(())
+        }
+        guard let backend = Self.storage, !Task.isCancelled else { return }
         let (began, request) = (Self.now, pending)
         var hasSpace = false
         do { hasSpace = try await reclaimSpace(request, backend) } catch {
@@ -259,7 +263,6 @@ package actor GarbageCollector {
         }
         tracker.collected(since: began, at: Self.now, hasSpace: hasSpace)
         meters.update { $0.gcDurations.add(.nanoseconds(Self.now - began)) }
-        currentPlan.take()?.fulfil(())
     }
 
     private func reclaimSpace(_ request: SpaceRequest, _ backend: any CollectedStorage) async throws -> Bool {
