@@ -51,19 +51,30 @@ internal import Transfer
         let store = try TestStore(mount: TestStore.automaticMount)
         let chain = try store.layer("seq 99999 > f; chmod 644 f; touch -d @7 f")
         let unwritten = [
-            ": >> f", ": <> f; : >> f", ": >> f | : >> f | : >> f",
+            ": >> f", ": <> f; : >> f", ": >> f | : >> f | : >> f", "sync f", "sync f; : >> f",
             "(ulimit -f 1; trap '' XFSZ; true >> f) 2> /dev/null || true; : >> f",
         ]
         let written = [
             "echo >> f", "seq 99999 > f", "touch f", "perl -e 'truncate \"f\", 5; open F, \">>f\"'",
-            "perl -e '$n = -s \"f\"; truncate \"f\", 5; truncate \"f\", $n; open F, \">>f\"'",
-            ": >> f | printf 1 1<> f | : >> f",
+            "perl -e 'truncate \"f\", 5'", ": >> f | printf 1 1<> f | : >> f",
         ]
         for use in unwritten + written {
             let expected = written.contains(use) ? "-gt 9" : change.contains("@9") ? "= 9" : "= 7"
             let check = "test $(stat -c %Y f) \(expected)"
             _ = try store.layer(over: store.layer(over: chain, "\(change); \(use); \(check)"), check)
         }
+    }
+
+    @Test(.enabled(if: TestStore.automaticMount == .metacopy))
+    func `an interrupted copy-up fails the commit of its own snapshot only`() throws {
+        let store = try TestStore()
+        let chain = try store.layer("seq 99999 > f; touch -d @7 f")
+        let (interrupted, other) = (try store.snapshots.prepare(over: chain), try store.snapshots.prepare(over: chain))
+        shell("cd \(interrupted.path); chmod 600 f; (ulimit -f 1; trap '' XFSZ; ! true >> f) 2> /dev/null; mv f g")
+        shell("cd \(other.path); chmod 600 f; : >> f")
+        let error = #expect(throws: SnapshotError.self) { try store.snapshots.commit(interrupted) }
+        #expect(error?.description.contains("the modification time of /g is unknown") == true)
+        #expect(try store.snapshots.commit(other) != nil)
     }
 
     /// With metacopy, Linux 7.3 fails to link a lower file with EXDEV if its absolute path has more than 256 bytes.

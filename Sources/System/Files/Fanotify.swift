@@ -1,15 +1,12 @@
 internal import CLinux
 internal import Glibc
 
-/// Reports the opening and closing of files, and blocks each open until it is allowed (fanotify(7)).
+/// Reports the opening of files, and blocks each open until it is allowed (fanotify(7)).
 ///
 /// It needs CAP_SYS_ADMIN. The kernel allows all waiting opens when the process ends.
 package struct Fanotify: Sendable {
     package struct Mask: OptionSet, Sendable {
         package static let open = Self(rawValue: UInt64(FAN_OPEN_PERM))
-        package static let close = Self(rawValue: UInt64(FAN_CLOSE_WRITE | FAN_CLOSE_NOWRITE))
-        /// The part of `close` for files that were open for writing.
-        package static let closeWrite = Self(rawValue: UInt64(FAN_CLOSE_WRITE))
         /// For a directory: the events of the files in it.
         package static let children = Self(rawValue: UInt64(FAN_EVENT_ON_CHILD))
 
@@ -21,9 +18,8 @@ package struct Fanotify: Sendable {
     package struct Event: Sendable {
         /// The file, open for reading; this descriptor causes no events.
         package let file: FileDescriptor
+        /// It waits for `allow`.
         package let thread: Int32
-        /// With `open`, the thread waits for `allow`.
-        package let mask: Mask
     }
 
     private let group: FileDescriptor
@@ -56,7 +52,7 @@ package struct Fanotify: Sendable {
             guard errno == EINTR else { throw SystemError("read fanotify", code: errno) }
         }
         guard event.fd >= 0 else { throw SystemError("read fanotify", code: EOVERFLOW) }
-        return Event(file: FileDescriptor(event.fd), thread: event.pid, mask: Mask(rawValue: event.mask))
+        return Event(file: FileDescriptor(event.fd), thread: event.pid)
     }
 
     /// Lets the open of `event` continue.

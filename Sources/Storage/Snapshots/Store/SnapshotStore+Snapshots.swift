@@ -9,10 +9,13 @@ extension SnapshotStore {
     /// Mounts a writable snapshot on top of `chain`.
     ///
     /// End it with `commit` or `discard`. With a running `stream` of the chain, its layers may be missing.
+    /// `copiesLayers` waits for them, and avoids a metacopy mount.
     ///
     /// - Throws: `SnapshotError` if a layer is missing, the disk is full or the mount fails.
-    package func prepare(over chain: LayerChain, from stream: StreamedChain? = nil) throws -> ActiveSnapshot {
-        if let stream {
+    package func prepare(
+        over chain: LayerChain, from stream: StreamedChain? = nil, copiesLayers: Bool = false
+    ) throws -> ActiveSnapshot {
+        if let stream, !copiesLayers {
             // If that fails, the ordinary mount succeeds or has the same error.
             let work = try? stream.withMountPoint { path in
                 let (lowers, pinned) = (try lowers(of: stream.manifests), stream.manifests.map(\.id))
@@ -25,14 +28,14 @@ extension SnapshotStore {
                 }
             }
             if let work { return work }
-            try stream.waitForLayers()
         }
+        try stream?.waitForLayers()
         let stack = try DerivedSnapshots(in: self).stackable(chain)
         let pinned = chain.layers.map(\.id) + stack
         try pin(pinned)
         return try prepare(over: chain, pinned: pinned, from: nil) {
             let manifests = try stack.map(manifest)
-            return (try lowers(of: manifests), Self.rootEntry(of: manifests))
+            return (try lowers(of: manifests, copies: copiesLayers), Self.rootEntry(of: manifests))
         }
     }
 
@@ -44,10 +47,10 @@ extension SnapshotStore {
         let directory = root + "/" + relative
         do {
             let (writes, (lowers, rootEntry)) = (try PendingWrites(in: root, writeBack), try content())
-            try mount(lowers, in: relative, under: rootEntry, isWritable: true)
+            let monitor = try mount(lowers, in: relative, under: rootEntry, isWritable: true)
             return ActiveSnapshot(
-                chain: chain, directory: directory, rootEntry: rootEntry, pinned: pinned, writes: writes, stream: stream
-            )
+                chain: chain, directory: directory, rootEntry: rootEntry, pinned: pinned, writes: writes,
+                stream: stream, monitor: monitor)
         } catch {
             release(directory, pinned)
             throw error
@@ -68,7 +71,12 @@ extension SnapshotStore {
     }
 
     /// Creates a snapshot's directory, which is relative to `root`, and mounts an overlay at `merged` in it.
-    private func mount(_ lowers: Lowers, in relative: String, under rootEntry: LayerEntry, isWritable: Bool) throws {
+    ///
+    /// - Returns: the monitor of its copy-ups, if it needs one.
+    @discardableResult
+    private func mount(
+        _ lowers: Lowers, in relative: String, under rootEntry: LayerEntry, isWritable: Bool
+    ) throws -> CopyUpMonitor? {
         let (directory, upper, hasMetacopy) = (root + "/" + relative, relative + "/upper", lowers.mount == .metacopy)
         for name in ["", "/upper", "/merged"] + (isWritable ? ["/work"] : []) { try makeDirectory(directory + name) }
         // The uppermost directory provides the root's metadata.
@@ -88,14 +96,15 @@ extension SnapshotStore {
                 base: root, lowers: isWritable ? paths : [upper] + paths, upper: isWritable ? upper : nil,
                 work: isWritable ? relative + "/work" : nil, target: relative + "/merged", links: relative + "/links",
                 hasMetacopy: hasMetacopy, hasXino: lowers.streamed != nil))
-        guard hasMetacopy, isWritable, mountMode == .automatic else { return }
+        guard hasMetacopy, isWritable, mountMode == .automatic else { return nil }
         let monitor = try CopyUpMonitor.shared.get()
         try SnapshotError.converting(monitor.watch(directory + "/work"))
+        return monitor
     }
 
     /// Returns the directories of pinned layers, which are given lowest first.
-    private func lowers(of manifests: [LayerManifest]) throws -> Lowers {
-        let mount = try mounting(of: manifests)
+    private func lowers(of manifests: [LayerManifest], copies: Bool = false) throws -> Lowers {
+        let mount = try copies ? .copy : mounting(of: manifests)
         return Lowers(
             paths: try manifests.reversed().map { try lowerDirectories.directory(of: $0, for: mount, in: self) },
             mount: mount)
@@ -209,10 +218,8 @@ extension SnapshotStore {
             unpin(work.pinned)
         }
         try SnapshotError.converting(MountTable.unmount(work.path))
-        if let failure = CopyUpMonitor.failure(since: work.created) {
-            throw SnapshotError.unsupported(path: work.path, "a copy-up failed (\(failure)); run the build again")
-        }
         try work.stream?.waitForLayers()
+        try work.checkCopyUps()
         let lowers = LayerStack(try work.chain.layers.map { try self.manifest(of: $0.id) }[...])
         let changes = try UpperDirectoryDiff(at: work.upperPath, over: lowers, knowing: copied, in: self) {
             try tree(of: work.chain)

@@ -27,6 +27,7 @@ final class StepMounts {
     private let bundle: String
     /// Such a step may leave a file open in the kernel, as for a loop device, and can change any layer anyway.
     private let isInsecure: Bool
+    private let copiesLayers: Bool
     private var works: [ActiveSnapshot] = []
     private var views: [ViewSnapshot] = []
     private var outputs: [(index: Int, result: Output)] = []
@@ -42,11 +43,15 @@ final class StepMounts {
         case unchanged(LayerChain)
     }
 
-    init(snapshots: SnapshotStore, inputs: [LayerChain], bundle: String, isInsecure: Bool = false) {
+    init(
+        snapshots: SnapshotStore, inputs: [LayerChain], bundle: String, isInsecure: Bool = false,
+        copiesLayers: Bool = false
+    ) {
         self.snapshots = snapshots
         self.inputs = inputs
         self.bundle = bundle
         self.isInsecure = isInsecure
+        self.copiesLayers = copiesLayers
     }
 
     /// Mounts the root file system; its snapshot is always writable, because even a read-only root may need mount
@@ -159,6 +164,9 @@ final class StepMounts {
         contents = []
     }
 
+    /// Checks all writable mounts, because the step may have failed on a wrong time, or copied it to an output.
+    func checkCopyUps() throws { for work in works { try work.checkCopyUps() } }
+
     /// Commits the step's outputs; the results are indexed by output.
     func commit() throws -> [LayerChain?] {
         removeStubs()
@@ -219,7 +227,7 @@ final class StepMounts {
 
     private func prepare(_ mount: Pb_Mount, from stream: StreamedChain? = nil) throws -> ActiveSnapshot {
         let chain = try input(mount)
-        let work = try snapshots.prepare(over: chain, from: stream)
+        let work = try snapshots.prepare(over: chain, from: stream, copiesLayers: copiesLayers)
         works.append(work)
         shown[Self.components(mount.dest)] = .work(work)
         if let index = try outputIndex(mount) {
