@@ -10,6 +10,8 @@ internal import Transfer
 struct LayerMaterializer: Sendable {
     /// The number of adjacent entries that one thread creates; threads contend only within a directory.
     private static let batchEntries = 128
+    /// The owner of a new file; asking for it took a twentieth of the time of a metacopy file.
+    private static let creator = (geteuid(), getegid())
 
     let manifest: LayerManifest
     /// The pinned layer that names the files.
@@ -88,7 +90,7 @@ struct LayerMaterializer: Sendable {
     ///
     /// `isNew` means that this process created the file and still owns it.
     static func setMetadata(of entry: LayerEntry, on file: FileDescriptor, isNew: Bool) throws(SnapshotError) {
-        if !isNew || entry.uid != geteuid() || entry.gid != getegid() {
+        if !isNew || (entry.uid, entry.gid) != creator {
             guard fchown(file.number, entry.uid, entry.gid) == 0 else { throw .last("fchown", entry.displayPath) }
         }
         guard fchmod(file.number, mode_t(entry.mode)) == 0 else { throw .last("fchmod", entry.displayPath) }
