@@ -155,6 +155,18 @@ internal import Transfer
         #expect(levels == [1, 1, -3])
     }
 
+    @Test func `a shaped link that compression leaves idle gets few uncompressed packs`() {
+        var policy = CompressionPolicy()
+        var (plain, plainInARow) = (0, 0)
+        for _ in 0..<400 {
+            let isPlain = policy.nextLevel() == nil
+            (plain, plainInARow) = isPlain ? (plain + 1, plainInARow + 1) : (plain, 0)
+            // Only a series of uncompressed packs uses up the shaper's burst.
+            policy.measured(linkRate: plainInARow > 4 ? 120e6 : 2e9, isLowerBound: plainInARow <= 4)
+        }
+        #expect((1...40).contains(plain))
+    }
+
     @Test func `outlier samples do not change the estimated link speed`() {
         var shaped = CompressionPolicy()
         for _ in 0..<5 { shaped.measured(linkRate: 120e6) }

@@ -36,13 +36,15 @@ package struct CompressionPolicy: Sendable {
 
     /// The rate is the median of this many samples, which ignores a traffic shaper's burst or a scheduling delay.
     private static let samplesMax = 5
-    /// The samples are discarded after this many packs without a new one.
-    private static let packsWithoutSampleMax = 16
 
     private var skipped = 0
     private var isDense = false
     private var samples: [Double] = []
     private var packsWithoutSample = 0
+    /// The samples are discarded after this many packs without a new one, to detect a link that has become fast.
+    ///
+    /// It doubles each time, because a traffic shaper's burst then makes a slow link look fast until it is full again.
+    private var packsWithoutSampleMax = 16
     private var bytes = 0
     private var seconds = 0.0
 
@@ -84,7 +86,10 @@ package struct CompressionPolicy: Sendable {
             // A low lower bound says nothing about the link. A high one is unreliable while packs are compressed,
             // because a traffic shaper allows a burst after each pause.
             packsWithoutSample += 1
-            if packsWithoutSample > Self.packsWithoutSampleMax { samples = [] }
+            if packsWithoutSample > packsWithoutSampleMax, !samples.isEmpty {
+                samples = []
+                if isKnownAsSlow { packsWithoutSampleMax *= 2 }
+            }
             return
         }
         packsWithoutSample = 0
