@@ -122,6 +122,10 @@ class Bench:
             f"add rule ip bench output tcp dport {API_PORTS[0]}-{API_PORTS[-1]} counter name clients")
         for end in "sport", "dport":
             run("nft", f"add rule ip bench output tcp {end} {PEER_PORTS[0]}-{PEER_PORTS[-1]} counter name peers")
+        if options.rootless:
+            # Without udev, only root may open the device that gives rootless steps a network. This mount is private.
+            run("mount", "-t", "tmpfs", "-o", "mode=755", "tmpfs", "/dev/net")
+            run("mknod", "-m", "666", "/dev/net/tun", "c", 10, 200)
         start_registry(stack, work, has_access_log=True)
         self.debian, self.base = (push_layout(self.inputs / name, name) for name in ("debian", "base"))
         self.base_layers = {layer["digest"]: None for layer in manifest_of(
