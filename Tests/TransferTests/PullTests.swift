@@ -155,16 +155,27 @@ internal import Transfer
         #expect(levels == [1, 1, -3])
     }
 
-    @Test func `a shaped link that compression leaves idle gets few uncompressed packs`() {
+    /// With `tc htb` on Linux 7.3, TCP's delivery rate in a burst is that of the link without the shaper.
+    @Test(arguments: [false, true])
+    func `a shaper's bursts do not end the compression of a slow link`(isLowerBound: Bool) {
         var policy = CompressionPolicy()
-        var (plain, plainInARow) = (0, 0)
+        for _ in 0..<3 { policy.measured(linkRate: 120e6) }
         for _ in 0..<400 {
-            let isPlain = policy.nextLevel() == nil
-            (plain, plainInARow) = isPlain ? (plain + 1, plainInARow + 1) : (plain, 0)
-            // Only a series of uncompressed packs uses up the shaper's burst.
-            policy.measured(linkRate: plainInARow > 4 ? 120e6 : 2e9, isLowerBound: plainInARow <= 4)
+            policy.carried(2 << 20, seconds: 0.02)
+            policy.measured(linkRate: 2e9, isLowerBound: isLowerBound)
         }
-        #expect((1...40).contains(plain))
+        #expect(policy.nextLevel() == -3)
+    }
+
+    @Test(arguments: [(10e6, 75e6), (120e6, 210e6), (240e6, 270e6)])
+    func `compression ends when the throughput shows that a link has become fast`(rate: Double, throughput: Double) {
+        var policy = CompressionPolicy()
+        for _ in 0..<5 { policy.measured(linkRate: rate) }
+        for _ in 0..<20 {
+            policy.carried(2 << 20, seconds: Double(2 << 20) / throughput)
+            policy.measured(linkRate: 2e9, isLowerBound: true)
+        }
+        #expect(policy.nextLevel() == nil)
     }
 
     @Test func `outlier samples do not change the estimated link speed`() {
@@ -179,9 +190,6 @@ internal import Transfer
         for _ in 0..<2 { fast.measured(linkRate: 5e6) }
         for _ in 0..<9 { fast.measured(linkRate: 1e6, isLowerBound: true) }
         #expect(fast.nextLevel() == nil)
-        // A link that became fast is detected even if it is never saturated.
-        for _ in 0..<30 { shaped.measured(linkRate: 2e9, isLowerBound: true) }
-        #expect(shaped.nextLevel() == nil)
         // Slower links use higher compression levels.
         let levels = [5e6, 40e6, 120e6, 200e6].map { rate in
             var choice = CompressionPolicy()

@@ -36,17 +36,16 @@ package struct CompressionPolicy: Sendable {
 
     /// The rate is the median of this many samples, which ignores a traffic shaper's burst or a scheduling delay.
     private static let samplesMax = 5
+    /// Throughput is averaged over this much data, which is many times a shaper's burst and a stream's buffers.
+    private static let sustainedBytesMin = 32 << 20
+    /// A throughput above this multiple of the estimate shows that the link has become faster.
+    private static let sustainedFactorMax = 1.5
 
     private var skipped = 0
     private var isDense = false
     private var samples: [Double] = []
-    private var packsWithoutSample = 0
-    /// The samples are discarded after this many packs without a new one, to detect a link that has become fast.
-    ///
-    /// It doubles each time, because a traffic shaper's burst then makes a slow link look fast until it is full again.
-    private var packsWithoutSampleMax = 16
-    private var bytes = 0
-    private var seconds = 0.0
+    private var sending = RateWindow(bytesMin: measuredBytesMin)
+    private var sustained = RateWindow(bytesMin: sustainedBytesMin)
 
     package init() {}
 
@@ -81,29 +80,43 @@ package struct CompressionPolicy: Sendable {
     /// This distinguishes a slow link from a slow reader, which is no reason to compress.
     package mutating func measured(linkRate latest: Double, isLowerBound: Bool = false) {
         precondition(latest >= 0, "a link carries \(latest) bytes a second")
-        let isKnownAsSlow = (rate ?? .infinity) <= Self.linkRateMax
-        if isLowerBound, isKnownAsSlow || latest <= Self.linkRateMax {
-            // A low lower bound says nothing about the link. A high one is unreliable while packs are compressed,
-            // because a traffic shaper allows a burst after each pause.
-            packsWithoutSample += 1
-            if packsWithoutSample > packsWithoutSampleMax, !samples.isEmpty {
-                samples = []
-                if isKnownAsSlow { packsWithoutSampleMax *= 2 }
-            }
+        if latest > Self.linkRateMax {
+            // Compression leaves a link idle at times, and a traffic shaper allows a burst after each pause.
+            if samples.count > Self.samplesMax / 2, let rate, rate <= Self.linkRateMax { return }
+        } else if isLowerBound {
             return
         }
-        packsWithoutSample = 0
         samples = samples.suffix(Self.samplesMax - 1) + [latest]
+    }
+
+    /// Records a pack and the time since the previous one, including pauses.
+    ///
+    /// Unlike the samples of `measured`, this can show that a slow link has become fast.
+    package mutating func carried(_ count: Int, seconds: Double) {
+        guard let throughput = sustained.add(count, seconds: seconds), let rate, rate <= Self.linkRateMax else {
+            return
+        }
+        if throughput > min(rate * Self.sustainedFactorMax, Self.linkRateMax) { samples = [] }
     }
 
     /// Records how long a send took, including waiting.
     ///
     /// For streams whose transport does not measure its rate.
-    package mutating func sent(_ count: Int, seconds duration: Double) {
-        bytes += count
-        seconds += duration
-        guard bytes >= Self.measuredBytesMin else { return }
-        measured(linkRate: Double(bytes) / max(1e-6, seconds))
-        (bytes, seconds) = (0, 0)
+    package mutating func sent(_ count: Int, seconds: Double) {
+        if let rate = sending.add(count, seconds: seconds) { measured(linkRate: rate) }
+    }
+}
+
+private struct RateWindow {
+    let bytesMin: Int
+    var bytes = 0
+    var seconds = 0.0
+
+    /// Returns the bytes per second once the window is full, and starts the next one.
+    mutating func add(_ count: Int, seconds duration: Double) -> Double? {
+        (bytes, seconds) = (bytes + count, seconds + duration)
+        guard bytes >= bytesMin else { return nil }
+        defer { (bytes, seconds) = (0, 0) }
+        return Double(bytes) / max(1e-6, seconds)
     }
 }

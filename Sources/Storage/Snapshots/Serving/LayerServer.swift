@@ -66,14 +66,17 @@ package struct LayerServer: Sendable {
             group.addTask {
                 defer { handoff.finish() }
                 let clock = ContinuousClock()
+                var end = clock.now
                 while let next = try await handoff.next() {
                     let start = clock.now
+                    let idle = start - end
                     for message in next.messages {
                         try await stream.send(message)
                         reportProgress(.answer)
                     }
-                    let seconds = (clock.now - start).inSeconds
-                    packer.sent(next, seconds: seconds, linkRate: await stream.linkRate())
+                    end = clock.now
+                    let rate = await stream.linkRate()
+                    packer.sent(next, seconds: (end - start).inSeconds, idleSeconds: idle.inSeconds, linkRate: rate)
                     counting(Int64(next.contentBytes))
                 }
             }

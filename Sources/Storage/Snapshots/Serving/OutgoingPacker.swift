@@ -141,9 +141,12 @@ final class OutgoingPacker: Sendable {
     }
 
     /// Records the measurements of a sent pack; `linkRate` is nil if the stream does not know it.
-    func sent(_ outgoing: OutgoingPack, seconds: Double, linkRate: LinkRate?) {
+    ///
+    /// `seconds` is the time of the send, and `idleSeconds` the time between the previous send and this one.
+    func sent(_ outgoing: OutgoingPack, seconds: Double, idleSeconds: Double, linkRate: LinkRate?) {
         guard outgoing.contentBytes > 0 else { return }
         choice.withLock { choice in
+            choice.carried(outgoing.bytes, seconds: seconds + idleSeconds)
             if let linkRate {
                 choice.measured(linkRate: linkRate.bytesPerSecond, isLowerBound: linkRate.isLowerBound)
             } else {
