@@ -55,6 +55,19 @@ internal import Transfer
         }
     }
 
+    @Test func `a missing file that a later layer stores again still damages the earlier layer`() throws {
+        let store = try TestStore()
+        let earlier = try store.layer("echo 1 > one").layers[0].id
+        try store.damage(earlier, "rm %one")
+        // Its own time is older than the earlier layer.
+        let later = try store.layer("echo 1 > same; touch -d @7 same").layers[0].id
+        #expect(try store.inspector.verify(earlier).map(\.kind) == [.replaced])
+        #expect(try store.inspector.quarantineNow(earlier) == [earlier])
+        for layer in [later, try store.layer("echo 1 > one").layers[0].id] {
+            #expect(try store.inspector.verify(layer).isEmpty)
+        }
+    }
+
     @Test(arguments: ["echo 2 > format", "rm salt"])
     func `layers of another format, or without the names of their files, are dropped once`(change: String) throws {
         let store = try TestStore()

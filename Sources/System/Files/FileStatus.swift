@@ -22,6 +22,8 @@ extension stat {
 extension timespec {
     /// `UTIME_OMIT` of utimensat(2), a macro that Swift does not import: leaves the time unchanged.
     package static let omit = timespec(tv_sec: 0, tv_nsec: (1 << 30) - 2)
+    /// `UTIME_NOW`: sets the time by the file system's clock.
+    package static let now = timespec(tv_sec: 0, tv_nsec: (1 << 30) - 1)
 }
 
 /// Operations on a whole file system.

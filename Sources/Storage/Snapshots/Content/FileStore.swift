@@ -96,6 +96,8 @@ final class FileStore: Sendable {
     // MARK: Insertion
 
     /// Moves leased files from their paths below `source` into the store, on all CPUs; duplicates may stay behind.
+    ///
+    /// A stored file's modification time is that of its insertion, which `LayerVerifier` compares with its layers'.
     func insert(_ files: [(key: FileKey, size: Int64, path: [UInt8])], from source: String) throws(SnapshotError) {
         guard !files.isEmpty else { return }
         let (source, target) = (try FileDescriptor.directory(source), try FileDescriptor.directory(path))
@@ -105,6 +107,9 @@ final class FileStore: Sendable {
                 guard target.status(of: to) == nil else {
                     if size >= Self.deletedBytesMin { unlinkat(source.number, from, 0) }
                     continue
+                }
+                guard utimensat(source.number, from, [.omit, .now], AT_SYMLINK_NOFOLLOW) == 0 else {
+                    throw .last("utimensat", display(path))
                 }
                 markUnsynced([key])
                 if try SnapshotError.converting(source.move(from, to: to, in: target, shown: display(path))) {

@@ -75,6 +75,7 @@ package struct LayerDamage: Sendable, Hashable, CustomStringConvertible {
     package enum Kind: String, Sendable {
         case manifest = "its manifest is missing or corrupt"
         case missing = "it is missing"
+        case replaced = "it was missing, and was stored again after the layer"
         case unexpected = "it does not belong to the layer"
         case content = "its content differs"
         case type = "its type or its hard links differ"
@@ -85,7 +86,7 @@ package struct LayerDamage: Sendable, Hashable, CustomStringConvertible {
     /// Relative to the layer's root; empty for the root itself and for the manifest.
     package let path: [UInt8]
     package let kind: Kind
-    /// The damaged file of the store; nil if only the manifest or a lower directory is damaged.
+    /// The damaged file of the store; nil if it is intact, or if the manifest or a lower directory is damaged.
     var file: FileKey?
 
     package var description: String { "layer \(layer): \(display(path)): \(kind.rawValue)" }

@@ -129,13 +129,17 @@ package struct LayerVerifier: Sendable {
 
     private func check(_ batch: Batch, of manifest: LayerManifest, _ report: Report) throws(SnapshotError) {
         let (layer, reader) = (manifest.id, LayerFileReader(manifest.id, in: store))
+        let sealed = store.directory(of: layer).sealed
         for entry in manifest.entries[batch.entries] {
             guard case .file(1..., _) = entry.kind else { continue }
             let kind = try Self.damage(of: layer) { () throws(SnapshotError) in
-                try Self.difference(inContentOf: store.files.open(entry.kind, shown: entry.path), entry, batch, reader)
+                let file = try store.files.open(entry.kind, shown: entry.path)
+                return try Self.difference(inContentOf: file, entry, batch, reader)
+                    ?? (Self.isInserted(file, after: sealed) ? .replaced : nil)
             }
             guard let kind else { continue }
-            try report(LayerDamage(layer: layer, path: entry.path, kind: kind, file: store.files.key(of: entry.kind)))
+            let key = kind == .replaced ? nil : store.files.key(of: entry.kind)
+            try report(LayerDamage(layer: layer, path: entry.path, kind: kind, file: key))
         }
         for (mount, path) in store.lowerDirectories.existing(of: layer) {
             guard let root = try? FileDescriptor.directory(path) else { continue }
@@ -154,6 +158,15 @@ package struct LayerVerifier: Sendable {
             guard stat.of(path)?.st_ino == root.status?.st_ino else { continue }
             for (path, kind) in found { try report(LayerDamage(layer: layer, path: path, kind: kind)) }
         }
+    }
+
+    /// Whether a later layer has brought a stored file again, so that steps may have run without it.
+    private static func isInserted(_ file: FileDescriptor, after sealed: timespec?) -> Bool {
+        guard let sealed, let inserted = file.status?.st_mtim,
+            (inserted.tv_sec, inserted.tv_nsec) > (sealed.tv_sec, sealed.tv_nsec)
+        else { return false }
+        // After the clock was set back, a layer that is built again would be older than its files again.
+        return inserted.tv_sec <= time(nil) + 1
     }
 
     /// Runs a comparison, and turns the errors that indicate damage into its result.

@@ -39,6 +39,14 @@ struct LayerDirectory: Sendable, Hashable {
         try FileDescriptor.create(manifestPath, content: manifest.encoded())
     }
 
+    /// Records that the store has all files of the layer from now on.
+    func markSealed() throws(SnapshotError) {
+        guard utimensat(AT_FDCWD, manifestPath, nil, 0) == 0 else { throw .last("utimensat", manifestPath) }
+    }
+
+    /// The time of `markSealed`.
+    var sealed: timespec? { stat.of(manifestPath)?.st_mtim }
+
     // MARK: Durability
 
     /// Durably marks the layer as not yet synced.

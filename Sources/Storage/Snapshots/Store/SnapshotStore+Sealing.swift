@@ -40,6 +40,7 @@ extension SnapshotStore {
             if access(directory.manifestPath, F_OK) != 0 { try directory.write(manifest) }
             try ChunkIndexFile.write(table ?? ChunkTable(manifest), to: directory.chunksPath)
             try files.insert(moved, from: new.root)
+            try directory.markSealed()
             let unsynced = files.unsynced(among: keys)
             let isDurable = try sync(unsynced, of: directory, writes)
             if isDurable { files.markSynced(unsynced) }
