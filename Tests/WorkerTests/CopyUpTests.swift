@@ -3,7 +3,7 @@ internal import LLB
 internal import Testing
 internal import Worker
 
-/// Steps that disturb overlayfs while it copies up the content of a file, which sets that file's time.
+/// Steps whose results would depend on how the layers are mounted.
 @Suite(.serialized) struct CopyUpTests {
     /// Opens the file in the background, and waits until the copy has changed its time or has ended.
     private static let duringCopy = """
@@ -27,6 +27,20 @@ internal import Worker
             }
             let run = try await fixture.run("stat -c %Y f", inputs: [chain]) { $0.mounts[0].input = 1 }
             #expect(run.output == time + "\n")
+        }
+    }
+
+    /// After `EXDEV`, the `mv` of BusyBox 1.35 copies a directory, and gives its symbolic links the current time.
+    @Test(.timeLimit(.minutes(2)))
+    func `a directory of an earlier layer is copied, not renamed`() async throws {
+        try await StepFixture.with { fixture in
+            var chain = fixture.base
+            for step in ["mkdir d; ln -s x d/link; touch -h -d @7 d/link; [ $(stat -c %Y d/link) = 7 ]", "mv d e"] {
+                let run = try await fixture.run(step, inputs: [chain]) { $0.mounts[0].input = 1 }
+                chain = try #require(run.results[0])
+            }
+            let run = try await fixture.run("stat -c %Y e/link", inputs: [chain]) { $0.mounts[0].input = 1 }
+            #expect(try #require(Int(run.output.dropLast())) > 7)
         }
     }
 }

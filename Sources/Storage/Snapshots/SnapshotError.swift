@@ -15,8 +15,8 @@ package enum SnapshotError: Error, CustomStringConvertible {
     /// A file that an archive or layer cannot store.
     case unsupported(path: String, String)
     case manifest(ManifestError)
-    /// A file of a metacopy mount may have a wrong modification time, which cannot happen on copies of the layers.
-    case copyUpFailed(String)
+    /// The result of a metacopy mount may differ from that on copies of the layers, for this reason.
+    case needsCopies(String)
 
     package var description: String {
         switch self {
@@ -31,7 +31,7 @@ package enum SnapshotError: Error, CustomStringConvertible {
         case .corruptLayer(let id, let why): "layer \(id) on disk is damaged: \(why)"
         case .unsupported(let path, let why): "\(path): \(why)"
         case .manifest(let error): error.description
-        case .copyUpFailed(let why): "an overlayfs copy-up was disturbed (\(why)); run the build again"
+        case .needsCopies(let why): "\(why); run the build again, or start the node with --layer-mount copy"
         }
     }
 

@@ -112,7 +112,7 @@ package final class ContainerExecutor: Sendable {
     /// Runs a step and commits its outputs; the results are indexed by output, with nil for gaps.
     ///
     /// A step runs again if its writes to a cache mount conflict with those that another replica has committed first.
-    /// After a disturbed copy-up, it runs again on copies of its layers.
+    /// If its result depends on a metacopy mount, it runs again on copies of its layers.
     /// `rootStream` provides the layers of the root mount while they are being pulled.
     package func execute(
         _ op: Pb_ExecOp, platform: Pb_Platform?, resources: Pb_LinuxResources?, inputs: [LayerChain],
@@ -129,10 +129,9 @@ package final class ContainerExecutor: Sendable {
             do {
                 return try await executeAndCommit(request, platform: platform)
             } catch let error as SnapshotError {
-                guard case .copyUpFailed(let why) = error, !copiesLayers else { throw error }
+                guard case .needsCopies(let why) = error, !copiesLayers else { throw error }
                 copiesLayers = true
-                let line = "peerbuild: an overlayfs copy-up was disturbed (\(why)); running this step again on copies\n"
-                context.log(2, Array(line.utf8))
+                context.log(2, Array("peerbuild: \(why); running this step again on copies of its layers\n".utf8))
             } catch let conflict as CacheMountConflict {
                 conflicts += 1
                 guard conflicts < Self.cacheAttemptsMax else {

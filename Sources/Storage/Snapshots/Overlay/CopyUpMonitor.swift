@@ -85,10 +85,10 @@ final class CopyUpMonitor: Sendable {
 
     /// Checks the files of an overlay that was mounted at `start`, and that nothing writes to any more.
     ///
-    /// - Throws: `SnapshotError.copyUpFailed` if one may have a wrong time.
+    /// - Throws: `SnapshotError.needsCopies` if one may have a wrong time.
     func check(_ upperDirectory: String, since start: ContinuousClock.Instant) throws(SnapshotError) {
         // A lost event does not tell whose open has failed.
-        if let failure = lastFailure.withLock(\.self), failure.time >= start { throw .copyUpFailed(failure.text) }
+        if let failure = lastFailure.withLock(\.self), failure.time >= start { throw Self.error(failure.text) }
         let disturbed = state.withLock { state in
             update(&state)
             return state.copies.isEmpty ? state.disturbed : .now
@@ -101,8 +101,12 @@ final class CopyUpMonitor: Sendable {
             if !isDirectory, found == nil, Self.hasUnresolvedMark(path, in: root) { found = path }
             return isDirectory
         }
-        do { try scanner.scan(root) } catch { throw .copyUpFailed("\(error)") }
-        if let found { throw .copyUpFailed("the modification time of \(display(found)) is unknown") }
+        do { try scanner.scan(root) } catch { throw Self.error("\(error)") }
+        if let found { throw Self.error("the modification time of \(display(found)) is unknown") }
+    }
+
+    private static func error(_ why: String) -> SnapshotError {
+        .needsCopies("an overlayfs copy-up was disturbed (\(why))")
     }
 
     private static func hasUnresolvedMark(_ path: [UInt8], in root: FileDescriptor) -> Bool {

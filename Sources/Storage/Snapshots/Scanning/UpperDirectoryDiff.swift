@@ -16,6 +16,8 @@ struct UpperDirectoryDiff {
     private(set) var root: LayerEntry
     /// The files whose content is in the upper directory.
     private(set) var files: NewFiles
+    /// A directory of the lower layers that was renamed to this path, if there is one.
+    private(set) var renamedDirectory: [UInt8]?
     private let lowers: LayerStack
 
     /// Scans the upper directory at `path`, which must be unmounted.
@@ -76,7 +78,9 @@ struct UpperDirectoryDiff {
             if entry.kind == .directory(isOpaque: false) {
                 origins[entry.path] = origin
                 if redirect != nil || moved.contains(parent) { moved.insert(entry.path) }
-                if redirect != nil { entries[index].kind = .directory(isOpaque: true) }
+                if redirect != nil {
+                    (entries[index].kind, renamedDirectory) = (.directory(isOpaque: true), entry.path)
+                }
             } else if case .file(let size, _) = entry.kind, scan.metacopies.contains(entry.path) {
                 guard let kind = origin.flatMap(lowers.entry)?.kind, case .file(size, _) = kind else {
                     throw SnapshotError.unsupported(path: entry.displayPath, "no lower layer has its content")

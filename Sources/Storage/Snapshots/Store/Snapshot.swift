@@ -44,7 +44,7 @@ package final class ActiveSnapshot: Sendable {
 
     /// Checks that the files have the times that they would have on copies, once no process uses the snapshot.
     ///
-    /// - Throws: `SnapshotError.copyUpFailed`.
+    /// - Throws: `SnapshotError.needsCopies`.
     package func checkCopyUps() throws(SnapshotError) { try monitor?.check(upperPath, since: created) }
 
     /// Marks the snapshot as ended; returns false if it already was.

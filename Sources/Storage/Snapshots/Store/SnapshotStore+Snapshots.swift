@@ -210,6 +210,22 @@ extension SnapshotStore {
     package func commit(
         _ work: ActiveSnapshot, knowing copied: CopiedContents = CopiedContents()
     ) throws -> LayerDescriptor? {
+        try commit(work, knowing: copied, allowsRenamedDirectories: true)
+    }
+
+    /// Like `commit`, for the output of a program that can run again on copies of the layers.
+    ///
+    /// On copies, as with buildkitd, renaming a directory of the layers fails with `EXDEV`. Programs then copy it, and
+    /// lose some of its owners, times and links.
+    ///
+    /// - Throws: `SnapshotError.needsCopies` if such a directory remains, unless metacopy mounts were configured.
+    package func commitAsOnCopies(_ work: ActiveSnapshot) throws -> LayerDescriptor? {
+        try commit(work, knowing: CopiedContents(), allowsRenamedDirectories: mountMode == .metacopy)
+    }
+
+    private func commit(
+        _ work: ActiveSnapshot, knowing copied: CopiedContents, allowsRenamedDirectories: Bool
+    ) throws -> LayerDescriptor? {
         precondition(work.close(), "a snapshot was committed twice or after it was discarded")
         // The data of a failed commit is removed synchronously, because the disk may be full.
         var isEmptied = false
@@ -223,6 +239,9 @@ extension SnapshotStore {
         let lowers = LayerStack(try work.chain.layers.map { try self.manifest(of: $0.id) }[...])
         let changes = try UpperDirectoryDiff(at: work.upperPath, over: lowers, knowing: copied, in: self) {
             try tree(of: work.chain)
+        }
+        if !allowsRenamedDirectories, let path = changes.renamedDirectory {
+            throw SnapshotError.needsCopies("a directory of an earlier layer was renamed to \(display(path))")
         }
         var (entries, comparable) = (changes.entries, work.rootEntry)
         comparable.modified = changes.root.modified

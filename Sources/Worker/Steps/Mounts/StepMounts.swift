@@ -173,7 +173,7 @@ final class StepMounts {
         var results: [LayerChain?] = []
         for (index, output) in outputs {
             while results.count <= index { results.append(nil) }
-            results[index] = try commit(output)
+            results[index] = try commit(output, with: snapshots.commitAsOnCopies)
         }
         outputs = []
         return results
@@ -184,19 +184,20 @@ final class StepMounts {
         removeStubs()
         return mounts.map { mount in
             let place = Self.components(mount.dest)
-            let chain = shown[place].flatMap { try? commit($0) }
+            let chain = shown[place].flatMap { try? commit($0) { try snapshots.commit($0) } }
             shown[place] = chain.map(Output.unchanged)
             return chain
         }
     }
 
-    private func commit(_ output: Output) throws -> LayerChain {
+    private func commit(_ output: Output, with commit: (ActiveSnapshot) throws -> LayerDescriptor?) throws -> LayerChain
+    {
         switch output {
         case .unchanged(let chain): return chain
         case .work(let work):
             if !isInsecure { try Self.endWrites(to: work) }
             works.removeAll { $0 === work }
-            return work.chain.appending(try snapshots.commit(work) ?? snapshots.emptyLayer())
+            return work.chain.appending(try commit(work) ?? snapshots.emptyLayer())
         }
     }
 
