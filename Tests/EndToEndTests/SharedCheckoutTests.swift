@@ -1,3 +1,4 @@
+internal import Files
 internal import Foundation
 internal import Testing
 
@@ -55,8 +56,9 @@ extension EndToEnd {
 
             /// The inodes of the node that have the large file's content.
             func inodes() async throws -> [Substring] {
-                try await shell(
-                    "find \(cluster["a"].root) -type f -size 2000000c -printf '%b %i\\n' | grep '^[0-9]\\{4\\}'"
+                let mountedCopies = UserNamespace.hasKernel(6, 16) ? "" : "-name lower -prune -o"
+                return try await shell(
+                    "find \(cluster["a"].root) \(mountedCopies) -type f -size 2000000c -printf '%b %i\\n' | grep '^[0-9]\\{4\\}'"
                 )
                 .split(separator: "\n")
             }

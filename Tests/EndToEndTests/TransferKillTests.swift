@@ -1,4 +1,5 @@
 internal import ClusterModel
+internal import Files
 internal import Foundation
 internal import Glibc
 internal import Testing
@@ -119,7 +120,8 @@ extension EndToEnd {
         enum Fault: CaseIterable { case holderKilled, pullerKilled }
 
         /// The transfer takes 35 s.
-        @Test func `waiting for streamed files does not count toward the step timeout`() async throws {
+        @Test(.enabled(if: UserNamespace.hasKernel(6, 16)))
+        func `waiting for streamed files does not count toward the step timeout`() async throws {
             try await withWorkspace { workspace in
                 let cluster = try await Self.start(
                     ["holder", "home"], in: workspace, rateLimit: "2MB", more: ["--step-timeout", "20s"])
@@ -135,7 +137,7 @@ extension EndToEnd {
         }
 
         /// The transfer would take 80 s.
-        @Test(arguments: Fault.allCases)
+        @Test(.enabled(if: UserNamespace.hasKernel(6, 16)), arguments: Fault.allCases)
         func `a step starts before its layers have arrived, and runs again without seeing an error`(
             fault: Fault
         ) async throws {

@@ -14,7 +14,7 @@ internal import Transfer
         mount: LayerMount
     ) throws {
         let store = try TestStore(mount: mount)
-        #expect(try store.snapshots.mounting().mount == mount)
+        if TestStore.hasMetacopy { #expect(try store.snapshots.mounting().mount == mount) }
         let chain = try store.layer(over: store.layer("seq 9999 | tee a > b; ln b twin"), "seq 9999 > c; chmod 600 c")
         #expect(store.storedFiles == 1)
         let work = try store.snapshots.prepare(over: chain)
@@ -40,15 +40,14 @@ internal import Transfer
         #expect(layers[0] == layers[1])
     }
 
-    /// On Linux 6.1 to 7.3, overlayfs sets the time of a metacopy file when it copies up the content.
+    /// With `metacopy=on`, Linux 6.1 to 7.3 would set the time when they copy up the content.
     @Test(
         arguments: [
             "true", "chmod 600 f", "chmod 644 f", "chown 5:6 f", "mv f g; mv g f", "ln f g", "touch -c -d @9 f",
             "setfattr -n user.a -v b f",
         ])
     func `only a write changes the modification time of a file that is opened`(change: String) throws {
-        if UserNamespace.hasKernel(6, 12) { #expect(TestStore.automaticMount == .metacopy) }
-        let store = try TestStore(mount: TestStore.automaticMount)
+        let store = try TestStore()
         let chain = try store.layer("seq 99999 > f; chmod 644 f; touch -d @7 f")
         let unwritten = [
             ": >> f", ": <> f; : >> f", ": >> f | : >> f | : >> f", "sync f", "sync f; : >> f",
@@ -65,25 +64,12 @@ internal import Transfer
         }
     }
 
-    @Test(.enabled(if: TestStore.automaticMount == .metacopy))
-    func `an interrupted copy-up fails the commit of its own snapshot only`() throws {
-        let store = try TestStore()
-        let chain = try store.layer("seq 99999 > f; touch -d @7 f")
-        let (interrupted, other) = (try store.snapshots.prepare(over: chain), try store.snapshots.prepare(over: chain))
-        shell("cd \(interrupted.path); chmod 600 f; (ulimit -f 1; trap '' XFSZ; ! true >> f) 2> /dev/null; mv f g")
-        shell("cd \(other.path); chmod 600 f; : >> f")
-        let error = #expect(throws: SnapshotError.self) { try store.snapshots.commit(interrupted) }
-        #expect(error?.description.contains("the modification time of /g is unknown") == true)
-        #expect(try store.snapshots.commit(other) != nil)
-    }
-
-    /// With metacopy, Linux 7.3 fails to link a lower file with EXDEV if its absolute path has more than 256 bytes.
+    /// With `metacopy=on`, Linux 7.3 would fail with EXDEV for an absolute path of more than 256 bytes.
     @Test(arguments: [253, 254]) func `a file with a long path can be linked`(length: Int) throws {
         let store = try TestStore()
         let path = "d/" + String(repeating: "n", count: length)
         let chain = try store.layer(over: store.layer("mkdir d; echo 1 > \(path)"), "ln \(path) short")
-        let mounts = store.snapshots.lowerDirectories.existing(of: chain.layers[0].id).map(\.mount)
-        #expect(mounts == [length == 253 ? .metacopy : .copy])
+        _ = try store.layer(over: chain, "test $(cat short)$(stat -c %h short) = 12")
     }
 
     @Test func `a layer with the name of the store cannot replace the content of other layers`() throws {

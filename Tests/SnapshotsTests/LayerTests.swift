@@ -66,7 +66,7 @@ func tortureChain(_ store: TestStore) throws -> LayerChain {
     }
 
     @Test func `a snapshot without changes produces no layer`() throws {
-        let store = try TestStore(mount: TestStore.automaticMount)
+        let store = try TestStore()
         let base = try store.layer("mkdir -p a/b; echo x > a/b/c")
         #expect(try store.layer(over: base, "cat a/b/c > /dev/null; ls -lR > /dev/null") == base)
         // The file is copied up, but ends up unchanged.

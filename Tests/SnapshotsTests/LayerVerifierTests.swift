@@ -29,11 +29,14 @@ internal import Transfer
 
     private static let otherDamages = [
         keepingTime(of: "large", "truncate -s 5 large"), "rm medium",
-        "setfattr -x trusted.overlay.metacopy medium", "setfattr -n trusted.overlay.redirect -v /x medium",
         overwrite("%sparse", at: 1_000_000), overwrite("%zeros", at: 70_000), "chmod 600 medium", "chown 7 d/e",
         "touch -d 2001-01-01 medium", "setfattr -n user.a -v 2 medium", "setfattr -n trusted.overlay.opaque -v y d/e",
         keepingTime(of: "link", "ln -sf d/smalm link"), "cp -p hard x; mv x hard", "rm fifo; mkdir fifo", ": > extra",
         keepingTime(of: "d/e", ": > d/e/extra"), keepingTime(of: "empty", "echo >> empty"), "echo >> $layer/manifest",
+    ]
+
+    private static let redirectDamages = [
+        "setfattr -x trusted.overlay.metacopy medium", "setfattr -n trusted.overlay.redirect -v /x medium",
     ]
 
     private func isCorrupt(_ body: () throws -> Void) -> Bool {
@@ -41,7 +44,7 @@ internal import Transfer
         return false
     }
 
-    @Test(arguments: contentDamages + otherDamages)
+    @Test(arguments: contentDamages + otherDamages + (TestStore.hasMetacopy ? redirectDamages : []))
     func `damage is found with and without cached checksums`(damage: String) throws {
         let store = try TestStore()
         let layer = try store.layer(Self.script).layers[0].id

@@ -74,6 +74,30 @@ internal import Transfer
         }
     }
 
+    @Test(.enabled(if: TestStore.hasMetacopy), arguments: UInt64(500)..<516)
+    func `rearranged stacks show what copies show, with the same link counts`(seed: UInt64) async throws {
+        var random = SplitMix64(seed: seed)
+        let (copies, stacks) = (try TestStore(mount: .copy), try TestStore())
+        let base = try copies.layer("for d in a/a a/b b/a c; do mkdir -p $d; echo $d > $d/c; ln $d/c $d/a; done")
+        let layers = try chain(copies, &random, over: base, layers: 5).layers
+        for layer in layers { _ = try await transfer(layer.id, from: copies.snapshots, to: stacks.puller) }
+        func describe(_ chain: LayerChain, in store: SnapshotStore) throws -> String {
+            let view = try store.view(of: chain)
+            defer { view.release() }
+            let format = "'%P %y %m %U %n %T@ %l\\n'"
+            return output("cd \(view.path); { find . -printf \(format); grep -r . .; } 2>&1 | sort")
+        }
+        var (store, mounted) = (stacks.snapshots, layers)
+        for round in 0..<12 {
+            if round % 5 == 4 { store = try SnapshotStore(root: store.root) }
+            let chain = LayerChain(mounted)
+            expectSame(try describe(chain, in: store), try describe(chain, in: copies.snapshots))
+            for layer in layers { #expect(try LayerInspector(of: store).verify(layer.id) == []) }
+            mounted.removeLast(.random(in: 0...mounted.count, using: &random))
+            mounted += layers.shuffled(using: &random).prefix(.random(in: 1...4, using: &random))
+        }
+    }
+
     @Test(arguments: UInt64(100)..<116)
     func `applying a diff to the lower tree gives the upper tree`(seed: UInt64) throws {
         var random = SplitMix64(seed: seed)

@@ -9,7 +9,7 @@ internal import Transfer
 @testable internal import Snapshots
 
 /// Snapshots that are mounted before their layers have arrived.
-@Suite(.timeLimit(.minutes(2))) struct StreamedChainTests {
+@Suite(.timeLimit(.minutes(2)), .enabled(if: TestStore.hasMetacopy)) struct StreamedChainTests {
     /// A holder with two layers, and an empty store whose pull begins when `release` is fulfilled.
     private struct Fixture {
         let holder: TestStore
@@ -90,7 +90,7 @@ internal import Transfer
     @Test func `changes to files that have not arrived give the same layer`() async throws {
         let fixture = try Fixture()
         let script =
-            "mv unread moved; chmod 600 d/twin; echo more >> d/replaced; cp d/sparse copy; touch -d @1 copy d d/replaced"
+            "mv d/text moved; chmod 600 d/twin; echo more >> d/replaced; cp d/sparse copy; touch -d @1 copy d d/replaced"
         let layer = try #require(try await fixture.commit { shell("cd \($0); \(script)") })
         let expected = try fixture.holder.layer(over: fixture.chain, script)
         #expect(layer.id == expected.layers.last?.id)

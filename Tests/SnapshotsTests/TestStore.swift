@@ -19,19 +19,14 @@ final class TestStore: Sendable {
     let puller: LayerPuller
     private static let numbers = Atomic<Int>(0)
 
-    /// What a node chooses on this kernel.
-    static let automaticMount: LayerMount = {
-        let root = freshDirectory()
-        defer { FileTree.remove(root) }
-        return (try? SnapshotStore(root: root).mounting().mount) ?? .copy
-    }()
+    /// Whether the kernel must have metacopy mounts; on older ones, every store copies.
+    static let hasMetacopy = UserNamespace.hasKernel(6, 16)
 
     init(
         disk: DiskCalls = .system, transferLimits: TransferLimits = TransferLimits(), mount: LayerMount = .metacopy
     ) throws {
         root = Self.freshDirectory()
-        let mode: LayerMountMode = mount == Self.automaticMount ? .automatic : mount == .copy ? .copy : .metacopy
-        snapshots = try SnapshotStore(root: root + "/store", disk: disk, mount: mode)
+        snapshots = try SnapshotStore(root: root + "/store", disk: disk, mount: mount == .copy ? .copy : .automatic)
         puller = LayerPuller(into: snapshots, limits: transferLimits)
     }
 
@@ -70,7 +65,7 @@ final class TestStore: Sendable {
     /// Runs a script in a layer's lower directory; `%PATH` is the stored content of a file, and `$layer` has the manifest.
     func damage(_ layer: Digest, _ script: String) throws {
         try snapshots.view(of: LayerChain([snapshots.descriptor(of: layer)])).release()
-        let lower = try #require(snapshots.lowerDirectories.existing(of: layer).first).path
+        let lower = try #require(snapshots.lowerDirectories.existing(of: layer).first).stack.directories[0]
         let script = try script.replacing(/%([a-z][a-z0-9\/]+)/) { try stored(String($0.1), in: layer) }
         shell("cd \(lower); layer=\(snapshots.path(of: layer)); \(script)")
     }

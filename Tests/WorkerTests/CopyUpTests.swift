@@ -15,6 +15,7 @@ internal import Worker
         .timeLimit(.minutes(2)),
         arguments: [
             ("\(duringCopy); touch -c -d @9 f; wait", "9"),
+            ("\(duringCopy); cp -p f g; wait; mv g f", "7"),
             ("\(duringCopy); kill -9 $!; wait", "7"),
             ("(ulimit -f 1; trap '' XFSZ; true >> f); [ $(stat -c %Y f) = 7 ]", "7"),
         ])
@@ -31,12 +32,13 @@ internal import Worker
     }
 
     /// After `EXDEV`, the `mv` of BusyBox 1.35 copies a directory, and gives its symbolic links the current time.
-    @Test(.timeLimit(.minutes(2)))
-    func `a directory of an earlier layer is copied, not renamed`() async throws {
+    @Test(.timeLimit(.minutes(2)), arguments: ["mv d e", "mv d x; mkdir e; mv x/link e; rmdir x"])
+    func `a directory of an earlier layer is copied, not renamed`(move: String) async throws {
         try await StepFixture.with { fixture in
             var chain = fixture.base
-            for step in ["mkdir d; ln -s x d/link; touch -h -d @7 d/link; [ $(stat -c %Y d/link) = 7 ]", "mv d e"] {
-                let run = try await fixture.run(step, inputs: [chain]) { $0.mounts[0].input = 1 }
+            for step in ["mkdir d; ln -s x d/link; touch -h -d @7 d/link; [ $(stat -c %Y d/link) = 7 ]", move] {
+                let run = try await fixture.run("echo once; " + step, inputs: [chain]) { $0.mounts[0].input = 1 }
+                #expect(run.output == "once\n")
                 chain = try #require(run.results[0])
             }
             let run = try await fixture.run("stat -c %Y e/link", inputs: [chain]) { $0.mounts[0].input = 1 }

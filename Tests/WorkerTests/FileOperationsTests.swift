@@ -109,7 +109,7 @@ internal import Worker
         #expect(
             try files.look(
                 kept,
-                "stat -c '%a %u:%g' d/sub/b; stat -c '%Y' d/a; stat -c %h d/a; test -p d/pipe && echo fifo; test $(stat -c %b d/sparse) -lt 100 && echo sparse; readlink d/rel"
+                "stat -c '%a %u:%g' d/sub/b; stat -c '%Y' d/a; stat -c %h d/a; test -p d/pipe && echo fifo; test $(stat -c %b - < d/sparse) -lt 100 && echo sparse; readlink d/rel"
             )
                 == "4750 7:8\n1000000000\n2\nfifo\nsparse\nsub\n")
         let changed = try await files.run(

@@ -15,8 +15,6 @@ package enum SnapshotError: Error, CustomStringConvertible {
     /// A file that an archive or layer cannot store.
     case unsupported(path: String, String)
     case manifest(ManifestError)
-    /// The result of a metacopy mount may differ from that on copies of the layers, for this reason.
-    case needsCopies(String)
 
     package var description: String {
         switch self {
@@ -31,7 +29,6 @@ package enum SnapshotError: Error, CustomStringConvertible {
         case .corruptLayer(let id, let why): "layer \(id) on disk is damaged: \(why)"
         case .unsupported(let path, let why): "\(path): \(why)"
         case .manifest(let error): error.description
-        case .needsCopies(let why): "\(why); run the build again, or start the node with --layer-mount copy"
         }
     }
 

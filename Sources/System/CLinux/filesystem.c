@@ -48,13 +48,3 @@ int linux_clone_file(int from, int to) { return ioctl(to, FICLONE, from); }
 int linux_rename_exclusive(int from, const char *from_path, int to, const char *to_path) {
     return (int)syscall(SYS_renameat2, from, from_path, to, to_path, RENAME_NOREPLACE);
 }
-
-int linux_file_handle(int descriptor, void *handle, size_t size) {
-    struct file_handle *result = handle;
-    int mount;
-    result->handle_bytes = (unsigned)(size - sizeof *result);
-    if (name_to_handle_at(descriptor, "", result, &mount, AT_EMPTY_PATH) < 0) return -1;
-    return (int)(sizeof *result + result->handle_bytes);
-}
-
-pid_t linux_gettid(void) { return gettid(); }

@@ -19,17 +19,10 @@ enum { detach = 2, no_follow = 8 };
 
 // `volatile`: the upper directory is thrown away after a crash and made durable by the commit itself, so that neither
 // fsync inside a step nor the unmount have to write back the whole file system.
-// Each setting has its value without and with `has_metacopy`. The kernel has no metacopy without redirects of directories.
-static const char *const settings[][3] = {
-    {"index", "off", "off"}, {"metacopy", "off", "on"}, {"redirect_dir", "nofollow", "on"}, {"xino", "off", "off"},
-    {"nfs_export", "off", "off"},
+static const char *const settings[][2] = {
+    {"index", "off"}, {"metacopy", "off"}, {"redirect_dir", "nofollow"}, {"xino", "off"}, {"nfs_export", "off"},
 };
 enum { settings_count = sizeof settings / sizeof settings[0] };
-
-static const char *value_of(const struct linux_overlay *overlay, int setting) {
-    if (overlay->has_xino && strcmp(settings[setting][0], "xino") == 0) return "on";
-    return settings[setting][overlay->has_metacopy ? 2 : 1];
-}
 
 static int fs_config(int context, unsigned command, const char *key, const char *value) {
     return (int)syscall(SYS_fsconfig, context, command, key, value, 0);
@@ -44,6 +37,8 @@ static int mount_by_parameters(const struct linux_overlay *overlay, const char *
     *stage = "fsconfig(lowerdir+)";
     for (size_t index = 0; index < overlay->lower_count && !error; index++)
         if (fs_config(context, FSCONFIG_SET_STRING, "lowerdir+", overlay->lowers[index])) error = errno;
+    for (size_t index = 0; index < overlay->data_count && !error; index++)
+        if (fs_config(context, FSCONFIG_SET_STRING, "datadir+", overlay->data[index])) error = errno;
     if (!error && overlay->upper) {
         *stage = "fsconfig(upperdir)";
         if (fs_config(context, FSCONFIG_SET_STRING, "upperdir", overlay->upper)
@@ -58,7 +53,7 @@ static int mount_by_parameters(const struct linux_overlay *overlay, const char *
     }
     // A setting that this kernel was built without is off anyway.
     for (int index = 0; index < settings_count && !error; index++)
-        if (fs_config(context, FSCONFIG_SET_STRING, settings[index][0], value_of(overlay, index)) && errno != EINVAL)
+        if (fs_config(context, FSCONFIG_SET_STRING, settings[index][0], settings[index][1]) && errno != EINVAL)
             error = errno;
     if (!error) {
         *stage = "fsconfig(create)";
@@ -110,7 +105,7 @@ static int mount_by_links(const struct linux_overlay *overlay, const char **stag
     size_t plain = used;
     for (int index = 0; index < settings_count && used < sizeof options; index++)
         used += (size_t)snprintf(
-            options + used, sizeof options - used, ",%s=%s", settings[index][0], value_of(overlay, index));
+            options + used, sizeof options - used, ",%s=%s", settings[index][0], settings[index][1]);
     if (used >= sizeof options) options[plain] = 0;
     if (!error) {
         snprintf(target, sizeof target, "../../../%s", overlay->target);
@@ -148,7 +143,8 @@ static void *run(void *argument) {
     int is_old_kernel = request->error == ENOSYS
         || (request->error == EINVAL
             && (strcmp(request->stage, "fsconfig(lowerdir+)") == 0 || strcmp(request->stage, "fsconfig(create)") == 0));
-    if (is_old_kernel) request->error = mount_by_links(request->overlay, &request->stage);
+    if (is_old_kernel && request->overlay->data_count == 0)
+        request->error = mount_by_links(request->overlay, &request->stage);
     return NULL;
 }
 

@@ -79,29 +79,16 @@ package enum ExtendedAttributes {
         guard code == 0 || code == ENODATA else { throw SystemError("lremovexattr", shown(), code: code) }
     }
 
-    /// Removes an attribute of an open file, and returns whether it did.
-    @discardableResult
-    package static func remove(_ name: UnsafePointer<CChar>, on file: FileDescriptor) -> Bool {
-        fremovexattr(file.number, name) == 0
-    }
-
     /// Returns whether an open file has any attribute, or nil if they cannot be listed.
     package static func exist(on file: FileDescriptor) -> Bool? {
         let length = flistxattr(file.number, nil, 0)
         return length < 0 ? nil : length > 0
     }
 
-    /// Returns the value of an open file's attribute; nil if it does not exist or cannot be read.
-    package static func value(of name: UnsafePointer<CChar>, on file: FileDescriptor) -> [UInt8]? {
-        let value = try? read("fgetxattr", { "" }, absent: ENODATA) {
-            fgetxattr(file.number, name, $0.baseAddress, $0.count)
-        }
-        return value?.map { UInt8(bitPattern: $0) }
-    }
-
     /// Returns whether an open file has an attribute with this value.
     package static func has(_ name: UnsafePointer<CChar>, value: [UInt8], on file: FileDescriptor) -> Bool {
-        self.value(of: name, on: file) == value
+        var found = value + [0]
+        return fgetxattr(file.number, name, &found, found.count) == value.count && found.starts(with: value)
     }
 
     /// Returns nil if the call fails with `absent`.

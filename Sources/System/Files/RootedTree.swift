@@ -88,7 +88,8 @@ package final class RootedTree: Sendable {
             throw SystemError("open", shown, code: EACCES)
         }
         do { return try FileDescriptor.open(found.procPath, flags & ~(O_NOFOLLOW | O_CREAT)) } catch {
-            throw SystemError("open", shown, code: error.code)
+            // The file exists, but overlayfs reports ENOENT if its content is missing from a data-only layer.
+            throw SystemError("open", shown, code: error.code == ENOENT ? EIO : error.code)
         }
     }
 

@@ -37,7 +37,6 @@ package struct LayerManifest: Sendable {
     package let contentBytes: Int64
     /// The indices of whiteouts and opaque directories, which matter only on top of other layers.
     package let deletions: [Int]
-    package let longestPathBytes: Int
 
     /// Creates a manifest from entries in any order.
     ///
@@ -50,7 +49,6 @@ package struct LayerManifest: Sendable {
     init(sorted entries: [LayerEntry], id: Digest?) throws(ManifestError) {
         (contentBytes, deletions) = try Self.check(entries)
         self.entries = entries
-        longestPathBytes = entries.reduce(0) { max($0, $1.path.count) }
         self.id = id ?? Digest.of(Self.encode(entries))
     }
 

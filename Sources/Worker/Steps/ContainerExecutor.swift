@@ -112,7 +112,6 @@ package final class ContainerExecutor: Sendable {
     /// Runs a step and commits its outputs; the results are indexed by output, with nil for gaps.
     ///
     /// A step runs again if its writes to a cache mount conflict with those that another replica has committed first.
-    /// If its result depends on a metacopy mount, it runs again on copies of its layers.
     /// `rootStream` provides the layers of the root mount while they are being pulled.
     package func execute(
         _ op: Pb_ExecOp, platform: Pb_Platform?, resources: Pb_LinuxResources?, inputs: [LayerChain],
@@ -121,18 +120,14 @@ package final class ContainerExecutor: Sendable {
         try Task.checkCancellation()
         try op.check(entitlements: context.entitlements)
         try Emulation.check(platform)
-        var (conflicts, copiesLayers) = (0, false)
+        var conflicts = 0
         while true {
             var request = try await resolveRequest(
                 op, resources: resources, inputs: inputs, context: context, share: share, conflicts: conflicts)
-            (request.rootStream, request.copiesLayers) = (rootStream, copiesLayers)
-            do {
-                return try await executeAndCommit(request, platform: platform)
-            } catch let error as SnapshotError {
-                guard case .needsCopies(let why) = error, !copiesLayers else { throw error }
-                copiesLayers = true
-                context.log(2, Array("peerbuild: \(why); running this step again on copies of its layers\n".utf8))
-            } catch let conflict as CacheMountConflict {
+            request.rootStream = rootStream
+            do { return try await executeAndCommit(request, platform: platform) } catch let conflict
+                as CacheMountConflict
+            {
                 conflicts += 1
                 guard conflicts < Self.cacheAttemptsMax else {
                     throw OperationError.invalid(
@@ -209,7 +204,6 @@ package final class ContainerExecutor: Sendable {
         var op: Pb_ExecOp
         var root: Pb_Mount
         var rootStream: StreamedChain?
-        var copiesLayers = false
         /// All other mounts, parents first.
         var mounts: [Pb_Mount]
         var resources: Pb_LinuxResources?
@@ -320,7 +314,6 @@ package final class ContainerExecutor: Sendable {
         let hasFailed = !meta.accepts(exitCode: code)
         // A shell may ignore a failed write, and the step would then be cached with incomplete files.
         let wasFull = monitor.freeSpace.wasFull(hasFailed: hasFailed)
-        if !wasFull { try mounts.checkCopyUps() }
         if hasFailed {
             if let hint = networks.failureHint(specification.network) { request.context.log(2, Array(hint.utf8)) }
             request.context.onFailure?(mounts.commitPartialResults(by: request.op.mounts), nil)

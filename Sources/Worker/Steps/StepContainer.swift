@@ -42,7 +42,7 @@ final class StepContainer {
         bundle = try executor.runDirectory.makeBundle(id, cgroup: cgroup)
         mounts = StepMounts(
             snapshots: executor.snapshots, inputs: request.inputs, bundle: bundle,
-            isInsecure: request.op.security == .insecure, copiesLayers: request.copiesLayers)
+            isInsecure: request.op.security == .insecure)
     }
 
     private var hostname: String { request.op.meta.hostname.isEmpty ? Self.defaultHostname : request.op.meta.hostname }

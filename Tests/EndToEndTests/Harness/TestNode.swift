@@ -1,4 +1,3 @@
-internal import Files
 internal import Foundation
 internal import Glibc
 
@@ -55,12 +54,7 @@ final class TestNode: @unchecked Sendable {  // Used by one test, which runs its
         // Most tests do not need a drain on shutdown. `more` may override this.
         arguments += ["--drain-timeout", "0s"]
         // Every test with several nodes covers both ways to mount layers, and that their results agree.
-        if ["b", "n1"].contains(name) {
-            arguments += ["--layer-mount", "copy"]
-        } else if !UserNamespace.hasKernel(6, 12) {
-            // An older kernel may copy by default.
-            arguments += ["--layer-mount", "metacopy"]
-        }
+        if ["b", "n1"].contains(name) { arguments += ["--layer-mount", "copy"] }
         arguments += ["--bind", bind, "--slots", "\(slots)"] + join.flatMap { ["--join", $0] } + more
         if let keyFile { arguments += ["--cluster-key-file", keyFile] }
         self.arguments = arguments

@@ -302,7 +302,7 @@ package struct NodeConfiguration: Sendable {
                 help: "Run steps in the PID namespace of a rootless node, for unprivileged containers"),
             Setting(
                 \.worker.layerMount, .choice("mode"), .flag("layer-mount"), key: "worker.oci.layer-mount",
-                help: "Set the layer mounts: auto, copy or metacopy (inexact file times)"),
+                help: "Set how layers are mounted: auto or copy"),
             Setting(
                 \.worker.disablesLayerStreaming, .boolean, .flag("no-layer-streaming"),
                 key: "worker.oci.no-layer-streaming",

@@ -57,7 +57,7 @@ extension FailureCause {
         case .diskFull: .node(.disk)
         case .system(let call, _, let code): of(SystemError(call, code: code))
         case .tooManyLayers, .unsupported: .work
-        case .unknownLayer, .layerInUse, .corruptLayer, .manifest, .needsCopies: .unknown
+        case .unknownLayer, .layerInUse, .corruptLayer, .manifest: .unknown
         }
     }
 

@@ -9,7 +9,7 @@ internal import Transfer
 /// Only content that the node has hashed itself may be inserted, and it is never written again. A file is kept while a
 /// layer names it or a `Lease` has it.
 final class FileStore: Sendable {
-    /// The only name in the lowest directory of a metacopy mount; no image can have it, because it means a whiteout.
+    /// The only name in the data-only directory of a metacopy mount.
     static let name = ".wh."
     static let saltBytes = 15
     /// A duplicate of this size is deleted before it reaches the disk; for a smaller one, that takes longer than the write.

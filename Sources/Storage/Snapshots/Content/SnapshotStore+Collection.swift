@@ -48,8 +48,7 @@ extension SnapshotStore {
                     size += file.bytes
                     if scope.isRoot || scoped.insert(key).inserted { total += file.bytes }
                 }
-                let directories = [path(of: layer)] + lowerDirectories.existing(of: layer).map(\.path)
-                sizes[layer] = directories.reduce(size) { $0 + TreeDiskUsage.cachedBytes($1) }
+                sizes[layer] = size + TreeDiskUsage.cachedBytes(path(of: layer)) + lowerDirectories.diskBytes(of: layer)
             }
             counted[scope] = own
         }

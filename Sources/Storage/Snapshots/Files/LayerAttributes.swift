@@ -7,9 +7,9 @@ enum LayerAttributes {
     /// overlayfs' marker of an opaque directory.
     static let opaque = ExtendedAttribute(name: Array("trusted.overlay.opaque".utf8), value: [UInt8(ascii: "y")])
 
-    /// overlayfs' marker of a file whose content is in a lower directory.
+    /// overlayfs' marker of a file whose content is in a data-only directory.
     static let metacopyName = Array("trusted.overlay.metacopy".utf8)
-    /// The path of a file or directory in the lower directories: absolute, or a name in its parent.
+    /// The absolute path of that content.
     static let redirectName = Array("trusted.overlay.redirect".utf8)
 
     /// Returns the attributes of a file whose content is in the store.

@@ -14,6 +14,9 @@ package struct LayerVerifier: Sendable {
     /// The cost of opening and examining an entry, in equivalent bytes.
     private static let entryBytes: Int64 = 16 << 10
 
+    /// A stack that is rearranged or evicted during a batch appears damaged; that rarely happens several times.
+    private static let stackAttemptsMax = 4
+
     /// Consecutive entries, or some of the pieces of one large file.
     private struct Batch {
         var entries: Range<Int>
@@ -141,23 +144,49 @@ package struct LayerVerifier: Sendable {
             let key = kind == .replaced ? nil : store.files.key(of: entry.kind)
             try report(LayerDamage(layer: layer, path: entry.path, kind: kind, file: key))
         }
-        for (mount, path) in store.lowerDirectories.existing(of: layer) {
-            guard let root = try? FileDescriptor.directory(path) else { continue }
-            var found: [(path: [UInt8], kind: LayerDamage.Kind)] = []
-            for entry in manifest.entries[batch.entries] + (batch.listsRoot ? [SnapshotStore.defaultRoot] : []) {
-                let kind = try Self.damage(of: layer) { () throws(SnapshotError) in
-                    for name in try entry.isDirectory ? root.directory(beneath: entry.path).names(path) : [] {
-                        let child = entry.path.isEmpty ? name : entry.path + [UInt8(ascii: "/")] + name
-                        if manifest.entry(at: child) == nil { found.append((child, .unexpected)) }
-                    }
-                    return try difference(entry, below: root, for: mount, batch, reader)
+        for _ in 0..<Self.stackAttemptsMax {
+            var hasMoved = false
+            for (stack, level) in store.lowerDirectories.existing(of: layer, waits: true) {
+                let found = try differences(in: stack, at: level, from: manifest, batch, reader)
+                guard found.isEmpty || access(stack.path + "/0.layer", F_OK) == 0 else {
+                    hasMoved = true
+                    continue
                 }
-                if let kind { found.append((entry.path, kind)) }
+                for damage in found { try report(damage) }
             }
-            // The directory may have been evicted meanwhile.
-            guard stat.of(path)?.st_ino == root.status?.st_ino else { continue }
-            for (path, kind) in found { try report(LayerDamage(layer: layer, path: path, kind: kind)) }
+            if !hasMoved { return }
         }
+    }
+
+    /// Opens the directory of a stack that has the entry with this path.
+    private typealias Locator = ([UInt8]) throws(SnapshotError) -> FileDescriptor
+
+    private func differences(
+        in stack: LowerStack, at level: Int, from manifest: LayerManifest, _ batch: Batch, _ reader: LayerFileReader
+    ) throws(SnapshotError) -> [LayerDamage] {
+        var (found, opened) = ([LayerDamage](), [String: FileDescriptor]())
+        func locate(_ path: [UInt8]) throws(SnapshotError) -> FileDescriptor {
+            let name = stack.directory(containing: path, at: level)
+            if let root = opened[name] { return root }
+            let root = try FileDescriptor.directory(stack.path + "/" + name)
+            opened[name] = root
+            return root
+        }
+        for entry in manifest.entries[batch.entries] + (batch.listsRoot ? [SnapshotStore.defaultRoot] : []) {
+            let kind = try Self.damage(of: manifest.id) { () throws(SnapshotError) in
+                let directory = try entry.isDirectory ? locate(entry.path).directory(beneath: entry.path) : nil
+                for name in try directory?.names(stack.path) ?? [] {
+                    let child = entry.path.isEmpty ? name : entry.path + [UInt8(ascii: "/")] + name
+                    guard manifest.entry(at: child) == nil,
+                        !stack.layers[level...].contains(where: { $0.moved.contains(child[...]) })
+                    else { continue }
+                    found.append(LayerDamage(layer: manifest.id, path: child, kind: .unexpected))
+                }
+                return try difference(entry, locate, for: stack.mount, batch, reader)
+            }
+            if let kind { found.append(LayerDamage(layer: manifest.id, path: entry.path, kind: kind)) }
+        }
+        return found
     }
 
     /// Whether a later layer has brought a stored file again, so that steps may have run without it.
@@ -182,10 +211,13 @@ package struct LayerVerifier: Sendable {
 
     /// Compares an entry with that of a lower directory.
     private func difference(
-        _ entry: LayerEntry, below root: FileDescriptor, for mount: LayerMount, _ batch: Batch,
-        _ reader: LayerFileReader
+        _ entry: LayerEntry, _ locate: Locator, for mount: LayerMount, _ batch: Batch, _ reader: LayerFileReader
     ) throws(SnapshotError) -> LayerDamage.Kind? {
+        let root = try locate(entry.path)
         let status = try DirectoryEntry(directory: root, name: entry.path[...], path: entry.path).status()
+        if let target = entry.linkTarget, try locate(target).status(of: target.cString)?.st_ino != status.st_ino {
+            return .type
+        }
         if let kind = try Self.difference(entry, status, root: root) { return kind }
         guard case .file(let size, _) = entry.kind else { return nil }
         let file = try root.file(beneath: entry.path, O_RDONLY | O_NONBLOCK)
@@ -193,7 +225,7 @@ package struct LayerVerifier: Sendable {
             return try Self.difference(inContentOf: file, entry, batch, reader)
         }
         let redirects = LayerAttributes.redirecting(to: key).allSatisfy {
-            ExtendedAttributes.has($0.name.cString, value: $0.value, on: file)
+            ExtendedAttributes.has(AttributeNames.current.stored($0.name).cString, value: $0.value, on: file)
         }
         return redirects && Int64(status.st_size) == size ? nil : .content
     }
@@ -228,7 +260,7 @@ package struct LayerVerifier: Sendable {
     private static func hasKind(of entry: LayerEntry, _ status: stat, root: FileDescriptor) -> Bool {
         let type = status.st_mode & S_IFMT
         switch entry.kind {
-        case .file: return type == S_IFREG
+        case .file, .hardlink: return type == S_IFREG
         case .directory: return type == S_IFDIR
         case .fifo: return type == S_IFIFO
         case .whiteout: return type == S_IFCHR && status.st_rdev == 0
@@ -236,7 +268,6 @@ package struct LayerVerifier: Sendable {
             return type == S_IFCHR && status.st_rdev == DeviceNumber(major: major, minor: minor).encoded
         case .blockDevice(let major, let minor):
             return type == S_IFBLK && status.st_rdev == DeviceNumber(major: major, minor: minor).encoded
-        case .hardlink(let target): return root.status(of: target.cString)?.st_ino == status.st_ino
         case .symlink(let target):
             var found = [CChar](repeating: 0, count: target.count + 1)
             let count = withCPath(entry.path) { readlinkat(root.number, $0, &found, target.count + 1) }

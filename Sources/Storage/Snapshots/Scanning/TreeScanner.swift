@@ -10,7 +10,7 @@ struct TreeScanner {
     enum Form {
         /// The upper directory of an unmounted overlay.
         ///
-        /// Whiteouts and opaque markers are interpreted, and `redirects` and `metacopies` are reported.
+        /// Whiteouts and opaque markers are interpreted.
         case overlayUpper
         /// An ordinary directory.
         case plain
@@ -45,18 +45,12 @@ struct TreeScanner {
     ///
     /// Hard links take almost no disk space, so no disk limit bounds the memory of a scan.
     var bytesLeft = LayerManifest.encodedBytesMax
-    /// The layers below an upper directory.
-    var lowers: LayerStack?
 
     private(set) var entries: [LayerEntry] = []
     /// The digests of all files in this scan, for the next scan; empty for an upper directory.
     private(set) var digests = FileDigests()
     /// The paths of sockets, which layers cannot store.
     private(set) var sockets: [[UInt8]] = []
-    /// The lower paths of renamed and linked entries, as overlayfs has recorded them.
-    private(set) var redirects: [[UInt8]: [UInt8]] = [:]
-    /// The files whose content is in a lower layer; their entries have only the right size.
-    private(set) var metacopies: Set<[UInt8]> = []
     /// The entries of hard-linked files, by device and inode number.
     private var groups: [SIMD2<UInt64>: [Int]] = [:]
     /// The files whose content is unknown; they are read on all CPUs after the directory walk.
@@ -100,16 +94,13 @@ struct TreeScanner {
                 try ignoreVanished(error)
                 continue
             }
-            let lowers = path.isEmpty || lowers?.entry(at: path) != nil ? lowers : nil
             for name in names {
                 let childPath = path.isEmpty ? name : path + [UInt8(ascii: "/")] + name
                 guard childPath.count <= LayerManifest.pathBytesMax else {
                     throw .unsupported(path: display(childPath), "its path is longer than 4,095 bytes")
                 }
                 let child = DirectoryEntry(directory: directory, name: name[...], path: childPath)
-                do { if try scan(child, over: lowers) { pending.append(childPath) } } catch {
-                    try ignoreVanished(error)
-                }
+                do { if try scan(child) { pending.append(childPath) } } catch { try ignoreVanished(error) }
             }
         }
         guard let status = root.status else { throw .last("fstat", "/") }
@@ -163,9 +154,7 @@ struct TreeScanner {
     }
 
     /// Scans one name; returns whether it is a directory to enter.
-    ///
-    /// `lowers` is nil in a new directory.
-    private mutating func scan(_ child: DirectoryEntry, over lowers: LayerStack?) throws(SnapshotError) -> Bool {
+    private mutating func scan(_ child: DirectoryEntry) throws(SnapshotError) -> Bool {
         let (status, path) = (try child.status(), child.path)
         let type = status.fileType
         if let filter, !filter(path, type == S_IFDIR) { return false }
@@ -178,10 +167,7 @@ struct TreeScanner {
             return false
         }
         // Few entries have attributes, and an open descriptor shows that faster than a `/proc` path.
-        // A metacopy file is not opened, because that would wait for `CopyUpMonitor`. Hard links are, so that
-        // all names of an inode get equal entries.
-        let mayBeMetacopy = type == S_IFREG && status.st_nlink == 1 && lowers?.entry(at: path) != nil
-        let defersAttributes = spool == nil && (type == S_IFREG || type == S_IFDIR) && !mayBeMetacopy
+        let defersAttributes = spool == nil && (type == S_IFREG || type == S_IFDIR)
         let entry = try entry(of: child, status, isBare: defersAttributes)
         if defersAttributes, unread.last?.entry != entries.count { unchecked.append(entries.count) }
         if let why = rejectionReason?(entry) { throw .unsupported(path: entry.displayPath, why) }
@@ -267,7 +253,6 @@ struct TreeScanner {
     private mutating func file(at path: [UInt8], _ status: stat) -> LayerEntry.Kind {
         let size = Int64(status.st_size)
         if size == 0, let kind = copied.files[path] { return kind }
-        if metacopies.contains(path) { return .file(size: size, content: .empty) }
         let stamp = FileDigests.Stamp(status)
         if let content = digests[stamp] ?? known[stamp] {
             digests[stamp] = content
@@ -334,14 +319,7 @@ struct TreeScanner {
                 continue
             }
             guard form != .exact else { throw .unsupported(path: display(child.path), "it has an overlayfs attribute") }
-            guard form == .overlayUpper else { continue }
-            if attribute == LayerAttributes.opaque {
-                isOpaque = true
-            } else if attribute.name == LayerAttributes.redirectName {
-                redirects[child.path] = attribute.value
-            } else if attribute.name == LayerAttributes.metacopyName {
-                metacopies.insert(child.path)
-            }
+            if form == .overlayUpper, attribute == LayerAttributes.opaque { isOpaque = true }
         }
         try charge(kept.reduce(0) { $0 + $1.name.count + $1.value.count }, for: child.path)
         return (kept.sorted(), isOpaque)

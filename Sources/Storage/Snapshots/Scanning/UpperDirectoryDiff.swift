@@ -16,30 +16,26 @@ struct UpperDirectoryDiff {
     private(set) var root: LayerEntry
     /// The files whose content is in the upper directory.
     private(set) var files: NewFiles
-    /// A directory of the lower layers that was renamed to this path, if there is one.
-    private(set) var renamedDirectory: [UInt8]?
     private let lowers: LayerStack
 
     /// Scans the upper directory at `path`, which must be unmounted.
     ///
-    /// `tree` returns the lower chain's tree, and is called only if directories were replaced or renamed.
+    /// `tree` returns the lower chain's tree, and is called only if directories were replaced.
     init(
         at path: String, over lowers: LayerStack, knowing copied: CopiedContents, in store: SnapshotStore,
         tree: () throws -> MergedTree
     ) throws {
         var scanner = TreeScanner(form: .overlayUpper)
         scanner.copied = copied
-        scanner.lowers = lowers
         scanner.checksums = store.checksums
         scanner.willRead = Self.startingWriteBack(store.writeBack, over: lowers)
         try scanner.scan(FileDescriptor.directory(path))
         (self.lowers, files, entries) = (lowers, NewFiles(root: path), scanner.entries)
         root = entries.removeLast()
         root.kind = .directory(isOpaque: false)
-        for entry in entries where copied.files[entry.path] == nil && !scanner.metacopies.contains(entry.path) {
+        for entry in entries where copied.files[entry.path] == nil {
             if case .file(_, let content) = entry.kind { files.paths[content] = entry.path }
         }
-        if !scanner.redirects.isEmpty || !scanner.metacopies.isEmpty { try followRedirects(of: scanner, tree) }
         // Layers cannot store sockets, but one may hide a lower entry.
         entries += copied.entries + scanner.sockets.filter { lowers.entry(at: $0) != nil }.map(LayerEntry.whiteout)
         if entries.contains(where: { $0.kind == .directory(isOpaque: true) }) {
@@ -60,49 +56,6 @@ struct UpperDirectoryDiff {
             isStarted = files > LayerDirectory.filesSyncedSinglyMax && bytes >= writeBackBytesMin
             if isStarted { writeBack.startEarly() }
         }
-    }
-
-    /// Takes the content of metadata-only files, and the entries of renamed directories, from the lower layers.
-    private mutating func followRedirects(of scan: TreeScanner, _ tree: () throws -> MergedTree) throws {
-        let slash = [UInt8(ascii: "/")]
-        // The lower path of each directory that is not opaque or below an opaque one.
-        var origins: [[UInt8]: [UInt8]] = [[]: []]
-        var moved: Set<[UInt8]> = []
-        // The scan lists parents first.
-        for (index, entry) in entries.enumerated() {
-            let (parent, redirect) = (LayerEntry.parent(of: entry.path), scan.redirects[entry.path])
-            let name = redirect ?? Array(split(entry.path).name)
-            let origin =
-                name.starts(with: slash)
-                ? Array(name.dropFirst()) : origins[parent].map { $0.isEmpty ? name : $0 + slash + name }
-            if entry.kind == .directory(isOpaque: false) {
-                origins[entry.path] = origin
-                if redirect != nil || moved.contains(parent) { moved.insert(entry.path) }
-                if redirect != nil {
-                    (entries[index].kind, renamedDirectory) = (.directory(isOpaque: true), entry.path)
-                }
-            } else if case .file(let size, _) = entry.kind, scan.metacopies.contains(entry.path) {
-                guard let kind = origin.flatMap(lowers.entry)?.kind, case .file(size, _) = kind else {
-                    throw SnapshotError.unsupported(path: entry.displayPath, "no lower layer has its content")
-                }
-                entries[index].kind = kind
-            }
-        }
-        guard !moved.isEmpty else { return }
-        let (tree, named) = (try tree(), Set(entries.map(\.path) + scan.sockets))
-        entries.removeAll { $0.isWhiteout && moved.contains(LayerEntry.parent(of: $0.path)) }
-        var pending = moved.compactMap { path in origins[path].flatMap(tree.node).map { (path: path, node: $0) } }
-        var inodes: [[UInt8]: MergedTree.Inode] = [:]
-        while let directory = pending.popLast() {
-            for child in directory.node.children where !named.contains(directory.path + slash + child.name) {
-                var entry = child.node.entry
-                (entry.path, entry.kind) = (directory.path + slash + child.name, child.node.kind)
-                entries.append(entry)
-                inodes[entry.path] = child.node.inode
-                if entry.isDirectory { pending.append((entry.path, child.node)) }
-            }
-        }
-        entries.linkFiles(by: inodes)
     }
 
     /// Removes entries that overlayfs copied up but that are identical to the lower layers.

@@ -23,7 +23,7 @@ struct CrashRecovery {
     }
 
     private func makeDirectories() throws(SnapshotError) {
-        for name in ["layers", "lower", "mask", "work", "staging", "removed", "trash", "pulls"] + FileStore.directories
+        for name in ["layers", "lower", "empty", "work", "staging", "removed", "trash", "pulls"] + FileStore.directories
         {
             try makeDirectory(root + "/" + name)
         }

@@ -11,11 +11,9 @@ package final class ActiveSnapshot: Sendable {
     /// The root directory's metadata when the snapshot was prepared.
     let rootEntry: LayerEntry
     let pinned: [Digest]
+    let stacks: [LowerStack]
     /// Set if the snapshot was mounted before its layers had arrived.
     let stream: StreamedChain?
-    /// Set if it restores the times of the snapshot's files.
-    private let monitor: CopyUpMonitor?
-    private let created = ContinuousClock.now
     /// Writers may report their byte counts here, which starts write-back early and shortens the commit.
     package let writes: PendingWrites
     private let isOpen = Mutex(true)
@@ -31,21 +29,16 @@ package final class ActiveSnapshot: Sendable {
 
     init(
         chain: LayerChain, directory: String, rootEntry: LayerEntry, pinned: [Digest], writes: PendingWrites,
-        stream: StreamedChain?, monitor: CopyUpMonitor?
+        stacks: [LowerStack], stream: StreamedChain?
     ) {
+        self.stacks = stacks
         self.stream = stream
-        self.monitor = monitor
         self.writes = writes
         self.chain = chain
         self.directory = directory
         self.rootEntry = rootEntry
         self.pinned = pinned
     }
-
-    /// Checks that the files have the times that they would have on copies, once no process uses the snapshot.
-    ///
-    /// - Throws: `SnapshotError.needsCopies`.
-    package func checkCopyUps() throws(SnapshotError) { try monitor?.check(upperPath, since: created) }
 
     /// Marks the snapshot as ended; returns false if it already was.
     func close() -> Bool { isOpen.withLock { exchange(&$0, with: false) } }

@@ -9,23 +9,15 @@ extension SnapshotStore {
     /// Mounts a writable snapshot on top of `chain`.
     ///
     /// End it with `commit` or `discard`. With a running `stream` of the chain, its layers may be missing.
-    /// `copiesLayers` waits for them, and avoids a metacopy mount.
     ///
     /// - Throws: `SnapshotError` if a layer is missing, the disk is full or the mount fails.
-    package func prepare(
-        over chain: LayerChain, from stream: StreamedChain? = nil, copiesLayers: Bool = false
-    ) throws -> ActiveSnapshot {
-        if let stream, !copiesLayers {
+    package func prepare(over chain: LayerChain, from stream: StreamedChain? = nil) throws -> ActiveSnapshot {
+        if let stream {
             // If that fails, the ordinary mount succeeds or has the same error.
             let work = try? stream.withMountPoint { path in
-                let (lowers, pinned) = (try lowers(of: stream.manifests), stream.manifests.map(\.id))
+                let pinned = stream.manifests.map(\.id)
                 pinInAdvance(pinned)
-                return try prepare(over: chain, pinned: pinned, from: stream) {
-                    (
-                        Lowers(paths: lowers.paths, mount: lowers.mount, streamed: path),
-                        Self.rootEntry(of: stream.manifests)
-                    )
-                }
+                return try prepare(over: chain, of: stream.manifests, pinned: pinned, from: (stream, path))
             }
             if let work { return work }
         }
@@ -33,24 +25,21 @@ extension SnapshotStore {
         let stack = try DerivedSnapshots(in: self).stackable(chain)
         let pinned = chain.layers.map(\.id) + stack
         try pin(pinned)
-        return try prepare(over: chain, pinned: pinned, from: nil) {
-            let manifests = try stack.map(manifest)
-            return (try lowers(of: manifests, copies: copiesLayers), Self.rootEntry(of: manifests))
-        }
+        return try prepare(over: chain, of: stack.map(manifest), pinned: pinned, from: nil)
     }
 
     private func prepare(
-        over chain: LayerChain, pinned: [Digest], from stream: StreamedChain?,
-        _ content: () throws -> (Lowers, root: LayerEntry)
+        over chain: LayerChain, of manifests: @autoclosure () throws -> [LayerManifest], pinned: [Digest],
+        from streamed: (chain: StreamedChain, path: String)?
     ) throws -> ActiveSnapshot {
         let relative = "work/\(nextNumber())"
         let directory = root + "/" + relative
         do {
-            let (writes, (lowers, rootEntry)) = (try PendingWrites(in: root, writeBack), try content())
-            let monitor = try mount(lowers, in: relative, under: rootEntry, isWritable: true)
+            let (writes, manifests) = (try PendingWrites(in: root, writeBack), try manifests())
+            let stacks = try mount(manifests, in: relative, streamed: streamed?.path, isWritable: true)
             return ActiveSnapshot(
-                chain: chain, directory: directory, rootEntry: rootEntry, pinned: pinned, writes: writes,
-                stream: stream, monitor: monitor)
+                chain: chain, directory: directory, rootEntry: Self.rootEntry(of: manifests), pinned: pinned,
+                writes: writes, stacks: stacks, stream: streamed?.chain)
         } catch {
             release(directory, pinned)
             throw error
@@ -59,61 +48,73 @@ extension SnapshotStore {
 
     /// Discards a writable snapshot and its changes; it has no effect after `commit`.
     package func discard(_ work: ActiveSnapshot) {
-        if work.close() { release(work.directory, work.pinned) }
+        if work.close() { release(work.directory, work.pinned, work.stacks) }
     }
 
-    /// Lower directories relative to `root`, uppermost first.
-    private struct Lowers {
-        var paths: [String]
-        var mount: LayerMount
-        /// The directory with the files that the store does not have yet.
-        var streamed: String?
-    }
-
-    /// Creates a snapshot's directory, which is relative to `root`, and mounts an overlay at `merged` in it.
+    /// Mounts pinned layers, which are given lowest first, and returns the stacks to release after the unmount.
     ///
-    /// - Returns: the monitor of its copy-ups, if it needs one.
-    @discardableResult
+    /// `streamed` is the directory with the files that the store does not have yet.
     private func mount(
-        _ lowers: Lowers, in relative: String, under rootEntry: LayerEntry, isWritable: Bool
-    ) throws -> CopyUpMonitor? {
-        let (directory, upper, hasMetacopy) = (root + "/" + relative, relative + "/upper", lowers.mount == .metacopy)
+        _ manifests: [LayerManifest], in relative: String, streamed: String? = nil, isWritable: Bool
+    ) throws -> [LowerStack] {
+        let count = try metacopyCount(of: manifests)
+        var stacks: [LowerStack] = []
+        do {
+            if count > 0 {
+                stacks = [try lowerDirectories.acquire(Array(manifests[..<count]), for: .metacopy, in: self)]
+            }
+            for manifest in manifests[count...] {
+                stacks.append(try lowerDirectories.acquire([manifest], for: .copy, in: self))
+            }
+            let lowers = stacks.reversed().flatMap(\.directories).map {
+                String(decoding: $0.utf8.dropFirst(root.utf8.count + 1), as: UTF8.self)
+            }
+            // overlayfs requires a lower directory, and scratch has none.
+            try mountOverlay(
+                of: lowers.isEmpty ? ["empty"] : lowers, data: count > 0 ? ["files", streamed].compactMap(\.self) : [],
+                in: relative, under: Self.rootEntry(of: manifests), isWritable: isWritable)
+        } catch {
+            lowerDirectories.release(stacks)
+            throw error
+        }
+        if count > 0 { lowerDirectories.watch("\(root)/\(relative)/merged", of: stacks[0]) }
+        return stacks
+    }
+
+    /// Creates a snapshot's directory, and mounts an overlay at `merged` in it; all paths are relative to `root`.
+    private func mountOverlay(
+        of lowers: [String], data: [String], in relative: String, under rootEntry: LayerEntry, isWritable: Bool
+    ) throws {
+        let (directory, upper) = (root + "/" + relative, relative + "/upper")
         for name in ["", "/upper", "/merged"] + (isWritable ? ["/work"] : []) { try makeDirectory(directory + name) }
         // The uppermost directory provides the root's metadata.
         try LayerMaterializer.setMetadata(ofRoot: directory + "/upper", to: rootEntry)
-        var paths = lowers.paths
-        // overlayfs requires a lower directory, and scratch has none.
-        if hasMetacopy || paths.isEmpty {
-            // The whiteout hides the store from the mount, but not from the redirects of the layers below it.
-            let whiteout = root + "/mask/" + FileStore.name
-            guard mknod(whiteout, S_IFCHR, 0) == 0 || errno == EEXIST else {
-                throw SnapshotError.last("mknod c 0 0", whiteout)
-            }
-            paths = ["mask"] + paths + (hasMetacopy ? ["files", lowers.streamed].compactMap(\.self) : [])
-        }
         try SnapshotError.converting(
             MountTable.mountOverlay(
-                base: root, lowers: isWritable ? paths : [upper] + paths, upper: isWritable ? upper : nil,
-                work: isWritable ? relative + "/work" : nil, target: relative + "/merged", links: relative + "/links",
-                hasMetacopy: hasMetacopy, hasXino: lowers.streamed != nil))
-        guard hasMetacopy, isWritable, mountMode == .automatic else { return nil }
-        let monitor = try CopyUpMonitor.shared.get()
-        try SnapshotError.converting(monitor.watch(directory + "/work"))
-        return monitor
+                base: root, lowers: isWritable ? lowers : [upper] + lowers, data: data, upper: isWritable ? upper : nil,
+                work: isWritable ? relative + "/work" : nil, target: relative + "/merged", links: relative + "/links"))
     }
 
-    /// Returns the directories of pinned layers, which are given lowest first.
-    private func lowers(of manifests: [LayerManifest], copies: Bool = false) throws -> Lowers {
-        let mount = try copies ? .copy : mounting(of: manifests)
-        return Lowers(
-            paths: try manifests.reversed().map { try lowerDirectories.directory(of: $0, for: mount, in: self) },
-            mount: mount)
-    }
+    /// The bytes that a mount copies at most for each entry of the metacopy layers below them.
+    ///
+    /// Making that entry for a second stack would take as long as copying 60 KiB.
+    private static let copiedBytesPerEntry: Int64 = 512
 
-    func mounting(of manifests: [LayerManifest]) throws -> LayerMount {
+    /// Returns how many of the lowest layers are mounted with metacopy files.
+    ///
+    /// Small layers on top are copied, so that concurrent steps on one base image can share its stack.
+    func metacopyCount(of manifests: [LayerManifest]) throws -> Int {
         // A metacopy mount has up to three directories of its own.
-        let fits = (1...Self.layersMax - 3).contains(manifests.count) && manifests.allSatisfy(\.allowsMetacopy)
-        return fits ? try mounting().mount : .copy
+        guard (1...Self.layersMax - 3).contains(manifests.count), try mounting().mount == .metacopy else { return 0 }
+        var (count, entries, copied) = (1, Int64(manifests[0].entries.count), Int64(0))
+        for (index, manifest) in manifests.enumerated().dropFirst() {
+            copied += manifest.contentBytes + Int64(manifest.entries.count) * 4_096
+            if copied > entries * Self.copiedBytesPerEntry || !contains(manifest.id) {
+                (count, copied) = (index + 1, 0)
+            }
+            entries += Int64(manifest.entries.count)
+        }
+        return count
     }
 
     /// Returns how this node mounts layers, and why; the first call tries a metacopy mount.
@@ -122,19 +123,18 @@ extension SnapshotStore {
     package func mounting() throws -> (mount: LayerMount, reason: String) {
         try chosenMount.withLock { chosen in
             if let chosen { return chosen }
-            var result = (mount: LayerMount.copy, reason: "Linux allows no metacopy mounts in a user namespace")
-            do {
-                if UserNamespace.current == nil { result = try probeMetacopy() }
-            } catch {
+            var result = (mount: LayerMount.metacopy, reason: "the kernel supports it")
+            do { try probeMetacopy() } catch {
                 if case SnapshotError.diskFull = error { throw error }
-                result.reason = "a metacopy mount failed (\(error))"
+                let isRecent = UserNamespace.hasKernel(6, 16)
+                result = (.copy, isRecent ? "a metacopy mount failed (\(error))" : "metacopy needs Linux 6.16")
             }
             chosen = result
             return result
         }
     }
 
-    private func probeMetacopy() throws -> (mount: LayerMount, reason: String) {
+    private func probeMetacopy() throws {
         let (relative, text) = ("work/\(nextNumber())", Array("text".utf8))
         let directory = root + "/" + relative
         defer { release(directory, []) }
@@ -144,28 +144,28 @@ extension SnapshotStore {
         for (name, value) in [(LayerAttributes.metacopyName, ""), (LayerAttributes.redirectName, "/content")] {
             try LayerAttributes.set(ExtendedAttribute(name: name, value: Array(value.utf8)), on: file, directory)
         }
-        let lowers = [relative + "/metadata", relative + "/data"]
-        try mount(Lowers(paths: lowers, mount: .metacopy), in: relative, under: Self.defaultRoot, isWritable: true)
-        let path = directory + "/merged/file"
-        guard try readFile(path) == text else {
+        try mountOverlay(
+            of: [relative + "/metadata"], data: [relative + "/data"], in: relative, under: Self.defaultRoot,
+            isWritable: false)
+        guard try readFile(directory + "/merged/file") == text else {
             throw SnapshotError.unsupported(path: root, "overlayfs does not follow redirects")
         }
-        guard mountMode == .automatic else { return (.metacopy, "--layer-mount is metacopy") }
-        // The first call copies up the metadata, and the second the content.
-        guard utimensat(AT_FDCWD, path, [.omit, timespec()], 0) == 0 else {
-            throw SnapshotError.last("utimensat", path)
-        }
-        let keepsTime = try SnapshotError.converting(FileDescriptor.open(path, O_WRONLY)).status?.st_mtim.tv_sec == 0
-        return keepsTime
-            ? (.metacopy, "the kernel supports it") : (.copy, "metacopy changes modification times on this kernel")
+        _ = try MountWatch(directory + "/merged")
     }
 
-    /// Unmounts and removes a snapshot's directory as far as it exists, and unpins its layers.
-    private func release(_ directory: String, _ pinned: [Digest]) {
-        try? MountTable.unmount(directory + "/merged")
+    /// Unmounts and removes a snapshot's directory as far as it exists, and releases its layers.
+    private func release(_ directory: String, _ pinned: [Digest], _ stacks: [LowerStack] = []) {
+        try? unmount(directory, stacks)
         // Files that cannot be removed, such as those of a lazily unmounted overlay, are removed at the next start.
         FileTree.remove(directory)
         unpin(pinned)
+    }
+
+    private func unmount(_ directory: String, _ stacks: [LowerStack]) throws(SnapshotError) {
+        defer { lowerDirectories.release(stacks) }
+        try SnapshotError.converting(MountTable.unmount(directory + "/merged"))
+        // This detaches the copies of the mount that starting containers have inherited.
+        if stacks.first?.mount == .metacopy { rmdir(directory + "/merged") }
     }
 
     /// Returns a read-only snapshot of `chain`.
@@ -178,9 +178,10 @@ extension SnapshotStore {
         let relative = "work/\(nextNumber())"
         let directory = root + "/" + relative
         do {
-            let manifests = try stack.map(manifest)
-            try mount(lowers(of: manifests), in: relative, under: Self.rootEntry(of: manifests), isWritable: false)
-            return ViewSnapshot(path: directory + "/merged", chain: chain) { [self] in release(directory, pinned) }
+            let stacks = try mount(stack.map(manifest), in: relative, isWritable: false)
+            return ViewSnapshot(path: directory + "/merged", chain: chain) { [self] in
+                release(directory, pinned, stacks)
+            }
         } catch {
             release(directory, pinned)
             throw error
@@ -210,22 +211,6 @@ extension SnapshotStore {
     package func commit(
         _ work: ActiveSnapshot, knowing copied: CopiedContents = CopiedContents()
     ) throws -> LayerDescriptor? {
-        try commit(work, knowing: copied, allowsRenamedDirectories: true)
-    }
-
-    /// Like `commit`, for the output of a program that can run again on copies of the layers.
-    ///
-    /// On copies, as with buildkitd, renaming a directory of the layers fails with `EXDEV`. Programs then copy it, and
-    /// lose some of its owners, times and links.
-    ///
-    /// - Throws: `SnapshotError.needsCopies` if such a directory remains, unless metacopy mounts were configured.
-    package func commitAsOnCopies(_ work: ActiveSnapshot) throws -> LayerDescriptor? {
-        try commit(work, knowing: CopiedContents(), allowsRenamedDirectories: mountMode == .metacopy)
-    }
-
-    private func commit(
-        _ work: ActiveSnapshot, knowing copied: CopiedContents, allowsRenamedDirectories: Bool
-    ) throws -> LayerDescriptor? {
         precondition(work.close(), "a snapshot was committed twice or after it was discarded")
         // The data of a failed commit is removed synchronously, because the disk may be full.
         var isEmptied = false
@@ -233,15 +218,11 @@ extension SnapshotStore {
             if isEmptied { backgroundRemover.remove(work.directory) } else { FileTree.remove(work.directory) }
             unpin(work.pinned)
         }
-        try SnapshotError.converting(MountTable.unmount(work.path))
+        try unmount(work.directory, work.stacks)
         try work.stream?.waitForLayers()
-        try work.checkCopyUps()
         let lowers = LayerStack(try work.chain.layers.map { try self.manifest(of: $0.id) }[...])
         let changes = try UpperDirectoryDiff(at: work.upperPath, over: lowers, knowing: copied, in: self) {
             try tree(of: work.chain)
-        }
-        if !allowsRenamedDirectories, let path = changes.renamedDirectory {
-            throw SnapshotError.needsCopies("a directory of an earlier layer was renamed to \(display(path))")
         }
         var (entries, comparable) = (changes.entries, work.rootEntry)
         comparable.modified = changes.root.modified
@@ -259,17 +240,6 @@ extension SnapshotStore {
 }
 
 extension LayerManifest {
-    /// overlayfs' default for `redirect_max`, without the leading slash.
-    private static let redirectBytesMax = 255
-
-    /// Whether a metacopy mount of the layer behaves like one of copies.
-    ///
-    /// A file with a longer path could not be renamed or linked there, and an entry with the store's name would take
-    /// the redirects of other layers.
-    fileprivate var allowsMetacopy: Bool {
-        longestPathBytes <= Self.redirectBytesMax && entry(at: Array(FileStore.name.utf8)) == nil
-    }
-
     var layerDescriptor: LayerDescriptor { LayerDescriptor(id: id, bytes: contentBytes) }
 }
 

@@ -46,7 +46,6 @@ package final class SnapshotStore: Sendable {
     let files: FileStore
     let lowerDirectories: LowerDirectories
     let allowsStreaming: Bool
-    let mountMode: LayerMountMode
     /// Nil until `mounting` has probed the kernel.
     let chosenMount = Mutex<(mount: LayerMount, reason: String)?>(nil)
     private let state = Mutex(State())
@@ -64,7 +63,7 @@ package final class SnapshotStore: Sendable {
         }
         defer { free(resolved) }
         self.root = String(cString: resolved)
-        (self.disk, self.allowsStreaming, mountMode) = (disk, allowsStreaming, mount)
+        (self.disk, self.allowsStreaming) = (disk, allowsStreaming)
         partialPulls = PartialPulls(root: self.root)
         writeBack = WriteBack(root: self.root, disk: disk)
         let recovery = CrashRecovery(root: self.root, disk: disk)
@@ -89,7 +88,7 @@ package final class SnapshotStore: Sendable {
         guard let resolved = realpath(root, nil) else { throw SnapshotError.last("realpath", root) }
         defer { free(resolved) }
         self.root = String(cString: resolved)
-        (disk, allowsStreaming, mountMode) = (.system, false, .automatic)
+        (disk, allowsStreaming) = (.system, false)
         (files, lowerDirectories) = (try FileStore(root: self.root), LowerDirectories(root: self.root))
         partialPulls = PartialPulls(root: self.root)
         writeBack = WriteBack(root: self.root, disk: disk)
@@ -223,11 +222,6 @@ package final class SnapshotStore: Sendable {
 
     /// Whether a snapshot or transfer has pinned the layer.
     package func isPinned(_ layer: Digest) -> Bool { state.withLock { $0.pins.isPinned(layer) } }
-
-    /// Runs `body` while nothing can pin the layer; returns nil if it is pinned already.
-    func unlessPinned<Value: Sendable>(_ layer: Digest, _ body: () -> Value) -> Value? {
-        state.withLock { $0.pins.isPinned(layer) ? nil : body() }
-    }
 
     /// The number of times that a layer was quarantined since the store was opened.
     package var quarantineCount: Int { state.withLock { $0.quarantineCount } }

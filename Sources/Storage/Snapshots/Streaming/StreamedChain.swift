@@ -38,7 +38,7 @@ package final class StreamedChain: Sendable {
     package init?(_ chain: [LayerManifest], in store: SnapshotStore, from sources: Sources) throws {
         var seen: Set<Digest> = []
         let stack = Array(chain.reversed().filter { seen.insert($0.id).inserted }.reversed())
-        guard try store.mounting(of: stack) == .metacopy,
+        guard try store.metacopyCount(of: stack) > 0,
             stack.indices.allSatisfy({ LayerStack(stack[..<$0]).strayWhiteouts(of: stack[$0]).isEmpty })
         else { return nil }
         let relative = "work/\(store.nextNumber())"
@@ -130,6 +130,7 @@ extension SnapshotStore {
     package func streamingObstacle() -> String? {
         guard allowsStreaming else { return "--no-layer-streaming is set" }
         guard (try? mounting().mount) == .metacopy else { return "it needs metacopy mounts" }
+        guard UserNamespace.current == nil else { return "the node is rootless" }
         return FuseMount.isAvailable ? nil : "/dev/fuse cannot be opened"
     }
 }

@@ -1,7 +1,6 @@
 #pragma once
-// Swift's Glibc module lacks these headers.
+// Swift's Glibc module lacks this header.
 #include <malloc.h>
-#include <sys/fanotify.h>
 
 #include "connections.h"
 #include "filesystem.h"

@@ -42,11 +42,5 @@ int linux_clone_file(int from, int to);
 /// Like renameat(2), but fails with EEXIST instead of replacing the target.
 int linux_rename_exclusive(int from, const char *from_path, int to, const char *to_path);
 
-/// Writes the `struct file_handle` of an open file to a buffer of `size` bytes, and returns its length.
-int linux_file_handle(int descriptor, void *handle, size_t size);
-
-/// The ID of the calling thread.
-pid_t linux_gettid(void);
-
 /// O_PATH.
 extern const int linux_o_path;

@@ -7,6 +7,9 @@ struct linux_overlay {
     /// Lower directories, uppermost first. Without an upper directory the kernel requires at least two.
     const char *const *lowers;
     size_t lower_count;
+    /// Data-only directories, to which metacopy files of the lowest directory can redirect since Linux 6.16.
+    const char *const *data;
+    size_t data_count;
     /// NULL together with `work` for a read-only tree.
     const char *upper;
     const char *work;
@@ -15,10 +18,6 @@ struct linux_overlay {
     const char *links;
     /// If not 0, overlayfs stores its attributes in `user.overlay.*`, which a user namespace requires.
     int has_user_marks;
-    /// If not 0, files may have only metadata, and redirect to their content in a lower directory.
-    int has_metacopy;
-    /// If not 0, all files have the overlay's device number, although a lower directory is on another file system.
-    int has_xino;
 };
 
 /// Mounts an overlay. Returns 0, or an errno value; `*stage` then names the call that failed.

@@ -27,7 +27,6 @@ final class StepMounts {
     private let bundle: String
     /// Such a step may leave a file open in the kernel, as for a loop device, and can change any layer anyway.
     private let isInsecure: Bool
-    private let copiesLayers: Bool
     private var works: [ActiveSnapshot] = []
     private var views: [ViewSnapshot] = []
     private var outputs: [(index: Int, result: Output)] = []
@@ -43,15 +42,11 @@ final class StepMounts {
         case unchanged(LayerChain)
     }
 
-    init(
-        snapshots: SnapshotStore, inputs: [LayerChain], bundle: String, isInsecure: Bool = false,
-        copiesLayers: Bool = false
-    ) {
+    init(snapshots: SnapshotStore, inputs: [LayerChain], bundle: String, isInsecure: Bool = false) {
         self.snapshots = snapshots
         self.inputs = inputs
         self.bundle = bundle
         self.isInsecure = isInsecure
-        self.copiesLayers = copiesLayers
     }
 
     /// Mounts the root file system; its snapshot is always writable, because even a read-only root may need mount
@@ -164,16 +159,13 @@ final class StepMounts {
         contents = []
     }
 
-    /// Checks all writable mounts, because the step may have failed on a wrong time, or copied it to an output.
-    func checkCopyUps() throws { for work in works { try work.checkCopyUps() } }
-
     /// Commits the step's outputs; the results are indexed by output.
     func commit() throws -> [LayerChain?] {
         removeStubs()
         var results: [LayerChain?] = []
         for (index, output) in outputs {
             while results.count <= index { results.append(nil) }
-            results[index] = try commit(output, with: snapshots.commitAsOnCopies)
+            results[index] = try commit(output)
         }
         outputs = []
         return results
@@ -184,20 +176,19 @@ final class StepMounts {
         removeStubs()
         return mounts.map { mount in
             let place = Self.components(mount.dest)
-            let chain = shown[place].flatMap { try? commit($0) { try snapshots.commit($0) } }
+            let chain = shown[place].flatMap { try? commit($0) }
             shown[place] = chain.map(Output.unchanged)
             return chain
         }
     }
 
-    private func commit(_ output: Output, with commit: (ActiveSnapshot) throws -> LayerDescriptor?) throws -> LayerChain
-    {
+    private func commit(_ output: Output) throws -> LayerChain {
         switch output {
         case .unchanged(let chain): return chain
         case .work(let work):
             if !isInsecure { try Self.endWrites(to: work) }
             works.removeAll { $0 === work }
-            return work.chain.appending(try commit(work) ?? snapshots.emptyLayer())
+            return work.chain.appending(try snapshots.commit(work) ?? snapshots.emptyLayer())
         }
     }
 
@@ -228,7 +219,7 @@ final class StepMounts {
 
     private func prepare(_ mount: Pb_Mount, from stream: StreamedChain? = nil) throws -> ActiveSnapshot {
         let chain = try input(mount)
-        let work = try snapshots.prepare(over: chain, from: stream, copiesLayers: copiesLayers)
+        let work = try snapshots.prepare(over: chain, from: stream)
         works.append(work)
         shown[Self.components(mount.dest)] = .work(work)
         if let index = try outputIndex(mount) {
