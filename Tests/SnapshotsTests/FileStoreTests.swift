@@ -40,6 +40,18 @@ internal import Transfer
         #expect(layers[0] == layers[1])
     }
 
+    /// GNU tar archives attributes in this order.
+    @Test func `both ways to mount list a file's attributes in the same order`() throws {
+        let lists = try LayerMount.allCases.map { mount in
+            let store = try TestStore(mount: mount)
+            let chain = try store.layer("echo > f; setfattr -n user.aaa -v $(seq -s '' 20) f; setfattr -n user.b f")
+            let view = try store.snapshots.view(of: chain)
+            defer { view.release() }
+            return try LayerAttributes.read(FileDescriptor.directory(view.path).entry(beneath: Array("f".utf8)))
+        }
+        #expect(lists[0] == lists[1] && lists[0].count == 2)
+    }
+
     /// With `metacopy=on`, Linux 6.1 to 7.3 would set the time when they copy up the content.
     @Test(
         arguments: [

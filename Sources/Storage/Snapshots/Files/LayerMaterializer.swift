@@ -71,11 +71,9 @@ struct LayerMaterializer: Sendable {
         let flags = O_RDWR | O_CREAT | O_EXCL | O_CLOEXEC
         let file = FileDescriptor(try target.perform("openat") { openat($0, $1, flags, 0o600) })
         defer { withExtendedLifetime(file) {} }
-        if mount == .metacopy, let key = store.files.key(of: entry.kind) {
+        let key = mount == .metacopy ? store.files.key(of: entry.kind) : nil
+        if key != nil {
             guard ftruncate(file.number, off_t(size)) == 0 else { throw .last("ftruncate", entry.displayPath) }
-            for mark in LayerAttributes.redirecting(to: key) {
-                try LayerAttributes.set(mark, on: file, entry.displayPath)
-            }
         } else if size > 0 {
             try FileContent.copy(
                 from: store.open(entry.kind, at: entry.path, of: layer), to: file, size: size, entry.path)
@@ -84,6 +82,10 @@ struct LayerMaterializer: Sendable {
             }
         }
         try Self.setMetadata(of: entry, on: file, isNew: true)
+        // ext4 lists the attributes that fit into the inode first, so these must not displace the file's own.
+        for mark in key.map(LayerAttributes.redirecting) ?? [] {
+            try LayerAttributes.set(mark, on: file, entry.displayPath)
+        }
     }
 
     /// Sets the metadata of an open file.
