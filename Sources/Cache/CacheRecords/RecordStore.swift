@@ -80,13 +80,16 @@ package final class RecordStore: Sendable {
         ) WITHOUT ROWID
         """
 
+    /// `records` has row IDs, and its long columns last, because SQLite reads a whole row of a table without them to
+    /// compare its key. Earlier databases have another order of columns, so statements must name them.
     private static let schema = [
         """
         CREATE TABLE records (
-            key BLOB PRIMARY KEY CHECK (length(key) = 32), canonical BLOB NOT NULL CHECK (length(canonical) = 32),
-            outputs TEXT NOT NULL, created INTEGER NOT NULL, last_used INTEGER NOT NULL, cost REAL NOT NULL,
-            description TEXT NOT NULL, lineage BLOB
-        ) WITHOUT ROWID
+            key BLOB PRIMARY KEY NOT NULL CHECK (length(key) = 32),
+            canonical BLOB NOT NULL CHECK (length(canonical) = 32), created INTEGER NOT NULL,
+            last_used INTEGER NOT NULL, cost REAL NOT NULL, description TEXT NOT NULL, lineage BLOB,
+            outputs TEXT NOT NULL
+        )
         """,
         "CREATE INDEX records_by_use ON records (last_used)",
         """
@@ -156,7 +159,7 @@ package final class RecordStore: Sendable {
         try connection.run("DELETE FROM records WHERE key = ?", [record.key.value])
         try connection.run("DELETE FROM aliases WHERE alias = ?", [record.key.value])
         try connection.run(
-            "INSERT INTO records VALUES (?, ?, ?, ?, ?, ?, ?, ?)",
+            "INSERT INTO records (\(columns)) VALUES (?, ?, ?, ?, ?, ?, ?, ?)",
             [
                 record.key.value, record.canonicalKey.value, .text(outputs), .integer(record.created),
                 .integer(record.lastUsed), .real(record.cost), .text(record.description), .init(record.lineage),
