@@ -127,6 +127,14 @@ internal import Transfer
         #expect(store.storedFiles == (isSealed ? 1 : 0))
     }
 
+    @Test func `a temporary layer's files are collected by its own process, and cost the next start no scan`() throws {
+        let store = try TestStore()
+        try store.snapshots.removeTemporary(store.layer("echo 1 > a").layers[0].id)
+        #expect(try store.snapshots.list().isEmpty && listDirectory(store.snapshots.root + "/removed").isEmpty)
+        try store.snapshots.collectFiles()
+        #expect(store.storedFiles == 0)
+    }
+
     @Test(arguments: ["mkdir work/7", "mv lower/* lower/earlier-boot"])
     func `no layer relies on a torn file that a crash has left`(crash: String) throws {
         let store = try TestStore()

@@ -27,7 +27,13 @@ package struct HTTPEnvironment: Sendable {
         let paths = directories.flatMap { directory in
             ((try? FileManager.default.contentsOfDirectory(atPath: directory)) ?? []).map { directory + "/" + $0 }
         }
-        let certificates = Set((paths + (file.isEmpty ? [] : [file])).flatMap(Self.certificates))
+        // Debian's directory has two links to each certificate, and the bundle.
+        var inodes: Set<[UInt64]> = []
+        let files = (paths + [file]).filter { path in
+            var status = stat()
+            return stat(path, &status) == 0 && inodes.insert([UInt64(status.st_dev), UInt64(status.st_ino)]).inserted
+        }
+        let certificates = Set(files.flatMap(Self.certificates))
         authorities = Array(certificates.map(Self.pem).sorted().joined().utf8)
         trustsSystem = file.isEmpty || directories.isEmpty
     }

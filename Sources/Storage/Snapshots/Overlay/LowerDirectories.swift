@@ -94,15 +94,17 @@ final class LowerDirectories: Sendable {
         let status = stat.of(root)
         let boot = LayerDirectory.bootID().map { Digest.of($0).hex.prefix(32) } ?? "\(UInt64.random(in: 0 ... .max))"
         generation = "\(boot)-\(status?.st_dev ?? 0)-\(status?.st_ino ?? 0)"
-        for name in (try? listDirectory(path)) ?? [] {
-            if let mount = LayerMount(rawValue: String(name.prefix { $0 != "-" })),
-                let stack = LowerStack(reading: path + "/" + name, for: mount)
-            {
-                table.withLock { $0.insert(Entry(stack: stack)) }
-            } else {
-                unreadable.withLock { $0.append(path + "/" + name) }
-            }
+        let names = (try? listDirectory(path)) ?? []
+        try? ParallelWork.forEach(names.count, inBatchesOf: 64) { [self] batch throws(SnapshotError) in
+            for name in names[batch] { adopt(name) }
         }
+    }
+
+    private func adopt(_ name: String) {
+        guard let mount = LayerMount(rawValue: String(name.prefix { $0 != "-" })),
+            let stack = LowerStack(reading: path + "/" + name, for: mount)
+        else { return unreadable.withLock { $0.append(path + "/" + name) } }
+        table.withLock { $0.insert(Entry(stack: stack)) }
     }
 
     /// Returns the stacks that have a layer now, with its level in each.

@@ -50,6 +50,7 @@ struct LowerStack: Sendable {
             guard head.count == 3, let id = Digest(hex: head[0]), let cost = Int64(head[1]), let bytes = Int64(head[2])
             else { return nil }
             layers.append(Layer(id: id, cost: cost, metadataBytes: bytes, moved: Set(fields.dropFirst(3))))
+            if mount == .copy { return }
         }
         if layers.isEmpty || access("\(path)/\(layers.count).layer", F_OK) == 0 { return nil }
     }

@@ -175,16 +175,25 @@ package final class SnapshotStore: Sendable {
     /// - Throws: `.layerInUse` if the layer is pinned.
     package func remove(_ layer: Digest) throws { try remove(layer, isDamaged: false) }
 
+    /// Removes a layer that every process makes again, so that the next start need not collect its files.
+    ///
+    /// - Throws: `.layerInUse` if the layer is pinned.
+    package func removeTemporary(_ layer: Digest) throws {
+        // The next process would not know that the files of such a layer may be only in the page cache.
+        try remove(layer, isDamaged: false, leavesRecord: directory(of: layer).unsyncedMark != nil)
+    }
+
     /// A damaged layer is removed even if it is pinned, and counts as quarantined.
-    func remove(_ layer: Digest, isDamaged: Bool) throws {
+    func remove(_ layer: Digest, isDamaged: Bool, leavesRecord: Bool = true) throws {
         var trash: [String] = []
         defer { for path in trash { FileTree.remove(path) } }
         // Rename under the lock, so that no snapshot can start using the layer.
         try state.withLock { state in
             guard isDamaged || !state.pins.isPinned(layer) else { throw SnapshotError.layerInUse(layer) }
             trash = lowerDirectories.detach(layer, from: self)
-            if rename(path(of: layer), root + "/removed/\(layer.hex)-\(nextNumber())") != 0, errno != ENOENT {
-                // A full disk may have no room for the name.
+            let removed = root + "/removed/\(layer.hex)-\(nextNumber())"
+            // A full disk may have no room for the name.
+            if !leavesRecord || rename(path(of: layer), removed) != 0 && errno != ENOENT {
                 files.release(try fileList(of: layer).files.map(\.key))
                 if let failure = FileTree.remove(path(of: layer)) { throw SnapshotError(failure) }
             }

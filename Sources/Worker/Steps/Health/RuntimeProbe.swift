@@ -47,7 +47,7 @@ package final class RuntimeProbe: Sendable {
         current.withLock { $0 = layer.id }
         // If a step has started to use the layer, it remains until the next prune.
         defer {
-            try? snapshots.remove(layer.id)
+            try? snapshots.removeTemporary(layer.id)
             current.withLock { $0 = nil }
         }
         var root = Pb_Mount()
