@@ -88,7 +88,7 @@ internal import Transfer
         }
         let layer = try layout.finish()
         #expect(layer.entries.map(\.displayPath) == ["/link", "/old", "/real", "/real/pipe"])
-        #expect(layer.entry(at: Array("old".utf8))?.kind == .symlink(target: Array("real".utf8)))
+        #expect(layer.entry(at: Array("old".utf8))?.kind == .hardlink(target: Array("link".utf8)))
     }
 
     @Test func `all sample archive formats are imported`() throws {

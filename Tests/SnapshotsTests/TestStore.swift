@@ -102,9 +102,8 @@ final class TestStore: Sendable {
         func visit(_ node: MergedTree.Node, _ path: [UInt8]) {
             for child in node.children {
                 let childPath = path.isEmpty ? child.name : path + [UInt8(ascii: "/")] + child.name
-                var entry = child.node.entry
+                var entry = child.node.resolvedEntry
                 entry.path = childPath
-                entry.kind = child.node.kind
                 entries.append(entry)
                 visit(child.node, childPath)
             }

@@ -219,6 +219,15 @@ internal import Worker
         #expect(try files.look(result, "stat -c %h replaced survivor same x y") == "1\n1\n1\n2\n2\n")
     }
 
+    /// As with buildkitd 0.32.
+    @Test func `a copy separates the names of a symbolic link or FIFO, and sets no mode through a link`() async throws {
+        let files = try Files()
+        defer { files.close() }
+        let input = try files.tree("mkdir d; cd d; touch a; chmod 600 a; ln -s a s; ln -P s t; mkfifo p; ln p q")
+        let result = try await files.run([Self.copy("/", "/")], [.scratch, input])
+        #expect(try files.look(result, "cd d; stat -c %h p q s t; readlink t; stat -c %a a") == "1\n1\n1\n1\na\n600\n")
+    }
+
     @Test func `symbolic links cannot escape the source or the destination`() async throws {
         let files = try Files()
         defer { files.close() }

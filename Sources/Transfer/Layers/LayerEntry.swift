@@ -18,7 +18,7 @@ package struct LayerEntry: Sendable, Hashable {
         case directory(isOpaque: Bool)
         /// A regular file of `size` bytes.
         case file(size: Int64, content: ChunkedContent)
-        /// A hard link to the earlier `.file` at `target` in this layer, with that file's metadata.
+        /// A hard link to the earlier entry at `target` in this layer, with its metadata; see `canHaveHardLinks`.
         case hardlink(target: [UInt8])
         case symlink(target: [UInt8])
         case characterDevice(major: UInt32, minor: UInt32)
@@ -49,6 +49,9 @@ package struct LayerEntry: Sendable, Hashable {
     }
 
     package var isWhiteout: Bool { kind == .whiteout }
+
+    /// Whether the entry can be a hard link's target: a regular file, symbolic link, device or FIFO.
+    package var canHaveHardLinks: Bool { !isDirectory && !isWhiteout && linkTarget == nil }
 
     /// The path for messages, with invalid UTF-8 replaced.
     package var displayPath: String { "/" + String(decoding: path, as: UTF8.self) }

@@ -102,7 +102,7 @@ extension LayerManifest {
     private static func checkHardlink(
         _ entry: LayerEntry, target: [UInt8], in entries: [LayerEntry], before index: Int
     ) throws(ManifestError) {
-        guard let found = find(target, in: entries[..<index]), case .file = entries[found].kind else {
+        guard let found = find(target, in: entries[..<index]), entries[found].canHaveHardLinks else {
             throw .entry(path: entry.displayPath, "its hard link target is not an earlier file of the layer")
         }
         var same = entries[found]

@@ -82,14 +82,13 @@ package struct MountReplica: Sendable {
                 continue
             }
             var extent = WriteExtent.independent
+            let kind = entry.linkTarget.flatMap { tree.entry(at: $0) }?.kind ?? entry.kind
             if entry.isDirectory {
                 // An empty directory may be a lock. Others matter only through their content.
                 if old?.entry?.isDirectory != true, !tree.hasChildren(entry.path) { extent = .path }
-            } else if case .symlink = entry.kind {
+            } else if case .symlink = kind {
                 if !isIndependent(entry) { extent = old?.entry == nil ? .path : .directory }
-            } else if case .file(let size, let content) = entry.linkTarget.flatMap({ tree.entry(at: $0) })?.kind
-                ?? entry.kind, !isIndependent(entry)
-            {
+            } else if case .file(let size, let content) = kind, !isIndependent(entry) {
                 extent = self.extent(of: content, size: size, after: old, isUnfinished: unfinished.contains(entry.path))
             }
             updates[entry.path] = Record(changed: stamp, stamp: stamp, extent: extent, entry: entry)

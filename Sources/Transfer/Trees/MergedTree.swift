@@ -36,12 +36,19 @@ package struct MergedTree: Sendable {
             return source.manifest.entry(at: target)?.kind ?? kind
         }
 
+        /// The layer entry with the `kind` of its content, so never a hard link.
+        package var resolvedEntry: LayerEntry {
+            var entry = entry
+            entry.kind = kind
+            return entry
+        }
+
         /// The layer that contains `entry`; nil for a root that no layer lists.
         package var layer: Digest? { source?.manifest.id }
 
-        /// The identity of a regular file; nil for other types.
+        /// The identity that hard links share; nil for a directory.
         package var inode: Inode? {
-            guard case .file = kind, let layer else { return nil }
+            guard !isDirectory, let layer else { return nil }
             return Inode(layer: layer, path: entry.linkTarget ?? path)
         }
 

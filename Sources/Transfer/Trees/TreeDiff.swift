@@ -48,10 +48,8 @@ package struct TreeDiff: Sendable {
         {
             return
         }
-        var entry = upper.entry.at(path)
-        entry.kind = upper.kind
         inodes[path] = upper.inode
-        entries.append(entry)
+        entries.append(upper.resolvedEntry.at(path))
     }
 
     private static func join(_ path: [UInt8], _ name: [UInt8]) -> [UInt8] {

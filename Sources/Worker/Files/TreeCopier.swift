@@ -128,7 +128,8 @@ struct TreeCopier {
         if !relative.isEmpty, try !isWanted(relative) { return }
         if !isFree { try clear(target, isDirectory: false) }
         let (kind, directory) = (source.kind, target.directory.number)
-        if let inode = source.inode {
+        // As in BuildKit 0.32, only the copies of regular files keep their hard links.
+        if case .file = kind, let inode = source.inode {
             if usesPlaceholders { copied.files[target.path] = kind }
             if let first = links[inode] {
                 let result = linkat(tree.directory.number, first.cString, directory, target.name, 0)
@@ -223,7 +224,7 @@ struct TreeCopier {
     private func copyMetadata(
         of source: MergedTree.Node, to target: DirectoryEntry, _ part: DirectoryMetadata = .all
     ) throws(SystemError) {
-        var entry = source.entry
+        var entry = source.resolvedEntry
         options.apply(to: &entry)
         let time = timespec(tv_sec: Int(entry.modified.seconds), tv_nsec: Int(entry.modified.nanoseconds))
         guard part == .all else {

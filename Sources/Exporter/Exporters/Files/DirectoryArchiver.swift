@@ -64,7 +64,8 @@ struct DirectoryArchiver: Sendable {
         header.attributes = try Self.xattrs(full, path)
         if header.kind == .symlink { header.linkName = try Self.linkTarget(full, path) }
         let id = FileID(device: UInt64(status.st_dev), inode: UInt64(status.st_ino))
-        if header.kind != .directory, status.st_nlink > 1 {
+        // BuildKit 0.32 writes each name of a symbolic link by itself.
+        if header.kind != .directory, header.kind != .symlink, status.st_nlink > 1 {
             if let first = links[id] {
                 header.kind = .hardlink
                 header.linkName = first

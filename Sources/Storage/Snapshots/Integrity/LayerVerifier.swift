@@ -260,7 +260,9 @@ package struct LayerVerifier: Sendable {
     private static func hasKind(of entry: LayerEntry, _ status: stat, root: FileDescriptor) -> Bool {
         let type = status.st_mode & S_IFMT
         switch entry.kind {
-        case .file, .hardlink: return type == S_IFREG
+        case .file: return type == S_IFREG
+        // It has been compared with the inode of its target, whose own entry has the type.
+        case .hardlink: return true
         case .directory: return type == S_IFDIR
         case .fifo: return type == S_IFIFO
         case .whiteout: return type == S_IFCHR && status.st_rdev == 0

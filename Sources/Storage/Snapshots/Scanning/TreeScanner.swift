@@ -171,7 +171,7 @@ struct TreeScanner {
         let entry = try entry(of: child, status, isBare: defersAttributes)
         if defersAttributes, unread.last?.entry != entries.count { unchecked.append(entries.count) }
         if let why = rejectionReason?(entry) { throw .unsupported(path: entry.displayPath, why) }
-        if case .file = entry.kind, status.st_nlink > 1 {
+        if entry.canHaveHardLinks, status.st_nlink > 1 {
             groups[[UInt64(status.st_dev), UInt64(status.st_ino)], default: []].append(entries.count)
         }
         entries.append(entry)

@@ -237,7 +237,7 @@ package struct ArchiveLayout {
             switch found.kind {
             case .directory: entry = found.entry
             case .symlink:
-                entry = found.entry
+                entry = found.resolvedEntry
                 node.isInherited = true
             default: break
             }
@@ -258,10 +258,8 @@ package struct ArchiveLayout {
         let full = path.isEmpty ? name : path + [UInt8(ascii: "/")] + name
         guard let found = try? lower.resolve(full, followsLast: false).node, !found.isDirectory
         else { throw refuse(member, "it is a hard link to \(shown), which is not there") }
-        var entry = found.entry
-        entry.kind = found.kind
         linksLowerFiles = true
-        return Inode(entry)
+        return Inode(found.resolvedEntry)
     }
 
     /// Builds the layer's manifest.
@@ -292,7 +290,7 @@ package struct ArchiveLayout {
                 let isOpaque = !path.isEmpty && (node.isOpaque || node.isWhiteout)
                 entry.kind = .directory(isOpaque: isOpaque)
                 enter(node, path, isBelowOpaque || isOpaque)
-            } else if case .file = entry.kind {
+            } else {
                 inodes[path] = ObjectIdentifier(inode)
             }
             entries.append(entry)
