@@ -34,6 +34,7 @@ import re
 import shutil
 import signal
 import statistics
+import subprocess
 import sys
 import tempfile
 import time
@@ -72,7 +73,11 @@ def sent_bytes(counter):
 
 
 def disk_megabytes(daemons):
-    return sum(int(output("du", "-sx", "-B1", daemon.root).split()[0]) for daemon in daemons) / 1e6
+    """du fails if garbage collection deletes a directory meanwhile, so it is repeated."""
+    for _ in range(5):
+        with contextlib.suppress(subprocess.CalledProcessError):
+            return sum(int(output("du", "-sx", "-B1", daemon.root).split()[0]) for daemon in daemons) / 1e6
+    sys.exit("bench: du failed five times; see its errors above")
 
 
 def resource_usage(daemons):
@@ -670,7 +675,9 @@ class Bench:
 
     def report(self):
         for kind, figures in self.figures.items():
-            self.print_line(kind, *(figures[side] for side in self.sides))
+            # A row that has failed may lack a side.
+            if all(figures[side] for side in self.sides):
+                self.print_line(kind, *(figures[side] for side in self.sides))
         self.figures.clear()
 
 
