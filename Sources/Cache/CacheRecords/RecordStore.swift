@@ -80,6 +80,8 @@ package final class RecordStore: Sendable {
         ) WITHOUT ROWID
         """
 
+    /// The statements that create a new database.
+    ///
     /// `records` has row IDs, and its long columns last, because SQLite reads a whole row of a table without them to
     /// compare its key. Earlier databases have another order of columns, so statements must name them.
     private static let schema = [
