@@ -224,7 +224,8 @@ let package = Package(
             "Cluster", in: "Sources/Services",
             [
                 "CacheMap", "ClusterKeys", "ClusterModel", "Files", "GoFormats", "Gossip", "Interfaces", "OCI",
-                "ReplicatedState", "Scheduler", "Sodium", "Solver", "Tasks", "Telemetry", "Wire", logging, protobuf,
+                "ReplicatedState", "Scheduler", "Sodium", "Solver", "Tasks", "Telemetry", "UVLoop", "Wire", logging,
+                protobuf,
             ]),
         target(
             "ClusterCache", in: "Sources/Services",

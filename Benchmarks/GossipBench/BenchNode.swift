@@ -43,15 +43,15 @@ struct BenchNode {
         let shell = MembershipShell(
             membership: membership, links: links, jobs: TaskRegistry(), logger: logger, origin: setup.origin,
             wallClock: { MembershipShell.systemWallClock }, lookUpSeeds: { seeds },
-            nextBootID: { BootID.make(unixSeconds: 1_000, after: $0) })
-        await links.setHandler { _, _, stream in
+            nextBootID: { BootID.make(unixSeconds: 1_000, after: $0) }, output: { _ in })
+        await StreamServer.start(on: links) { _, _, stream in
             do {
                 try await shell.serveExchange(stream)
             } catch {
                 stream.reset()
             }
         }
-        try await shell.begin(seeds: seeds) { _ in }
+        try await shell.begin(seeds: seeds)
         return (address, BenchNode(links: links, shell: shell))
     }
 

@@ -38,7 +38,7 @@ internal import Wire
         if CommandLine.arguments.contains("threads") { configuration.usesCipherThreads = true }
         if CommandLine.arguments.contains("chacha") { configuration.ciphers = [.chacha20Poly1305] }
         let links = try PeerLinks(configuration: configuration, logger: Logger(label: "bench"))
-        await links.setHandler { service, _, stream in
+        await StreamServer.start(on: links) { service, _, stream in
             do {
                 var bytes = 0
                 while let message = try await stream.receive() {

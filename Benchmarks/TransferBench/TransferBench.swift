@@ -71,7 +71,7 @@ enum TransferBench {
 
     private static func serve(_ store: SnapshotStore, key: String, host: String) async throws {
         let links = try links(key: key, host: host)
-        await links.setHandler { service, _, stream in
+        await StreamServer.start(on: links) { service, _, stream in
             do {
                 if service == "echo" {
                     while let message = try await stream.receive() { try await stream.send(message) }

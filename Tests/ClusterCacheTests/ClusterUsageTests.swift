@@ -60,7 +60,7 @@ struct ClusterUsageTests {
 
     @Test func `a node that resets the usage call does not hide the results of the others`() async throws {
         try await TestCluster.with(2) { cluster in
-            await cluster.nodes[1].peers.links.setHandler { _, _, stream in stream.reset() }
+            await cluster.nodes[1].interceptPeerCalls { _, _, stream in stream.reset() }
             let events = try await Self.query(cluster.nodes[0], .list(filters: []))
             guard case .done? = events["n0"]?.last, case .failed(let reason)? = events["n1"]?.last else {
                 Issue.record("\(events)")

@@ -204,7 +204,7 @@ struct CorruptBlobTests {
             var server = bench.first.blobServer
             server.idleTimeout = .milliseconds(50)
             let served = Promise<Void>()
-            await bench.first.peers.links.setHandler { [server] service, _, stream in
+            await bench.first.interceptPeerCalls { [server] service, _, stream in
                 guard service == PeerService.blob.name else { return stream.reset() }
                 do { served.fulfil(try await server.serveStored(stream)) } catch { served.fail(error) }
             }

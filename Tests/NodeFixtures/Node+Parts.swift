@@ -2,6 +2,7 @@ import CacheMap
 import CacheRecords
 import ImageSource
 import Registry
+import Wire
 import Worker
 
 @testable import CacheMounts
@@ -43,6 +44,11 @@ extension Node {
     var health: RuntimeHealth { status.health }
     var scheduler: SchedulerShell { component() }
     var parts: Coordinator { builds.coordinator }
+
+    /// Passes further calls of peers to `handler` instead of the node's services.
+    func interceptPeerCalls(_ handler: @escaping StreamServer.Handler) async {
+        await StreamServer.start(on: peers.links, queuePolicy: server.queuePolicy(of:), handler: handler)
+    }
 
     var runner: WorkerStepRunner {
         guard let runner = executor.runner as? WorkerStepRunner else { preconditionFailure("the node has no worker") }

@@ -135,7 +135,7 @@ import Wire
                 }
             }
             for holder in holders {
-                await holder.peers.links.setHandler { [server = holder.server] service, peer, stream in
+                await holder.interceptPeerCalls { [server = holder.server] service, peer, stream in
                     guard service == PeerService.image.name, count(1) == 1, let first else {
                         return await server.serve(service, from: peer, stream)
                     }
@@ -306,7 +306,7 @@ import Wire
                 #expect(Digest.of(reply.body) == sample.layer.digest)
             }
             for holder in holders {
-                await holder.peers.links.setHandler { [server = holder.server] service, peer, stream in
+                await holder.interceptPeerCalls { [server = holder.server] service, peer, stream in
                     guard service == PeerService.replicatedMaps.name else { return stream.reset() }
                     await server.serve(service, from: peer, stream)
                 }
@@ -319,7 +319,7 @@ import Wire
     @Test func `without a quorum, a tag is refused and a known digest is served`() async throws {
         try await Self.pullingThroughThirdNode { puller, sample, holders, _ in
             for holder in holders {
-                await holder.peers.links.setHandler { [server = holder.server] service, peer, stream in
+                await holder.interceptPeerCalls { [server = holder.server] service, peer, stream in
                     guard service != PeerService.replicatedMaps.name else { return stream.reset() }
                     await server.serve(service, from: peer, stream)
                 }

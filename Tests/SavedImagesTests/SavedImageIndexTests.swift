@@ -119,7 +119,7 @@ struct SavedImageIndexTests {
             let (near, far) = (cluster.nodes[0], cluster.nodes[1])
             let refusals = Atomic(0)
             for node in cluster.nodes { _ = try await Self.found(at: node) }
-            await far.peers.links.setHandler { [server = far.server] service, peer, stream in
+            await far.interceptPeerCalls { [server = far.server] service, peer, stream in
                 let isMaps = [PeerService.replicatedMaps.name, PeerService.mapWrites.name].contains(service)
                 if isMaps, refusals.add(1, ordering: .relaxed).newValue <= 12 {
                     return stream.reset()

@@ -1,6 +1,5 @@
 import ClusterModel
 import Sodium
-import Synchronization
 import Testing
 
 @testable import Wire
@@ -37,13 +36,13 @@ import Testing
     @Test func `datagrams carry the new boot ID, and those bound to it are accepted`() async throws {
         try await withPair { left, right in
             try await left.links.sendDatagram([1], to: right.address)
-            let first = try #require(await right.links.datagrams.first { _ in true })
+            let first = try #require(await right.links.datagrams.next())
             await left.links.advanceBootID(Self.later)
             try await left.links.sendDatagram([2], to: right.address)
-            let second = try #require(await right.links.datagrams.first { _ in true })
+            let second = try #require(await right.links.datagrams.next())
             #expect(first.senderBootID < Self.later && second.senderBootID == Self.later)
             try await right.links.sendDatagram([3], to: second.source)
-            #expect(await left.links.datagrams.first { _ in true }?.bytes == [3])
+            #expect(await left.links.datagrams.next()?.bytes == [3])
             #expect(await left.links.counters().datagramDrops.isEmpty)
         }
     }
@@ -75,18 +74,18 @@ import Testing
         let keys = ClusterKeyRing(primary: try .generate())
         let identity = try NodeIdentity.generate()
         let receiver = try await TestNode.start(keys: keys)
-        let received = Mutex<[ReceivedDatagram]>([])
-        await receiver.links.setDatagramHandler { datagram in received.withLock { $0.append(datagram) } }
         let original = try await TestNode.start(keys: keys, identity: identity)
         let copy = try await TestNode.start(keys: keys, identity: identity) { $0.bootID = Self.later }
         try await copy.links.sendDatagram([1], to: receiver.address)
-        await eventually("the later boot is heard") { received.withLock { $0.count } == 1 }
+        #expect(await receiver.links.datagrams.next()?.bytes == [1])
         for _ in 0..<3 { try await original.links.sendDatagram([2], to: receiver.address) }
         await eventually("counted") { await receiver.links.counters().dropped(.staleBoot) == 3 }
-        let second = try #require(received.withLock { $0.count == 2 ? $0.last : nil })
+        try await copy.links.sendDatagram([4], to: receiver.address)
+        let second = try #require(await receiver.links.datagrams.next())
+        #expect(await receiver.links.datagrams.next()?.bytes == [4])
         #expect(second.source == original.address && second.senderBootID < Self.later)
         try await receiver.links.sendDatagram([3], to: second.source)
-        #expect(await original.links.datagrams.first { _ in true }?.bytes == [3])
+        #expect(await original.links.datagrams.next()?.bytes == [3])
         for node in [receiver, original, copy] { await node.stop() }
     }
 

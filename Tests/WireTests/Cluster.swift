@@ -43,13 +43,13 @@ struct TestNode {
         change(&configuration)
         let links = try PeerLinks(
             configuration: configuration, logger: Logger(label: "test") { _ in LineHandler(lines: log) })
-        await links.setHandler(serve)
+        await StreamServer.start(on: links, handler: serve)
         return TestNode(links: links, address: try await links.start(), log: log)
     }
 
     /// The test services: `echo` returns its input, `sink` returns the number of bytes received, and `mute` never
     /// reads.
-    static let serve: PeerLinks.Handler = { service, _, stream in
+    static let serve: StreamServer.Handler = { service, _, stream in
         do {
             switch service {
             case "echo":

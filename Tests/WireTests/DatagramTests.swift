@@ -46,11 +46,11 @@ actor RawSocket {
     ) async throws {
         try await withPair(host: host) { left, right in
             try await left.links.sendDatagram([1, 2, 3], to: right.address)
-            let first = try #require(await right.links.datagrams.first { _ in true })
+            let first = try #require(await right.links.datagrams.next())
             #expect(first.bytes == [1, 2, 3] && first.source == left.address && first.sender == left.links.peerID)
             // The reply is bound to the sender.
             try await right.links.sendDatagram([4], to: first.source)
-            let answer = try #require(await left.links.datagrams.first { _ in true })
+            let answer = try #require(await left.links.datagrams.next())
             #expect(answer.bytes == [4] && answer.sender == right.links.peerID)
             #expect(await left.links.counters().datagramDrops.isEmpty)
         }
@@ -133,7 +133,7 @@ actor RawSocket {
                 await eventually("arrived") { await right.links.counters().datagramsIn == UInt64(number + 1) }
             }
             #expect(await right.links.counters().dropped(.overflow) == UInt64(extra))
-            let oldest = try #require(await right.links.datagrams.first { _ in true })
+            let oldest = try #require(await right.links.datagrams.next())
             #expect(oldest.bytes == [0, UInt8(extra)])
         }
     }
@@ -144,7 +144,7 @@ actor RawSocket {
         let right = try await TestNode.start(keys: ClusterKeyRing(primary: keys.new, others: [keys.old]))
         for (from, to) in [(left, right), (right, left)] {
             try await from.links.sendDatagram([1], to: to.address)
-            #expect(await to.links.datagrams.first { _ in true }?.bytes == [1])
+            #expect(await to.links.datagrams.next()?.bytes == [1])
             let stream = try await from.links.open("echo", to: to.address, expecting: nil)
             try await stream.send([3])
             #expect(try await stream.receive() == [3])
@@ -160,7 +160,7 @@ actor RawSocket {
             }
             let longest = [UInt8](repeating: 7, count: 8_900)
             try await left.links.sendDatagram(longest, to: right.address)
-            #expect(await right.links.datagrams.first { _ in true }?.bytes == longest)
+            #expect(await right.links.datagrams.next()?.bytes == longest)
             #expect(1_200 - DatagramCipher.overhead == 1_156)
         }
     }

@@ -100,7 +100,8 @@ import Wire
         try await withPair(times: times) {
             $0.servedBulkMax = 1
         } _: { left, right in
-            await right.links.setQueuePolicy { $0 == "echo" ? .keepalive([7]) : .silent }
+            await StreamServer.start(
+                on: right.links, queuePolicy: { $0 == "echo" ? .keepalive([7]) : .silent }, handler: TestNode.serve)
             let first = try await left.links.open("echo", to: right.address, expecting: nil, priority: .prefetch)
             try await first.send([1])
             #expect(try await first.receive() == [1])

@@ -17,7 +17,7 @@ import Testing
     ) async throws {
         var ranges = [dialer, listener]
         try await withPair(change: { $0.versions = versions(ranges.removeFirst()) }) { left, right in
-            await right.links.setHandler { _, _, stream in
+            await StreamServer.start(on: right.links) { _, _, stream in
                 try? await stream.send([stream.protocolVersion] + stream.traceparent.utf8)
                 await stream.finish()
             }

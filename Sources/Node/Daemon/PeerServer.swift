@@ -25,9 +25,10 @@ struct PeerServer: Sendable {
 
     /// Accepts streams from now on; until then, the links reset them.
     func listen(on links: PeerLinks) async {
-        await links.setQueuePolicy { services[$0]?.service.queuePolicy ?? .silent }
-        await links.setHandler { service, peer, stream in await serve(service, from: peer, stream) }
+        await StreamServer.start(on: links, queuePolicy: queuePolicy(of:), handler: serve)
     }
+
+    func queuePolicy(of service: String) -> QueuePolicy { services[service]?.service.queuePolicy ?? .silent }
 
     /// Serves one call, in the caller's trace.
     func serve(_ name: String, from peer: PeerID, _ stream: any PeerStream) async {

@@ -33,8 +33,12 @@ package actor ClusterShell: ClusterMembership {
         case mapRootDiffers(PeerID)
     }
 
+    /// Creates the shell of the protocol with the receiver of its output.
+    package typealias ShellFactory = @Sendable (@escaping @Sendable (MembershipShell.Output) -> Void) -> MembershipShell
+
     package nonisolated let selfID: PeerID
-    private let shell: MembershipShell
+    private let makeShell: ShellFactory
+    private lazy var shell = makeShell { [weak self] output in self?.assumeIsolated { $0.receive(output) } }
     private let links: PeerLinks
     private let logger: Logger
     private let snapshotFile: MemberSnapshotFile
@@ -61,10 +65,12 @@ package actor ClusterShell: ClusterMembership {
     /// Whether a clone kept this node's identity, which makes the member table stale.
     private var hasRelinquishedIdentity = false
 
-    package init(own: Member, shell: MembershipShell, links: PeerLinks, file: MemberSnapshotFile, logger: Logger) {
+    package init(
+        own: Member, links: PeerLinks, file: MemberSnapshotFile, logger: Logger, makeShell: @escaping ShellFactory
+    ) {
         selfID = own.id
         snapshotFile = file
-        self.shell = shell
+        self.makeShell = makeShell
         self.links = links
         self.logger = logger
         var known = KnownMembers(selfID: own.id)
@@ -77,7 +83,7 @@ package actor ClusterShell: ClusterMembership {
     /// Runs the protocol until the task is cancelled.
     package func run(seeds: [PeerAddress], listener: @escaping @Sendable (Event) async -> Void) async {
         do {
-            try await shell.begin(seeds: seeds) { [weak self] output in self?.assumeIsolated { $0.receive(output) } }
+            try await shell.begin(seeds: seeds)
         } catch {
             logger.error("gossip cannot start", metadata: ["error": "\(error)"])
             return
@@ -88,8 +94,7 @@ package actor ClusterShell: ClusterMembership {
                 // Strictly in order: a reordered death and return would leave a member in the wrong state.
                 for await event in events { await listener(event) }
             }
-            // Ends when the links stop or the task is cancelled; datagrams go to their handler instead.
-            for await _ in links.datagrams {}
+            try? await shell.stopped.value
             group.cancelAll()
         }
     }

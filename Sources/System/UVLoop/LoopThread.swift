@@ -26,6 +26,8 @@ package final class LoopThread: SerialExecutor, @unchecked Sendable {
         var work: [Work] = []
         var phase = Phase.running
         var lateThreadRuns = false
+        /// Whether the loop's thread is about to run `work`, and so needs no wake-up.
+        var willDrain = false
         var ended: [CheckedContinuation<Void, Never>] = []
     }
 
@@ -98,11 +100,22 @@ package final class LoopThread: SerialExecutor, @unchecked Sendable {
     /// Runs `body` on the loop's thread, in order with everything else that was submitted.
     package func perform(_ body: @escaping @Sendable () -> Void) { submit(.body(body)) }
 
+    /// Runs `body`, and then the jobs that are ready, before any timer and without a system call.
+    ///
+    /// Must be called from a handle's callback, and not from a job.
+    package func runJobs(after body: () -> Void) {
+        checkIsolated()
+        state.withLock { $0.willDrain = true }
+        body()
+        state.withLock { $0.willDrain = false }
+        drain()
+    }
+
     private func submit(_ work: Work) {
         let needsLateThread = state.withLock { state -> Bool in
             state.work.append(work)
             guard state.phase == .ended else {
-                uv_async_send(wakeUp)
+                if !state.willDrain { uv_async_send(wakeUp) }
                 return false
             }
             return !exchange(&state.lateThreadRuns, with: true)

@@ -7,15 +7,9 @@ package import UVLoop
 /// A node's peer transport: one UDP socket and one TCP listener on one address, encrypted with the cluster key.
 ///
 /// The actor and all its parts run on a dedicated libuv thread. `LinkTable` maps peers to links, each `Link` moves its
-/// own bytes, and `StreamServer` serves the streams that peers open.
+/// own bytes, and a `StreamServer` takes the streams that peers open.
 package actor PeerLinks {
-    /// Serves one stream that a peer opened.
-    ///
-    /// The stream ends when the handler releases it.
-    package typealias Handler =
-        @Sendable (_ service: String, _ peer: PeerID, _ stream: any PeerStream) async -> Void
-
-    let loop: LoopThread
+    package nonisolated let loop: LoopThread
     /// Whether this actor created the loop; a shared loop is not shut down.
     private let ownsLoop: Bool
     var configuration: PeerLinkConfiguration
@@ -25,19 +19,18 @@ package actor PeerLinks {
     /// Received datagrams, oldest first.
     ///
     /// When the buffer is full, the oldest are dropped.
-    package nonisolated let datagrams: AsyncStream<ReceivedDatagram>
-    let inbox: AsyncStream<ReceivedDatagram>.Continuation
+    package nonisolated let datagrams: Inbox<ReceivedDatagram>
     /// Peers that encrypt with another key than this node, rate-limited per peer.
     package nonisolated let keyMismatches: AsyncStream<KeyMismatch>
     private let keyMismatchFeed: AsyncStream<KeyMismatch>.Continuation
     let peerKeys: PeerKeyTracker
     let telemetry: LinkTelemetry
-    let server: StreamServer
+    /// The streams that peers have opened; nil before `listen`.
+    var incoming: Inbox<PendingStream>?
+    private var tasks: [UInt64: Task<Void, Never>] = [:]
 
     /// Nil before the node starts and after it stops.
     var socket: UDPSocket?
-    /// Receives datagrams instead of the inbox.
-    var datagramHandler: DatagramHandler?
     var datagramCipher: DatagramCipher
     var replays = ReplayGuard()
     /// The node and the send credit of each address.
@@ -49,8 +42,6 @@ package actor PeerLinks {
     /// Fires `checkLinks`.
     var keepaliveTimer: LoopTimer?
     var isKeepaliveScheduled = false
-    /// The timer of the membership protocol.
-    var wakeTimer: LoopTimer?
     /// The buffers for the bytes of links.
     let pool = BlockPool()
     /// The rate limit for the bulk data of all links; nil is no limit.
@@ -75,10 +66,7 @@ package actor PeerLinks {
         self.logger = logger
         peerID = PeerID(rawValue: configuration.identity.id)
         limiter = configuration.bulkRateMax.map { TokenBucket(rate: $0, now: .now) }
-        server = StreamServer(bulkMax: configuration.servedBulkMax)
         telemetry = LinkTelemetry(clusterName: configuration.clusterName, logger: logger)
-        (datagrams, inbox) = AsyncStream.makeStream(
-            of: ReceivedDatagram.self, bufferingPolicy: .bufferingNewest(WireLimits.inboxDatagramsMax))
         (keyMismatches, keyMismatchFeed) = AsyncStream.makeStream(
             of: KeyMismatch.self, bufferingPolicy: .bufferingNewest(WireLimits.loggedSourcesMax))
         peerKeys = PeerKeyTracker(notices: keyMismatchFeed)
@@ -87,6 +75,7 @@ package actor PeerLinks {
             bootID: configuration.bootID)
         ownsLoop = sharedLoop == nil
         loop = try sharedLoop ?? LoopThread()
+        datagrams = Inbox(loop: loop, capacity: WireLimits.inboxDatagramsMax)
     }
 
     /// Binds both sockets.
@@ -99,9 +88,6 @@ package actor PeerLinks {
             let bound = try bindBoth()
             keepaliveTimer = try LoopTimer(loop: loop) { [weak self] in self?.assumeIsolated { $0.checkLinks() } }
             limitTimer = try LoopTimer(loop: loop) { [weak self] in self?.assumeIsolated { $0.resumeAfterRateLimit() } }
-            server.keepaliveTimer = try LoopTimer(loop: loop) { [weak self] in
-                self?.assumeIsolated { $0.server.sendKeepalives(in: $0) }
-            }
             return bound
         } catch {
             throw WireError.bind(address: configuration.bind, reason: error.reason)
@@ -132,14 +118,28 @@ package actor PeerLinks {
         }
         let bound = try freshListener.localAddress()
         let freshSocket = try UDPSocket(loop: loop, address: bound) { [weak self] datagram in
-            self?.assumeIsolated { $0.receive(datagram) }
+            // An acknowledgement must reach its reader before the timeout of its probe fires.
+            self?.loop.runJobs { self?.assumeIsolated { $0.receive(datagram) } }
         }
         listener = consume freshListener
         socket = consume freshSocket
         return PeerAddress(bound)
     }
 
-    /// Closes all links and sockets, cancels the handlers, stops the thread, and waits for all of that.
+    /// Starts a task that `stop` cancels and awaits; does nothing after `stop`.
+    ///
+    /// With `staysOnLoop`, all of its work runs on the event loop's thread, and must not block.
+    package func startTask(staysOnLoop: Bool, _ work: @escaping @Sendable () async -> Void) {
+        guard !isStopped else { return }
+        let number = nextNumber()
+        // Detached, because the work is not that of the caller's build or trace.
+        tasks[number] = Task.detached(executorPreference: staysOnLoop ? LoopTaskExecutor(loop) : nil) {
+            await work()
+            self.onLoop { $0.tasks[number] = nil }
+        }
+    }
+
+    /// Closes all links and sockets, cancels the tasks, stops the thread, and waits for all of that.
     package func stop() async {
         guard !isStopped else { return }
         isStopped = true
@@ -148,13 +148,12 @@ package actor PeerLinks {
         listener = nil
         socket = nil
         keepaliveTimer = nil
-        wakeTimer = nil
-        datagramHandler = nil
         limitTimer = nil
-        inbox.finish()
+        await datagrams.finish()
+        await incoming?.finish()
         keyMismatchFeed.finish()
-        for task in server.stop() { await task.value }
-        server.handler = nil
+        for task in tasks.values { task.cancel() }
+        for task in tasks.values { await task.value }
         if ownsLoop { await loop.shutDown() }
     }
 

@@ -68,7 +68,7 @@ import Wire
     }
 
     private static func refuseMaps(at node: Node) async {
-        await node.peers.links.setHandler { [server = node.server] service, peer, stream in
+        await node.interceptPeerCalls { [server = node.server] service, peer, stream in
             if [PeerService.replicatedMaps.name, PeerService.mapWrites.name].contains(service) {
                 return stream.reset()
             }

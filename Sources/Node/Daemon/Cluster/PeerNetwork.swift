@@ -72,13 +72,15 @@ struct PeerNetwork: Sendable {
         let membership = try Membership(
             configuration: gossip, id: root.selfID, bootID: root.bootID, metadata: metadata,
             remembered: remembered, random: SplitMix64(seed: settings.process.randomSeed), now: .zero)
-        let shell = MembershipShell(
-            membership: membership, links: links, jobs: jobs, logger: logger, origin: origin,
-            wallClock: settings.process.wallClock, lookUpSeeds: { [seeds] in await seeds.lookUp() },
-            nextBootID: { [file = root.path + "/boot"] in
-                try BootID.next(file: file, unixSeconds: UInt32(clamping: PeerLinks.unixSeconds), above: $0)
-            })
-        cluster = ClusterShell(own: membership.own, shell: shell, links: links, file: snapshotFile, logger: logger)
+        cluster = ClusterShell(own: membership.own, links: links, file: snapshotFile, logger: logger) {
+            [links, seeds, wallClock = settings.process.wallClock, file = root.path + "/boot"] output in
+            MembershipShell(
+                membership: membership, links: links, jobs: jobs, logger: logger, origin: origin, wallClock: wallClock,
+                lookUpSeeds: { await seeds.lookUp() },
+                nextBootID: {
+                    try BootID.next(file: file, unixSeconds: UInt32(clamping: PeerLinks.unixSeconds), above: $0)
+                }, output: output)
+        }
         stalls = StallMonitor(cluster: cluster, links: links, jobs: jobs, logger: logger)
         maps = ReplicatedMaps(
             storage: MapDirectory(root: root.path), dialer: cluster, bootID: root.bootID,

@@ -2,11 +2,12 @@ package import ClusterModel
 package import Gossip
 package import Logging
 internal import Tasks
+internal import UVLoop
 package import Wire
 
 /// The shell of the membership protocol: it feeds it datagrams, timers and streams, and performs its effects.
 ///
-/// It runs on the event loop of the peer links, so a datagram is handled and answered without an actor hop. Nodes and
+/// It runs on the event loop of the peer links, so a datagram is handled and answered without another thread. Nodes and
 /// the gossip benchmark share it.
 package actor MembershipShell {
     /// An output of the protocol for the rest of the node.
@@ -35,7 +36,12 @@ package actor MembershipShell {
     /// Persists and returns a boot ID that is higher than the argument and than all earlier ones.
     private let nextBootID: @Sendable (UInt64) throws -> UInt64
     private var membership: Membership
-    private var output: (@Sendable (Output) -> Void)?
+    /// Called on the event loop's thread.
+    private let output: @Sendable (Output) -> Void
+    /// Fires `woke`; nil before `begin` and after the links have stopped.
+    private var timer: LoopTimer?
+    /// Fulfilled when the links have stopped.
+    nonisolated let stopped = Promise<Void>()
     /// The time of the protocol's outstanding wake.
     private var wakeAt: MonotonicInstant?
     private var jumpDetector = ClockJumpDetector()
@@ -52,7 +58,7 @@ package actor MembershipShell {
     package init(
         membership: Membership, links: PeerLinks, jobs: TaskRegistry, logger: Logger, origin: ContinuousClock.Instant,
         wallClock: @escaping @Sendable () -> Duration, lookUpSeeds: @escaping @Sendable () async -> [PeerAddress],
-        nextBootID: @escaping @Sendable (UInt64) throws -> UInt64
+        nextBootID: @escaping @Sendable (UInt64) throws -> UInt64, output: @escaping @Sendable (Output) -> Void
     ) {
         self.membership = membership
         self.links = links
@@ -62,6 +68,7 @@ package actor MembershipShell {
         self.wallClock = wallClock
         self.lookUpSeeds = lookUpSeeds
         self.nextBootID = nextBootID
+        self.output = output
     }
 
     /// The system's wall clock, as the time since 1970.
@@ -78,17 +85,10 @@ package actor MembershipShell {
 
     // MARK: Lifecycle
 
-    /// Starts the protocol; `output` is called on the event loop's thread.
-    package func begin(seeds: [PeerAddress], _ output: @escaping @Sendable (Output) -> Void) throws {
-        self.output = output
-        let wake: @Sendable () -> Void = { [weak self] in self?.assumeIsolated { $0.woke() } }
-        let receive: @Sendable (ReceivedDatagram) -> Void = { [weak self] datagram in
-            self?.assumeIsolated { $0.received(datagram) }
-        }
-        try links.assumeIsolated { links in
-            try links.setWakeHandler(wake)
-            links.setDatagramHandler(receive)
-        }
+    /// Starts the protocol, which runs until the links stop.
+    package func begin(seeds: [PeerAddress]) throws {
+        timer = try LoopTimer(loop: links.loop) { [weak self] in self?.assumeIsolated { $0.woke() } }
+        links.assumeIsolated { $0.startTask(staysOnLoop: true) { await self.receiveDatagrams() } }
         readWallClock()
         handle(.join(seeds: seeds))
     }
@@ -119,10 +119,10 @@ package actor MembershipShell {
         case .answerExchange(let token, let answer): answers.removeValue(forKey: token)?.resume(returning: answer)
         case .report(let change): report(change)
         case .notice(let notice): forward(notice)
-        case .deliver(let bytes, let peer): output?(.event(.delivered(bytes, peer)))
-        case .deliverDirect(let bytes, let peer): output?(.event(.deliveredDirect(bytes, peer)))
-        case .mapRootDiffers(let peer): output?(.event(.mapRootDiffers(peer)))
-        case .persist(let members): output?(.persist(members))
+        case .deliver(let bytes, let peer): output(.event(.delivered(bytes, peer)))
+        case .deliverDirect(let bytes, let peer): output(.event(.deliveredDirect(bytes, peer)))
+        case .mapRootDiffers(let peer): output(.event(.mapRootDiffers(peer)))
+        case .persist(let members): output(.persist(members))
         case .bootIDNeeded(let above):
             jobs.start {
                 await self.advanceBootID(
@@ -135,9 +135,12 @@ package actor MembershipShell {
         }
     }
 
-    private func received(_ datagram: ReceivedDatagram) {
-        handle(
-            .datagram(datagram.bytes, from: datagram.source, sender: datagram.sender, bootID: datagram.senderBootID))
+    private func receiveDatagrams() async {
+        while let next = await links.datagrams.next() {
+            handle(.datagram(next.bytes, from: next.source, sender: next.sender, bootID: next.senderBootID))
+        }
+        timer = nil
+        stopped.fulfil(())
     }
 
     private func send(_ bytes: [UInt8], to address: PeerAddress) {
@@ -160,16 +163,16 @@ package actor MembershipShell {
                 links.giveUp(member.id, at: member.address)
             }
         }
-        output?(.event(.changed(change)))
+        output(.event(.changed(change)))
     }
 
     private func forward(_ notice: GossipNotice) {
-        output?(.notice(notice))
+        output(.notice(notice))
         guard case .identityRelinquished = notice else { return }
         // Peers treat the clone as this node, so this process must stop using them.
         for member in membership.members where member.isUp && member.id != links.peerID {
             links.assumeIsolated { $0.giveUp(member.id, at: member.address) }
-            output?(.event(.changed(MemberChange(leaving: member))))
+            output(.event(.changed(MemberChange(leaving: member))))
         }
     }
 
@@ -213,8 +216,12 @@ package actor MembershipShell {
     /// The loop's timers cost no system call, but a needless firing wakes a CPU.
     private func wake(at instant: MonotonicInstant) {
         wakeAt = instant
-        let delay = max(.zero, instant - now)
-        links.assumeIsolated { $0.wake(after: delay) }
+        do {
+            // The loop counts whole milliseconds, so one is added to avoid firing early.
+            try timer?.start(after: max(.zero, instant - now) + .milliseconds(1))
+        } catch {
+            logger.debug("cannot start the gossip timer", metadata: ["error": "\(error)"])
+        }
     }
 
     private func woke() {
@@ -232,7 +239,7 @@ package actor MembershipShell {
         if let gap = restore.read(wallClock(), awake: awake) { advanceBootIDAfterRestore(after: gap) }
         guard let change = jumpDetector.read(wallClock(), at: now) else { return }
         handle(.wallClockRead(offset: change.offset))
-        if let jump = change.jump { output?(.clockJumped(jump)) }
+        if let jump = change.jump { output(.clockJumped(jump)) }
     }
 
     /// Switches to a new boot ID, because a restored process may already have used its next nonces.

@@ -3,16 +3,10 @@ internal import Glibc
 internal import Logging
 internal import UVLoop
 
-/// The interface for the membership protocol: datagrams, a timer, and updates about members.
+/// The interface for the membership protocol: datagrams, and updates about members.
 ///
 /// Incoming datagrams that are foreign, replayed or from an outdated boot are dropped.
 extension PeerLinks {
-    /// Receives datagrams directly on the event loop's thread.
-    package typealias DatagramHandler = @Sendable (ReceivedDatagram) -> Void
-
-    /// Delivers further datagrams to `handler` instead of `datagrams`.
-    package func setDatagramHandler(_ handler: DatagramHandler?) { datagramHandler = handler }
-
     /// Encrypts and sends `bytes`, best effort.
     ///
     /// An address that is not validated gets at most the bytes that came from it. The first packets to an address are
@@ -82,8 +76,13 @@ extension PeerLinks {
         if !opened.isPrimary {
             peerKeys.recordMismatch(opened.key, of: peer, at: address, sealing: datagramCipher.sealingKey, now: now)
         }
-        if let datagramHandler { return datagramHandler(datagram) }
-        if case .dropped = inbox.yield(datagram) { telemetry.drop(.overflow, address.host) }
+        deliver(datagram)
+    }
+
+    private func deliver(_ datagram: ReceivedDatagram) {
+        if let oldest = datagrams.assumeIsolated({ $0.append(datagram) }) {
+            telemetry.drop(.overflow, oldest.source.host)
+        }
     }
 
     /// Passes on at most one packet of an outdated boot per second.
@@ -91,26 +90,9 @@ extension PeerLinks {
     /// Gossip's reply is the only way in which a node that its clone has displaced learns of that.
     private func deliverStale(_ datagram: ReceivedDatagram, from sender: DatagramCipher.Receiver, packetBytes: Int) {
         if let last = staleAnsweredAt, last.duration(to: now) < WireLimits.staleReplyInterval { return }
-        guard let datagramHandler, validator.recordStale(sender, at: datagram.source, bytes: packetBytes, now: now)
-        else { return }
+        guard validator.recordStale(sender, at: datagram.source, bytes: packetBytes, now: now) else { return }
         staleAnsweredAt = now
-        datagramHandler(datagram)
-    }
-
-    /// Sets the function that `wake(after:)` calls on the event loop's thread.
-    package func setWakeHandler(_ handler: @escaping @Sendable () -> Void) throws {
-        wakeTimer = try LoopTimer(loop: loop, fire: handler)
-    }
-
-    /// Calls the wake handler after `delay`, replacing an earlier request.
-    ///
-    /// The loop counts whole milliseconds, so one is added to avoid firing early.
-    package func wake(after delay: Duration) {
-        do {
-            try wakeTimer?.start(after: delay + .milliseconds(1))
-        } catch {
-            logger.debug("cannot start the gossip timer", metadata: ["error": "\(error)"])
-        }
+        deliver(datagram)
     }
 
     /// Switches to a higher boot ID, as after a restart; a lower or equal one is ignored.

@@ -3,14 +3,14 @@ internal import UVLoop
 
 /// Opens and accepts streams, and handles their events.
 extension PeerLinks {
-    /// Sets the handler for the streams that peers open; without one they are reset.
-    package func setHandler(_ handler: @escaping Handler) { server.handler = handler }
-
-    /// Sets how the bulk streams of each service are queued; the default is `.silent`.
+    /// Returns the streams that peers open from now on, and finishes the inbox of an earlier call.
     ///
-    /// Keepalives are sent every `LinkTimeouts.queuedKeepaliveInterval`, and precede the handler's messages.
-    package func setQueuePolicy(_ policy: @escaping @Sendable (_ service: String) -> QueuePolicy) {
-        server.queuePolicy = policy
+    /// Streams are reset before the first call. The stream limit of each link bounds the inbox.
+    func listen() -> Inbox<PendingStream> {
+        incoming?.assumeIsolated { $0.finish() }
+        let inbox = Inbox<PendingStream>(loop: loop, capacity: .max)
+        incoming = inbox
+        return inbox
     }
 
     /// Opens a stream for `service` on the link to a node, and dials if there is no link.
@@ -83,13 +83,22 @@ extension PeerLinks {
     }
 
     private func accept(_ id: UInt32, _ service: String, _ priority: StreamPriority, on link: Link) {
-        guard server.handler != nil, let peer = link.peer, !isStopped else {
+        guard let incoming, let peer = link.peer, !isStopped else {
             link.machine.streams.reset(id)
             return
         }
         telemetry.counted.count(service: service) { $0.streamsAccepted += 1 }
         let (stream, handle) = register(id, on: link, service: service, priority)
-        let accepted = PendingStream(service: service, priority: priority, peer: peer, stream: stream)
-        server.accept(accepted, as: handle, in: self)
+        let accepted = PendingStream(service: service, priority: priority, peer: peer, stream: stream, handle: handle)
+        _ = incoming.assumeIsolated { $0.append(accepted) }
+    }
+
+    /// Sends `message` if the stream has room for it.
+    func sendWithoutWaiting(_ message: [UInt8], on handle: UInt64) {
+        guard let entry = streams[handle], entry.link.failure == nil, entry.link.machine.streams.hasCapacity(entry.id),
+            entry.link.machine.streams.send(message, on: entry.id)
+        else { return }
+        telemetry.counted.count(service: entry.service) { $0.bytesOut += UInt64(message.count) }
+        entry.link.pump(in: self)
     }
 }

@@ -1,99 +1,101 @@
-internal import ClusterModel
+package import ClusterModel
 internal import DequeModule
 internal import Logging
 internal import UVLoop
 
 /// Passes the streams that peers open to the handler: control streams at once, bulk streams with bounded concurrency.
 ///
-/// Queued streams get keepalives. It is confined to the event loop's thread.
-final class StreamServer {
-    /// Without one, streams of peers are reset.
-    var handler: PeerLinks.Handler?
-    var queuePolicy: (_ service: String) -> QueuePolicy = { _ in .silent }
-    /// Fires `sendKeepalives`.
-    var keepaliveTimer: LoopTimer?
-    private var isKeepaliveScheduled = false
+/// Queued streams get keepalives. It runs on the event loop of the links, and the handlers do not.
+package actor StreamServer {
+    /// Serves one stream that a peer opened.
+    ///
+    /// The stream ends when the handler releases it.
+    package typealias Handler = @Sendable (_ service: String, _ peer: PeerID, _ stream: any PeerStream) async -> Void
+
+    private let links: PeerLinks
+    private let queuePolicy: @Sendable (_ service: String) -> QueuePolicy
+    private let handler: Handler
+    /// Fires `sendKeepalives`; nil if none are scheduled.
+    private var keepaliveTimer: LoopTimer?
     private var slots: ServingSlots
     private var unserved: [UInt64: PendingStream] = [:]
-    /// The running handlers, for which shutdown waits.
-    private var serving: [UInt64: Task<Void, Never>] = [:]
 
-    /// Serves at most `bulkMax` bulk streams at once.
-    init(bulkMax: Int) { slots = ServingSlots(bulkMax: bulkMax) }
+    package nonisolated var unownedExecutor: UnownedSerialExecutor { links.unownedExecutor }
 
-    /// Drops the queued streams, and cancels and returns the running handlers.
-    func stop() -> [Task<Void, Never>] {
-        keepaliveTimer = nil
-        unserved = [:]
-        let tasks = Array(serving.values)
-        for task in tasks { task.cancel() }
-        return tasks
+    private init(
+        links: PeerLinks, bulkMax: Int, queuePolicy: @escaping @Sendable (String) -> QueuePolicy,
+        handler: @escaping Handler
+    ) {
+        (self.links, self.queuePolicy, self.handler) = (links, queuePolicy, handler)
+        slots = ServingSlots(bulkMax: bulkMax)
+    }
+
+    /// Starts a server, which takes new streams until `links` stop or another server starts.
+    ///
+    /// `queuePolicy` says how the bulk streams of a service wait. Their keepalives are sent every
+    /// `LinkTimeouts.queuedKeepaliveInterval`, and precede the handler's messages.
+    package static func start(
+        on links: isolated PeerLinks,
+        queuePolicy: @escaping @Sendable (_ service: String) -> QueuePolicy = { _ in .silent },
+        handler: @escaping Handler
+    ) {
+        let server = StreamServer(
+            links: links, bulkMax: links.configuration.servedBulkMax, queuePolicy: queuePolicy, handler: handler)
+        links.startTask(staysOnLoop: true) { [incoming = links.listen()] in await server.run(incoming) }
+    }
+
+    private func run(_ incoming: Inbox<PendingStream>) async {
+        while let accepted = await incoming.next() { accept(accepted) }
     }
 
     /// Serves a stream now, or queues it.
-    func accept(_ accepted: PendingStream, as handle: UInt64, in links: isolated PeerLinks) {
+    private func accept(_ accepted: PendingStream) {
         var accepted = accepted
         if queuePolicy(accepted.service) == .exempt { accepted.priority = .control }
-        if slots.admit(handle, accepted.priority) {
-            serve(accepted, in: links)
+        if slots.admit(accepted.handle, accepted.priority) {
+            serve(accepted)
         } else {
-            links.telemetry.counted.servesDelayed += 1
-            unserved[handle] = accepted
-            sendKeepalive(handle, in: links)
-            scheduleKeepalive(in: links)
+            links.assumeIsolated { $0.telemetry.counted.servesDelayed += 1 }
+            unserved[accepted.handle] = accepted
+            sendKeepalive(on: accepted)
+            scheduleKeepalives()
         }
     }
 
-    private func serve(_ accepted: consuming PendingStream, in links: isolated PeerLinks) {
-        guard let handler, !links.isStopped else { return }
-        let (service, priority, peer, stream) = (accepted.service, accepted.priority, accepted.peer, accepted.stream)
-        let number = links.nextNumber()
-        // An unstructured task, because the event loop cannot wait for a handler. Shutdown awaits it.
-        serving[number] = Task {
-            await Self.run(handler, service, peer, stream)
-            links.server.served(number, priority, in: links)
+    private func serve(_ accepted: PendingStream) {
+        links.assumeIsolated { links in
+            links.startTask(staysOnLoop: false) {
+                await self.handler(accepted.service, accepted.peer, accepted.stream)
+                if accepted.priority.isBulk { await self.served(accepted.priority) }
+            }
         }
     }
 
-    private func served(_ number: UInt64, _ priority: StreamPriority, in links: isolated PeerLinks) {
-        serving[number] = nil
+    private func served(_ priority: StreamPriority) {
         guard let handle = slots.released(priority), let next = unserved.removeValue(forKey: handle) else { return }
-        serve(next, in: links)
-    }
-
-    /// Runs the handler off the event loop's thread, and releases the stream when it returns.
-    private nonisolated static func run(
-        _ handler: PeerLinks.Handler, _ service: String, _ peer: PeerID, _ stream: consuming LinkStream
-    ) async {
-        await handler(service, peer, stream)
+        if unserved.isEmpty { keepaliveTimer = nil }
+        serve(next)
     }
 
     // MARK: Queued streams
 
-    /// Queues a keepalive on the stream; the caller must pump the link.
-    private func sendKeepalive(_ handle: UInt64, in links: isolated PeerLinks) {
-        guard let entry = links.streams[handle], entry.link.failure == nil,
-            case .keepalive(let message) = queuePolicy(entry.service), entry.link.machine.streams.hasCapacity(entry.id),
-            entry.link.machine.streams.send(message, on: entry.id)
-        else { return }
-        links.telemetry.counted.count(service: entry.service) { $0.bytesOut += UInt64(message.count) }
+    private func sendKeepalive(on queued: PendingStream) {
+        guard case .keepalive(let message) = queuePolicy(queued.service) else { return }
+        links.assumeIsolated { $0.sendWithoutWaiting(message, on: queued.handle) }
     }
 
-    /// Sends a keepalive on every queued stream.
-    func sendKeepalives(in links: isolated PeerLinks) {
-        isKeepaliveScheduled = false
-        for handle in Array(unserved.keys) {
-            sendKeepalive(handle, in: links)
-            if let link = links.streams[handle]?.link { link.pump(in: links) }
-        }
-        scheduleKeepalive(in: links)
+    private func sendKeepalives() {
+        keepaliveTimer = nil
+        for queued in unserved.values { sendKeepalive(on: queued) }
+        scheduleKeepalives()
     }
 
-    private func scheduleKeepalive(in links: isolated PeerLinks) {
-        guard !isKeepaliveScheduled, !unserved.isEmpty, !links.isStopped else { return }
+    private func scheduleKeepalives() {
+        guard keepaliveTimer == nil else { return }
         do {
-            try keepaliveTimer?.start(after: links.configuration.times.queuedKeepaliveInterval)
-            isKeepaliveScheduled = true
+            let timer = try LoopTimer(loop: links.loop) { [weak self] in self?.assumeIsolated { $0.sendKeepalives() } }
+            try timer.start(after: links.assumeIsolated { $0.configuration.times.queuedKeepaliveInterval })
+            keepaliveTimer = consume timer
         } catch {
             links.logger.error("cannot start the keepalive timer of queued streams", metadata: ["error": "\(error)"])
         }
@@ -107,6 +109,8 @@ struct PendingStream {
     var priority: StreamPriority
     let peer: PeerID
     let stream: LinkStream
+    /// Its key in `PeerLinks.streams`.
+    let handle: UInt64
 }
 
 /// Limits how many bulk streams are served at once, with blocking pulls first; control streams are exempt.
