@@ -138,7 +138,7 @@ let package = Package(
         // Decision logic: no I/O, clock or tasks.
         target("CacheMap", ["ClusterModel", "OCI"], settings: core),
         target("Gossip", ["ClusterModel"], settings: core),
-        target("Scheduler", ["Admission", "CacheMap", "ClusterModel", "GoFormats", "LLB", "OCI", "Solver", deque]),
+        target("Scheduler", ["Admission", "CacheMap", "ClusterModel", "GoFormats", "LLB", "OCI", "Solver"]),
         target("Solver", ["CacheMap", "ClusterModel", "LLB", "OCI", protobuf]),
         target("Transfer", ["ClusterModel", "OCI", "PathPatterns"], settings: core),
 

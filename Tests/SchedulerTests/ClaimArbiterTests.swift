@@ -22,6 +22,28 @@ import Testing
         #expect(arbiter.heldCount == 0)
     }
 
+    @Test func `an outcome is kept for one whole interval, and not for two`() {
+        var arbiter = ClaimArbiter()
+        _ = arbiter.claim(key, by: claim(1))
+        _ = arbiter.finish(claim(1), with: .record(record))
+        arbiter.expireOutcomes()
+        #expect(arbiter.claim(key, by: claim(2)) == [.answer(claim(2), .record(record))])
+        arbiter.expireOutcomes()
+        #expect(arbiter.claim(key, by: claim(3)) == [.grant(claim(3))])
+    }
+
+    @Test func `too many outcomes in one interval displace the oldest`() {
+        var arbiter = ClaimArbiter()
+        let limit = ClaimArbiter.outcomesPerIntervalMax
+        let keys = (0...2 * limit).map { CacheKey(Digest.of(Array("\($0)".utf8))) }
+        for key in keys {
+            _ = arbiter.claim(key, by: claim(1))
+            _ = arbiter.finish(claim(1), with: .record(record))
+        }
+        #expect(arbiter.claim(keys[limit - 1], by: claim(2)) == [.grant(claim(2))])
+        #expect(arbiter.claim(keys[limit], by: claim(3)) == [.answer(claim(3), .record(record))])
+    }
+
     @Test func `the next waiting claim is granted when the holder's stream ends`() {
         var arbiter = ClaimArbiter()
         _ = arbiter.claim(key, by: claim(1))

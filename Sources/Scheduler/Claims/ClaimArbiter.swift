@@ -1,6 +1,5 @@
 package import CacheMap
 package import ClusterModel
-internal import DequeModule
 internal import OCI
 package import Solver
 
@@ -28,8 +27,10 @@ package enum ClaimOutcome: Hashable, Sendable {
 /// died or was cancelled; the next waiting claim is then granted. Recent outcomes are cached, so that a claim that
 /// arrives before the cache map has spread the key receives the record.
 package struct ClaimArbiter: Sendable {
-    /// The maximum number of cached outcomes: about ten minutes at 100 keys per second, or 20 MB.
-    package static let finishedKeysMax = 65_536
+    /// The time between calls of `expireOutcomes`; far longer than the cache map takes to spread a key.
+    package static let expiryInterval = Duration.seconds(120)
+    /// Outcomes expire early when this many have arrived in one interval; each takes a few kB.
+    package static let outcomesPerIntervalMax = 16_384
     /// The maximum number of claims that wait for one key.
     ///
     /// Further claims are refused, and their claimants retry.
@@ -59,7 +60,8 @@ package struct ClaimArbiter: Sendable {
     /// Claims that hold a key or wait for one.
     private var claims: [ClaimID: Claim] = [:]
     private var finished: [CacheKey: FoundRecord] = [:]
-    private var finishedOrder: Deque<CacheKey> = []
+    /// The keys that have finished in the current interval.
+    private var recent: Set<CacheKey> = []
 
     package init() {}
 
@@ -136,15 +138,15 @@ package struct ClaimArbiter: Sendable {
         }
     }
 
+    /// Drops the outcomes from before the previous call.
+    package mutating func expireOutcomes() {
+        finished = finished.filter { recent.contains($0.key) }
+        recent = []
+    }
+
     private mutating func cacheRecord(_ record: FoundRecord, for key: CacheKey) {
-        if finished.updateValue(record, forKey: key) == nil { finishedOrder.append(key) }
-        while finished.count > Self.finishedKeysMax, let oldest = finishedOrder.popFirst() { finished[oldest] = nil }
-        precondition(finished.count <= Self.finishedKeysMax, "\(finished.count) finished keys are remembered")
-        // A key that was dropped and finished again appears twice in the order.
-        if finishedOrder.count > 4 * Self.finishedKeysMax {
-            var seen: Set<CacheKey> = []
-            let latest = finishedOrder.reversed().filter { finished[$0] != nil && seen.insert($0).inserted }
-            finishedOrder = Deque(latest.reversed())
-        }
+        if recent.count >= Self.outcomesPerIntervalMax { expireOutcomes() }
+        finished[key] = record
+        recent.insert(key)
     }
 }

@@ -54,6 +54,10 @@ package actor ClaimServer: NodeComponent {
         apply(arbiter.release(id))
     }
 
+    package func run() async {
+        while (try? await Task.sleep(for: ClaimArbiter.expiryInterval)) != nil { arbiter.expireOutcomes() }
+    }
+
     /// Forgets outcomes whose only holder was this peer.
     package func nodeLost(_ peer: PeerID, hasLeft: Bool) async { arbiter.nodeLost(peer) }
 
