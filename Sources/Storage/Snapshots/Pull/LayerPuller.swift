@@ -99,8 +99,10 @@ package final class LayerPuller: Sendable {
         var candidates = holders.filter(\.isKnown) + holders.filter { !$0.isKnown }
         let answer = try await getManifest(of: id, from: &candidates, holdersTried: holders.count, observer)
         answer.stream.reset()
-        manifestCache.withLock { _ = $0.insert(answer.manifest) }
-        return answer.manifest
+        let similar = manifestCache.withLock { $0.versions(of: answer.manifest).first }
+        let manifest = similar.map(answer.manifest.sharingMemory) ?? answer.manifest
+        manifestCache.withLock { _ = $0.insert(manifest) }
+        return manifest
     }
 
     /// Calls `pull` with the staging directory of layer `id`, unless the layer exists or another pull delivers it.
