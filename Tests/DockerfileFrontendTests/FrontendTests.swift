@@ -17,6 +17,32 @@ struct FrontendTests {
         try output.results[0].definition.def.map { try DefinitionBuilder.decode([UInt8]($0)) }
     }
 
+    /// The expected text is from an image that buildkitd 0.32 has built.
+    @Test func `the container settings have the bytes of BuildKit's, which decide the image ID`() async throws {
+        let dockerfile = """
+            FROM scratch
+            SHELL ["sh"]
+            ONBUILD RUN a && b
+            HEALTHCHECK --retries=2 --timeout=1s --interval=2s CMD ["c"]
+            STOPSIGNAL 9
+            LABEL z=1 a=<
+            VOLUME /v
+            ENTRYPOINT []
+            CMD ["d"]
+            ENV PATH=/p
+            EXPOSE 80 443
+            USER u
+            """
+        let config = try await run(["dockerfile/Dockerfile": dockerfile]).results[0].config
+        let expected = #"""
+            "config":{"User":"u","ExposedPorts":{"443/tcp":{},"80/tcp":{}},"Env":["PATH=/p"],"Cmd":["d"],\#
+            "Volumes":{"/v":{}},"WorkingDir":"/","Labels":{"a":"\u003c","z":"1"},"StopSignal":"9","ArgsEscaped":true,\#
+            "Healthcheck":{"Test":["CMD","c"],"Interval":2000000000,"Timeout":1000000000,"Retries":2},\#
+            "OnBuild":["RUN a \u0026\u0026 b"],"Shell":["sh"]}
+            """#
+        #expect(String(decoding: config, as: UTF8.self).contains(expected))
+    }
+
     /// Each line is short, and copies or searches a value of 16 KiB.
     @Test(arguments: [
         "RUN true", "ENV b=$a", "ARG a", "LABEL b=$a", "FROM base", "ENV b=${a##*y}", "WORKDIR $a", "COPY $a /",

@@ -1,4 +1,3 @@
-internal import FoundationEssentials
 internal import GoFormats
 internal import LLB
 internal import OCI
@@ -103,15 +102,13 @@ struct PlatformConversion {
         image.variant = image.architecture.isEmpty ? image.variant : image.platform.variant
         image.created = epoch.map { Timestamp(seconds: $0).rfc3339 }
         image.rootfs = ImageConfig.RootFilesystem(diffIDs: image.rootfs.diffIDs)
-        let encoder = JSONEncoder()
-        encoder.outputFormatting = [.sortedKeys, .withoutEscapingSlashes]
         var platform = isImplicitTarget ? plan.platform ?? target : target
         let id = platform.description
         // Windows images depend on their OS version, so take it from the base image.
         if platform.os == "windows", platform.osVersion == nil { platform.osVersion = image.osVersion }
         return FrontendOutput.PlatformResult(
             id: id, platform: platform, definition: try draft.builder.definition(of: plan.root),
-            config: [UInt8](try encoder.encode(image)), baseConfig: plan.baseConfig, epoch: epoch,
+            config: try image.encoded(), baseConfig: plan.baseConfig, epoch: epoch,
             scanTargets: try ScanTargets(of: stages, globals, context: context.edge, in: draft.builder))
     }
 }
