@@ -121,6 +121,11 @@ extension EndToEnd {
                     make chained -CA marked/cert.pem -CAkey marked/key.pem -addext "$claim"
                     cat marked/cert.pem >>chained/cert.pem
                     make foreign
+                    cp ca/key.pem ca/ca-key.pem
+                    for name in operator-2 issued; do
+                        \(try TestNode.binary()) cert issue --ca-dir ca --name $name --role admin --out $name 2>warnings
+                        grep roles.admin warnings
+                    done
                     """
                 try await workspace.check(["sh", "-c", script])
                 let address = ["--addr", "tcp://127.0.0.1:\(try DockerRegistry.freePort())"]
@@ -128,10 +133,11 @@ extension EndToEnd {
                 let node = try TestNode(
                     "a", in: workspace, keyFile: nil, more: Self.flags(workspace.path + "/node") + address + rules)
                 try await node.start()
-                for name in ["operator", "forged", "chained", "node"] {
+                for name in ["operator", "operator-2", "issued", "forged", "chained", "node"] {
                     let result = try await workspace.run(
                         [try TestNode.binary(), "uncordon", "a"] + address + Self.flags("\(workspace.path)/\(name)"))
-                    let isExpected = name == "operator" ? result.status == 0 : result.errors.contains("the role none")
+                    let isExpected =
+                        name.hasPrefix("operator") ? result.status == 0 : result.errors.contains("the role none")
                     #expect(isExpected, "\(name): \(result.errors)")
                 }
 

@@ -1,17 +1,13 @@
 # Sourced by scripts/test-platforms: the dashboard on Kubernetes, behind Traefik, in Chromium.
 # The screenshots are in the directory of the logs.
 
-# Replaces a host's client certificate with one of a scope, and creates its builder.
+# Replaces a host's client certificate with one that the host `client` has issued, and creates its builder.
 join_team() { # HOST NAME SCOPE
-    local home=$work/hosts/$1/home
-    mkdir -p -m 700 "$work/chart-ca" "$home/peerbuild-client"
-    in_namespace get secret peerbuild-ca -o jsonpath='{.data.tls\.crt}' | base64 -d >"$work/chart-ca/ca.pem"
-    in_namespace get secret peerbuild-ca -o jsonpath='{.data.tls\.key}' | base64 -d | install -m 600 /dev/stdin "$work/chart-ca/ca-key.pem"
-    cp "$work/chart-ca/ca.pem" "$home/peerbuild-client/ca.crt"
-    openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -noenc -days 1 -subj "/CN=$2" \
-        -CA "$work/chart-ca/ca.pem" -CAkey "$work/chart-ca/ca-key.pem" -addext basicConstraints=CA:FALSE \
-        -addext extendedKeyUsage=clientAuth -addext "subjectAltName=URI:peerbuild:client?role=build&scope=$3" \
-        -keyout "$home/peerbuild-client/tls.key" -out "$home/peerbuild-client/tls.crt"
+    local home=$work/hosts/$1/home issued=$work/hosts/client/home/$2
+    mkdir -p -m 700 "$home/peerbuild-client"
+    cp "$issued/ca.pem" "$home/peerbuild-client/ca.crt"
+    cp "$issued/cert.pem" "$home/peerbuild-client/tls.crt"
+    cp "$issued/key.pem" "$home/peerbuild-client/tls.key"
     follow "$1" deploy/kubernetes "Connect buildx" 2
     mkdir "$home/${3%%/*}"
     cat >"$home/${3%%/*}/Dockerfile" <<'END'
@@ -36,7 +32,7 @@ team_build() { on "$1" docker buildx build --progress plain --output type=cacheo
 # The controller runs beside the cluster, and builds.example is its machine.
 start_traefik() {
     cat >"$work/traefik.yaml" <<END
-http: {serversTransports: {peerbuild: {serverName: peerbuild-http.peerbuild.svc, rootCAs: ["$work/chart-ca/ca.pem"]}}}
+http: {serversTransports: {peerbuild: {serverName: peerbuild-http.peerbuild.svc, rootCAs: ["$work/hosts/client/home/peerbuild-ca/ca.pem"]}}}
 END
     daemon kube "$cache/traefik/bin/traefik" --entrypoints.websecure.address=:443 --entrypoints.websecure.http.tls \
         --providers.kubernetesingress --providers.file.filename="$work/traefik.yaml" --accesslog \
@@ -51,6 +47,8 @@ open_through_ingress() {
     variables=("PATH=$work/bin:$PATH")
     install_chart "Deploy on Kubernetes"
     start_client bank 4
+    follow client deploy/kubernetes "Issue a certificate for a team"
+    on client peerbuild cert issue --name bob --role build --scope bank --out bob
     join_team client alice shop/main
     join_team bank bob bank
 

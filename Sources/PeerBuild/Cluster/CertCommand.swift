@@ -88,6 +88,10 @@ struct CertCommand: ParsableCommand {
             let issuer = try authority.load()
             let client = try issuer.issueClient(name: name, role: granted, scope: widest, seconds: seconds)
             try CertCommand.write(client, signedBy: try issuer.export().certificate, to: out)
+            if granted == .admin, CertificateAuthority.hasExternal(in: authority.certificatePath) {
+                Terminal.printError(
+                    "warning: an external CA cannot grant a role; add \"CN=\(name)\" to roles.admin on the nodes")
+            }
             if granted == .admin, !widest.isRoot {
                 Terminal.printError(
                     "warning: an administrator manages the whole cluster; --scope only limits where it builds. "
@@ -179,9 +183,11 @@ struct CertCommand: ParsableCommand {
 
         func load() throws -> CertificateAuthority {
             do throws(TLSError) {
-                return try CertificateAuthority(certificatePath: certificatePath, keyPath: keyPath)
+                return try CertificateAuthority(keyPath: keyPath, bundlePath: certificatePath)
             } catch {
-                throw CommandError("--ca-dir: \(error.reason); name the directory that `peerbuild cert init` created")
+                throw CommandError(
+                    "--ca-dir: \(error.reason); name a directory with a CA's ca.pem and ca-key.pem, "
+                        + "such as the one that `peerbuild cert init` created")
             }
         }
     }

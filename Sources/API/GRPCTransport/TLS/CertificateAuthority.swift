@@ -46,21 +46,6 @@ package struct CertificateAuthority {
             ])
     }
 
-    /// Reads a CA that `init()` made.
-    package init(certificatePath: String, keyPath: String) throws(TLSError) {
-        defer { ERR_clear_error() }
-        guard let certificate = Certificate.read(certificatePath), certificate.isClusterCA else {
-            throw TLSError(reason: "\(certificatePath) is unreadable, or is not a CA of `peerbuild cert init`")
-        }
-        let file = BIO_new_file(keyPath, "r")
-        defer { BIO_free(file) }
-        guard let file, let key = Key(owning: PEM_read_bio_PrivateKey(file, nil, nil, nil)),
-            X509_check_private_key(certificate.pointer, key.pointer) == 1
-        else { throw TLSError(reason: "\(keyPath) is unreadable, or is not the key of \(certificatePath)") }
-        self.certificate = certificate
-        self.key = key
-    }
-
     /// Whether a PEM file has a certificate that `init()` did not make.
     package static func hasExternal(in bundlePath: String) -> Bool {
         let bundle = BIO_new_file(bundlePath, "r")
