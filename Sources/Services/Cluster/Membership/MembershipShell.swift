@@ -88,7 +88,8 @@ package actor MembershipShell {
     /// Starts the protocol, which runs until the links stop.
     package func begin(seeds: [PeerAddress]) throws {
         timer = try LoopTimer(loop: links.loop) { [weak self] in self?.assumeIsolated { $0.woke() } }
-        links.assumeIsolated { $0.startTask(staysOnLoop: true) { await self.receiveDatagrams() } }
+        let receive: @Sendable () async -> Void = { await self.receiveDatagrams() }
+        links.assumeIsolated { $0.startTask(staysOnLoop: true, receive) }
         readWallClock()
         handle(.join(seeds: seeds))
     }

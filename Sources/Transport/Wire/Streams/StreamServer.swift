@@ -63,12 +63,11 @@ package actor StreamServer {
     }
 
     private func serve(_ accepted: PendingStream) {
-        links.assumeIsolated { links in
-            links.startTask(staysOnLoop: false) {
-                await self.handler(accepted.service, accepted.peer, accepted.stream)
-                if accepted.priority.isBulk { await self.served(accepted.priority) }
-            }
+        let work: @Sendable () async -> Void = {
+            await self.handler(accepted.service, accepted.peer, accepted.stream)
+            if accepted.priority.isBulk { await self.served(accepted.priority) }
         }
+        links.assumeIsolated { $0.startTask(staysOnLoop: false, work) }
     }
 
     private func served(_ priority: StreamPriority) {
