@@ -48,7 +48,7 @@ open_through_ingress() {
     install_chart "Deploy on Kubernetes"
     start_client bank 4
     follow client deploy/kubernetes "Issue a certificate for a team"
-    on client peerbuild cert issue --name bob --role build --scope bank --out bob
+    on client "$peerbuild" cert issue --name bob --role build --scope bank --out bob
     join_team client alice shop/main
     join_team bank bob bank
 
