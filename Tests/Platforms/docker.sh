@@ -39,7 +39,7 @@ node_in_docker() { # CGROUP_VERSION
 
 node_on_host_network() { # HOST
     on "$1" docker rm --force peerbuild
-    on "$1" docker run -d --privileged --network host --name peerbuild registry.example/peerbuild:dev node
+    on "$1" docker run -d --privileged --network host --name peerbuild registry.example/peerbuild:VERSION node
     await 60 "the node" has_members 1 on "$1" docker exec peerbuild
     on "$1" docker buildx build --output type=cacheonly "$(network_context)"
     on "$1" docker stop peerbuild

@@ -26,12 +26,12 @@ one_shot() { # HOST
     check_out "$1" absent.example/library/busybox
     printf '[registry."absent.example"]\nmirrors = ["registry.example"]\n' >"$home/mirror.toml"
     on "$1" docker run --rm --privileged -v "$home:/src" -v "$home/mirror.toml:/etc/peerbuild/peerbuild.toml" \
-        registry.example/peerbuild:dev build /src
+        registry.example/peerbuild:VERSION build /src
 }
 
 start_daemonless() { # HOST DOCKER_FLAG...
     on "$1" docker run --privileged -v "$home:/src" --entrypoint buildctl-daemonless.sh "${@:2}" \
-        registry.example/peerbuild:dev build --frontend dockerfile.v0 --local context=/src --local dockerfile=/src
+        registry.example/peerbuild:VERSION build --frontend dockerfile.v0 --local context=/src --local dockerfile=/src
 }
 
 daemonless() { # HOST
@@ -77,7 +77,7 @@ run_gitlab_job() { # COMMIT
         --security-opt seccomp=unconfined --security-opt apparmor=unconfined \
         -e BUILDKITD_FLAGS=--oci-worker-no-process-sandbox -e CI_REGISTRY=registry.example -e CI_REGISTRY_USER=user \
         -e CI_REGISTRY_PASSWORD=password -e CI_REGISTRY_IMAGE=registry.example/gitlab -e "CI_COMMIT_SHORT_SHA=$1" \
-        registry.example/peerbuild:dev-rootless sh -e
+        registry.example/peerbuild:VERSION-rootless sh -e
 }
 
 gitlab_daemonless() {
@@ -92,7 +92,7 @@ gitlab_daemonless() {
 
 rootless_shell() {
     check_out jobs
-    on jobs docker run --rm --privileged -v "$home:/src:ro" --entrypoint sh registry.example/peerbuild:dev-rootless -ec '
+    on jobs docker run --rm --privileged -v "$home:/src:ro" --entrypoint sh registry.example/peerbuild:VERSION-rootless -ec '
         rootlesskit buildkitd &
         buildctl --addr unix:///run/user/1000/buildkit/buildkitd.sock --wait --timeout 60 \
             build --frontend dockerfile.v0 --local context=/src --local dockerfile=/src'
@@ -102,12 +102,12 @@ tekton_task() {
     check_out jobs
     on jobs examples/deploy/make-certificates certificates localhost
     on jobs docker run -d --privileged --network host --name node -v "$home/certificates/node:/tls" \
-        registry.example/peerbuild:dev node --addr tcp://0.0.0.0:1234 --addr unix:///run/peerbuild/peerbuild.sock \
+        registry.example/peerbuild:VERSION node --addr tcp://0.0.0.0:1234 --addr unix:///run/peerbuild/peerbuild.sock \
         --tlscacert /tls/ca.crt --tlscert /tls/tls.crt --tlskey /tls/tls.key
     await 60 "the node" has_members 1 on jobs docker exec node
     on jobs docker run --rm --network host --entrypoint sh -v "$home:/workspace" -w /workspace \
         -e IMAGE=registry.example/tekton:1 -e BUILDKIT_HOST=tcp://localhost:1234 -e CERTIFICATE=certificates/client \
-        -e DIGEST_FILE=digest registry.example/peerbuild:dev -c "$(script_of tekton-task.yaml)"
+        -e DIGEST_FILE=digest registry.example/peerbuild:VERSION -c "$(script_of tekton-task.yaml)"
     on jobs docker run --rm "registry.example/tekton@$(cat "$home/digest")" cat /id
 }
 
@@ -158,7 +158,7 @@ END
 
 test_kubernetes_job() {
     ensure_kubernetes
-    scenario "Kubernetes: a privileged Job builds with buildctl-daemonless.sh" daemonless_job dev '{privileged: true}'
-    scenario "Kubernetes: a rootless Job builds with buildctl-daemonless.sh" daemonless_job dev-rootless \
+    scenario "Kubernetes: a privileged Job builds with buildctl-daemonless.sh" daemonless_job VERSION '{privileged: true}'
+    scenario "Kubernetes: a rootless Job builds with buildctl-daemonless.sh" daemonless_job VERSION-rootless \
         '{seccompProfile: {type: Unconfined}, runAsNonRoot: true}' --oci-worker-no-process-sandbox
 }

@@ -84,6 +84,6 @@ publish_images() {
         echo "$inputs image $rootless" >"$cache/package/inputs"
     fi
     publish_examples
-    push_peerbuild image dev
-    if [ -n "$rootless" ]; then push_peerbuild rootless dev-rootless; fi
+    push_peerbuild image VERSION
+    if [ -n "$rootless" ]; then push_peerbuild rootless VERSION-rootless; fi
 }

@@ -2,7 +2,7 @@
 name: peerbuild
 
 x-node: &node
-  image: ${PEERBUILD_IMAGE:-registry.example/peerbuild:dev}
+  image: ${PEERBUILD_IMAGE:-registry.example/peerbuild:VERSION}
   command: [node, --join=a:7946, --join=b:7946, --cluster-key-file=/run/secrets/key]
   privileged: true
   init: true

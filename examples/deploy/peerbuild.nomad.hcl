@@ -2,7 +2,7 @@
 
 variable "image" {
   type    = string
-  default = "registry.example/peerbuild:dev"
+  default = "registry.example/peerbuild:VERSION"
 }
 
 variable "slots" {

@@ -6,7 +6,7 @@ services:
   starter:
     image: docker:cli
     environment:
-      IMAGE: ${PEERBUILD_IMAGE:-registry.example/peerbuild:dev}
+      IMAGE: ${PEERBUILD_IMAGE:-registry.example/peerbuild:VERSION}
       PEERBUILD_NODE_NAME: "{{.Node.Hostname}}"
     entrypoint: [sh, -ec]
     # Port 7946 is Swarm's own. The node advertises its address in the overlay network, because the address of its default

@@ -2,7 +2,7 @@
 # It logs in with its OIDC token; see docs/how-to/secure/roles.md. peerbuild-ca.pem is the certificate of the cluster's CA, in
 # the repository.
 image:
-  name: registry.example/peerbuild:dev
+  name: registry.example/peerbuild:VERSION
   entrypoint: [""]
 
 variables:

@@ -2,7 +2,7 @@
 # privileged, or with unconfined seccomp and AppArmor profiles; see docs/how-to/build/ci.md.
 build:
   image:
-    name: registry.example/peerbuild:dev-rootless
+    name: registry.example/peerbuild:VERSION-rootless
     entrypoint: [""]
   variables:
     BUILDKITD_FLAGS: --oci-worker-no-process-sandbox

@@ -11,7 +11,7 @@ spec:
       enableServiceLinks: false
       containers:
         - name: build
-          image: registry.example/peerbuild:dev
+          image: registry.example/peerbuild:VERSION
           command:
             - sh
             - -ec

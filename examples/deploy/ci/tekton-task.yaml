@@ -23,7 +23,7 @@ spec:
     - name: IMAGE_DIGEST
   steps:
     - name: build
-      image: registry.example/peerbuild:dev
+      image: registry.example/peerbuild:VERSION
       workingDir: $(workspaces.source.path)
       env:
         - {name: IMAGE, value: $(params.image)}

@@ -153,7 +153,7 @@ spec:
           whenUnsatisfiable: ScheduleAnyway
       containers:
         - name: node
-          image: registry.example/peerbuild:dev
+          image: registry.example/peerbuild:VERSION
           imagePullPolicy: IfNotPresent
           args:
             - node
