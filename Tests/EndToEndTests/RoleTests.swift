@@ -141,6 +141,16 @@ extension EndToEnd {
                     #expect(isExpected, "\(name): \(result.errors)")
                 }
 
+                let dockerfile = try workspace.write("FROM scratch", to: "Dockerfile")
+                let denied = try await workspace.run(
+                    [try TestNode.binary(), "build", "-f", dockerfile, workspace.path + "/issued"] + address
+                        + Self.flags(workspace.path + "/issued"))
+                #expect(denied.errors.contains("the role none"), "\(denied)")
+                #expect(!denied.errors.contains("failing over"), "\(denied)")
+                let unverified = try await workspace.run(
+                    [try TestNode.binary(), "status", "--tlscacert", workspace.path + "/foreign/cert.pem"] + address)
+                #expect(unverified.errors.contains("the CA of the node's certificate"), "\(unverified)")
+
                 // A node with other rules names itself in its denials.
                 let otherAddress = ["--addr", "tcp://127.0.0.1:\(try DockerRegistry.freePort())"]
                 let other = try TestNode(

@@ -88,9 +88,10 @@ struct CertCommand: ParsableCommand {
             let issuer = try authority.load()
             let client = try issuer.issueClient(name: name, role: granted, scope: widest, seconds: seconds)
             try CertCommand.write(client, signedBy: try issuer.export().certificate, to: out)
-            if granted == .admin, CertificateAuthority.hasExternal(in: authority.certificatePath) {
+            if CertificateAuthority.hasExternal(in: authority.certificatePath) {
                 Terminal.printError(
-                    "warning: an external CA cannot grant a role; add \"CN=\(name)\" to roles.admin on the nodes")
+                    "note: an external CA cannot grant a role; unless the nodes' roles.default allows it, "
+                        + "add \"CN=\(name)\" to roles.\(granted.rawValue)")
             }
             if granted == .admin, !widest.isRoot {
                 Terminal.printError(
@@ -187,7 +188,7 @@ struct CertCommand: ParsableCommand {
             } catch {
                 throw CommandError(
                     "--ca-dir: \(error.reason); name a directory with a CA's ca.pem and ca-key.pem, "
-                        + "such as the one that `peerbuild cert init` created")
+                        + "such as the one that `peerbuild init` or `peerbuild cert init` created")
             }
         }
     }

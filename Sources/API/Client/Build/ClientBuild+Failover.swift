@@ -211,8 +211,9 @@ extension NodeConnection {
         do {
             _ = try await Grpc_Health_V1_Health.Client(wrapping: client).check(.init(), options: options)
             return .answered
+        } catch let error as RPCError where [.unimplemented, .permissionDenied, .unauthenticated].contains(error.code) {
+            return .answered
         } catch {
-            if (error as? RPCError)?.code == .unimplemented { return .answered }
             return .now - start >= timeout ? .silent : .closed
         }
     }

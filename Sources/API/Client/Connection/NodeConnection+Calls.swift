@@ -37,6 +37,9 @@ extension NodeConnection {
         if message.contains("mismatch") {
             return "use a name that the node's certificate has, in --addr or in --tlsservername"
         }
+        if message.contains("certificate verify failed") {
+            return "check that --tlscacert is the CA of the node's certificate, and that neither has expired"
+        }
         if ["unknown ca", "bad certificate", "certificate required", "certificate expired"].contains(where: {
             message.contains($0)
         }) {
