@@ -84,7 +84,9 @@ spec:
       {{- end }}
       containers:
         - name: node
-          {{- if .image }}
+          {{- if kindIs "map" .image }}
+          {{- fail "image has no fields such as tag; set it to a complete image name, or set imageRepository" }}
+          {{- else if .image }}
           image: {{ .image }}
           {{- else }}
           {{- $repository := required "set imageRepository to the place where you pushed the images" .imageRepository }}
