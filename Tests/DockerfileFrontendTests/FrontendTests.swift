@@ -43,6 +43,12 @@ struct FrontendTests {
         #expect(String(decoding: config, as: UTF8.self).contains(expected))
     }
 
+    /// With buildkitd 0.32, such an image has the time of its base image's last history entry.
+    @Test func `an image without instructions does not get the epoch as its time`() async throws {
+        let output = try await run(["dockerfile/Dockerfile": "FROM a"], ["build-arg:SOURCE_DATE_EPOCH": "1"])
+        #expect(!String(decoding: output.results[0].config, as: UTF8.self).contains("1970-01-01T00:00:01Z"))
+    }
+
     /// Each line is short, and copies or searches a value of 16 KiB.
     @Test(arguments: [
         "RUN true", "ENV b=$a", "ARG a", "LABEL b=$a", "FROM base", "ENV b=${a##*y}", "WORKDIR $a", "COPY $a /",

@@ -100,7 +100,6 @@ struct PlatformConversion {
         }
         // Normalize the variant: arm64 implies v8.
         image.variant = image.architecture.isEmpty ? image.variant : image.platform.variant
-        image.created = epoch.map { Timestamp(seconds: $0).rfc3339 }
         image.rootfs = ImageConfig.RootFilesystem(diffIDs: image.rootfs.diffIDs)
         var platform = isImplicitTarget ? plan.platform ?? target : target
         let id = platform.description
