@@ -30,6 +30,47 @@ import Testing
         #expect(throws: SystemError("mount", "/m/x", code: ELOOP)) { try DisposableThread.run { try nested.attach() } }
     }
 
+    @Test(.timeLimit(.minutes(2))) func `a step keeps a mount inside a cache mount when another step ends`()
+        async throws
+    {
+        try await StepFixture.with { fixture in
+            let files = try fixture.files(["f": "kept"])
+            @Sendable func run(_ script: String, isNested: Bool) async throws -> String {
+                try await fixture.run(script, inputs: [files]) {
+                    $0.mounts.append(made(StepFixture.mount("/m", .cache)) { $0.cacheOpt.id = "shared" })
+                    if isNested { $0.mounts.append(StepFixture.mount("/m/in", input: 1)) }
+                }.output
+            }
+            @Sendable func wait(_ name: String) -> String { "until [ -e /m/\(name) ]; do sleep 0.05; done;" }
+            async let first = run(wait("started"), isNested: true)
+            _ = try await run(wait("in"), isNested: false)
+            async let second = run("touch /m/started; \(wait("ended")) cat /m/in/f", isNested: true)
+            _ = try await first
+            _ = try await run("touch /m/ended", isNested: false)
+            #expect(try await second == "kept")
+        }
+    }
+
+    @Test func `steps create the same mount points and working directories at once`() async throws {
+        let top = FileManager.default.temporaryDirectory.path + "/peerbuild-stubs-" + UUID().uuidString
+        try FileManager.default.createDirectory(atPath: top, withIntermediateDirectories: true)
+        defer { try? FileManager.default.removeItem(atPath: top) }
+        try await withThrowingDiscardingTaskGroup { group in
+            for _ in 0..<4 {
+                group.addTask {
+                    let tree = try RootedTree(top)
+                    var stubs = MountStubs()
+                    for number in 0..<300 {
+                        try stubs.add(
+                            "/\(number)/f", isDirectory: false, in: tree, isShared: true, removesParents: true)
+                        try tree.makeDirectories("/\(number)/a/b", mode: 0o755, owner: nil)
+                    }
+                }
+            }
+        }
+        #expect(try FileManager.default.subpathsOfDirectory(atPath: top).count == 4 * 300)
+    }
+
     @Test(arguments: ["", "shop"]) func `mounts inside a cache mount work alike in every scope`(
         path: String
     )
@@ -56,10 +97,11 @@ import Testing
                 ]
             }
             #expect(run.output == "12read-only\n")
-            let later = try await fixture.run("ls /outer; cat /inner/*", scope: scope) {
+            let later = try await fixture.run("ls /outer /outer/tmp; cat /outer/secret /inner/kept", scope: scope) {
                 $0.mounts += [cache("/outer", "outer"), cache("/inner", "inner")]
             }
-            #expect(later.output == "3\n")
+            // As with buildkitd 0.32, the empty mount points stay.
+            #expect(later.output == "/outer:\nin\nsecret\ntmp\n\n/outer/tmp:\n3\n")
         }
     }
 }

@@ -182,7 +182,12 @@ package final class RootedTree: Sendable {
         for count in (location.existing + 1)...location.components.count {
             let part = Location(components: Array(location.components[..<count]), existing: count)
             let (parent, name) = try openParent(of: part)
-            try SystemError.check(mkdirat(parent.number, name, mode_t(mode)), "mkdir", part.text)
+            if mkdirat(parent.number, name, mode_t(mode)) != 0 {
+                let code = errno
+                // In a cache mount, another step may have created it meanwhile.
+                if code == EEXIST, parent.status(of: name)?.isDirectory == true { continue }
+                throw SystemError("mkdir", part.text, code: code)
+            }
             try Self.setMetadata(ofNew: name, in: parent, owner: owner, mode: mode, time: nil, shown: part.text)
             made.append(part)
         }

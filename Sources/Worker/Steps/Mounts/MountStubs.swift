@@ -17,15 +17,20 @@ struct MountStubs {
     private var stubs: [Stub] = []
 
     /// Creates the mount point `path` if it is missing; `removesParents` also makes its new parent directories stubs.
+    ///
+    /// In a tree that other steps share, it stays, as with buildkitd: its removal would detach their mounts on it.
     mutating func add(
-        _ path: String, isDirectory: Bool, in tree: RootedTree, removesParents: Bool
+        _ path: String, isDirectory: Bool, in tree: RootedTree, isShared: Bool, removesParents: Bool
     ) throws(SystemError) {
         let location = try tree.resolve(path)
         guard !location.exists else { return }
         for count in (location.existing + 1)...location.components.count {
             let part = RootedTree.Location(components: Array(location.components[..<count]), existing: count)
             let isLast = count == location.components.count
-            try make(part, isDirectory: isDirectory || !isLast, in: tree, isRemovable: isLast || removesParents)
+            let isRemovable = !isShared && (isLast || removesParents)
+            do { try make(part, isDirectory: isDirectory || !isLast, in: tree, isRemovable: isRemovable) } catch {
+                guard error.code == EEXIST else { throw error }
+            }
         }
     }
 

@@ -125,11 +125,11 @@ final class StepMounts {
     /// Returns the tree that contains a container path after the first `count` mounts, and the path within it.
     ///
     /// Returns nil if the node cannot write to that mount, which leaves the path to the runtime.
-    func owner(of path: String, after count: Int? = nil) -> (tree: RootedTree, path: String)? {
+    func owner(of path: String, after count: Int? = nil) -> (tree: RootedTree, path: String, isCache: Bool)? {
         let components = Self.components(path)
         let owner = contents.prefix(1 + (count ?? mounts.count)).last { Self.isBelow(components, $0.destination) }
         guard let owner, owner.isWritable, let tree = owner.tree else { return nil }
-        return (tree, "/" + components.dropFirst(owner.destination.count).joined(separator: "/"))
+        return (tree, "/" + components.dropFirst(owner.destination.count).joined(separator: "/"), owner.isCache)
     }
 
     /// The root file system; nil before `mountRoot`.
@@ -149,7 +149,9 @@ final class StepMounts {
 
     private func makeStub(_ path: String, after count: Int, isDirectory: Bool, _ removesParents: Bool) throws {
         guard !Self.isSystem(path), let owner = owner(of: path, after: count) else { return }
-        try stubs.add(owner.path, isDirectory: isDirectory, in: owner.tree, removesParents: removesParents)
+        try stubs.add(
+            owner.path, isDirectory: isDirectory, in: owner.tree, isShared: owner.isCache,
+            removesParents: removesParents)
     }
 
     /// Removes the mount stubs and closes all directories, which would keep their mounts busy.
