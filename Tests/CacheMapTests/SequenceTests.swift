@@ -22,7 +22,7 @@ struct SequenceTests {
         let (last, before) = (frames(sequence: .max), frames(sequence: .max - 1))
         #expect(throws: CodecError.invalid(field: "delta sequence")) { try MapDelta(decoding: last.delta) }
         #expect(throws: CodecError.outOfRange(field: "sequence")) { try DigestMessage(decoding: last.position) }
-        #expect(try MapDelta(decoding: before.delta).sequence == .max - 1)
+        #expect(try MapDelta(decoding: before.delta).sequence == UInt32.max - 1)
         #expect(try DigestMessage(decoding: before.position).encoded() == before.position)
         let saved = SavedPosition(
             position: MapPosition(epoch: 1, sequence: .max, root: 0), rate: FalseHitRate(oneIn: 160))
@@ -57,7 +57,7 @@ struct SequenceTests {
         var owner = CacheMapDigest(
             epoch: 1, hashKey: try hashKey(), clusterSize: 1, entries: held,
             last: try SavedPosition(decoding: saved.encoded()))
-        #expect(owner.epoch == 5 && owner.sequence == .max - 2)
+        #expect(owner.epoch == 5 && owner.sequence == UInt32.max - 2)
         owner.add(entry(5))
         #expect(owner.flush(at: start).map(\.sequence) == [UInt32.max - 1])
         owner.add(entry(6))
