@@ -108,7 +108,7 @@ extension EndToEnd {
                     make() {
                         name=$1; shift; mkdir $name
                         openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -subj /CN=$name \\
-                            -keyout $name/key.pem -out $name/cert.pem "$@"
+                            -days 60 -keyout $name/key.pem -out $name/cert.pem "$@"
                         cp ca/cert.pem $name/ca.pem
                     }
                     signed='-CA ca/cert.pem -CAkey ca/key.pem'
