@@ -539,3 +539,18 @@ let package = Package(
     ],
     swiftLanguageModes: [.v6]
 )
+
+// SwiftPM links all test targets into one program, so it compiles them all for any test. PEERBUILD_TARGETS, a
+// comma-separated list, reduces the package to those targets and their dependencies. `scripts/test --target` sets it.
+if let names = Context.environment["PEERBUILD_TARGETS"], !names.isEmpty {
+    var selected: Set<String> = []
+    var pending = names.split(separator: ",").map(String.init)
+    while let name = pending.popLast() {
+        guard selected.insert(name).inserted else { continue }
+        for case .byNameItem(let dependency, _) in package.targets.first(where: { $0.name == name })?.dependencies ?? [] {
+            pending.append(dependency)
+        }
+    }
+    package.targets.removeAll { !selected.contains($0.name) }
+    package.products.removeAll { !selected.isSuperset(of: ($0 as? Product.Executable)?.targets ?? []) }
+}

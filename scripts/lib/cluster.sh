@@ -23,7 +23,7 @@ need_root() {
 build_release() {
     peerbuild=${PEERBUILD_BINARY:-$PWD/.build/release/peerbuild}
     if [ -z "${PEERBUILD_BINARY:-}" ]; then
-        swift build -c release -j 2 --product peerbuild >&2
+        swift build -c release -j "$(scripts/lib/jobs)" --product peerbuild >&2
     fi
     [ -x "$peerbuild" ] || fail "there is no executable $peerbuild"
 }
