@@ -20,11 +20,11 @@ package struct DeviceRule: Equatable, Sendable {
 
     /// The default rules: a step may create any device node, but open only harmless ones.
     ///
-    /// These are null, zero, full, random, urandom, tty, console, ptmx and pseudo terminals.
+    /// These are null, zero, full, random, urandom, tty, ptmx and pseudo terminals. The console (5:1) is the host's.
     package static let ofSteps: [DeviceRule] =
         [DeviceRule(type: .character, access: "m"), DeviceRule(type: .block, access: "m")]
         + [3, 5, 7, 8, 9].map { DeviceRule(type: .character, major: 1, minor: $0) }
-        + [0, 1, 2].map { DeviceRule(type: .character, major: 5, minor: $0) }
+        + [0, 2].map { DeviceRule(type: .character, major: 5, minor: $0) }
         + [DeviceRule(type: .character, major: 136)]
 
     /// The rule in the format of `devices.allow` of cgroup v1.

@@ -1,0 +1,60 @@
+import ClusterModel
+import Foundation
+import LLB
+import Snapshots
+import Testing
+
+@testable import Worker
+
+/// Compares the sandbox of steps with that of buildkitd, by what `Tests/Sandbox/probe.c` lists in both.
+@Suite struct SandboxTests {
+    private static let directory = URL(filePath: #filePath).deletingLastPathComponent().path + "/../Sandbox"
+
+    /// What PeerBuild allows although buildkitd does not, with the reason.
+    private static let exceptions: [String: String] = [:]
+
+    /// Splits the probe's output into items such as "denied x86 call: mount".
+    private static func items(_ output: String) -> Set<String> {
+        var items: Set<String> = []
+        for line in output.split(separator: "\n") where !line.hasPrefix("#") {
+            let parts = line.split(separator: ":")
+            items.formUnion(parts.dropFirst().flatMap { $0.split(separator: " ") }.map { "\(parts[0]): \($0)" })
+        }
+        return items
+    }
+
+    #if arch(x86_64)
+    @Test(arguments: ["team", "guest-1"])
+    func `a step may do nothing that buildkitd denies`(scope: String) async throws {
+        let upstream = Self.items(try String(contentsOfFile: Self.directory + "/buildkitd.txt", encoding: .utf8))
+        let scope = try #require(CacheScope(scope))
+        let own = try await StepFixture.with { fixture in
+            let work = try fixture.snapshots.prepare(over: .scratch)
+            let options = ["-static", "-o", work.path + "/probe", Self.directory + "/probe.c", "-lseccomp"]
+            try Process.run(URL(filePath: "/usr/bin/gcc"), arguments: options).waitUntilExit()
+            let program = LayerChain([try #require(try fixture.snapshots.commit(work))])
+            let run = try await fixture.run("/mnt/probe", inputs: [program], scope: scope) {
+                $0.mounts.append(StepFixture.mount("/mnt", input: 1))
+            }
+            return Self.items(run.output)
+        }
+        var weaker = own.subtracting(upstream).filter { $0.hasPrefix("allowed") }
+        for item in upstream.subtracting(own) where item.hasPrefix("denied") {
+            // A path that this kernel does not have needs no protection.
+            let path = String(item.drop { $0 != "/" })
+            if path.isEmpty || access(path, F_OK) == 0 { weaker.insert(item) }
+        }
+        #expect(weaker.sorted() == Self.exceptions.keys.sorted())
+        // A call that only PeerBuild denies could fail a build that Docker passes.
+        let stricter = own.subtracting(upstream).filter { $0.hasPrefix("denied x86_64 call") }
+        #expect(stricter.isEmpty)
+    }
+    #endif
+
+    /// Every C library calls `set_tls` at its start, and moby/profiles 0.2.3 allows these on arm64.
+    @Test func `the system calls of 32-bit ARM programs are allowed`() {
+        let allowed = Set(SeccompProfile.untrusted.rules.filter { $0.action == .allow }.flatMap(\.calls))
+        #expect(allowed.isSuperset(of: ["set_tls", "cacheflush", "arm_fadvise64_64", "arm_sync_file_range"]))
+        #expect(SeccompFilter.encodedProgram(of: .untrusted) != nil)
+    }
+}
