@@ -111,6 +111,15 @@ package final class FileDescriptor: Sendable {
         return poll(&request, 1, timeout) > 0
     }
 
+    /// Waits until a read would not block, also across signals; returns false after the timeout.
+    package func waitUntilReadable(timeout: Duration) -> Bool {
+        let deadline = ContinuousClock.now + timeout
+        while case let left = deadline - .now, left > .zero {
+            if isReadable(withinMilliseconds: Int32(min(left / .milliseconds(1), 60_000)) + 1) { return true }
+        }
+        return isReadable()
+    }
+
     /// Starts to read the beginning of the file into the page cache, so that the reads of many small files overlap.
     package func startReadahead() { _ = posix_fadvise(number, 0, 256 << 10, POSIX_FADV_WILLNEED) }
 
@@ -210,8 +219,11 @@ package final class FileDescriptor: Sendable {
 package struct OpenFile: Sendable {
     package let descriptor: FileDescriptor
     package let path: String
+    private let idleTimeout: Duration?
 
-    package init(_ descriptor: FileDescriptor, path: String) {
+    /// With `idleTimeout`, a read of a pipe fails with `ETIMEDOUT` after that time without data.
+    package init(_ descriptor: FileDescriptor, path: String, idleTimeout: Duration? = nil) {
+        self.idleTimeout = idleTimeout
         self.descriptor = descriptor
         self.path = path
     }
@@ -221,6 +233,9 @@ package struct OpenFile: Sendable {
 
     /// Reads up to `buffer.count` bytes at the file position; returns 0 at end of file.
     package func read(into buffer: UnsafeMutableRawBufferPointer) throws(SystemError) -> Int {
-        try descriptor.read(into: buffer, name: path)
+        if let idleTimeout, !descriptor.waitUntilReadable(timeout: idleTimeout) {
+            throw SystemError("read", path, code: ETIMEDOUT)
+        }
+        return try descriptor.read(into: buffer, name: path)
     }
 }

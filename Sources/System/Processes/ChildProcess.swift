@@ -6,6 +6,9 @@ internal import Glibc
 ///
 /// It is tracked by a pidfd, so signals cannot reach another process that reuses its PID.
 package struct ChildProcess: Sendable {
+    /// The time for a program that has little to do, or was killed, to exit on an overloaded machine.
+    package static let exitTimeout = Duration.seconds(60)
+
     /// Readable once the process has exited.
     package let pidfd: FileDescriptor
     /// Refers to this process until `wait` has returned.
@@ -78,8 +81,17 @@ package struct ChildProcess: Sendable {
     }
 
     /// Waits until the process has exited; returns its exit code, or 128 + the signal that killed it.
+    ///
+    /// After `timeout`, it kills the process and its group. One that is stuck in the kernel is then left behind.
     @discardableResult
-    package func wait() -> Int32 { linux_reap(pidfd.number) }
+    package func wait(timeout: Duration = exitTimeout) -> Int32 {
+        if !pidfd.waitUntilReadable(timeout: timeout) {
+            killGroup()
+            kill()
+            guard pidfd.waitUntilReadable(timeout: Self.exitTimeout) else { return 128 + SIGKILL }
+        }
+        return linux_reap(pidfd.number)
+    }
 
     /// Whether `wait` would return immediately.
     package var hasEnded: Bool { pidfd.isReadable() }

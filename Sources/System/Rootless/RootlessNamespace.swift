@@ -115,7 +115,9 @@ package enum RootlessNamespace {
             let output = try Pipe()
             let process = try ChildProcess(command, output: output.writing, errors: output.writing)
             output.closeWriting()
-            guard process.wait() != 0 else { return }
+            let code = process.wait()
+            guard code != 0 else { return }
+            guard code != 128 + SIGKILL else { throw SystemError("wait for", command[0], code: ETIMEDOUT) }
             errorOutput = try output.reading.readAll(bytesMax: messageBytesMax, name: command[0]) ?? []
         } catch {
             throw RootlessError("\(error)")

@@ -17,6 +17,8 @@ struct ArchiveUnpacker {
     /// The memory of `xz` for an untrusted scope, outside any cgroup; `xz -9` needs 65 MiB, and bzip2 at most 4 MB.
     private static let untrustedMemory = "128MiB"
     private static let searchPath = ["/usr/bin", "/bin", "/usr/local/bin"]
+    /// The longest time without output of `xz` or `bzip2`.
+    private static let idleTimeout = Duration.seconds(300)
     /// The number of bytes that `ArchiveCompression` inspects.
     private static let signatureBytes = 6
 
@@ -63,16 +65,19 @@ struct ArchiveUnpacker {
         }
         // `-q` omits warnings, which could fill the pipe.
         let limit = isUntrusted && name == "xz" ? ["-q", "--memlimit-decompress=\(Self.untrustedMemory)"] : []
-        let (output, errors) = (try Pipe(blocksReads: true), limit.isEmpty ? nil : try Pipe(blocksReads: true))
+        let output = try Pipe(blocksReads: true)
+        let errors = limit.isEmpty ? nil : try Pipe()
         let process = try ChildProcess(
             [program, "-d", "-c"] + limit, input: file, output: output.writing, errors: errors?.writing)
         output.closeWriting()
         errors?.closeWriting()
-        let isUnpacked = Result { try extract(OpenFile(output.reading, path: shown), .plain, into: target) }
+        let stream = OpenFile(output.reading, path: "\(shown) from \(name)", idleTimeout: Self.idleTimeout)
+        let isUnpacked = Result { try extract(stream, .plain, into: target) }
         if (try? isUnpacked.get()) != true { process.kill() }
         let code = process.wait()
         // Without this error, the archive would be copied like a damaged one.
-        let message = try errors?.reading.readAll(bytesMax: 1 << 16, name: name) ?? []
+        var message = [UInt8](repeating: 0, count: 1 << 12)
+        if let errors { _ = read(errors.reading.number, &message, message.count) }
         guard !String(decoding: message, as: UTF8.self).contains("Memory usage limit") else {
             throw OperationError.invalid(
                 "\(shown) needs more memory than the \(Self.untrustedMemory) that xz has in an untrusted scope; "

@@ -5,7 +5,9 @@ internal import Processes
 /// Runs a program that configures the kernel's networking, such as `ip` or `nft`, with a script as input.
 struct NetworkTool: Sendable {
     private static let directories = ["/usr/sbin", "/sbin", "/usr/bin", "/bin", "/usr/local/sbin", "/usr/local/bin"]
-    private static let outputBytesMax = 4 << 20
+    /// A run takes milliseconds, unless another program holds a lock of the firewall.
+    private static let limits = SupervisedProgram.Limits(
+        timeout: .seconds(60), idleTimeout: .seconds(60), outputBytesMax: 4 << 20)
 
     let path: String
     /// Options that make it read a script from standard input.
@@ -35,20 +37,19 @@ struct NetworkTool: Sendable {
         unlink(file)
         try script.writeAll(Array(lines.map { $0 + "\n" }.joined().utf8), name: file)
         lseek(number, 0, SEEK_SET)
-        let output = try Pipe(blocksReads: true)
-        let process = try ChildProcess(
-            [path] + options, environment: ["LC_ALL=C"], directory: directory, input: script, output: output.writing,
-            errors: output.writing)
-        output.closeWriting()
-        guard let bytes = try output.reading.readAll(bytesMax: Self.outputBytesMax, name: path) else {
-            throw OperationError.tooLarge(path, bytesMax: Self.outputBytesMax)
-        }
-        let printed = String(decoding: bytes, as: UTF8.self)
-        let code = process.wait()
-        guard code == 0 else {
+        var errors: [UInt8] = []
+        let (end, output) = try SupervisedProgram.run(
+            [path] + options, environment: ["LC_ALL=C"], directory: directory, limits: Self.limits, input: script,
+            cancellation: CancellationSignal(),
+            onErrorOutput: { if errors.count < Self.limits.outputBytesMax { errors += $0 } })
+        let printed = String(decoding: errors + output, as: UTF8.self)
+        switch end {
+        case .exited(0): return printed
+        case .exited(let code):
             throw OperationError.invalid(
                 "\(path): \(printed.split(separator: "\n").first ?? "no error message") (exit code \(code))")
+        case .outputTooLarge: throw OperationError.tooLarge(path, bytesMax: Self.limits.outputBytesMax)
+        case .timedOut, .idleTimedOut, .cancelled: throw SystemError("wait for", path, code: ETIMEDOUT)
         }
-        return printed
     }
 }

@@ -1,4 +1,5 @@
 internal import Foundation
+internal import Tasks
 
 /// The Docker CLI's registry credentials: `config.json` with `auths`, `credHelpers` and `credsStore`.
 package struct DockerConfig: Sendable, Hashable {
@@ -106,6 +107,9 @@ package struct DockerConfig: Sendable, Hashable {
     /// The bearer token that is configured for a registry host (`registrytoken`), if any.
     package func registryToken(forHost host: String) -> String? { registryTokens[Self.host(of: host)] }
 
+    /// Less than the minute for which a node waits for credentials, so that the error names the helper.
+    private static let helperTimeout = Duration.seconds(50)
+
     /// Runs `docker-credential-NAME get`.
     ///
     /// Returns nil if the helper has no credentials for the server.
@@ -114,18 +118,26 @@ package struct DockerConfig: Sendable, Hashable {
             throw .helperFailed(helper, reason: "its name is not that of a program in PATH")
         }
         let program = "docker-credential-\(helper)"
-        let (status, output): (Int32, Data)
+        let (text, status): (String, Int32)
         do {
-            (status, output) = try await CredentialHelper.run(program, input: server)
+            let running = try ClientProgram([program, "get"], input: server, timeout: helperTimeout)
+            (text, status) = try await withTaskCancellationHandler {
+                try await BlockingThread.run { try running.finish() }
+            } onCancel: {
+                running.kill()
+            }
+        } catch let error as ClientProgram.Failure {
+            throw .helperFailed(
+                program,
+                reason: "\(error); check `echo \(server) | \(program) get`, or remove it from Docker's config.json")
         } catch {
             throw .helperFailed(program, reason: "\(error)")
         }
         guard status == 0 else {
-            let text = String(decoding: output, as: UTF8.self)
             if text.contains("credentials not found") { return nil }
             throw .helperFailed(program, reason: text.trimmingCharacters(in: .whitespacesAndNewlines))
         }
-        guard let answer = try? JSONDecoder().decode(HelperResponse.self, from: output) else {
+        guard let answer = try? JSONDecoder().decode(HelperResponse.self, from: Data(text.utf8)) else {
             throw .helperFailed(program, reason: "its output is not JSON with Username and Secret")
         }
         return Credentials(username: answer.Username == tokenUser ? "" : answer.Username, secret: answer.Secret)

@@ -1,5 +1,4 @@
 internal import Foundation
-internal import Glibc
 internal import Interfaces
 internal import OCI
 internal import Synchronization
@@ -13,7 +12,7 @@ internal import Synchronization
 /// An engine that does not answer has no layers. The methods block.
 final class DockerEngine: Sendable {
     /// The limit for one query of the engine.
-    private static let queryTimeoutSeconds = 10
+    private static let queryTimeout = Duration.seconds(10)
     /// The age at which the list of layers is read again, because images may be removed during a long build.
     private static let inventoryAgeMax = Duration.seconds(5)
     /// The number of images, newest first, whose layers are considered; it bounds the time and the command line.
@@ -62,12 +61,9 @@ final class DockerEngine: Sendable {
         try? JSONEncoder().encode(records).write(to: file, options: .atomic)
     }
 
-    /// Returns a `docker` process for this engine that is not started yet.
-    func command(_ arguments: [String]) -> Process {
-        let process = Process()
-        process.executableURL = URL(fileURLWithPath: "/usr/bin/env")
-        process.arguments = ["docker"] + (context.map { ["--context", $0] } ?? []) + arguments
-        return process
+    /// Returns the `docker` command line for this engine.
+    func command(_ arguments: [String]) -> [String] {
+        ["docker"] + (context.map { ["--context", $0] } ?? []) + arguments
     }
 
     private func currentInventory() -> Inventory {
@@ -97,19 +93,8 @@ final class DockerEngine: Sendable {
 
     /// Returns the lines that a command prints, also if it fails, as `inspect` does when one image is gone.
     private func query(_ arguments: [String]) -> [String] {
-        guard let output = try? FileHandle.temporary() else { return [] }
-        let process = command(arguments)
-        let ended = DispatchSemaphore(value: 0)
-        process.standardInput = FileHandle.nullDevice
-        process.standardOutput = output
-        process.standardError = FileHandle.nullDevice
-        process.terminationHandler = { _ in ended.signal() }
-        guard (try? process.run()) != nil else { return [] }
-        guard ended.wait(timeout: .now() + .seconds(Self.queryTimeoutSeconds)) == .success else {
-            if process.isRunning { kill(process.processIdentifier, SIGKILL) }
-            return []
-        }
-        return ((try? output.wholeText()) ?? "").split(separator: "\n").map(String.init)
+        let output = try? ClientProgram(command(arguments), timeout: Self.queryTimeout).finish().output
+        return (output ?? "").split(separator: "\n").map(String.init)
     }
 
     private static var recordFile: URL? { ClientCache.path(of: "loaded-images.json").map { URL(fileURLWithPath: $0) } }

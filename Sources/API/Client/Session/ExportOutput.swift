@@ -63,43 +63,35 @@ struct StandardOutput: ExportOutput {
 
 /// Loads an image into a Docker engine with `docker load`.
 final class DockerLoad: ExportOutput {
-    private let process: Process
-    private let input = Pipe()
-    private let output: FileHandle
+    /// The longest wait for the engine to read more, or to unpack the image, which may have many gigabytes.
+    private static let idleTimeout = Duration.seconds(3_600)
+
+    private let program: ClientProgram
+    private let log: FileHandle
 
     init(into engine: DockerEngine) throws {
-        output = try FileHandle.temporary()
-        process = engine.command(["load", "--quiet"])
-        process.standardInput = input
-        process.standardOutput = output
-        process.standardError = output
-        try process.run()
-    }
-
-    deinit {
-        if process.isRunning { process.terminate() }
+        log = try FileHandle.temporary()
+        program = try ClientProgram(engine.command(["load", "--quiet"]), timeout: Self.idleTimeout, log: log)
     }
 
     func write(_ data: Data) throws {
-        do { try input.fileHandleForWriting.write(contentsOf: data) } catch {
-            throw OutputError.dockerLoad(try close())
+        do { try program.write(data) } catch {
+            throw OutputError.dockerLoad(error is ClientProgram.Failure ? "\(error)" : try close().text)
         }
     }
 
     func finish() throws {
-        let text = try close()
+        let (status, text) = try close()
         // With the containerd image store, newer engines report a missing layer and still exit with 0.
-        guard process.terminationStatus == 0, !text.contains("Error unpacking image") else {
-            throw OutputError.dockerLoad(text)
-        }
+        guard status == 0, !text.contains("Error unpacking image") else { throw OutputError.dockerLoad(text) }
         try? FileHandle.standardError.write(contentsOf: Data(text.utf8))
     }
 
-    /// Ends the input, waits for the process, and returns what it has printed.
-    private func close() throws -> String {
-        try input.fileHandleForWriting.close()
-        process.waitUntilExit()
-        return try output.wholeText()
+    /// Ends the input, waits for the process, and returns its exit code and what it has printed.
+    private func close() throws -> (status: Int32, text: String) {
+        let status: Int32
+        do { status = try program.wait() } catch { throw OutputError.dockerLoad("\(error)") }
+        return (status, try log.wholeText())
     }
 }
 
