@@ -19,6 +19,11 @@ final class RootLock: Sendable {
         if stat(root, &status) == 0, status.st_mode & S_ISGID != 0, chmod(root, status.st_mode & 0o1777) != 0 {
             throw NodeError.root(root, "its set-group-ID bit cannot be removed; use a subdirectory of it")
         }
+        // A default ACL would replace the umask of steps, and become part of their layers. The directories of an earlier
+        // start have inherited it. If it stays, the self-test reports it.
+        for name in ["", "/cache-mounts", "/snapshots", "/snapshots/lower", "/snapshots/staging", "/snapshots/work"] {
+            try? ExtendedAttributes.remove("system.posix_acl_default", at: root + name + "/", shown: root)
+        }
         let path = root + "/lock"
         do throws(SystemError) { file = try FileDescriptor.open(path, O_RDWR | O_CREAT, mode: 0o600) } catch {
             throw NodeError.root(root, "\(error)")
