@@ -18,6 +18,40 @@ import Testing
         try ChildProcess(command, cgroup: group, executable: executable).wait()
     }
 
+    @Test func `a program that neither writes nor exits is given up after the timeout`() throws {
+        let (input, output) = (try Processes.Pipe(blocksReads: true), try Processes.Pipe(blocksReads: true))
+        defer { input.closeWriting() }
+        let process = try ChildProcess(["/bin/cat"], input: input.reading, output: output.writing)
+        let stream = OpenFile(output.reading, path: "cat", idleTimeout: .milliseconds(1))
+        var buffer: [UInt8] = [0]
+        let error = #expect(throws: SystemError.self) {
+            try buffer.withUnsafeMutableBytes { try stream.read(into: $0) }
+        }
+        #expect(error?.code == ETIMEDOUT)
+        #expect(process.wait(timeout: .milliseconds(1)) == 137)
+    }
+
+    @Test func `a passed self-test is remembered until the runtime changes`() async throws {
+        try await StepFixture.with { fixture in
+            var configuration = ContainerExecutorConfiguration(root: fixture.root + "/other")
+            let runtime = configuration.root + "/crun"
+            configuration.runtimePath = runtime
+            mkdir(configuration.root, 0o700)
+            symlink(try ContainerRuntime(configured: "crun").path, runtime)
+            let steps = try ContainerExecutor(configuration: configuration, snapshots: fixture.snapshots)
+            defer { steps.shutdown() }
+            #expect(try await RuntimeProbe(steps: steps, snapshots: fixture.snapshots).run() == nil)
+
+            let next = RuntimeProbe(steps: steps, snapshots: fixture.snapshots)
+            #expect(next.passedEnvironment == next.environment)
+            unlink(runtime)
+            symlink("/bin/true", runtime)
+            #expect(next.passedEnvironment != next.environment)
+            #expect(try await next.run()?.isWrongResult == true)
+            #expect(next.passedEnvironment == nil)
+        }
+    }
+
     @Test(.enabled(if: unified != nil)) func `a process starts in its cgroup with the device filter applied`() throws {
         for _ in 0..<2 {
             let name = "peerbuild-\(UUID().uuidString)"

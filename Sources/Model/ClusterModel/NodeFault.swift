@@ -2,7 +2,7 @@
 ///
 /// Load records carry the raw value in three bits, with 0 for a healthy node.
 package enum NodeFault: UInt8, Hashable, Sendable, CaseIterable {
-    /// The OCI runtime is missing or cannot start containers.
+    /// The OCI runtime is missing, cannot start containers, or gives wrong results.
     case runtime = 1
     /// Cgroups cannot be created.
     case cgroups = 2
@@ -39,7 +39,7 @@ extension NodeFault: CustomStringConvertible {
     package var description: String {
         switch self {
         case .runtime:
-            "the OCI runtime cannot start containers; install crun or runc, or select a working runtime with --runtime"
+            "the OCI runtime does not run steps correctly; install crun or runc, or select a working runtime with --runtime"
         case .cgroups:
             "cgroups cannot be created; mount /sys/fs/cgroup writable (in Docker: --privileged --cgroupns=host)"
         case .disk:

@@ -175,8 +175,7 @@ package final class Node: Sendable {
             policies: scopes, memoryBytes: Int(clamping: steps.machineMemoryBytes ?? 0), cpus: CPULimit.count)
         let capabilities = settings.capabilities(of: root.selfID, steps: steps)
         let probe = RuntimeProbe(steps: steps, snapshots: snapshots)
-        let health = RuntimeHealth(
-            jobs: jobs, logger: logger, onChange: { loadRequests.put(()) }, probe: { try await probe.run() })
+        let health = RuntimeHealth(probe: probe, jobs: jobs, logger: logger) { loadRequests.put(()) }
         let executor = Executor(
             runner: WorkerStepRunner(
                 steps: steps, images: imageSource, repositories: repositories, records: records, fetcher: fetcher,
@@ -205,7 +204,8 @@ package final class Node: Sendable {
                 provenanceFields: try ProvenanceFieldFiles.read(settings.provenanceDirectory),
                 frontends: settings.frontends, scopes: scopes),
             dialer: cluster, solver: solver, fetcher: fetcher, exports: exports, metadata: metadata, savedImages: saved,
-            containers: ContainerHost(steps: steps, capabilities: capabilities, usage: counters.scopes, jobs: jobs),
+            containers: ContainerHost(
+                steps: steps, capabilities: capabilities, health: health, usage: counters.scopes, jobs: jobs),
             blobs: stores.blobs, disk: disk, shares: shares, logger: logger)
         let shownBuilds = DashboardBuilds(
             root: stores.root, url: settings.dashboardLink(advertising: peers.address), records: stores.records,
@@ -330,7 +330,8 @@ package final class Node: Sendable {
                 copiesMin: settings.disk.copiesMin, evictionDelay: settings.process.evictionDelay,
                 gossipPeriod: peers.gossipPeriod),
             policies: scopes, stores: stores, records: records, users: resultUsers, blobIndex: blobIndex,
-            digests: digests, dialer: cluster, probeLayer: { probe.probeLayer }, hasPeerCalls: { drain.peerCalls > 0 })
+            digests: digests, dialer: cluster, probeLayers: { probe.probeLayers }, hasPeerCalls: { drain.peerCalls > 0 }
+        )
         let cache = NodeCache(
             layers: layers, owners: listed, disk: disk, scopeUsage: counters.scopes, size: cacheSize,
             isBusy: { drain.peerCalls > 0 || builds.hasBuilds })

@@ -1,3 +1,4 @@
+import ClusterCache
 import ClusterModel
 import Coordinator
 import Files
@@ -5,6 +6,7 @@ import Foundation
 import Glibc
 import Interfaces
 import LLB
+import OCI
 import Snapshots
 import Solver
 import Testing
@@ -35,6 +37,20 @@ struct NodeFaultTests {
                 """
             try Data(script.utf8).write(to: URL(filePath: path))
             chmod(path, 0o755)
+        }
+
+        /// Replaces it with one that runs `script` in the root file system after the container has exited.
+        func tamper(_ script: String) throws {
+            let text = """
+                #!/bin/sh
+                root=$(jq -r .root.path config.json)
+                crun "$@" || exit
+                cd "${root:?}" && [ -e self-test ] || exit 0
+                \(script)
+                """
+            try Data(text.utf8).write(to: URL(filePath: path + ".new"))
+            chmod(path + ".new", 0o755)
+            rename(path + ".new", path)
         }
 
         func breakDown() throws { try Data().write(to: URL(filePath: mark)) }
@@ -79,6 +95,68 @@ struct NodeFaultTests {
             try runtime.repair()
             #expect(await sick.health.check() == nil)
             try await TestCluster.wait("the other is known to be well") { await conditions() == [] }
+        }
+    }
+
+    @Test func `the self-test names each kind of change that a runtime loses`() async throws {
+        let runtime = try Runtime()
+        defer { runtime.remove() }
+        let faults = [
+            ("rm tmp/new", "lost at /tmp/new"), ("rm fifo", "lost at /fifo"), ("touch extra", "/extra is changed"),
+            ("echo >changed", "/changed has the wrong type or content"), ("touch deleted", "/deleted has the wrong"),
+            ("chown -h 5 symlink", "/symlink has owner 5:0 instead of owner 0:0"), ("chmod -s new", "has mode 750"),
+            ("cp -a new copy; mv copy new-link", "/new-link has the wrong"), ("touch fifo", "/fifo has mtime"),
+            ("setfattr -x security.capability new", "/new has attributes [user.self-test] instead"),
+            ("exit 11", "failed at openat of /changed"),
+        ]
+        try await TestCluster.with(1, change: { $0.worker.runtimePath = runtime.path }) { cluster in
+            let health = cluster.nodes[0].health
+            try await health.requireSelfTest(forContainer: true)
+            for (script, message) in faults {
+                try runtime.tamper(script)
+                let missing = await #expect(throws: MissingCapability.self) {
+                    try await health.requireSelfTest(forContainer: true)
+                }
+                #expect(missing?.reason.contains(message) == true, "\(script): \(missing?.reason ?? "")")
+            }
+            try runtime.tamper("true")
+            try await health.requireSelfTest(forContainer: true)
+            #expect(try cluster.nodes[0].root.stores.snapshots.list() == [])
+        }
+    }
+
+    @Test(arguments: [false, true])
+    func `a node whose runtime loses writes runs no step, even as the only node`(isReplaced: Bool) async throws {
+        let runtime = try Runtime()
+        defer { runtime.remove() }
+        if !isReplaced { try runtime.tamper("rm tmp/new") }
+        try await TestCluster.with(1, change: { $0.worker.runtimePath = runtime.path }) { cluster in
+            if isReplaced {
+                try await build("echo 1 > /1", at: cluster.nodes[0], cluster)
+                try runtime.tamper("rm tmp/new")
+            }
+            let error = await #expect(throws: BuildError.self) {
+                try await build("echo 2 > /2", at: cluster.nodes[0], cluster)
+            }
+            #expect(error?.message.contains("lost at /tmp/new") == true, "\(error?.message ?? "")")
+        }
+    }
+
+    @Test func `a default ACL of the root directory does not reach layers`() async throws {
+        // Version 2, then rwx for the owner, the group and others (acl(5)).
+        let entries: [[UInt8]] = [1, 4, 32].map { [$0, 0, 7, 0, 255, 255, 255, 255] }
+        let acl: [UInt8] = [2, 0, 0, 0] + entries.joined()
+        try await TestCluster.with(
+            1,
+            change: { settings in
+                let root = settings.root
+                #expect(throws: Never.self) {
+                    try FileManager.default.createDirectory(atPath: root, withIntermediateDirectories: true)
+                    try ExtendedAttributes.set("system.posix_acl_default", to: acl, at: root, shown: root)
+                }
+            }
+        ) { cluster in
+            #expect(await cluster.nodes[0].health.check() == nil)
         }
     }
 

@@ -16,13 +16,19 @@ package import Worker
 package struct ContainerHost: Sendable {
     let steps: ContainerExecutor
     let capabilities: LocalCapabilities
+    let health: RuntimeHealth
     let usage: ScopeUsageCounters
     let jobs: TaskRegistry
 
     package init(
-        steps: ContainerExecutor, capabilities: LocalCapabilities, usage: ScopeUsageCounters, jobs: TaskRegistry
+        steps: ContainerExecutor, capabilities: LocalCapabilities, health: RuntimeHealth, usage: ScopeUsageCounters,
+        jobs: TaskRegistry
     ) {
-        (self.steps, self.capabilities, self.usage, self.jobs) = (steps, capabilities, usage, jobs)
+        self.steps = steps
+        self.capabilities = capabilities
+        self.health = health
+        self.usage = usage
+        self.jobs = jobs
     }
 }
 
@@ -63,7 +69,11 @@ extension Build {
     }
 
     private func openContainer(_ wanted: ContainerRequest, in held: LayerPins) async throws -> GatewayContainer {
-        if !wanted.isFrontend { await node.solver.noteAccess(of: id) { $0.hasContainer = true } }
+        if !wanted.isFrontend {
+            // Its writes to cache mounts reach other nodes.
+            try await node.containers.health.requireSelfTest(forContainer: true)
+            await node.solver.noteAccess(of: id) { $0.hasContainer = true }
+        }
         var trees: [LayerChain?] = []
         for mount in wanted.mounts {
             switch mount.tree {

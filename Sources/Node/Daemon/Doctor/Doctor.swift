@@ -96,7 +96,7 @@ final class Doctor: NodeComponent {
         return (findings + settings.warnings(clusterSignsLogins: isJoining ? nil : signs)).map { $0.at(settings.name) }
     }
 
-    /// Starts an empty container, which needs the disk, overlayfs, cgroups and the runtime.
+    /// Runs the self-test, which needs the disk, overlayfs, cgroups and the runtime.
     private func diagnoseContainers() async -> [Finding] {
         var findings = [diagnoseDisk()].compactMap(\.self)
         guard let lack = await health.check() else {
@@ -106,7 +106,7 @@ final class Doctor: NodeComponent {
                 return ["layer mounts: \(mount.rawValue), because \(reason)", "layer streaming: \(streaming)"]
             }
             findings += (ways ?? ["layers can be mounted"]).map { Finding(.ok, .overlayfs, $0) }
-            return findings + [Finding(.ok, .runtime, "a container starts")]
+            return findings + [Finding(.ok, .runtime, "the self-test gives the expected layer")]
         }
         let checks: [NodeFault: Finding.Check] = [.overlay: .overlayfs, .disk: .disk, .cgroups: .cgroups]
         var finding = Finding(.error, checks[lack.fault] ?? .runtime, describing: lack.fault.description)

@@ -1,47 +1,88 @@
 package import Cluster
+internal import ClusterModel
 package import Logging
 internal import Synchronization
 internal import Tasks
 package import Worker
 
-/// Tracks whether this node can run steps, by probing with an empty container.
+/// Tracks whether this node can run steps, and keeps it from running any before it has passed its self-test.
 ///
-/// The probe runs when the node starts, periodically while it fails, and after each failure that the node may have
-/// caused.
+/// The self-test runs when the node starts, periodically while it fails, after each failure that the node may have
+/// caused, and before the first step with a replaced runtime.
 package final class RuntimeHealth: NodeComponent {
-    /// The time between probes while the node cannot run steps.
+    /// The time between self-tests while the node cannot run steps.
     static let retryInterval = Duration.seconds(10)
 
-    /// Runs an empty container and returns the missing capability; throws if it was cancelled.
-    private let probe: @Sendable () async throws -> MissingCapability?
+    private struct State {
+        var missing: MissingCapability?
+        /// The `RuntimeProbe.environment` of the last self-test.
+        var tested: String?
+        /// The last environment that gave the right layer.
+        ///
+        /// It stays after a failure that steps notice themselves, such as a full disk.
+        var passed: String?
+    }
+
+    private let probe: RuntimeProbe
     private let onChange: @Sendable () -> Void
     private let logger: Logger
-    private let known = Mutex<MissingCapability?>(nil)
+    private let state: Mutex<State>
     private let probes: SingleFlight<NoKey, Void>
 
     /// `onChange` is called when `missing` has changed.
-    package init(
-        jobs: TaskRegistry, logger: Logger, onChange: @escaping @Sendable () -> Void = {},
-        probe: @escaping @Sendable () async throws -> MissingCapability?
-    ) {
+    package init(probe: RuntimeProbe, jobs: TaskRegistry, logger: Logger, onChange: @escaping @Sendable () -> Void) {
         self.onChange = onChange
         self.logger = logger
         self.probe = probe
+        state = Mutex(State(passed: probe.passedEnvironment))
         probes = SingleFlight(jobs: jobs)
     }
 
-    /// The capability that the last probe found missing; nil if the node is healthy.
-    package var missing: MissingCapability? { known.withLock { $0 } }
+    /// The capability that the last self-test found missing; nil if the node is healthy.
+    package var missing: MissingCapability? { state.withLock { $0.missing } }
 
-    /// Runs a probe, or waits for the one in progress, and returns the missing capability.
+    /// Runs the self-test, or waits for the one in progress, and returns the missing capability.
     package func check() async -> MissingCapability? {
-        // A cancelled probe does not change the state.
-        try? await probes.run { [self] in record(try await probe()) }
+        // A cancelled self-test does not change the state.
+        try? await test()
         return missing
     }
 
-    private func record(_ found: MissingCapability?) {
-        let before = known.withLock { exchange(&$0, with: found) }
+    /// Returns once the node is known to give correct results with its current runtime.
+    ///
+    /// Work that needs no container also runs on a node that cannot start one, but not after a wrong layer, for which
+    /// the file system may be at fault.
+    ///
+    /// - Throws: `MissingCapability` or `CancellationError`.
+    package func requireSelfTest(forContainer: Bool) async throws {
+        // A self-test in progress may have begun before the runtime was replaced or disk space was freed.
+        for attempt in 0...2 {
+            let environment = probe.environment
+            let known = state.withLock(\.self)
+            if known.passed == environment { return }
+            if known.tested == environment, let missing = known.missing {
+                if missing.isWrongResult { throw missing }
+                if !forContainer { return }
+            }
+            if attempt < 2 { try await test() }
+        }
+        throw missing ?? MissingCapability(fault: .runtime, reason: "the runtime was replaced during the self-test")
+    }
+
+    private func test() async throws {
+        try await probes.run { [self] in
+            let environment = probe.environment
+            record(try await probe.run(), in: environment)
+        }
+    }
+
+    private func record(_ found: MissingCapability?, in environment: String) {
+        let before = state.withLock { state in
+            state.tested = environment
+            if found == nil { state.passed = environment }
+            if found?.isWrongResult == true { state.passed = nil }
+            return exchange(&state.missing, with: found)
+        }
         guard before?.fault != found?.fault else { return }
         onChange()
         if let found {
@@ -51,7 +92,7 @@ package final class RuntimeHealth: NodeComponent {
         }
     }
 
-    /// Probes now, and repeatedly while steps cannot run, until the task is cancelled.
+    /// Runs the self-test now, and repeatedly while steps cannot run, until the task is cancelled.
     package func run() async {
         _ = await check()
         while (try? await Task.sleep(for: Self.retryInterval)) != nil {

@@ -117,6 +117,9 @@ package struct WorkerStepRunner: StepRunner {
 
     /// Builds a failure with its cause, and probes the runtime if the error leaves the cause open.
     private func failure(_ error: any Error, of execution: StepRequest) async -> VertexFailure {
+        if let missing = error as? MissingCapability {
+            return VertexFailure(missing.reason, cause: .node(missing.fault))
+        }
         var failure =
             error as? VertexFailure
             ?? VertexFailure("\(error)", exitCode: (error as? OperationError)?.exitCode, cause: FailureCause(of: error))
@@ -243,6 +246,7 @@ package struct WorkerStepRunner: StepRunner {
         let operation = execution.operation
         switch operation.op {
         case .exec(let exec):
+            try await health.requireSelfTest(forContainer: true)
             observer.attemptBegan(dialer.selfID, dialer.name(of: dialer.selfID))
             await revokeWriters(of: execution, because: "that a revocation has emptied", log: observer.log) {
                 $0.generation < records.invalidations.table.revocationGeneration(in: $2)
@@ -271,10 +275,13 @@ package struct WorkerStepRunner: StepRunner {
                 }
                 throw error
             }
-        case .file(let file): return try await files.execute(file, inputs: inputs, context: context)
+        case .file(let file):
+            try await health.requireSelfTest(forContainer: false)
+            return try await files.execute(file, inputs: inputs, context: context)
         case .merge(let merge): return [try await files.merge(merge, inputs: inputs)]
         case .diff(let diff): return [try await files.diff(diff, inputs: inputs)]
         case .source(let source) where source.identifier.hasPrefix("git://"):
+            try await health.requireSelfTest(forContainer: false)
             return [try await repository(source, at: execution.revision, context)]
         case .source(let source): return [try await image(source, operation, context)]
         case .passthrough(let passthrough): return passthrough.outputs.map { inputs[Int($0)] }

@@ -45,18 +45,19 @@ package struct CachedLayers: Sendable {
     private let blobIndex: LayerBlobIndex
     private let digests: CacheMapShell
     private let dialer: any PeerDialer
-    private let probeLayer: @Sendable () -> Digest?
+    private let probeLayers: @Sendable () -> [Digest]
     private let hasPeerCalls: @Sendable () -> Bool
 
-    /// `probeLayer` returns a temporary layer that is no cache, and `hasPeerCalls` whether work of a peer's build is here.
+    /// `probeLayers` returns temporary layers that are no cache, and `hasPeerCalls` whether work of a peer's build is here.
     package init(
         _ settings: Settings, policies: ScopePolicies, stores: NodeStores, records: RecordIndex, users: ResultUsers,
         blobIndex: LayerBlobIndex, digests: CacheMapShell, dialer: any PeerDialer,
-        probeLayer: @escaping @Sendable () -> Digest?, hasPeerCalls: @escaping @Sendable () -> Bool
+        probeLayers: @escaping @Sendable () -> [Digest], hasPeerCalls: @escaping @Sendable () -> Bool
     ) {
         (self.settings, self.policies, self.stores, self.records) = (settings, policies, stores, records)
         (self.users, self.blobIndex, self.digests, self.dialer) = (users, blobIndex, digests, dialer)
-        (self.probeLayer, self.hasPeerCalls) = (probeLayer, hasPeerCalls)
+        self.probeLayers = probeLayers
+        self.hasPeerCalls = hasPeerCalls
     }
 
     /// Returns an entry for each layer, whose id is the hex digits of its digest; `withSizes` completes them.
@@ -116,8 +117,8 @@ package struct CachedLayers: Sendable {
     private func layerUsage(awaited: Set<Digest>, keepers: [Digest: [PeerID]]) throws -> [CacheUsage] {
         let snapshots = stores.snapshots
         let facts = try stores.records.layers()
-        let passing = probeLayer()
-        return try snapshots.list().filter { $0 != passing }.compactMap { layer in
+        let temporary = probeLayers()
+        return try snapshots.list().filter { !temporary.contains($0) }.compactMap { layer in
             guard let created = facts[layer]?.created ?? snapshots.created(layer) else { return nil }
             let known = facts[layer] ?? LayerMetadata(bytes: 0, created: created)
             var usage = CacheUsage(

@@ -7,81 +7,126 @@ package import OCI
 package import Snapshots
 internal import Synchronization
 internal import Tasks
+internal import Transfer
 
 /// A prerequisite for running steps that a node lacks.
 package struct MissingCapability: Error, Hashable, Sendable, CustomStringConvertible {
     package var fault: NodeFault
     /// The error message of the system or the runtime.
     package var reason: String
+    /// Whether the step of the self-test ran, but could not make a change or gave a wrong layer.
+    package var isWrongResult: Bool
+
+    package init(fault: NodeFault, reason: String, isWrongResult: Bool = false) {
+        self.fault = fault
+        self.reason = reason
+        self.isWrongResult = isWrongResult
+    }
 
     package var description: String { "\(fault) (\(reason))" }
 }
 
-/// Runs an empty container to test everything that steps need: disk, overlayfs, cgroups and the OCI runtime.
+/// Runs the node's self-test: a step with a known result, which needs the disk, overlayfs, cgroups and the OCI runtime.
 package final class RuntimeProbe: Sendable {
-    private static let program = "exit"
+    /// The step takes less than a second, unless the runtime hangs.
+    private static let timeout = Duration.seconds(60)
 
     private let steps: ContainerExecutor
     private let snapshots: SnapshotStore
-    private let current = Mutex<Digest?>(nil)
+    private let current = Mutex<[Digest]>([])
+    /// The part of `environment` that cannot change while the node runs.
+    private let machine: String
 
     package init(steps: ContainerExecutor, snapshots: SnapshotStore) {
         self.steps = steps
         self.snapshots = snapshots
+        let store = stat.of(snapshots.root) ?? stat()
+        machine = """
+            boot \(FileDescriptor.text(at: "/proc/sys/kernel/random/boot_id")?.dropLast() ?? "")
+            store \(store.st_dev) \(store.st_ino)
+            node \(stat.of("/proc/self/exe", followingLinks: true)?.version ?? [])
+            """
     }
 
-    /// The temporary layer of the running probe, which does not belong to the node's cache.
-    package var probeLayer: Digest? { current.withLock(\.self) }
+    /// The temporary layers of the running self-test, which do not belong to the node's cache.
+    package var probeLayers: [Digest] { current.withLock(\.self) }
 
-    /// Returns the missing prerequisite, or nil if steps can run.
+    /// A text that changes with the kernel, the file system, and the executables of the node and the runtime.
+    package var environment: String {
+        "\(machine)\nruntime \(runtimePath) \(stat.of(runtimePath, followingLinks: true)?.version ?? [])\n"
+    }
+
+    /// The `environment` in which an earlier process passed the self-test, if it was the last to run it.
+    package var passedEnvironment: String? {
+        // A script stays the same when the program that it calls is replaced.
+        let start = try? FileDescriptor.open(runtimePath, O_RDONLY).bytes(at: 0, count: 2, name: runtimePath)
+        return start == Array("#!".utf8) ? nil : FileDescriptor.text(at: recordPath)
+    }
+
+    private var runtimePath: String { (try? ContainerRuntime(configured: steps.configuration.runtimePath))?.path ?? "" }
+    private var recordPath: String { steps.configuration.root + "/self-test" }
+
+    /// Returns the missing prerequisite, or nil if steps give correct results.
     ///
     /// - Throws: `CancellationError` only.
     package func run() async throws -> MissingCapability? {
-        guard let program = EmptyProgram.file else { return nil }
-        let layer: LayerDescriptor
-        do {
-            layer = try await BlockingThread.run { try self.makeLayer(program) }
-        } catch {
-            return storageFailure(error)
+        let tested = environment
+        let missing = try await test()
+        if missing != nil {
+            unlink(recordPath)
+        } else if FileDescriptor.text(at: recordPath) != tested {
+            // If this fails, the first step of the next process waits for the test.
+            try? RunDirectory.write(Array(tested.utf8), to: recordPath)
         }
-        current.withLock { $0 = layer.id }
-        // If a step has started to use the layer, it remains until the next prune.
+        return missing
+    }
+
+    private func test() async throws -> MissingCapability? {
+        // If a step has started to use a layer, it remains until the next prune.
         defer {
-            try? snapshots.removeTemporary(layer.id)
-            current.withLock { $0 = nil }
+            for layer in probeLayers { try? snapshots.removeTemporary(layer) }
+            current.withLock { $0 = [] }
         }
-        var root = Pb_Mount()
-        root.dest = "/"
-        root.output = -1
-        var op = Pb_ExecOp()
-        op.mounts = [root]
-        op.meta.args = ["/" + Self.program]
-        op.meta.cwd = "/"
-        // A rootless node without an uplink rejects only steps that need a network.
-        if UserNamespace.current != nil { op.network = .none }
+        let step: SelfTestStep
+        let base: LayerDescriptor
+        do { (step, base) = try await BlockingThread.run { try self.prepare() } } catch { return storageFailure(error) }
         do {
-            _ = try await steps.execute(
-                op, platform: nil, resources: nil, inputs: [LayerChain([layer])], context: OperationContext())
-            return nil
+            let timeout = OperationError.invalid("the self-test timed out after \(Self.timeout.components.seconds) s")
+            let outputs = try await withTimeout(Self.timeout, orThrow: timeout) { [steps] in
+                try await steps.execute(
+                    step.operation, platform: nil, resources: nil, inputs: [LayerChain([base])],
+                    context: OperationContext())
+            }
+            let layer = try snapshots.manifest(of: outputs[0]?.layers.last?.id ?? base.id)
+            // Cached results may have the empty layer too.
+            if !layer.entries.isEmpty, !probeLayers.contains(layer.id) { current.withLock { $0.append(layer.id) } }
+            let differences = step.differences(in: layer).joined(separator: "; ")
+            guard !differences.isEmpty else { return nil }
+            return MissingCapability(
+                fault: .runtime, reason: "the self-test with \(runtimePath) gave a wrong layer: \(differences)",
+                isWrongResult: true)
         } catch let error as CancellationError {
             throw error
+        } catch OperationError.exit(_, let code) {
+            guard let call = step.program.failedCall(exitCode: code) else {
+                return runtimeFailure(OperationError.invalid("the self-test exited with code \(code)"))
+            }
+            return MissingCapability(
+                fault: .runtime, reason: "the self-test with \(runtimePath) failed at \(call)", isWrongResult: true)
         } catch {
             try Task.checkCancellation()
             return runtimeFailure(error)
         }
     }
 
-    private func makeLayer(_ program: [UInt8]) throws -> LayerDescriptor {
+    private func prepare() throws -> (SelfTestStep, base: LayerDescriptor) {
         let work = try snapshots.prepare(over: .scratch)
-        do {
-            try RunDirectory.write(program, to: "\(work.path)/\(Self.program)", mode: 0o755)
-            // A fixed time makes the layer identical for every probe.
-            utimensat(AT_FDCWD, "\(work.path)/\(Self.program)", [timespec(), timespec()], 0)
-        } catch {
-            snapshots.discard(work)
-            throw error
-        }
-        return try snapshots.commit(work) ?? snapshots.emptyLayer()
+        defer { snapshots.discard(work) }
+        let step = try SelfTestStep(writingBaseTo: work.path)
+        let result = try LayerManifest(entries: step.expected).id
+        guard let base = try snapshots.commit(work) else { throw OperationError.invalid("a snapshot lost its files") }
+        current.withLock { $0 = [base.id, result] }
+        return (step, base)
     }
 
     private func storageFailure(_ error: any Error) -> MissingCapability {
@@ -110,10 +155,6 @@ package final class RuntimeProbe: Sendable {
 
     /// Returns the runtime's message without the probe's command, which the user did not specify.
     private static func reason(_ error: any Error) -> String {
-        switch error {
-        case OperationError.notStarted(_, let reason): reason
-        case OperationError.exit(_, let code): "an empty container exited with code \(code)"
-        default: "\(error)"
-        }
+        if case OperationError.notStarted(_, let reason) = error { reason } else { "\(error)" }
     }
 }
