@@ -2,16 +2,16 @@ internal import Foundation
 internal import RegistryFixtures
 internal import Synchronization
 
-/// Runs the histories of consecutive seeds, checks each against the model, and shrinks those that fail.
+/// Runs the histories of a list of seeds, checks each against the model, and shrinks those that fail.
 final class DifferentialRun: Sendable {
     /// Read from `PEERBUILD_DIFFERENTIAL_*`, which `scripts/soak differential` sets.
     ///
     /// The defaults are those of CI.
     struct Options: Sendable {
-        var firstSeed: UInt64 = 1
-        /// Nil runs as many histories as start within `duration`.
-        var histories: Int?
-        var duration = Duration.seconds(50)
+        /// Chosen so that few builds contain every `HistoryEvent`.
+        var seeds: [UInt64] = [233, 927, 1244, 2167, 2449, 2957]
+        /// Whether the seeds must contain every event; one history that repeats a failure need not.
+        var coversAllEvents = true
         var features = HistoryGenerator.Feature.standard
         /// Builders that run histories side by side.
         var jobs = 1
@@ -29,8 +29,11 @@ final class DifferentialRun: Sendable {
                 }
                 return features.contains(nil) ? nil : Set(features.compactMap(\.self))
             }
-            firstSeed = try settings.value("SEED") { UInt64($0) } ?? firstSeed
-            histories = try settings.count("HISTORIES")
+            if let count = try settings.count("HISTORIES") {
+                let first = try settings.value("SEED") { UInt64($0) } ?? 1
+                seeds = (0..<UInt64(count)).map { first &+ $0 }
+                coversAllEvents = count >= HistoryEvent.sampleSeeds.count
+            }
             features = try settings.value("FEATURES", parseFeatures) ?? features
             jobs = try settings.count("JOBS") ?? jobs
             buildkitd = try settings.executable("BUILDKITD")
@@ -46,6 +49,8 @@ final class DifferentialRun: Sendable {
         var executions = 0
         var freezes = 0
         var bucketEvents: [String: Int] = [:]
+        /// The events that the features allow, and that no history has had.
+        var missingEvents: Set<HistoryEvent> = []
         /// Steps for which the history chose a node and the progress showed one, and those where the two agree.
         var placements = 0
         var placementsFollowed = 0
@@ -68,15 +73,29 @@ final class DifferentialRun: Sendable {
             if placements > 0 { parts.append("\(placementsFollowed) of \(placements) steps on the chosen node") }
             if denied + reused > 0 { parts.append("\(denied) reads denied and \(reused) allowed") }
             if tolerated > 0 { parts.append("\(tolerated) histories with buildkitd's missing invalidation") }
+            if !missingEvents.isEmpty { parts.append("none with \(missingEvents.sorted())") }
             return "differential: " + (parts + ["\(reports.count) violations\(kinds)"]).joined(separator: ", ")
         }
     }
 
     private let options: Options
-    private let state = Mutex((started: 0, summary: Summary()))
-    private let start = ContinuousClock.now
+    private let state: Mutex<(seeds: ArraySlice<UInt64>, summary: Summary)>
 
-    init(_ options: Options) { self.options = options }
+    init(_ options: Options) {
+        self.options = options
+        var events: Set<HistoryEvent> = []
+        if options.features != [.reads] {
+            for seed in HistoryEvent.sampleSeeds {
+                events.formUnion(HistoryGenerator.history(seed: seed, features: options.features).events)
+            }
+            if options.buildkitd == nil { events.insert(.stepOnChosenNode) }
+        }
+        if options.features.contains(.reads) {
+            for seed in HistoryEvent.sampleSeeds { events.formUnion(ReadHistoryGenerator.history(seed: seed).events) }
+            events.formUnion([.readDenied, .readAllowed])
+        }
+        state = Mutex((options.seeds[...], Summary(missingEvents: events)))
+    }
 
     func run() async throws -> Summary {
         let registry = try await DockerRegistry.start()
@@ -124,12 +143,7 @@ final class DifferentialRun: Sendable {
 
     private func nextSeed() -> UInt64? {
         state.withLock { state in
-            let isDue = state.started == 0 || start.duration(to: .now) < options.duration
-            guard options.histories.map({ state.started < $0 }) ?? isDue,
-                state.summary.violations.values.reduce(0, +) < options.violationsMax
-            else { return nil }
-            state.started += 1
-            return options.firstSeed &+ UInt64(state.started - 1)
+            state.summary.violations.values.reduce(0, +) < options.violationsMax ? state.seeds.popFirst() : nil
         }
     }
 
@@ -151,6 +165,8 @@ final class DifferentialRun: Sendable {
             for event in history.rounds.compactMap(\.bucketEvent) {
                 state.summary.bucketEvents[String("\(event)".prefix { $0 != "(" }), default: 0] += 1
             }
+            state.summary.missingEvents.subtract(history.events)
+            if followed.contains(true) { state.summary.missingEvents.remove(.stepOnChosenNode) }
             state.summary.placements += followed.count
             state.summary.placementsFollowed += followed.count { $0 }
             if let violation { state.summary.violations[violation.requirement, default: 0] += 1 }
@@ -168,6 +184,9 @@ final class DifferentialRun: Sendable {
         let (model, violation) = try await builder.run(history, from: sources)
         state.withLock { state in
             state.summary.builds += history.builds.count
+            state.summary.missingEvents.subtract(history.events)
+            if model.denied > 0 { state.summary.missingEvents.remove(.readDenied) }
+            if model.reused > 0 { state.summary.missingEvents.remove(.readAllowed) }
             state.summary.denied += model.denied
             state.summary.reused += model.reused
             guard let violation else { return }

@@ -19,20 +19,23 @@ struct DifferentialTests {
     func `histories with total losses, faults of the bucket and a second cluster match one builder`() async throws {
         var options = try DifferentialRun.Options(environment: [:])
         options.features = options.features.subtracting([.reads]).union([.bucket])
-        let summary = try await DifferentialRun(options).run()
-        for report in summary.reports { Issue.record("\(report)") }
-        DifferentialRun.log("\(summary)")
+        options.seeds = [621, 1587, 2454]
+        try await run(options)
     }
 
     @Test func `random histories of builds have the results and execution counts of one builder`() async throws {
         let options = try DifferentialRun.Options(environment: ProcessInfo.processInfo.environment)
+        let summary = try await run(options)
+        // Steps that share a cache mount may be kept together, but most must run where the history puts them.
+        #expect(options.buildkitd != nil || summary.placementsFollowed * 2 >= summary.placements)
+    }
+
+    @discardableResult
+    private func run(_ options: DifferentialRun.Options) async throws -> DifferentialRun.Summary {
         let summary = try await DifferentialRun(options).run()
         for report in summary.reports { Issue.record("\(report)") }
         DifferentialRun.log("\(summary)")
-        // Steps that share a cache mount may be kept together, but most must run where the history puts them.
-        #expect(options.buildkitd != nil || summary.placementsFollowed * 2 >= summary.placements)
-        #expect(
-            options.buildkitd != nil || options.features == [.reads] || summary.histories < 5 || summary.placements > 0)
-        #expect(!options.features.contains(.reads) || summary.histories < 10 || min(summary.denied, summary.reused) > 0)
+        if options.coversAllEvents { #expect(summary.missingEvents.isEmpty, "add seeds that have these events") }
+        return summary
     }
 }

@@ -3,12 +3,14 @@ internal import Synchronization
 
 /// Runs histories of file trees, several at a time on one cluster, and reports all that fail.
 final class FileTreeRun: Sendable {
+    /// docs/dev/differential-testing.md says what these cover.
+    static let coveringSeeds: [UInt64] = [9, 4, 7, 32, 23, 10]
+
     /// Read from `PEERBUILD_FILE_TREES_*`, which `scripts/soak file-trees` sets.
     ///
     /// The defaults are those of CI.
     struct Options: Sendable {
-        /// docs/dev/differential-testing.md says what these cover.
-        var seeds: [UInt64] = [9, 4, 7, 32, 23, 10]
+        var seeds = coveringSeeds
         /// Histories that run at the same time.
         var jobs = 2
         /// The buildkitd whose images are expected; nil starts a new single node for each build.

@@ -17,7 +17,14 @@ struct FileTreeTests {
         let summary = try await FileTreeRun(options).run()
         for report in summary.reports { Issue.record("\(report)") }
         DifferentialRun.log("\(summary)")
-        // Builds that fail everywhere compare nothing.
-        #expect(summary.histories < 3 || summary.failedBuilds * 3 < summary.builds)
+        // Builds that fail everywhere compare nothing. A single seed repeats a failure.
+        #expect(options.seeds.count == 1 || summary.failedBuilds * 3 < summary.builds)
+    }
+
+    @Test func `the seeds of CI have every kind of fault and build`() {
+        func events(_ seeds: some Sequence<UInt64>) -> Set<HistoryEvent> {
+            Set(seeds.flatMap { TreeHistoryGenerator.history(seed: $0).events })
+        }
+        #expect(events(FileTreeRun.coveringSeeds) == events(HistoryEvent.sampleSeeds))
     }
 }
