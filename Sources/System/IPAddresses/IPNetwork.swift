@@ -17,9 +17,10 @@ package struct IPNetwork: Sendable, Hashable {
     }
 
     package func contains(_ other: IPAddress) -> Bool {
-        address.isIPv4 == other.isIPv4
-            && (0..<prefixLength).allSatisfy {
-                (address.bytes[$0 / 8] ^ other.bytes[$0 / 8]) & (0x80 >> UInt8($0 % 8)) == 0
-            }
+        guard address.isIPv4 == other.isIPv4 else { return false }
+        return (0..<prefixLength).allSatisfy { (bit: Int) in
+            let difference: UInt8 = address.bytes[bit / 8] ^ other.bytes[bit / 8]
+            return difference.leadingZeroBitCount > bit % 8
+        }
     }
 }
