@@ -17,6 +17,10 @@ let own: [SwiftSetting] = [
 /// Simulations and tests run them millions of times. A failed precondition still prints its values.
 let core = own + [.unsafeFlags(["-O", "-assert-config", "Debug"], .when(configuration: .debug))]
 
+/// The scripts compile tests without debug information, which is faster; failures and traps still name their line.
+let testDebugInfo: [SwiftSetting] =
+    Context.environment["PEERBUILD_TEST_DEBUG_INFO"] == "0" ? [.unsafeFlags(["-Xfrontend", "-gnone"])] : []
+
 /// Links Swift's runtime statically; as shared libraries it costs 12,000 symbol lookups at each start.
 ///
 /// Objects that were compiled for the shared Foundation do not name the archives that the static one needs.
@@ -52,7 +56,7 @@ func library(_ name: String, _ pkgConfig: String, apt package: String) -> Target
 }
 
 func tests(_ name: String, _ dependencies: [Target.Dependency], exclude: [String] = []) -> Target {
-    .testTarget(name: name, dependencies: dependencies, exclude: exclude, swiftSettings: own)
+    .testTarget(name: name, dependencies: dependencies, exclude: exclude, swiftSettings: own + testDebugInfo)
 }
 
 let package = Package(
@@ -380,7 +384,7 @@ let package = Package(
         tests("AuthorizationTests", ["Authorization", "ClusterModel"]),
         tests("BucketTests", ["Bucket", "ClusterCache", "ClusterModel", "OCI"]),
         tests("BuildSimulationTests", ["BuildSimulation", "Simulation"]),
-        tests("CacheMapTests", ["CacheMap", "ClusterModel", "Gossip", "OCI", "Simulation"]),
+        tests("CacheMapTests", ["CacheMap", "ClusterModel", "Gossip", "OCI", "SeedFixtures", "Simulation"]),
         tests("CacheMissTests", ["CacheMiss", "LLB", "OCI", "Transfer", protobuf]),
         tests(
             "CacheMountsTests",
@@ -399,7 +403,7 @@ let package = Package(
                 "ImageSource", "Interfaces", "LLB", "NodeFixtures", "OCI", "Registry", "RegistryFixtures",
                 "RemoteCache", "Snapshots", "Sodium", "Solver", "Tasks", "Wire", "Worker", logging, protobuf,
             ]),
-        tests("ClusterKeysTests", ["ClusterKeys", "ClusterModel"]),
+        tests("ClusterKeysTests", ["ClusterKeys", "ClusterModel", "SeedFixtures"]),
         tests("ClusterModelTests", ["ClusterModel", "OCI"]),
         tests(
             "ClusterTests",
@@ -444,7 +448,10 @@ let package = Package(
         tests("FileSyncTests", ["Files", "FileSync", "Interfaces", "OCI", "Protos", protobuf]),
         tests(
             "GarbageCollectionTests",
-            ["Authorization", "CacheMap", "ClusterModel", "GarbageCollection", "GoFormats", "Interfaces", "OCI"]),
+            [
+                "Authorization", "CacheMap", "ClusterModel", "GarbageCollection", "GoFormats", "Interfaces", "OCI",
+                "SeedFixtures",
+            ]),
         tests(
             "GitSourceTests",
             [
@@ -507,7 +514,7 @@ let package = Package(
                 "ClusterModel", "ContentStore", "Exporters", "GitSource", "GoFormats", "HTTP", "ImageSource",
                 "Interfaces", "LLB", "OCI", "Registry", "RegistryFixtures", "RemoteCache", "Solver", logging, protobuf,
             ]),
-        tests("ReplicatedStateTests", ["ClusterModel", "ReplicatedState", "Simulation"]),
+        tests("ReplicatedStateTests", ["ClusterModel", "ReplicatedState", "SeedFixtures", "Simulation"]),
         tests(
             "SavedImagesTests",
             [
@@ -515,7 +522,10 @@ let package = Package(
                 "Daemon", "Execution", "GoFormats", "HTTP", "HTTPServing", "ImageCatalog", "Interfaces", "LLB",
                 "NodeFixtures", "OCI", "RegistryFixtures", "SavedImages", "Sodium", "Tasks", "Wire", logging, protobuf,
             ]),
-        tests("SchedulerTests", ["Admission", "CacheMap", "ClusterModel", "LLB", "OCI", "Scheduler", "Solver"]),
+        tests(
+            "SchedulerTests",
+            ["Admission", "CacheMap", "ClusterModel", "LLB", "OCI", "Scheduler", "SeedFixtures", "Solver"]),
+        target("SeedFixtures", in: "Tests", []),
         tests(
             "SnapshotsTests",
             [
@@ -523,7 +533,7 @@ let package = Package(
                 "Transfer",
             ]),
         tests("SodiumTests", ["ClusterKeys", "Sodium"]),
-        tests("SolverTests", ["CacheMap", "ClusterModel", "LLB", "OCI", "Solver", protobuf]),
+        tests("SolverTests", ["CacheMap", "ClusterModel", "LLB", "OCI", "SeedFixtures", "Solver", protobuf]),
         tests("SourcePoliciesTests", ["LLB", "SourcePolicies", protobuf]),
         tests("TasksTests", ["Tasks"]),
         tests("TelemetryTests", ["Telemetry", "TraceExport"]),
@@ -546,10 +556,9 @@ if let names = Context.environment["PEERBUILD_TARGETS"], !names.isEmpty {
     var selected: Set<String> = []
     var pending = names.split(separator: ",").map(String.init)
     while let name = pending.popLast() {
-        guard selected.insert(name).inserted else { continue }
-        for case .byNameItem(let dependency, _) in package.targets.first(where: { $0.name == name })?.dependencies ?? [] {
-            pending.append(dependency)
-        }
+        guard selected.insert(name).inserted, let target = package.targets.first(where: { $0.name == name })
+        else { continue }
+        for case .byNameItem(let dependency, _) in target.dependencies { pending.append(dependency) }
     }
     package.targets.removeAll { !selected.contains($0.name) }
     package.products.removeAll { !selected.isSuperset(of: ($0 as? Product.Executable)?.targets ?? []) }

@@ -1,5 +1,6 @@
 import ClusterModel
 import OCI
+import SeedFixtures
 import Testing
 
 @testable import CacheMap
@@ -138,7 +139,7 @@ extension PeerID {
         }
     }
 
-    @Test(arguments: UInt64(0)..<200)
+    @Test(arguments: withCommitSeeds(0..<200))
     func `after any partitions, all nodes converge on the same result for each key`(seed: UInt64) {
         var cluster = Cluster(seed: seed, count: 5)
         var random = SplitMix64(seed: seed ^ 0x5EED)

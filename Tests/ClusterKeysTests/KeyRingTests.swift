@@ -1,4 +1,5 @@
 import ClusterModel
+import SeedFixtures
 import Testing
 
 @testable import ClusterKeys
@@ -160,7 +161,8 @@ struct KeyRingTests {
     }
 
     /// Grace periods end meanwhile, at a different time on each node.
-    @Test(arguments: UInt64(0)..<300) func `members that exchange rings converge`(_ seed: UInt64) {
+    @Test(arguments: withCommitSeeds(0..<300))
+    func `members that exchange rings converge`(_ seed: UInt64) {
         var random = SplitMix64(seed: seed &+ 1_000)
         var rings = diverged(&random, 4)
         var now = UInt64(20)

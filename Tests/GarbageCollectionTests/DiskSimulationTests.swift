@@ -1,4 +1,5 @@
 import Interfaces
+import SeedFixtures
 import Testing
 
 @testable import GarbageCollection
@@ -114,7 +115,7 @@ struct DiskSimulationTests {
         return disk
     }
 
-    @Test(arguments: UInt64(0)..<6)
+    @Test(arguments: withCommitSeeds(0..<6))
     func `no step finds the disk full, and nothing in use is evicted`(seed: UInt64) throws {
         #expect(try !Self.run(seed).removed.isEmpty)
         _ = try Self.run(seed) { $0.maximum = .percent(50) }

@@ -2,6 +2,7 @@ import CacheMap
 import ClusterModel
 import Interfaces
 import OCI
+import SeedFixtures
 import Testing
 
 @testable import GarbageCollection
@@ -117,7 +118,7 @@ private struct SimulatedReplicas {
 }
 
 struct ReplicaEvictionSimulationTests {
-    @Test(arguments: UInt64(0)..<10)
+    @Test(arguments: withCommitSeeds(0..<10))
     func `no node evicts the last replica because of a stale digest`(seed: UInt64) throws {
         var cluster = SimulatedReplicas(seed: seed)
         try cluster.run(steps: 1_000)

@@ -1,5 +1,6 @@
 import ClusterModel
 import ReplicatedState
+import SeedFixtures
 import Testing
 
 @testable import Simulation
@@ -51,7 +52,7 @@ import Testing
         return stored
     }
 
-    @Test(arguments: UInt64(0)..<40)
+    @Test(arguments: withCommitSeeds(0..<40))
     func `under loss, partitions, restarts and clock skew, no stored entry is lost and all nodes converge`(seed: UInt64)
     {
         let cluster = MapCluster(2 + Int(seed % 8), seed: seed)

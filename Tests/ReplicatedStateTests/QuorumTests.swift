@@ -1,5 +1,6 @@
 import ClusterModel
 import ReplicatedState
+import SeedFixtures
 import Testing
 
 @testable import Simulation
@@ -172,7 +173,8 @@ import Testing
     }
 
     /// A node that is frozen when the others declare deaths or returns keeps its old member list.
-    @Test(arguments: UInt64(0)..<40) func `no read is stale while nodes freeze and return`(seed: UInt64) {
+    @Test(arguments: withCommitSeeds(0..<40))
+    func `no read is stale while nodes freeze and return`(seed: UInt64) {
         let cluster = Self.running(12, seed: seed)
         var ended = 0
         for key in UInt16(0)..<40 {

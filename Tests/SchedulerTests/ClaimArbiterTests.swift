@@ -2,6 +2,7 @@ import CacheMap
 import ClusterModel
 import OCI
 import Scheduler
+import SeedFixtures
 import Solver
 import Testing
 
@@ -85,7 +86,7 @@ import Testing
         #expect(arbiter.heldCount == 1)
     }
 
-    @Test(arguments: UInt64(0)..<200)
+    @Test(arguments: withCommitSeeds(0..<200))
     func `at most one claim holds a key, and every claim ends`(seed: UInt64) {
         var random = SplitMix64(seed: seed)
         var arbiter = ClaimArbiter()

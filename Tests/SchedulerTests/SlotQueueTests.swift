@@ -1,6 +1,7 @@
 import Admission
 import ClusterModel
 import Scheduler
+import SeedFixtures
 import Testing
 
 @testable import Solver
@@ -187,7 +188,7 @@ struct SlotQueueTests {
         #expect(bench.started == [1, 2] && bench.refused == [4] && bench.queue.wait(of: 3) == .otherStep)
     }
 
-    @Test(arguments: UInt64(0)..<32)
+    @Test(arguments: withCommitSeeds(0..<32))
     func `every step eventually starts, within the slot, parallelism and memory limits`(seed: UInt64) {
         var random = SplitMix64(seed: seed)
         func pick(_ count: Int) -> Int { Int(random.next() % UInt64(count)) }

@@ -1,5 +1,6 @@
 import ClusterModel
 import Scheduler
+import SeedFixtures
 import Solver
 import Testing
 
@@ -63,7 +64,7 @@ import Testing
         }
     }
 
-    @Test(arguments: UInt64(0)..<500)
+    @Test(arguments: withCommitSeeds(0..<500))
     func `a step runs while it has subscribers, and always stops eventually`(seed: UInt64) {
         var random = SplitMix64(seed: seed)
         var subscribers = StepSubscribers()

@@ -1,5 +1,6 @@
 import ClusterModel
 import LLB
+import SeedFixtures
 import Solver
 import Testing
 
@@ -52,7 +53,8 @@ import Testing
         #expect(tops.count == 3 && tops[0] == SolverHarness.lazyLayer("cached") && tops[2] == tops[1])
     }
 
-    @Test(arguments: UInt64(0)..<500) func `every request is answered, and only lazy ones get lazy layers`(
+    @Test(arguments: withCommitSeeds(0..<500))
+    func `every request is answered, and only lazy ones get lazy layers`(
         seed: UInt64
     ) throws {
         var (world, builder, random) = (

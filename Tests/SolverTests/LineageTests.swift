@@ -2,6 +2,7 @@ import CacheMap
 import ClusterModel
 import LLB
 import OCI
+import SeedFixtures
 import Solver
 import Testing
 
@@ -93,7 +94,7 @@ import Testing
     }
 
     /// Every run produces different files here, so the result reveals all runs that went into it.
-    @Test(arguments: UInt64(0)..<200)
+    @Test(arguments: withCommitSeeds(0..<200))
     mutating func `no result mixes two runs of a step while records are evicted at random`(seed: UInt64) throws {
         var random = SplitMix64(seed: seed)
         world.random = SplitMix64(seed: ~seed)
