@@ -102,6 +102,20 @@ struct ValueTests {
     }
 
     @Test
+    func `a timeout must be digits and a unit, in every header`() {
+        func isAccepted(_ timeout: String) -> Bool {
+            let fields = [
+                HeaderField(":method", "POST"), HeaderField(":path", "/a.B/C"),
+                HeaderField("content-type", "application/grpc"), HeaderField("grpc-timeout", "1S"),
+                HeaderField("grpc-timeout", timeout),
+            ]
+            return if case .call = RequestHead.read(fields) { true } else { false }
+        }
+        let accepted = ["0n", "99999999H", "", "S", "12", "1s", "+1S", "1.5S", "123456789m"].filter(isAccepted)
+        #expect(accepted == ["0n", "99999999H"])
+    }
+
+    @Test
     func `the flood guard allows 10,000 idle frames, plus 8 per useful frame and 100 per second`() {
         let start = ContinuousClock.now
         var floodGuard = FloodGuard(now: start)

@@ -99,6 +99,12 @@ enum RequestHead {
                     message: "the message encoding \(encodingName) is not supported; use identity or gzip"))
             return .refused(refusal + [HeaderField("grpc-accept-encoding", MessageEncoding.accepted)])
         }
+        if let timeout = fields.first(where: { $0.name == "grpc-timeout" && !isTimeout($0.value) }) {
+            let message =
+                "the header grpc-timeout is malformed: \"\(timeout.value.prefix(32))\"; send 1 to 8 digits and one of "
+                + "the units H, M, S, m, u and n"
+            return .refused(ResponseHead.onlyTrailers(Status(code: .internalError, message: message)))
+        }
         let path = fields[":path"] ?? ""
         let parts = path.split(separator: "/", omittingEmptySubsequences: false)
         guard parts.count == 3, parts[0].isEmpty, !parts[1].isEmpty, !parts[2].isEmpty else {
@@ -130,6 +136,12 @@ enum RequestHead {
         guard let contentType = contentType?.lowercased(), contentType.hasPrefix(type) else { return false }
         let rest = contentType.dropFirst(type.count)
         return rest.isEmpty || rest.hasPrefix("+") || rest.hasPrefix(";")
+    }
+
+    /// Whether a value of `grpc-timeout` has the syntax of gRPC's specification, which the server relies on.
+    private static func isTimeout(_ text: String) -> Bool {
+        guard let unit = text.utf8.last, (2...9).contains(text.utf8.count) else { return false }
+        return "HMSmun".utf8.contains(unit) && text.utf8.dropLast().allSatisfy("0123456789".utf8.contains)
     }
 }
 
