@@ -367,4 +367,17 @@ import Testing
         }
         #expect(world.ran.filter { $0 == "use" }.count == 1)
     }
+
+    @Test func `a step that reads an output that its input lacks fails the build`() throws {
+        var builder = GraphBuilder()
+        let base = builder.source("docker-image://base@1")
+        let missing = Edge(vertex: builder.source("local://context").vertex, output: 4)
+        for step in [builder.copy("/f", from: missing, onto: base), builder.run("a", on: base, reading: [missing])] {
+            var world = SolverHarness(seed: 1)
+            try world.request("b1", builder.graph(for: step))
+            world.settle()
+            let message = world.failed["b1"]?.message ?? "the build has not failed"
+            #expect(message.contains("has no output 4"))
+        }
+    }
 }

@@ -126,9 +126,12 @@ extension Solver {
         var found: [(Int, Assignment.Input, [ContentSelection])] = []
         for (index, dependency) in vertex.dependencies.enumerated() {
             guard case .content(let selections) = dependency else { continue }
-            guard let input = available(vertex.inputs[index]) else {
-                _ = rerunIfOutputMissing(vertex.inputs[index])
-                demandResult(vertex.inputs[index].vertex)
+            let edge = vertex.inputs[index]
+            guard let input = available(edge) else {
+                if live[edge.vertex]?.result != nil, !rerunIfOutputMissing(edge) {
+                    return fail(vertex.id, edge.missing)
+                }
+                demandResult(edge.vertex)
                 continue
             }
             found.append((index, input, selections))

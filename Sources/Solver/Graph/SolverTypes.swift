@@ -30,7 +30,9 @@ package struct LiveEdge: Hashable, Sendable {
     }
 
     /// The failure for a graph that names an output which the operation does not have.
-    var missing: VertexFailure { VertexFailure("invalid LLB: op \(vertex.digest) has no output \(output)") }
+    var missing: VertexFailure {
+        VertexFailure("invalid LLB: op \(vertex.digest) has no output \(output); correct the frontend that made it")
+    }
 }
 
 /// The result of a vertex.
