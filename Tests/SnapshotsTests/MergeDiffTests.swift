@@ -78,4 +78,12 @@ internal import Transfer
             "cd \(view.path); echo * x/* $(ls d | wc -l) $(cat last d/7) $(test last -ef d/509 && echo linked)")
         #expect(seen.hasPrefix("d last x x/new 511 509 7 linked"), "\(seen)")
     }
+
+    @Test func `a merge that repeats its inputs keeps the uppermost of each layer`() throws {
+        let store = try TestStore()
+        let first = try store.layer("touch a")
+        let both = try store.layer(over: first, "touch b")
+        let merged = try store.trees.merge(Array(repeating: both, count: 10_000) + [first])
+        #expect(merged.layers == [both.layers[1], both.layers[0]])
+    }
 }

@@ -1,5 +1,6 @@
 import ClusterModel
 import LLB
+import OCI
 import SeedFixtures
 import Solver
 import Testing
@@ -83,5 +84,22 @@ import Testing
             #expect(chains.count == 1 && (request.isLazy || !chains[0].isLazy))
         }
         #expect(world.runs.flatMap(\.inputs).allSatisfy { !$0.chain.isLazy })
+    }
+
+    @Test func `outputs that repeat an input share its layers`() throws {
+        var builder = GraphBuilder()
+        var input = Pb_Input()
+        input.digest = builder.source(Self.base).vertex.description
+        var operation = Pb_Op()
+        operation.inputs = [input]
+        operation.passthrough.id = "repeat"
+        operation.passthrough.outputs = [0, 0, 0]
+        let target = builder.add(operation)
+        var world = SolverHarness(seed: 1)
+        try world.request("b1", builder.graph(for: target), lazily: true)
+        world.settle()
+        let outputs = world.solver.lazyResult(of: VertexID(digest: target.vertex))?.outputs ?? []
+        let addresses = outputs.map { $0?.layers.withUnsafeBytes { Int(bitPattern: $0.baseAddress) } }
+        #expect(Set(addresses).count == 1)
     }
 }

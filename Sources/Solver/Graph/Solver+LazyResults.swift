@@ -44,9 +44,10 @@ extension Solver {
         let results = vertex.inputs.compactMap { live[$0.vertex]?.anyResult }
         let trees = zip(results, vertex.inputs).compactMap { $0.tree(of: $1) }
         guard trees.count == vertex.inputs.count, let stacked = vertex.vertex.stackedInputs else { return nil }
-        let outputs = stacked.map { LayerChain($0.flatMap { trees[$0].layers }) }
-        guard trees.contains(where: \.isLazy), outputs.allSatisfy({ $0.layers.count < LayerChain.layersMax })
-        else { return nil }
+        // An op can name one input a million times, so layers are counted first, and a single input is not copied.
+        let counts = stacked.map { $0.reduce(0) { $0 + trees[$1].layers.count } }
+        guard trees.contains(where: \.isLazy), counts.allSatisfy({ $0 < LayerChain.layersMax }) else { return nil }
+        let outputs = stacked.map { $0.count == 1 ? trees[$0[0]] : LayerChain($0.flatMap { trees[$0].layers }) }
         var seen: Set<PeerID> = []
         return VertexResult(
             outputs: outputs,

@@ -16,10 +16,15 @@ package struct DerivedSnapshots: Sendable {
     ///
     /// - Throws: `SnapshotError.tooManyLayers` if too many layers delete files or belong to images.
     package func merge(_ chains: [LayerChain]) throws -> LayerChain {
-        let layers = chains.flatMap(\.layers)
-        guard layers.count >= SnapshotStore.layersMax else { return LayerChain(layers) }
+        // An op can name one input a million times, so duplicates are dropped before the layers are copied.
+        let count = chains.reduce(0) { $0 + $1.layers.count }
+        guard count >= SnapshotStore.layersMax else { return LayerChain(chains.flatMap(\.layers)) }
         var seen: Set<Digest> = []
-        let upper = Array(layers.reversed().filter { seen.insert($0.id).inserted }.reversed())
+        var upper: [LayerDescriptor] = []
+        for chain in chains.reversed() {
+            for layer in chain.layers.reversed() where seen.insert(layer.id).inserted { upper.append(layer) }
+        }
+        upper.reverse()
         guard upper.count >= SnapshotStore.layersMax else { return LayerChain(upper) }
         let flat = try flattened(upper)
         guard flat.count < SnapshotStore.layersMax else { throw SnapshotError.tooManyLayers(flat.count) }
