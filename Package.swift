@@ -352,12 +352,13 @@ let package = Package(
         tool(
             "Fuzz", in: "Tools",
             [
-                "Archive", "ArchiveFixtures", "Authorization", "Bucket", "CacheMap", "CacheMounts", "Cluster",
-                "ClusterCache", "ClusterKeys",
-                "ClusterModel", "DashboardModel", "Gossip", "History", "HTTP", "HTTPServing", "ImageCatalog",
-                "Interfaces", "OCI", "RemoteCache", "ReplicatedState", "SavedImages", "Signatures", "Snapshots",
-                "Sodium", "Solver",
-                "Transfer", "Wire", "Worker", protobuf,
+                "Archive", "ArchiveFixtures", "Authorization", "Bucket", "CacheMap", "CacheMiss", "CacheMounts",
+                "Cluster", "ClusterCache", "ClusterKeys", "ClusterModel", "ContentStore", "Contexts", "ControlAPI",
+                "Coordinator", "Daemon", "DashboardModel", "DockerfileFrontend", "Execution", "Files", "FileSync",
+                "Gossip", "GRPCTransport", "History", "HTTP", "HTTPServing", "ImageCatalog", "ImageSource",
+                "Interfaces", "LLB", "OCI", "Protos", "Provenance", "Registry", "RemoteCache", "ReplicatedState",
+                "SavedImages", "Scheduler", "Signatures", "Snapshots", "Sodium", "Solver", "Tasks", "Transfer", "Wire",
+                "Worker", grpcCore, logging, protobuf,
             ]),
         tool(
             "Simulate", in: "Tools",

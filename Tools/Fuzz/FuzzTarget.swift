@@ -1,8 +1,16 @@
+internal import Dispatch
+internal import SwiftProtobuf
+internal import Synchronization
+
 /// A decoder to fuzz, with valid inputs and the property that must hold for any input.
 struct FuzzTarget {
     let name: String
     /// Valid encodings, from which mutations start.
     let corpus: [[UInt8]]
+    /// Whether inputs are text, whose fields are mutated too.
+    var isText = false
+    /// The number of inputs per round; fewer for a slow target.
+    var batch = 2_000
     /// Decodes `bytes`; traps or returns `.failed` if the property is violated.
     let check: (_ bytes: [UInt8]) -> Outcome
 
@@ -11,6 +19,45 @@ struct FuzzTarget {
         case decoded
         /// The description of the violated property.
         case failed(String)
+        /// The input has parsed, and the code behind the parser has thrown this error.
+        case rejected(any Error)
+    }
+
+    /// A violated property, as an error.
+    struct Violation: Error {
+        let text: String
+
+        init(_ text: String) { self.text = text }
+    }
+
+    /// An input that takes longer hangs; on a busy machine, a process with a low priority can wait for minutes.
+    private static let timeoutSeconds = 900
+
+    /// Creates a target with text inputs that must not crash, hang or throw a `Violation`.
+    static func text(
+        _ name: String, corpus: [String], batch: Int, _ take: @escaping @Sendable ([UInt8]) async throws -> Void
+    ) -> FuzzTarget {
+        FuzzTarget(name: name, corpus: corpus.map { Array($0.utf8) }, isText: true, batch: batch) { bytes in
+            outcome { try await take(bytes) }
+        }
+    }
+
+    /// Runs `body` and blocks until it ends, because libFuzzer calls targets synchronously.
+    static func outcome(of body: @escaping @Sendable () async throws -> Void) -> Outcome {
+        let outcome = Mutex(Outcome.decoded)
+        let ended = DispatchSemaphore(value: 0)
+        Task.detached { @Sendable in
+            do {
+                try await body()
+            } catch let violation as Violation {
+                outcome.withLock { $0 = .failed(violation.text) }
+            } catch {
+                outcome.withLock { $0 = error is TextFormatDecodingError ? .refused : .rejected(error) }
+            }
+            ended.signal()
+        }
+        guard ended.wait(timeout: .now() + .seconds(timeoutSeconds)) == .success else { return .failed("it hangs") }
+        return outcome.withLock { $0 }
     }
 
     /// Creates a round-trip target: whatever decodes must encode to bytes that decode to the same value.

@@ -11,14 +11,14 @@ internal import Transfer
 internal import Wire
 internal import Worker
 
-/// The list of all decoders that read untrusted data from a peer, a registry or a disk.
+/// The list of all decoders that read untrusted data from a client, a peer, a registry or a disk.
 ///
 /// Add new decoders here.
 enum FuzzTargets {
     static func targets(seed: UInt64) throws -> [FuzzTarget] {
         let keys = (0..<40).map { CacheKey(Digest.of([UInt8($0)])) }
         let nodes = try builds() + bucket() + links() + members(seed: seed) + cacheMap(keys) + transfers()
-        return try nodes + egress() + logins() + scopes() + pulls()
+        return try nodes + egress() + logins() + scopes() + pulls() + clients()
     }
 
     /// The decoders of the registry below `/v2/`.

@@ -10,14 +10,17 @@ struct Mutator {
 
     mutating func below(_ limit: Int) -> Int { Int(random.next() % UInt64(max(1, limit))) }
 
-    /// Returns a mutation of an input in `corpus`.
+    /// Returns a mutation of an input in the corpus of `target`.
     ///
     /// One in 64 is pure noise, and one in 16 is unchanged.
-    mutating func next(_ corpus: [[UInt8]]) -> [UInt8] {
+    mutating func next(for target: FuzzTarget) -> [UInt8] {
+        let corpus = target.corpus
         let kind = below(64)
         guard kind > 0, var bytes = corpus.isEmpty ? nil : corpus[below(corpus.count)] else { return noise() }
         guard kind > 4 else { return bytes }
-        for _ in 0..<(1 + below(4)) { mutate(&bytes, corpus) }
+        for _ in 0..<(1 + below(4)) {
+            if target.isText, below(16) > 0 { mutateField(&bytes, corpus) } else { mutate(&bytes, corpus) }
+        }
         if bytes.count > Self.bytesMax { bytes.removeLast(bytes.count - Self.bytesMax) }
         return bytes
     }
