@@ -410,8 +410,8 @@ let package = Package(
             "ClusterTests",
             [
                 "CacheMap", "CacheRecords", "Cluster", "ClusterCache", "ClusterKeys", "ClusterModel", "Coordinator",
-                "Daemon", "Gossip", "History", "Interfaces", "LLB", "NodeFixtures", "OCI", "Sodium", "Solver", "Tasks",
-                "Wire", logging, protobuf,
+                "Daemon", "Gossip", "History", "Interfaces", "LLB", "NodeFixtures", "OCI", "ReplicatedState", "Sodium",
+                "Solver", "Tasks", "Transfer", "Wire", logging, protobuf,
             ]),
         tests("ContentStoreTests", ["ContentStore", "OCI", "Tasks"]),
         tests(
