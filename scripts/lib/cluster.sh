@@ -1,6 +1,7 @@
 # Sourced by the demo, benchmarks and soak scenarios: starts nodes on loopback in a temporary directory, and cleans up.
 # Provides $peerbuild, $work, start_cluster, restart_node, stop_cluster, address, wait_for_members and run_bundle.
-# $NODE_OPTIONS holds extra options for each node.
+# $NODE_OPTIONS holds extra options for each node, in which {index} stands for its number. $NODE_IP replaces loopback.
+# With $NODE_USER, nodes run rootless as that user. This leaves cgroups behind, so it is for virtual machines.
 
 # The machine's own node may have a configuration file.
 export PEERBUILD_CONFIG=${PEERBUILD_CONFIG:-}
@@ -15,13 +16,30 @@ fail() {
     exit 1
 }
 
+check() { if "${@:2}"; then echo "ok: $1"; else fail "FAILED: $1"; fi; } # TEXT CONDITION...
+
+# known_failure ISSUE TEXT CONDITION...: a check that must fail until that issue is done.
+known_failure() {
+    if "${@:3}"; then fail "FAILED: \"$2\" now holds; if issue $1 has fixed it, replace known_failure with check"; fi
+    echo "known failure (issue $1): $2"
+}
+
+# wait_until SECONDS WHAT CONDITION...
+wait_until() {
+    local deadline=$((SECONDS + $1))
+    until "${@:3}"; do
+        [ $SECONDS -lt $deadline ] || fail "waited $1 s for $2"
+        sleep "${POLL_SECONDS:-0.2}"
+    done
+}
+
 need_root() {
     [ "$(id -u)" = 0 ] || fail "run as root: nodes mount overlays and start containers"
 }
 
 # Builds the executable in release mode, or takes the one that $PEERBUILD_BINARY names.
 build_release() {
-    peerbuild=${PEERBUILD_BINARY:-$PWD/.build/release/peerbuild}
+    peerbuild=$(realpath -ms "${PEERBUILD_BINARY:-.build/release/peerbuild}")
     if [ -z "${PEERBUILD_BINARY:-}" ]; then
         swift build -c release -j "$(scripts/lib/jobs)" --product peerbuild >&2
     fi
@@ -41,6 +59,18 @@ build_any() {
         peerbuild=$PWD/.build/debug/peerbuild
     fi
     [ -x "$peerbuild" ] || fail "there is no executable $peerbuild"
+}
+
+# Sets $buildx to the executable that $PEERBUILD_TEST_BUILDX names, to conda-forge's, or to this machine's.
+need_buildx() {
+    local prefix=$PWD/.build/docker-buildx
+    if [ -z "${PEERBUILD_TEST_BUILDX:-}" ] && [ ! -x "$prefix/bin/docker-buildx" ] && command -v micromamba >/dev/null; then
+        micromamba create -y -q -p "$prefix" -c conda-forge docker-buildx >/dev/null || true
+    fi
+    buildx=$(PATH=$prefix/bin:$PATH:/usr/libexec/docker/cli-plugins command -v "${PEERBUILD_TEST_BUILDX:-docker-buildx}") ||
+        fail "found no docker-buildx; install it or micromamba, or set PEERBUILD_TEST_BUILDX"
+    buildx=$(realpath "$buildx")
+    export PEERBUILD_TEST_BUILDX=$buildx
 }
 
 # Puts prometheus and promtool into the PATH. Debian's package is only unpacked, because it would start a service.
@@ -112,28 +142,40 @@ start_cluster() {
     wait_for_members "$@"
 }
 
+# exec_as_node COMMAND...: replaces the shell with COMMAND. As $NODE_USER, it gets a cgroup like that of systemd's Delegate=yes.
+exec_as_node() {
+    [ -n "${NODE_USER:-}" ] || exec "$@"
+    local cgroup=/sys/fs/cgroup/peerbuild-$BASHPID
+    mkdir $cgroup
+    echo $BASHPID >$cgroup/cgroup.procs
+    chown "$NODE_USER:" "$work" "$work/key" $cgroup $cgroup/cgroup.{procs,subtree_control,threads}
+    exec setpriv --reuid "$NODE_USER" --regid "$(id -g "$NODE_USER")" --init-groups "$@"
+}
+
 # start_node INDEX: starts that entry of $nodes, and returns when it listens for clients.
 start_node() {
-    local name=${nodes[$1]} seed=
+    local name=${nodes[$1]} ip=${NODE_IP:-127.0.0.1} options=${NODE_OPTIONS:-} deadline=$((SECONDS + 300)) seed=
     # The first node needs a seed only when it restarts.
     if [ "$1" != "$first_node" ]; then
-        seed=127.0.0.1:${ports[first_node]}
+        seed=$ip:${ports[first_node]}
     elif [ ${#nodes[@]} -gt $(($1 + 1)) ]; then
-        seed=127.0.0.1:${ports[$1 + 1]}
+        seed=$ip:${ports[$1 + 1]}
     fi
-    "$peerbuild" node --name "$name" --root "$work/$name" --addr "$(address "$name")" --bind "127.0.0.1:${ports[$1]}" \
-        ${seed:+--join "$seed"} --cluster-key-file "$work/key" ${node_slots:+--slots "$node_slots"} ${NODE_OPTIONS:-} \
+    exec_as_node "$peerbuild" node --name "$name" --root "$work/$name" --addr "$(address "$name")" --bind "$ip:${ports[$1]}" \
+        ${seed:+--join "$seed"} --cluster-key-file "$work/key" ${node_slots:+--slots "$node_slots"} ${options//'{index}'/$1} \
         >>"$work/$name.log" 2>&1 &
     pids[$1]=$!
     until [ -S "$work/$name.sock" ]; do
         kill -0 "${pids[$1]}" 2>/dev/null || fail "node $name did not start"
-        sleep 0.05
+        [ $SECONDS -lt $deadline ] || fail "node $name does not listen after 300 s"
+        sleep "${POLL_SECONDS:-0.05}"
     done
 }
 
 # restart_node INDEX [empty]: stops the node with SIGTERM and starts it again. `empty` deletes its root directory.
 restart_node() {
     kill -TERM "${pids[$1]}"
+    wait_until 300 "node ${nodes[$1]} to stop" test ! -e "/proc/${pids[$1]}"
     wait "${pids[$1]}" || fail "node ${nodes[$1]} ended with $?"
     if [ -n "${2:-}" ]; then rm -rf "${work:?}/${nodes[$1]}"; fi
     start_node "$1"
@@ -148,16 +190,31 @@ wait_for_members() {
     for name in "$@"; do
         until [ "$(alive "$name" 2>/dev/null)" = $# ]; do
             [ $SECONDS -lt $deadline ] || fail "node $name sees $(alive "$name") alive members after 30 s, not $#"
-            sleep 0.1
+            sleep "${POLL_SECONDS:-0.1}"
         done
     done
+}
+
+has_cache_map() { [ "$("$peerbuild" status -H "$(address "$1")" --format json | jq .gossip.cacheMap.digestsBehind)" = 0 ]; }
+wait_for_cache_maps() {
+    local name
+    for name in "${nodes[@]}"; do wait_until 60 "node $name to learn the others' results" has_cache_map "$name"; done
+}
+
+# Prints the placement constraint that selects one node.
+node_constraint() { echo "org.mobyproject.buildkit.worker.hostname=$1"; }
+
+# executors NODE [BUILD]: prints the node of each RUN step that was not cached, for that build or the node's last.
+executors() {
+    "$peerbuild" explain -H "$(address "$1")" --format json "${@:2}" |
+        jq -r '[.vertices[] | select((.name | test("RUN")) and (.outcome | test("^cached") | not)).node] | join(" ")'
 }
 
 stop_cluster() {
     local pid deadline=$((SECONDS + 15))
     for pid in "${pids[@]}"; do kill -TERM "$pid" 2>/dev/null || true; done
     for pid in "${pids[@]}"; do
-        while kill -0 "$pid" 2>/dev/null && [ $SECONDS -lt $deadline ]; do sleep 0.05; done
+        while kill -0 "$pid" 2>/dev/null && [ $SECONDS -lt $deadline ]; do sleep "${POLL_SECONDS:-0.05}"; done
         kill -KILL "$pid" 2>/dev/null || true
         wait "$pid" 2>/dev/null || true
     done
