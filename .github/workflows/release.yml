@@ -10,6 +10,13 @@ permissions:
   contents: read
 
 jobs:
+  tests:
+    uses: ./.github/workflows/tests.yml
+
+  scenarios:
+    uses: ./.github/workflows/run.yml
+    with: {command: scripts/soak before-release}
+
   package:
     strategy:
       matrix:
@@ -39,7 +46,7 @@ jobs:
           retention-days: 1
 
   release:
-    needs: package
+    needs: [tests, scenarios, package]
     runs-on: ubuntu-24.04
     timeout-minutes: 30
     permissions:
