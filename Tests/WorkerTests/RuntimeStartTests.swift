@@ -47,7 +47,7 @@ import Testing
             unlink(runtime)
             symlink("/bin/true", runtime)
             #expect(next.passedEnvironment != next.environment)
-            #expect(try await next.run()?.isWrongResult == true)
+            #expect(try await next.run()?.isConclusive == true)
             #expect(next.passedEnvironment == nil)
         }
     }

@@ -107,7 +107,7 @@ struct NodeFaultTests {
             ("chown -h 5 symlink", "/symlink has owner 5:0 instead of owner 0:0"), ("chmod -s new", "has mode 750"),
             ("cp -a new copy; mv copy new-link", "/new-link has the wrong"), ("touch fifo", "/fifo has mtime"),
             ("setfattr -x security.capability new", "/new has attributes [user.self-test] instead"),
-            ("exit 11", "failed at openat of /changed"),
+            ("exit 11", "openat of /changed failed"),
         ]
         try await TestCluster.with(1, change: { $0.worker.runtimePath = runtime.path }) { cluster in
             let health = cluster.nodes[0].health
@@ -139,6 +139,20 @@ struct NodeFaultTests {
                 try await build("echo 2 > /2", at: cluster.nodes[0], cluster)
             }
             #expect(error?.message.contains("lost at /tmp/new") == true, "\(error?.message ?? "")")
+        }
+    }
+
+    @Test(arguments: ["rm fifo", "exit 11", "exit 1"])
+    func `a failed self-test ends a pass although the runtime's file is unchanged`(fault: String) async throws {
+        let runtime = try Runtime()
+        defer { runtime.remove() }
+        try runtime.tamper("[ ! -e $0.fails ] || \(fault)")
+        try await TestCluster.with(1, change: { $0.worker.runtimePath = runtime.path }) { cluster in
+            let health = cluster.nodes[0].health
+            #expect(await health.check() == nil)
+            try Data().write(to: URL(filePath: runtime.path + ".fails"))
+            #expect(await health.check() != nil)
+            await #expect(throws: MissingCapability.self) { try await health.requireSelfTest(forContainer: true) }
         }
     }
 

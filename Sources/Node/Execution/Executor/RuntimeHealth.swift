@@ -19,7 +19,7 @@ package final class RuntimeHealth: NodeComponent {
         var tested: String?
         /// The last environment that gave the right layer.
         ///
-        /// It stays after a failure that steps notice themselves, such as a full disk.
+        /// It stays after a failure that is not the runtime's, such as a full disk, which steps notice themselves.
         var passed: String?
     }
 
@@ -61,7 +61,7 @@ package final class RuntimeHealth: NodeComponent {
             let known = state.withLock(\.self)
             if known.passed == environment { return }
             if known.tested == environment, let missing = known.missing {
-                if missing.isWrongResult { throw missing }
+                if missing.isConclusive { throw missing }
                 if !forContainer { return }
             }
             if attempt < 2 { try await test() }
@@ -80,7 +80,7 @@ package final class RuntimeHealth: NodeComponent {
         let before = state.withLock { state in
             state.tested = environment
             if found == nil { state.passed = environment }
-            if found?.isWrongResult == true { state.passed = nil }
+            if found?.fault == .runtime { state.passed = nil }
             return exchange(&state.missing, with: found)
         }
         guard before?.fault != found?.fault else { return }

@@ -14,13 +14,13 @@ package struct MissingCapability: Error, Hashable, Sendable, CustomStringConvert
     package var fault: NodeFault
     /// The error message of the system or the runtime.
     package var reason: String
-    /// Whether the step of the self-test ran, but could not make a change or gave a wrong layer.
-    package var isWrongResult: Bool
+    /// Whether the self-test gave a wrong result or timed out, so that steps are refused without repeating it.
+    package var isConclusive: Bool
 
-    package init(fault: NodeFault, reason: String, isWrongResult: Bool = false) {
+    package init(fault: NodeFault, reason: String, isConclusive: Bool = false) {
         self.fault = fault
         self.reason = reason
-        self.isWrongResult = isWrongResult
+        self.isConclusive = isConclusive
     }
 
     package var description: String { "\(fault) (\(reason))" }
@@ -91,32 +91,32 @@ package final class RuntimeProbe: Sendable {
         let base: LayerDescriptor
         do { (step, base) = try await BlockingThread.run { try self.prepare() } } catch { return storageFailure(error) }
         do {
-            let timeout = OperationError.invalid("the self-test timed out after \(Self.timeout.components.seconds) s")
-            let outputs = try await withTimeout(Self.timeout, orThrow: timeout) { [steps] in
+            let outputs = try await withTimeout(Self.timeout) { [steps] in
                 try await steps.execute(
                     step.operation, platform: nil, resources: nil, inputs: [LayerChain([base])],
                     context: OperationContext())
             }
+            guard let outputs else { return conclusion("timed out after \(Self.timeout.components.seconds) s") }
             let layer = try snapshots.manifest(of: outputs[0]?.layers.last?.id ?? base.id)
             // Cached results may have the empty layer too.
             if !layer.entries.isEmpty, !probeLayers.contains(layer.id) { current.withLock { $0.append(layer.id) } }
             let differences = step.differences(in: layer).joined(separator: "; ")
-            guard !differences.isEmpty else { return nil }
-            return MissingCapability(
-                fault: .runtime, reason: "the self-test with \(runtimePath) gave a wrong layer: \(differences)",
-                isWrongResult: true)
+            return differences.isEmpty ? nil : conclusion("gave a wrong layer: \(differences)")
         } catch let error as CancellationError {
             throw error
         } catch OperationError.exit(_, let code) {
             guard let call = step.program.failedCall(exitCode: code) else {
                 return runtimeFailure(OperationError.invalid("the self-test exited with code \(code)"))
             }
-            return MissingCapability(
-                fault: .runtime, reason: "the self-test with \(runtimePath) failed at \(call)", isWrongResult: true)
+            return conclusion("could not change a file: \(call) failed")
         } catch {
             try Task.checkCancellation()
             return runtimeFailure(error)
         }
+    }
+
+    private func conclusion(_ outcome: String) -> MissingCapability {
+        MissingCapability(fault: .runtime, reason: "the self-test with \(runtimePath) \(outcome)", isConclusive: true)
     }
 
     private func prepare() throws -> (SelfTestStep, base: LayerDescriptor) {

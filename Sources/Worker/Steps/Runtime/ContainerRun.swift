@@ -169,7 +169,10 @@ struct ContainerRun {
             if requests[cancelIndex].fd < 0 {
                 cgroup.killAll(startedBy: process)
                 attempts += 1
-                if attempts == Self.killAttemptsMax { process.kill() }
+                if attempts == Self.killAttemptsMax {
+                    process.killGroup()
+                    process.kill()
+                }
             }
         }
         // The container has exited, but its last output is still in the pipes.
