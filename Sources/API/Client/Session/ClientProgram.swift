@@ -21,11 +21,12 @@ package final class ClientProgram: Sendable {
 
     /// The layers of 500 images take less than a third of this.
     private static let outputBytesMax = 16 << 20
+    /// The time between checks for the exit.
+    private static let exitIntervalMilliseconds: Int32 = 5
 
     private let process = Process()
     private let input = Pipe()
     private let output = Pipe()
-    private let running = DispatchGroup()
     private let timeout: Duration
 
     /// Starts a program from `PATH`, with a pipe as its standard input.
@@ -46,19 +47,14 @@ package final class ClientProgram: Sendable {
         _ = fcntl(input.fileHandleForWriting.fileDescriptor, F_SETFL, O_NONBLOCK)
         // Written before the start, because a program that exits without reading would raise SIGPIPE.
         try input.fileHandleForWriting.write(contentsOf: Data(text.utf8))
-        process.terminationHandler = { [running] _ in running.leave() }
-        running.enter()
-        do { try process.run() } catch {
-            running.leave()
-            throw error
-        }
+        try process.run()
     }
 
     deinit { kill() }
 
     /// Sends SIGKILL to the program and its process group, unless it has exited.
     package func kill() {
-        guard process.isRunning else { return }
+        guard exitCode == nil else { return }
         Glibc.kill(-process.processIdentifier, SIGKILL)
         Glibc.kill(process.processIdentifier, SIGKILL)
     }
@@ -95,11 +91,23 @@ package final class ClientProgram: Sendable {
     /// Ends the input, waits for the program to exit, and returns its exit code.
     func wait() throws(Failure) -> Int32 {
         try? input.fileHandleForWriting.close()
-        guard running.wait(timeout: .now() + timeout / .seconds(1)) == .success else {
-            kill()
-            throw .timedOut(timeout)
+        let deadline = ContinuousClock.now + timeout
+        while ContinuousClock.now < deadline {
+            if let exitCode { return exitCode }
+            poll(nil, 0, Self.exitIntervalMilliseconds)
         }
-        return process.terminationStatus
+        kill()
+        throw .timedOut(timeout)
+    }
+
+    /// The exit code, or the signal that killed the program; nil while it runs.
+    ///
+    /// `Process` of Swift 6.3 notices an exit only once all descendants have ended, such as a helper's agent.
+    private var exitCode: Int32? {
+        guard process.isRunning else { return process.processIdentifier > 0 ? process.terminationStatus : 127 }
+        var info = siginfo_t()
+        let result = waitid(P_PID, id_t(process.processIdentifier), &info, WEXITED | WNOHANG | WNOWAIT)
+        return result == 0 && info.si_signo == SIGCHLD ? info._sifields._sigchld.si_status : nil
     }
 
     /// Ends the input, and returns the program's standard output and exit code.

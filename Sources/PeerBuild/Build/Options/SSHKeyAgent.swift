@@ -4,7 +4,7 @@ internal import Synchronization
 
 /// An `ssh-agent` for `--ssh ID=KEYFILE` that runs as long as this process.
 enum SSHKeyAgent {
-    /// The time for loading the keys, which includes any prompt for a passphrase.
+    /// The time for loading the keys on an overloaded machine.
     private static let startTimeout = Duration.seconds(120)
     /// Each agent exits when its standard input closes.
     private static let agents = Mutex<[ClientProgram]>([])
@@ -21,7 +21,7 @@ enum SSHKeyAgent {
         guard answer.hasSuffix("ready\n") else {
             throw CommandError(
                 "--ssh: cannot load \(keys.joined(separator: ", ")) (\(answer.trimmingCharacters(in: .newlines))); "
-                    + "specify private keys, or the socket of an SSH agent")
+                    + "specify private keys without a passphrase, or the socket of an SSH agent")
         }
         agents.withLock { $0.append(agent) }
         return socket
