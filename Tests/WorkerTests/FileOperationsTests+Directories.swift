@@ -1,3 +1,4 @@
+internal import Admission
 internal import ClusterModel
 internal import Files
 internal import Foundation
@@ -24,6 +25,18 @@ extension FileOperationsTests {
     /// Grants user 5 read access to new entries.
     private static let defaultACL =
         "0x0200000001000700ffffffff020005000500000004000500ffffffff10000500ffffffff20000500ffffffff"
+
+    @Test func `a copy of deeply nested directories does not overflow the stack`() async throws {
+        DescriptorLimit.raise()
+        let files = try Files()
+        defer { files.close() }
+        let path = String(repeating: "a/", count: 1_300)
+        let source = try files.tree("mkdir -p \(path); echo deep > \(path)f")
+        // The directories exist in the target, so they are not written from the manifest.
+        let result = try await files.run([Self.copy("/", "/")], [files.tree("mkdir -p \(path)"), source])
+        let content = try files.look(result, "cat \(path)f")
+        #expect(content == "deep\n")
+    }
 
     @Test(arguments: ["scratch", "overrides", "setgid", "ACL", "existing", "recreated", "two layers", "itself"])
     func `a copy from manifests gives the same layer as a copy through the mount`(kind: String) async throws {

@@ -63,6 +63,18 @@ struct TreeCopier {
         case mode
     }
 
+    /// A directory whose contents are being copied.
+    private struct OpenDirectory {
+        let source: MergedTree.Node
+        let target: DirectoryEntry
+        let descriptor: FileDescriptor
+        /// The path below the start of the copy.
+        let relative: String
+        let isNew: Bool
+        let metadata: DirectoryMetadata
+        var remaining: ArraySlice<MergedTree.Child>
+    }
+
     private static let blockBytes: Int64 = 4 << 10
 
     /// The placeholders that were created, and the entries of the new directories that were left empty.
@@ -80,6 +92,8 @@ struct TreeCopier {
     private var links: [MergedTree.Inode: [UInt8]] = [:]
     /// The results of `leadsToSelection` during one `copy`, by source path.
     private var searched: [[UInt8]: Bool] = [:]
+    /// The ancestors of the next entry; recursion through 2,000 nested directories could overflow the stack.
+    private var ancestors: [OpenDirectory] = []
 
     /// Creates a copier from pinned layers into `tree`.
     ///
@@ -102,9 +116,11 @@ struct TreeCopier {
         if let listing, options.filter == nil {
             plan = DirectoryCopyPlan(copying: source.entry.path, in: listing) { [options] in options.apply(to: &$0) }
         }
+        defer { ancestors = [] }
         try copyEntry(
             source, DirectoryEntry(target, in: tree), relative: "", overwritesMetadata: overwritesMetadata,
             isFree: false)
+        try copyContents()
         (links, searched) = ([:], [:])
         guard let entries = plan.take()?.entries else { return }
         try quota?.charge(entries.reduce(0) { $0 + Self.cost(of: $1.kind) }, for: target.text)
@@ -118,12 +134,14 @@ struct TreeCopier {
         return max(DiskUsageMeter.entryBytes, (data + blockBytes - 1) / blockBytes * blockBytes)
     }
 
-    /// Copies an entry; `isFree` means that this copy created the target's parent, so the name cannot exist.
+    /// Copies an entry; a directory is only opened for `copyContents`.
+    ///
+    /// `isFree` means that this copy created the target's parent, so the name cannot exist.
     private mutating func copyEntry(
         _ source: MergedTree.Node, _ target: DirectoryEntry, relative: String, overwritesMetadata: Bool, isFree: Bool
     ) throws {
         guard !source.isDirectory else {
-            return try copyDirectory(source, target, relative, overwritesMetadata, isFree: isFree)
+            return try openDirectory(source, target, relative, overwritesMetadata, isFree: isFree)
         }
         if !relative.isEmpty, try !isWanted(relative) { return }
         if !isFree { try clear(target, isDirectory: false) }
@@ -157,7 +175,7 @@ struct TreeCopier {
         try copyMetadata(of: source, to: target)
     }
 
-    private mutating func copyDirectory(
+    private mutating func openDirectory(
         _ source: MergedTree.Node, _ target: DirectoryEntry, _ relative: String, _ overwritesMetadata: Bool,
         isFree: Bool
     ) throws {
@@ -170,13 +188,28 @@ struct TreeCopier {
         }
         let result = try target.directory.open(
             entry: target.name, O_RDONLY | O_DIRECTORY | O_NOFOLLOW, shown: target.shown)
-        for child in isNew && defers(source, as: target) ? [] : source.children {
+        let children = isNew && defers(source, as: target) ? [] : source.children
+        ancestors.append(
+            OpenDirectory(
+                source: source, target: target, descriptor: result, relative: relative, isNew: isNew,
+                metadata: isNew ? .all : !isSelected ? .mode : overwritesMetadata ? .all : .time,
+                remaining: children[...]))
+    }
+
+    /// Fills the open directories depth first; each gets its metadata after its contents.
+    private mutating func copyContents() throws {
+        while var parent = ancestors.popLast() {
+            guard let child = parent.remaining.popFirst() else {
+                try copyMetadata(of: parent.source, to: parent.target, parent.metadata)
+                continue
+            }
+            ancestors.append(parent)
             let text = String(decoding: child.name, as: UTF8.self)
             try copyEntry(
-                child.node, DirectoryEntry(child.name, in: result, of: target),
-                relative: relative.isEmpty ? text : "\(relative)/\(text)", overwritesMetadata: true, isFree: isNew)
+                child.node, DirectoryEntry(child.name, in: parent.descriptor, of: parent.target),
+                relative: parent.relative.isEmpty ? text : "\(parent.relative)/\(text)", overwritesMetadata: true,
+                isFree: parent.isNew)
         }
-        try copyMetadata(of: source, to: target, isNew ? .all : !isSelected ? .mode : overwritesMetadata ? .all : .time)
     }
 
     /// Returns whether the filter selects something below a directory; if not, the copy must not touch its target.
