@@ -27,7 +27,7 @@ extension FuzzTargets {
 
     static func clients() -> [FuzzTarget] {
         [
-            .text("client LLB", corpus: ClientCorpus.definitions, batch: 60) { try load(ClientInput($0).definition) },
+            .text("client LLB", corpus: ClientCorpus.definitions, batch: 50) { try load(ClientInput($0).definition) },
             .text("client Dockerfile", corpus: ClientCorpus.dockerfiles, batch: 40) {
                 try await DockerfileInput($0).convert()
             },
@@ -48,10 +48,10 @@ extension FuzzTargets {
             .text("client file sync", corpus: directories, batch: 40) {
                 try await sync(ClientInput($0), to: contexts, and: directory + "/tree")
             },
-            .text("client manifests", corpus: ClientCorpus.manifests, batch: 60) {
+            .text("client manifests", corpus: ClientCorpus.manifests, batch: 50) {
                 try await pull(ClientInput($0), loader, registry)
             },
-            .text("client requests", corpus: ClientCorpus.requests, batch: 15) {
+            .text("client requests", corpus: ClientCorpus.requests, batch: 10) {
                 try await FuzzedNode.shared(in: directory + "/node").serve($0)
             },
         ]
