@@ -20,7 +20,7 @@ struct SystemCallProgram {
     private static let (headerBytes, segmentBytes) = (64, 56)
     /// The code is followed by a table with these 64-bit words for each call: its number and five arguments.
     private static let wordsPerCall = 6
-    /// The exit code for the first call, as in `code`. Runtimes exit with lower ones, and with those from 125.
+    /// The exit code for the first call, as in `code`; runtimes exit with lower ones, and with those from 125.
     private static let firstExitCode = 10
 
     #if arch(x86_64)
