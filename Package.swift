@@ -93,7 +93,6 @@ let package = Package(
         library("CJose", "jose", apt: "libjose-dev"),
         library("CYAML", "yaml-0.1", apt: "libyaml-dev"),
         .target(name: "CCommit", path: "Sources/System/CCommit"),
-        .target(name: "CFuse", path: "Sources/System/CFuse", linkerSettings: [.linkedLibrary("fuse3")]),
         .target(name: "CLinux", path: "Sources/System/CLinux", linkerSettings: [.linkedLibrary("resolv")]),
         .target(name: "CRE2", path: "Sources/System/CRE2", linkerSettings: [.linkedLibrary("re2")]),
         .target(name: "DashboardAssets", path: "Sources/Services/DashboardAssets", exclude: ["site"]),
@@ -101,7 +100,6 @@ let package = Package(
         // System interfaces.
         target("Admission", in: "Sources/System", ["IPAddresses"]),
         target("Files", in: "Sources/System", ["CLinux"]),
-        target("Fuse", in: "Sources/System", ["CFuse", "Files", "Tasks"]),
         target("HTTP", in: "Sources/System", ["Admission", "CCurl", "IPAddresses"]),
         target(
             "HTTPServing", in: "Sources/System",
@@ -165,7 +163,7 @@ let package = Package(
             ["ClusterModel", "GoFormats", "HTTP", "Interfaces", "IPAddresses", "OCI", logging]),
         target(
             "Snapshots", in: "Sources/Storage",
-            ["Archive", "ClusterModel", "ContentStore", "CZstd", "Files", "Fuse", "OCI", "Tasks", "Transfer"]),
+            ["Archive", "ClusterModel", "ContentStore", "CZstd", "Files", "OCI", "Tasks", "Transfer"]),
 
         // Frontends, sources and exporters.
         target(

@@ -61,6 +61,8 @@ final class GarbageCollectorTests: Sendable {
                 records: entries.withLock(\.self), freeBytes: free, diskBytes: 1_000 * GarbageCollectorTests.megabyte)
         }
 
+        func deduplicate(_ entries: [CacheUsage], freeing bytes: Int64) -> Bool { false }
+
         func leaseAtHolders(_ entries: [CacheUsage]) -> Set<String> { Set(entries.map(\.id)) }
 
         func removeUsage(

@@ -53,16 +53,15 @@ struct LayerFetcherTests {
         #expect(LeaseRenewal.defaultInterval * 3 < .nanoseconds(Int64(LeaseTable.ttl.nanoseconds)))
     }
 
-    @Test func `a streamed step runs again if any layer is quarantined meanwhile`() async throws {
+    @Test func `a step runs again if the stored copy of its own layer is damaged`() async throws {
         try await TestCluster.with(1) { cluster in
             let node = cluster.nodes[0]
             let other = try layer("shared", at: node).layers[0].id
-            let input = LayerDescriptor(id: Digest.of([UInt8(1)]), bytes: 1)
             try FileManager.default.removeItem(
                 atPath: #require(try node.parts.snapshots.storedPath(of: "shared", in: other)))
             await #expect(throws: CorruptDataError.self) {
-                try await node.integrity.reading([input], for: [], verifyingContextsOf: nil, streaming: [input.id]) {
-                    try await node.integrity.verify([other])
+                try await node.integrity.reading([], for: [], verifyingContextsOf: nil) {
+                    throw SnapshotError.corruptLayer(other, "it is missing")
                 }
             }
             #expect(!node.parts.snapshots.contains(other))

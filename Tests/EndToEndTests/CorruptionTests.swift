@@ -83,8 +83,6 @@ extension EndToEnd {
                 // Verifies the layer, and gives b a replica.
                 for node in [a, b] { #expect(try await test.export("f", of: first, at: node) == content) }
                 try test.damage(test.stored("f", at: a))
-                // The step would otherwise read the intact copy that an earlier step has mounted.
-                try await test.workspace.check(["sh", "-c", "rm -rf \(a.root)/snapshots/lower/*/copy-*"])
                 let later = try test.workspace.context(reader(of: "f"))
                 for node in [a, b] { try #require(try await test.export("read", of: later, at: node) != content) }
                 try await a.crash()

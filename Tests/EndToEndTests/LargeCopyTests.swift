@@ -39,7 +39,10 @@ extension EndToEnd {
                 try await node.mustBuild(
                     workspace.context(Self.dockerfile), base: cluster.base, ["-o", "type=cacheonly"])
                 #expect(try await node.command(["prune", "--all"]).status == 0)
-                #expect(try await workspace.check(["find", node.root + "/snapshots/files", "-type", "f"]) == "")
+                #expect(
+                    try await workspace.check([
+                        "find", node.root + "/snapshots/files", node.root + "/snapshots/unpacked", "-type", "f",
+                    ]) == "")
                 #expect(try await cluster.stopAndFindLeftovers(in: workspace) == [])
             }
         }

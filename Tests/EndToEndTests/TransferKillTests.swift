@@ -1,5 +1,4 @@
 internal import ClusterModel
-internal import Files
 internal import Foundation
 internal import Glibc
 internal import Testing
@@ -117,80 +116,18 @@ extension EndToEnd {
             }
         }
 
-        enum Fault: CaseIterable { case holderKilled, pullerKilled }
-
-        /// The transfer takes 35 s.
-        @Test(.enabled(if: UserNamespace.hasKernel(6, 16)))
-        func `waiting for streamed files does not count toward the step timeout`() async throws {
-            try await withWorkspace { workspace in
-                let cluster = try await Self.start(
-                    ["holder", "home"], in: workspace, rateLimit: "2MB", more: ["--step-timeout", "20s"])
-                let large = "RUN head -c 70000000 /dev/urandom > /large"
-                try await Self.make(at: ["holder"], cluster, workspace, large)
-                try await cluster["home"].drain([cluster["holder"]])
-                let step = "RUN dd if=/large of=/dev/null bs=1M count=12"
-                try await cluster["home"].mustBuild(
-                    workspace.context("FROM base\n\(large)\n\(step)\n"), base: cluster.base)
-                // Streamed bytes are pulled again.
-                #expect(try await cluster["home"].status().counters.layerBytesPulled > 77_000_000)
-            }
-        }
-
-        /// The transfer would take 80 s.
-        @Test(.enabled(if: UserNamespace.hasKernel(6, 16)), arguments: Fault.allCases)
-        func `a step starts before its layers have arrived, and runs again without seeing an error`(
-            fault: Fault
-        ) async throws {
-            try await withWorkspace { workspace in
-                let cluster = try await Self.start(["holder", "home", "puller"], in: workspace, rateLimit: "2MB")
-                let (holder, coordinator, puller) = (try cluster["holder"], try cluster["home"], try cluster["puller"])
-                let large = "RUN head -c 160000000 /dev/urandom > /large && echo early > /small"
-                try await Self.make(at: ["holder"], cluster, workspace, large)
-                try await coordinator.drain([holder, coordinator])
-                #expect(
-                    try await workspace.check([TestNode.binary(), "doctor", "-H", puller.address]).contains(
-                        "layer streaming: on"))
-
-                let context = try workspace.context(
-                    """
-                    FROM base
-                    \(large)
-                    RUN echo read-$(cat /small) && { sha256sum /large > /sum || echo error-$?; }
-                    FROM scratch
-                    COPY --from=0 /sum /
-
-                    """)
-                let tree = workspace.path + "/tree"
-                let build = try coordinator.startBuild(context, base: cluster.base, ["-o", "type=local,dest=\(tree)"])
-                try await eventually("the step has read a file", within: 60, state: { build.errors + puller.log }) {
-                    build.errors.contains("read-early")
-                }
-                #expect((1..<120_000_000).contains(try await puller.status().counters.layerBytesPulled))
-                if fault == .pullerKilled { try await puller.crash() }
-                try await holder.crash()
-                let result = try await build.end()
-                // sha256sum exits with 1 after an I/O error. The shell may see 137 just before it is killed too.
-                #expect(result.status == 0 && !result.errors.contains("error-1\n"), "\(result.errors)")
-                #expect(result.errors.ranges(of: "read-early").count >= 2, "\(result.errors)")
-                #expect(try workspace.text(of: tree + "/sum").hasSuffix("/large\n"))
-                if fault == .pullerKilled { try await puller.start() }
-                try await holder.start()
-                #expect(try await cluster.stopAndFindLeftovers(in: workspace) == [])
-            }
-        }
-
         // MARK: Helpers
 
         private static func start(
-            _ names: [String], in workspace: Workspace, rateLimit: String = "16MB", more: [String] = []
+            _ names: [String], in workspace: Workspace, rateLimit: String = "16MB"
         ) async throws -> TestCluster {
             let file = try workspace.write("[transfer]\nrate-limit = \"\(rateLimit)\"\n", to: "config.toml")
-            return try await TestCluster.start(names, in: workspace, namespaces: true, more: ["--config", file] + more)
+            return try await TestCluster.start(names, in: workspace, namespaces: true, more: ["--config", file])
         }
 
         /// Builds the large layer on the first node, and lets the others fetch it.
         private static func make(
-            at names: [String], _ cluster: TestCluster, _ workspace: Workspace, _ large: String = large
+            at names: [String], _ cluster: TestCluster, _ workspace: Workspace
         ) async throws {
             let context = try workspace.context("FROM base\n\(large)\n")
             for name in names {

@@ -36,23 +36,23 @@ struct TreeDiskUsageTests {
     @Test func `recording a use invalidates the cached disk usage`() throws {
         try Self.withTrees { one, _ in
             let directory = PersistentDirectory(path: one)
-            _ = directory.bytes(isInUse: false)
+            _ = directory.diskUsage(isInUse: false).bytes
             try Data(repeating: 1, count: 1 << 20).write(to: URL(fileURLWithPath: one + "/more"))
-            #expect(directory.bytes(isInUse: true) == TreeDiskUsage(of: one).bytes)
+            #expect(directory.diskUsage(isInUse: true).bytes == TreeDiskUsage(of: one).bytes)
             directory.recordUse("test", at: 1)
-            #expect(directory.bytes(isInUse: false) == TreeDiskUsage(of: one).bytes)
+            #expect(directory.diskUsage(isInUse: false).bytes == TreeDiskUsage(of: one).bytes)
         }
     }
 
     @Test func `cached disk usage is reused until it is invalidated`() throws {
         try Self.withTrees { one, other in
-            let bytes = TreeDiskUsage.cachedBytes(one)
+            let bytes = TreeDiskUsage.cached(one).bytes
             try Data(repeating: 1, count: 1 << 20).write(to: URL(fileURLWithPath: one + "/more"))
             #expect(TreeDiskUsage(of: one).bytes > bytes)
-            #expect(TreeDiskUsage.cachedBytes(one) == bytes)
+            #expect(TreeDiskUsage.cached(one).bytes == bytes)
             try FileManager.default.linkItem(atPath: one + "/own", toPath: other + "/linked")
             TreeDiskUsage.invalidate(one)
-            #expect(TreeDiskUsage.cachedBytes(one) == TreeDiskUsage(of: one).bytes)
+            #expect(TreeDiskUsage.cached(one).bytes == TreeDiskUsage(of: one).bytes)
         }
     }
 

@@ -126,8 +126,11 @@ final class DiskJournal: Sendable {
     /// The content of a layer's files, and the directories that name it.
     private static func storedFiles(of layer: String, movingTo target: String) -> [String] {
         guard let manifest = try? LayerManifest(decoding: readFile(layer + "/manifest") ?? []),
-            let store = try? FileStore(root: parent(parent(target)))
+            let store = try? FileStore(root: parent(parent(target)), disk: .system)
         else { return [] }
+        if let own = entries(of: store.unpackedPath).first(where: { $0.hasPrefix(target.suffix(64)) }) {
+            return all(below: store.unpackedPath + "/" + own) + [store.unpackedPath]
+        }
         return store.keys(of: manifest).flatMap { [store.path(of: $0), parent(store.path(of: $0))] }
     }
 

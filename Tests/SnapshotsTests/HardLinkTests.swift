@@ -19,11 +19,8 @@ internal import Transfer
         for layer in chain.layers { #expect(try store.inspector.verify(layer.id).isEmpty) }
     }
 
-    @Test(arguments: LayerMount.allCases)
-    func `symbolic links, FIFOs and devices stay linked in transfers, archives and diffs`(
-        mount: LayerMount
-    ) async throws {
-        let (store, peer) = (try TestStore(mount: mount), try TestStore(mount: mount))
+    @Test func `symbolic links, FIFOs and devices stay linked in transfers, archives and diffs`() async throws {
+        let (store, peer) = (try TestStore(), try TestStore())
         let chain = try store.layer(Self.links)
         let layer = chain.layers[0].id
         try expectLinks(in: chain, of: store)

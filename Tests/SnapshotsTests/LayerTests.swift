@@ -34,9 +34,8 @@ func tortureChain(_ store: TestStore) throws -> LayerChain {
 }
 
 @Suite struct LayerTests {
-    @Test(arguments: LayerMount.allCases)
-    func `a tree with every kind of entry survives commit, pull and archive`(mount: LayerMount) async throws {
-        let (holder, puller) = (try TestStore(mount: mount), try TestStore())
+    @Test func `a tree with every kind of entry survives commit, pull and archive`() async throws {
+        let (holder, puller) = (try TestStore(), try TestStore())
         let chain = try tortureChain(holder)
         #expect(chain.layers.count == 2)
         let before = try holder.dump(chain)

@@ -35,16 +35,12 @@ internal import Transfer
         keepingTime(of: "d/e", ": > d/e/extra"), keepingTime(of: "empty", "echo >> empty"), "echo >> $layer/manifest",
     ]
 
-    private static let redirectDamages = [
-        "setfattr -x trusted.overlay.metacopy medium", "setfattr -n trusted.overlay.redirect -v /x medium",
-    ]
-
     private func isCorrupt(_ body: () throws -> Void) -> Bool {
         do { try body() } catch SnapshotError.corruptLayer { return true } catch {}
         return false
     }
 
-    @Test(arguments: contentDamages + otherDamages + (TestStore.hasMetacopy ? redirectDamages : []))
+    @Test(arguments: contentDamages + otherDamages)
     func `damage is found with and without cached checksums`(damage: String) throws {
         let store = try TestStore()
         let layer = try store.layer(Self.script).layers[0].id
@@ -56,15 +52,6 @@ internal import Transfer
             #expect(isCorrupt { try LayerVerifier(of: snapshots).verify(layer) })
             #expect(isCorrupt { try LayerVerifier(of: snapshots).verify(layer) { _ in } })
         }
-    }
-
-    @Test(arguments: ["large", "sparse"]) func `damage to a mounted copy is found`(file: String) throws {
-        let store = try TestStore(mount: .copy)
-        let layer = try store.layer(Self.script).layers[0].id
-        try store.damage(layer, "true")
-        try LayerVerifier(of: store.snapshots).verify(layer)
-        try store.damage(layer, Self.overwrite(file, at: 1_000_000))
-        #expect(isCorrupt { try LayerVerifier(of: store.snapshots).verify(layer) })
     }
 
     @Test(arguments: contentDamages)

@@ -40,7 +40,7 @@ internal import Transfer
         let store = try TestStore()
         let base = try store.layer("mkdir a b c; echo 1 > a/f; echo 2 > b/f; echo 3 > f; ln b/f b/g")
         let upper = try store.layer(
-            over: base, "mv a/f a/t; mv a/t a/f; mv f t; mv t f; chmod 644 b/g; touch b/x; rm b/x; chmod 700 c")
+            over: base, "mv a/f a/t; mv a/t a/f; mv f t; mv t f; chmod 644 b/g; touch a/x; rm a/x; chmod 700 c")
         let difference = try store.trees.diff(lower: base, upper: upper)
         #expect(try names(store, difference) == ["c"])
         #expect(try store.trees.diff(lower: base, upper: store.layer(over: base, "touch a")) == .scratch)

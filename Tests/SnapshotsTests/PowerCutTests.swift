@@ -93,7 +93,8 @@ internal import Transfer
         disk.syncFileSystem = { _ in -1 }
         let (holder, store) = (try TestStore(), try TestStore(disk: disk))
         _ = try await transfer(holder.layer(Self.many).layers[0].id, from: holder.snapshots, to: store.puller)
-        _ = try store.layer("echo 7 > shared")
+        shell("mkdir \(store.root)/in; echo 7 > \(store.root)/in/shared")
+        _ = try store.snapshots.importDirectory(store.root + "/in")
         #expect(journal.renames == 2 && journal.violations == [] && store.storedFiles == 40)
     }
 

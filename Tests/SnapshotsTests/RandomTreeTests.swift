@@ -60,10 +60,10 @@ internal import Transfer
         #expect(try store.merged(chain) == store.scanned(chain))
     }
 
-    @Test(arguments: UInt64(400)..<440, LayerMount.allCases)
-    func `a commit keeps the tree that the step saw`(seed: UInt64, mount: LayerMount) throws {
+    @Test(arguments: UInt64(400)..<440)
+    func `a commit keeps the tree that the step saw`(seed: UInt64) throws {
         var random = SplitMix64(seed: seed)
-        let store = try TestStore(mount: mount)
+        let store = try TestStore()
         var chain = try store.layer("for d in a/a a/b b/a b/b c; do mkdir -p $d; echo $d > $d/c; done")
         for _ in 0..<3 {
             let work = try store.snapshots.prepare(over: chain)
@@ -74,24 +74,26 @@ internal import Transfer
         }
     }
 
-    @Test(.enabled(if: TestStore.hasMetacopy), arguments: UInt64(500)..<516)
-    func `rearranged stacks show what copies show, with the same link counts`(seed: UInt64) async throws {
+    @Test(arguments: UInt64(500)..<516)
+    func `directories made from manifests show what the steps' own show, in any order`(seed: UInt64) async throws {
         var random = SplitMix64(seed: seed)
-        let (copies, stacks) = (try TestStore(mount: .copy), try TestStore())
-        let base = try copies.layer("for d in a/a a/b b/a c; do mkdir -p $d; echo $d > $d/c; ln $d/c $d/a; done")
-        let layers = try chain(copies, &random, over: base, layers: 5).layers
-        for layer in layers { _ = try await transfer(layer.id, from: copies.snapshots, to: stacks.puller) }
+        let (written, restored) = (try TestStore(), try TestStore())
+        let base = try written.layer("for d in a/a a/b b/a c; do mkdir -p $d; echo $d > $d/c; ln $d/c $d/a; done")
+        let layers = try chain(written, &random, over: base, layers: 5).layers
+        for layer in layers { _ = try await transfer(layer.id, from: written.snapshots, to: restored.puller) }
         func describe(_ chain: LayerChain, in store: SnapshotStore) throws -> String {
             let view = try store.view(of: chain)
             defer { view.release() }
             let format = "'%P %y %m %U %n %T@ %l\\n'"
             return output("cd \(view.path); { find . -printf \(format); grep -r . .; } 2>&1 | sort")
         }
-        var (store, mounted) = (stacks.snapshots, layers)
+        var (store, mounted) = (restored.snapshots, layers)
         for round in 0..<12 {
+            for layer in layers where Bool.random(using: &random) { store.files.retire(layer.id) }
+            if round % 3 == 2 { try store.trim() }
             if round % 5 == 4 { store = try SnapshotStore(root: store.root) }
             let chain = LayerChain(mounted)
-            expectSame(try describe(chain, in: store), try describe(chain, in: copies.snapshots))
+            expectSame(try describe(chain, in: store), try describe(chain, in: written.snapshots))
             for layer in layers { #expect(try LayerInspector(of: store).verify(layer.id) == []) }
             mounted.removeLast(.random(in: 0...mounted.count, using: &random))
             mounted += layers.shuffled(using: &random).prefix(.random(in: 1...4, using: &random))

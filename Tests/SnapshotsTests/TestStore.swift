@@ -19,14 +19,11 @@ final class TestStore: Sendable {
     let puller: LayerPuller
     private static let numbers = Atomic<Int>(0)
 
-    /// Whether the kernel must have metacopy mounts; on older ones, every store copies.
-    static let hasMetacopy = UserNamespace.hasKernel(6, 16)
-
     init(
-        disk: DiskCalls = .system, transferLimits: TransferLimits = TransferLimits(), mount: LayerMount = .metacopy
+        disk: DiskCalls = .system, transferLimits: TransferLimits = TransferLimits()
     ) throws {
         root = Self.freshDirectory()
-        snapshots = try SnapshotStore(root: root + "/store", disk: disk, mount: mount == .copy ? .copy : .automatic)
+        snapshots = try SnapshotStore(root: root + "/store", disk: disk)
         puller = LayerPuller(into: snapshots, limits: transferLimits)
     }
 
@@ -54,18 +51,29 @@ final class TestStore: Sendable {
         return chain.appending(layer)
     }
 
+    /// Like `layer`, but the layer has no directory.
+    func deduplicated(_ script: String) throws -> Digest {
+        let layer = try layer(script).layers[0].id
+        snapshots.files.retire(layer)
+        try snapshots.collectFiles()
+        return layer
+    }
+
     /// Returns where the content of a layer's file is stored.
     func stored(_ path: String, in layer: Digest) throws -> String {
         try #require(try snapshots.storedPath(of: path, in: layer))
     }
 
-    /// The number of files in the store.
-    var storedFiles: Int { output("find \(root)/store/files -type f").split(separator: "\n").count }
+    /// The number of stored files with content.
+    var storedFiles: Int {
+        output("find \(root)/store/files \(root)/store/unpacked -type f ! -empty ! -name index").split(separator: "\n")
+            .count
+    }
 
     /// Runs a script in a layer's lower directory; `%PATH` is the stored content of a file, and `$layer` has the manifest.
     func damage(_ layer: Digest, _ script: String) throws {
         try snapshots.view(of: LayerChain([snapshots.descriptor(of: layer)])).release()
-        let lower = try #require(snapshots.lowerDirectories.existing(of: layer).first).stack.directories[0]
+        let lower = try #require(snapshots.files.layers.withLock { $0.mountable[layer] }).root
         let script = try script.replacing(/%([a-z][a-z0-9\/]+)/) { try stored(String($0.1), in: layer) }
         shell("cd \(lower); layer=\(snapshots.path(of: layer)); \(script)")
     }

@@ -40,17 +40,18 @@ internal import Transfer
         #expect(tally.values.content <= Int64(FastCDC.chunkBytesMax) + 2 && tally.values.resumed > 2_500_000)
     }
 
-    @Test func `a damaged file quarantines every layer that names it, and no other`() throws {
+    @Test func `a damaged file quarantines every layer that lacks an intact copy`() throws {
         let store = try TestStore()
-        let layers = try ["echo 1 > one; echo 2 > two", "echo 1 > same", "echo 2 > other"].map {
-            try store.layer($0).layers[0].id
-        }
+        let layers = [
+            try store.layer("echo 1 > one; echo 2 > two").layers[0].id, try store.deduplicated("echo 1 > same"),
+            try store.deduplicated("echo 2 > other"), try store.layer("echo 1 > own").layers[0].id,
+        ]
         try store.damage(layers[0], "echo 3 > %one")
         var announced: Set<Digest> = []
         #expect(try Set(store.inspector.quarantineNow(layers[0]) { announced.insert($0) }) == Set(layers[...1]))
-        #expect(announced == Set(layers[...1]) && layers.map(store.snapshots.contains) == [false, false, true])
+        #expect(announced == Set(layers[...1]) && layers.map(store.snapshots.contains) == [false, false, true, true])
         try store.snapshots.collectFiles()
-        for layer in [layers[2], try store.layer("echo 1 > again").layers[0].id] {
+        for layer in [layers[2], layers[3], try store.layer("echo 1 > again").layers[0].id] {
             #expect(try store.inspector.verify(layer).isEmpty)
         }
     }
@@ -59,9 +60,8 @@ internal import Transfer
         let store = try TestStore()
         let earlier = try store.layer("echo 1 > one").layers[0].id
         try store.damage(earlier, "rm %one")
-        // Its own time is older than the earlier layer.
         let later = try store.layer("echo 1 > same; touch -d @7 same").layers[0].id
-        #expect(try store.inspector.verify(earlier).map(\.kind) == [.replaced])
+        #expect(try store.inspector.verify(earlier).map(\.kind) == [.missing])
         #expect(try store.inspector.quarantineNow(earlier) == [earlier])
         for layer in [later, try store.layer("echo 1 > one").layers[0].id] {
             #expect(try store.inspector.verify(layer).isEmpty)

@@ -4,7 +4,7 @@
 export DOCKER_CONFIG=$work/docker
 root=$work/context/tools
 mkdir -p "$root"
-add_programs /bin/busybox /usr/bin/{get,set}fattr /sbin/setcap
+add_programs /bin/busybox /usr/bin/{get,set}fattr /sbin/setcap /usr/bin/git
 
 # Each script runs in a step, and also directly on this machine, which gives the expected files.
 cat >"$root/create" <<'END'
@@ -43,8 +43,9 @@ FROM scratch
 COPY tools /
 SHELL ["/bin/busybox", "sh", "-ec"]
 RUN busybox --install -s /bin; mkdir /out; sh -e /create; cat /proc/sys/kernel/random/uuid >/out/id; \
-    stat -c '%i %z' /out/id >/out/inode-written; touch -d @7 /a; ln /a /b
-RUN sh -e /change; stat -c '%i %z' /out/id >/out/inode-read; cp -p /b /t; mv /t /b
+    stat -c '%i %z' /out/id >/out/inode-written; touch -d @7 /a; ln /a /b; \
+    git init -q --template= /src; echo 1 >/src/f; touch -d @7 /src/f; git -C /src add f
+RUN git -C /src diff-files --quiet; sh -e /change; stat -c '%i %z' /out/id >/out/inode-read; cp -p /b /t; mv /t /b
 END
 
 run_in() { (cd "$1" && umask 022 && exec env -u LANG -u LC_ALL busybox sh -e "$root/$2" "${@:3}"); } # DIRECTORY SCRIPT [ARGUMENT]
@@ -106,8 +107,8 @@ wait_until 600 'the node in the guest' grep -aq 'serves clients\|^guest: exit\|p
 build guest first
 check "it ran on Linux $(<first/out/kernel)" grep -q '^6\.1\.' first/out/kernel
 check "it ran in $mode mode" test "$(awk 'NR == 1 { print $2 ? "rootless" : "root" }' first/out/uid_map)" = "$mode"
-known_failure 79 'a file keeps its inode and ctime between two steps' cmp -s first/out/inode-{written,read}
-known_failure 79 'a copy that replaces a hard link has one link' grep -qx 1 first/out/links
+check 'a file keeps its inode and ctime between two steps' cmp -s first/out/inode-{written,read}
+check 'a copy that replaces a hard link has one link' grep -qx 1 first/out/links
 wait_for_cache_maps
 build host second
 check "the host ran one step, on the guest's layers" test "$(executors host) $(<second/out/id)" = "host $(<first/out/id)"

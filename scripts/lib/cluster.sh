@@ -18,12 +18,6 @@ fail() {
 
 check() { if "${@:2}"; then echo "ok: $1"; else fail "FAILED: $1"; fi; } # TEXT CONDITION...
 
-# known_failure ISSUE TEXT CONDITION...: a check that must fail until that issue is done.
-known_failure() {
-    if "${@:3}"; then fail "FAILED: \"$2\" now holds; if issue $1 has fixed it, replace known_failure with check"; fi
-    echo "known failure (issue $1): $2"
-}
-
 # wait_until SECONDS WHAT CONDITION...
 wait_until() {
     local deadline=$((SECONDS + $1))

@@ -87,11 +87,14 @@ package struct DiskUsageTracker: Sendable {
     ///
     /// Before the first scan only the free space counts, because a scan may take longer than the work.
     package func needsGC(for space: Int64, free: Int64, below hardLimit: DiskHardLimit, now: Int64) -> Bool {
-        if let collected, now - collected < backoff { return false }
+        if isBackingOff(at: now) { return false }
         let expected = expectedFree(free, above: hardLimit)
         guard let total = total(whenFree: free) else { return expected - space < hardLimit.freeBytesMin }
         return !hardLimit.admits(space, total: total, free: expected)
     }
+
+    /// Whether the last run could not free enough, and it is too early for another one.
+    package func isBackingOff(at now: Int64) -> Bool { collected.map { now - $0 < backoff } ?? false }
 
     /// Returns the free space that work may count on when the disk has `free` bytes.
     ///

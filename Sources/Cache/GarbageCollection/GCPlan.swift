@@ -87,6 +87,11 @@ package struct GCPlan: Sendable {
         evict(policy, order) { filter.matches($0) }
     }
 
+    /// Evicts any unused entries until this much is free, first from the teams that exceed their share.
+    mutating func evict(untilFree target: Int64) {
+        evict(GCPolicy(includesAll: true, freeBytesMin: target), .fairUntilFree) { _ in true }
+    }
+
     /// Evicts the scopes that have expired, and then what exceeds the `max-used-space` of a scope.
     ///
     /// The defaults for untrusted scopes are parts of `capacity`.

@@ -9,7 +9,7 @@ package struct LayerDescriptor: Hashable, Sendable, Codable {
     ///
     /// Equal content has equal IDs.
     package var id: Digest
-    /// The size of the layer's file content, which is an upper bound for a pull.
+    /// The size of the layer's file content without holes, which is an upper bound for a pull.
     ///
     /// Values from peers and from disk are within 0...`bytesMax`.
     package var bytes: Int64

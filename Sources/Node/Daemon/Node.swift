@@ -106,7 +106,8 @@ package final class Node: Sendable {
             dialer: cluster, counters: counters, logger: logger)
         let disk = GarbageCollector(
             settings.disk, at: stores.root, logger: logger, meters: counters.meters, scopes: scopes,
-            layerBytes: { stores.snapshots.totals.bytes }, disk: { FileSystem.space(at: stores.root) })
+            layerBytes: { stores.snapshots.totals.bytes }, disk: { FileSystem.space(at: stores.root) },
+            inodes: { FileSystem.inodes(at: stores.root) })
         let integrity = try StoreIntegrity(
             stores: stores, records: records, dialer: cluster, jobs: jobs, logger: logger)
         let leases = LeaseRenewal(dialer: cluster, interval: settings.process.leaseRenewalInterval, logger: logger)
@@ -180,7 +181,7 @@ package final class Node: Sendable {
             runner: WorkerStepRunner(
                 steps: steps, images: imageSource, repositories: repositories, records: records, fetcher: fetcher,
                 disk: disk, health: health, capabilities: capabilities, dialer: cluster, usage: counters.scopes,
-                jobs: jobs, logger: logger),
+                users: resultUsers, loader: loader, jobs: jobs, logger: logger),
             layers: snapshots, records: records, slots: slots, claimServer: claims, dialer: cluster,
             clock: cluster.clock, counters: counters, shares: shares,
             waitUntilRevoked: { try await revoked.waitUntilRevoked($0) }, jobs: jobs, logger: logger)
@@ -242,7 +243,7 @@ package final class Node: Sendable {
             health: health, disk: disk, cacheSize: cacheSize, counters: counters, drain: drain, bucket: bucketService)
         let dashboard = DashboardService(node: status, builds: shownBuilds, dialer: cluster, shares: shares, jobs: jobs)
         let doctor = Doctor(
-            settings, peers: peers, health: health, steps: steps, snapshots: snapshots, bucket: bucketService)
+            settings, peers: peers, health: health, steps: steps, bucket: bucketService)
         let activities = ActivityService(executor.activities, dialer: cluster)
         let recordServer = RecordServer(records: records) { slots.current }
 

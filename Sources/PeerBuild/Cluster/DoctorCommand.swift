@@ -119,8 +119,6 @@ struct DoctorReport: Encodable {
             if !passed.isEmpty {
                 add("ok", Finding.Check.allCases.filter(passed.contains).map(\.rawValue).joined(separator: ", "))
             }
-            // The way of mounting layers decides much of a node's speed and disk usage.
-            for finding in own where finding.check == .overlayfs && finding.status == .ok { add("", finding.message) }
             for problem in problems {
                 add(problem.status.rawValue, "\(problem.check.rawValue): \(problem.message)")
                 if !problem.remedy.isEmpty { add("", "remedy: " + problem.remedy) }

@@ -36,10 +36,13 @@ extension ClusterMounts: NodeComponent {
         let versions = snapshotLayers
         guard !versions.isEmpty else { return records }
         let layers = Set(versions.values.map(\.hex))
-        var sizes = Dictionary(records.filter { layers.contains($0.id) }.map { ($0.id, $0.size) }) { size, _ in size }
+        var sizes = Dictionary(records.filter { layers.contains($0.id) }.map { ($0.id, $0) }) { first, _ in first }
         return records.filter { !layers.contains($0.id) }.map { record in
             var record = record
-            if let layer = versions[record.id] { record.size += sizes.removeValue(forKey: layer.hex) ?? 0 }
+            if let layer = versions[record.id], let usage = sizes.removeValue(forKey: layer.hex) {
+                record.size += usage.size
+                record.inodes += usage.inodes
+            }
             return record
         }
     }

@@ -31,6 +31,21 @@ extension Solver {
         return run
     }
 
+    /// Whether the end of a graph has the vertex's layers, unlike those of a stage that is only copied from.
+    package func isPartOfResult(_ id: VertexID) -> Bool {
+        var (pending, seen) = ([id], Set([id]))
+        while let current = pending.popLast(), let consumers = live[current]?.consumers, seen.count <= Self.lookaheadMax
+        {
+            if consumers.isEmpty { return true }
+            pending += consumers.filter {
+                guard let next = live[$0] else { return false }
+                let keepsLayers = next.primaryInput?.vertex == current || !next.vertex.operation.merge.inputs.isEmpty
+                return keepsLayers && seen.insert($0).inserted
+            }
+        }
+        return false
+    }
+
     /// Returns the available inputs of a vertex other than its primary input.
     package func secondaryReads(
         of id: VertexID, _ isMeant: (LiveEdge) -> Bool = { _ in true }

@@ -37,8 +37,6 @@ static int mount_by_parameters(const struct linux_overlay *overlay, const char *
     *stage = "fsconfig(lowerdir+)";
     for (size_t index = 0; index < overlay->lower_count && !error; index++)
         if (fs_config(context, FSCONFIG_SET_STRING, "lowerdir+", overlay->lowers[index])) error = errno;
-    for (size_t index = 0; index < overlay->data_count && !error; index++)
-        if (fs_config(context, FSCONFIG_SET_STRING, "datadir+", overlay->data[index])) error = errno;
     if (!error && overlay->upper) {
         *stage = "fsconfig(upperdir)";
         if (fs_config(context, FSCONFIG_SET_STRING, "upperdir", overlay->upper)
@@ -99,7 +97,7 @@ static int mount_by_links(const struct linux_overlay *overlay, const char **stag
         if (symlinkat(target, links, "u")) error = errno;
         snprintf(target, sizeof target, "../../../%s", overlay->work);
         if (!error && symlinkat(target, links, "w")) error = errno;
-        used += (size_t)snprintf(options + used, sizeof options - used, ",upperdir=u,workdir=w");
+        used += (size_t)snprintf(options + used, sizeof options - used, ",upperdir=u,workdir=w,volatile");
         if (used >= sizeof options) error = E2BIG;
     }
     size_t plain = used;
@@ -143,8 +141,7 @@ static void *run(void *argument) {
     int is_old_kernel = request->error == ENOSYS
         || (request->error == EINVAL
             && (strcmp(request->stage, "fsconfig(lowerdir+)") == 0 || strcmp(request->stage, "fsconfig(create)") == 0));
-    if (is_old_kernel && request->overlay->data_count == 0)
-        request->error = mount_by_links(request->overlay, &request->stage);
+    if (is_old_kernel) request->error = mount_by_links(request->overlay, &request->stage);
     return NULL;
 }
 

@@ -85,12 +85,6 @@ package enum ExtendedAttributes {
         return length < 0 ? nil : length > 0
     }
 
-    /// Returns whether an open file has an attribute with this value.
-    package static func has(_ name: UnsafePointer<CChar>, value: [UInt8], on file: FileDescriptor) -> Bool {
-        var found = value + [0]
-        return fgetxattr(file.number, name, &found, found.count) == value.count && found.starts(with: value)
-    }
-
     /// Returns nil if the call fails with `absent`.
     private static func read(
         _ call: String, _ shown: () -> String, absent: Int32, _ fill: (UnsafeMutableBufferPointer<CChar>) -> Int

@@ -22,8 +22,6 @@ extension stat {
 extension timespec {
     /// `UTIME_OMIT` of utimensat(2), a macro that Swift does not import: leaves the time unchanged.
     package static let omit = timespec(tv_sec: 0, tv_nsec: (1 << 30) - 2)
-    /// `UTIME_NOW`: sets the time by the file system's clock.
-    package static let now = timespec(tv_sec: 0, tv_nsec: (1 << 30) - 1)
 }
 
 /// Operations on a whole file system.
@@ -34,6 +32,13 @@ package enum FileSystem {
         guard statvfs(path, &status) == 0 else { return nil }
         let unit = UInt64(status.f_frsize)
         return (Int64(clamping: UInt64(status.f_bavail) * unit), Int64(clamping: UInt64(status.f_blocks) * unit))
+    }
+
+    /// Returns the available and the total inodes of the file system; nil if it has no fixed number, like Btrfs.
+    package static func inodes(at path: String) -> (free: Int64, total: Int64)? {
+        var status = statvfs()
+        guard statvfs(path, &status) == 0, status.f_files > 0, status.f_files < 1 << 48 else { return nil }
+        return (Int64(clamping: status.f_favail), Int64(status.f_files))
     }
 
     /// Returns the available bytes of the file system that holds `path`, or nil if they cannot be read.

@@ -47,16 +47,14 @@ package enum MountTable {
     /// Mounts an overlay at `target`; it is read-only without `upper` and `work`.
     ///
     /// All other paths are relative to `base`. `lowers` lists the uppermost layer first. `links` is a directory that is
-    /// created on kernels before 6.5, which need short names for the layers. Metacopy files in the last of `lowers` may
-    /// redirect to their content in the directories `data`, which are otherwise invisible; that needs Linux 6.16.
+    /// created on kernels before 6.5, which need short names for the layers.
     package static func mountOverlay(
-        base: String, lowers: [String], data: [String], upper: String?, work: String?, target: String, links: String
+        base: String, lowers: [String], upper: String?, work: String?, target: String, links: String
     ) throws(SystemError) {
         let strings = CStrings()
         defer { withExtendedLifetime(strings) {} }
         var overlay = linux_overlay(
             base: strings.copy(base), lowers: strings.array(lowers), lower_count: lowers.count,
-            data: strings.array(data), data_count: data.count,
             upper: strings.copy(upper), work: strings.copy(work), target: strings.copy(target),
             links: strings.copy(links), has_user_marks: UserNamespace.current == nil ? 0 : 1)
         var stage: UnsafePointer<CChar>?

@@ -68,8 +68,8 @@ package struct PersistentDirectory: Sendable {
         return Usage(created: min(changed, max(0, written)), lastUsed: changed, uses: 0, text: "")
     }
 
-    /// Returns the disk usage (`TreeDiskUsage`); the result is cached until the next use unless `isInUse`.
-    package func bytes(isInUse: Bool) -> Int64 {
-        isInUse ? TreeDiskUsage(of: path).bytes : TreeDiskUsage.cachedBytes(path, storedAt: attributesPath)
+    /// Returns the disk usage; the result is cached until the next use unless `isInUse`.
+    package func diskUsage(isInUse: Bool) -> TreeDiskUsage {
+        isInUse ? TreeDiskUsage(of: path) : TreeDiskUsage.cached(path, storedAt: attributesPath)
     }
 }

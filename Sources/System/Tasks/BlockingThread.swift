@@ -112,6 +112,9 @@ package enum BlockingThread {
         }
     }
 
+    /// Sets the priority of the calling thread and of those that it starts; has no effect if it could not be undone.
+    package static func setLowPriority(_ isLow: Bool) { if canRaisePriority { setNice(isLow ? lowPriority : 0) } }
+
     /// On Linux, this changes only the calling thread (setpriority(2)).
     @discardableResult
     private static func setNice(_ value: Int32) -> Bool { setpriority(.init(PRIO_PROCESS.rawValue), 0, value) == 0 }

@@ -26,6 +26,12 @@ package struct LayerEntry: Sendable, Hashable {
         case fifo
         /// Deletes the path from lower layers.
         case whiteout
+
+        /// The size of a regular file without its holes; 0 for other types.
+        package var dataBytes: Int64 {
+            guard case .file(let size, let content) = self else { return 0 }
+            return content.pieces.reduce(size) { $1.digest == nil ? $0 - $1.length : $0 }
+        }
     }
 
     package init(

@@ -35,6 +35,8 @@ package struct LayerManifest: Sendable {
     package let id: Digest
     /// The total size of all files, not counting hard links.
     package let contentBytes: Int64
+    /// The same without holes, which take no space on a node that pulls the layer.
+    package let dataBytes: Int64
     /// The indices of whiteouts and opaque directories, which matter only on top of other layers.
     package let deletions: [Int]
 
@@ -48,6 +50,7 @@ package struct LayerManifest: Sendable {
     /// Validates sorted entries; `id` is the digest of their encoding, if it is known.
     init(sorted entries: [LayerEntry], id: Digest?) throws(ManifestError) {
         (contentBytes, deletions) = try Self.check(entries)
+        dataBytes = entries.reduce(0) { $0 + $1.kind.dataBytes }
         self.entries = entries
         self.id = id ?? Digest.of(Self.encode(entries))
     }

@@ -27,8 +27,6 @@ final class ResourceMonitor {
         var writes: PendingWrites?
         var scopeTimeout: Duration?
         var reportCPUTime: (@Sendable (Duration) -> Void)?
-        /// Waiting for its files counts neither toward a timeout nor for the estimates.
-        var rootStream: StreamedChain?
 
         fileprivate var diskInterval: Duration { min(freeSpace.interval, disk?.interval ?? freeSpace.interval) }
     }
@@ -54,11 +52,9 @@ final class ResourceMonitor {
     private var cpuWait: CPUWaitMonitor
     private var cpuReadAt: SuspendingClock.Instant
     private var processBytesMax: Int64 = 0
-    private let waitedBefore: Duration
 
     init(_ subject: Subject) {
         self.subject = subject
-        waitedBefore = subject.rootStream?.waited ?? .zero
         memoryMonitor = MemoryMonitor(
             subject.cgroup, isUnified: Cgroup.isUnified, isNested: subject.isNested,
             limitBytes: subject.ownMemoryBytes, content: FileDescriptor.text(at:))
@@ -73,18 +69,12 @@ final class ResourceMonitor {
 
     /// The container's usage until the last measurement.
     var usage: StepUsage {
-        // Some processes may have run while others waited.
-        let time = max(runTime(until: cpuReadAt), min(cpuTime, start.duration(to: cpuReadAt)))
         var usage = StepUsage(
-            seconds: time.inSeconds, cpuSeconds: cpuTime.inSeconds,
+            seconds: start.duration(to: cpuReadAt).inSeconds, cpuSeconds: cpuTime.inSeconds,
             peakBytes: max(memory.peakBytes, processBytesMax))
         usage.cpuWaitSeconds = cpuWait.seconds
         usage.availableBytes = subject.limiter.limits.memoryBytes(of: subject.account)
         return usage
-    }
-
-    private func runTime(until end: SuspendingClock.Instant) -> Duration {
-        start.duration(to: end) - ((subject.rootStream?.waited ?? .zero) - waitedBefore)
     }
 
     /// The longest time that the caller may wait before it calls `check`.
@@ -112,10 +102,10 @@ final class ResourceMonitor {
             subject.writes?.reach(subject.disk?.estimate ?? 0)
             diskDue = .now + subject.diskInterval
         }
-        if violation == nil, subject.timeout > .zero, runTime(until: now) >= subject.timeout {
+        if violation == nil, subject.timeout > .zero, start.duration(to: now) >= subject.timeout {
             violation = .timeout(subject.timeout)
         }
-        if violation == nil, let limit = subject.scopeTimeout, runTime(until: now) >= limit {
+        if violation == nil, let limit = subject.scopeTimeout, start.duration(to: now) >= limit {
             violation = .scopeTimeout(limit)
         }
         return violation != nil

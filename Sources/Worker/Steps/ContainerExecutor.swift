@@ -112,19 +112,17 @@ package final class ContainerExecutor: Sendable {
     /// Runs a step and commits its outputs; the results are indexed by output, with nil for gaps.
     ///
     /// A step runs again if its writes to a cache mount conflict with those that another replica has committed first.
-    /// `rootStream` provides the layers of the root mount while they are being pulled.
     package func execute(
         _ op: Pb_ExecOp, platform: Pb_Platform?, resources: Pb_LinuxResources?, inputs: [LayerChain],
-        context: OperationContext, share: StepResourceOptions = StepResourceOptions(), rootStream: StreamedChain? = nil
+        context: OperationContext, share: StepResourceOptions = StepResourceOptions()
     ) async throws -> [LayerChain?] {
         try Task.checkCancellation()
         try op.check(entitlements: context.entitlements)
         try Emulation.check(platform)
         var conflicts = 0
         while true {
-            var request = try await resolveRequest(
+            let request = try await resolveRequest(
                 op, resources: resources, inputs: inputs, context: context, share: share, conflicts: conflicts)
-            request.rootStream = rootStream
             do { return try await executeAndCommit(request, platform: platform) } catch let conflict
                 as CacheMountConflict
             {
@@ -203,7 +201,6 @@ package final class ContainerExecutor: Sendable {
     struct Request: Sendable {
         var op: Pb_ExecOp
         var root: Pb_Mount
-        var rootStream: StreamedChain?
         /// All other mounts, parents first.
         var mounts: [Pb_Mount]
         var resources: Pb_LinuxResources?
@@ -304,6 +301,7 @@ package final class ContainerExecutor: Sendable {
         defer { container.release() }
         let mounts = container.mounts
         let (run, specification) = try container.prepareRun(runtime)
+        try warnOfRestoredGitIndexes(request)
         let monitor = ResourceMonitor(container.limit(timeout: configuration.limits.timeout))
         let code = try run.run(
             meta.args, log: request.context.log, monitor: monitor, cancellation: cancellation, sockets: mounts.sockets,
@@ -325,6 +323,15 @@ package final class ContainerExecutor: Sendable {
         }
         if hasFailed { throw OperationError.exit(arguments: meta.args, code: code) }
         return (try mounts.commit(), capture)
+    }
+
+    /// Git's plumbing commands take a file with a new inode or ctime for modified, also after buildkitd's `--cache-from`.
+    private func warnOfRestoredGitIndexes(_ request: Request) throws {
+        guard let path = try request.inputs.flatMap(snapshots.restoredGitWorkTrees).first else { return }
+        let line =
+            "peerbuild: \(path) was restored from a cache or another node, so `git diff-index` and `git apply --index` "
+            + "see its files as modified; run `git update-index -q --refresh` before them\n"
+        request.context.log(2, Array(line.utf8))
     }
 
     /// Reports what a step used, after its container has exited.

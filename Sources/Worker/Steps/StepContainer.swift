@@ -52,7 +52,7 @@ final class StepContainer {
     @discardableResult
     func mountAll() throws -> RootedTree {
         if let root = mounts.root { return root }
-        let root = try mounts.mountRoot(request.root, from: request.rootStream)
+        let root = try mounts.mountRoot(request.root)
         try RunDirectory.write(Array(try hosts().utf8), to: "\(bundle)/hosts", mode: 0o644)
         // The contents depend on the step's network, which may not be ready yet.
         try RunDirectory.write([], to: "\(bundle)/resolv.conf", mode: 0o644)
@@ -181,8 +181,7 @@ final class StepContainer {
             ownMemoryBytes: ownMemoryBytes,
             endsAtOOMKill: !isInsecure, timeout: timeout,
             freeSpace: FreeSpaceMonitor(root: executor.configuration.root), disk: disk, writes: mounts.writes,
-            scopeTimeout: request.context.build?.stepTimeout, reportCPUTime: request.context.reportCPUTime,
-            rootStream: request.rootStream)
+            scopeTimeout: request.context.build?.stepTimeout, reportCPUTime: request.context.reportCPUTime)
     }
 
     /// Stops the recording proxy or the egress filter after the container has exited, and returns the proxy's capture.

@@ -53,8 +53,6 @@ final class TestNode: @unchecked Sendable {  // Used by one test, which runs its
         arguments += [try Self.binary(), "node", "--name", name, "--root", self.root, "--addr", address]
         // Most tests do not need a drain on shutdown. `more` may override this.
         arguments += ["--drain-timeout", "0s"]
-        // Every test with several nodes covers both ways to mount layers, and that their results agree.
-        if ["b", "n1"].contains(name) { arguments += ["--layer-mount", "copy"] }
         arguments += ["--bind", bind, "--slots", "\(slots)"] + join.flatMap { ["--join", $0] } + more
         if let keyFile { arguments += ["--cluster-key-file", keyFile] }
         self.arguments = arguments

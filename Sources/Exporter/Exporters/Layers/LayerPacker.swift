@@ -1,16 +1,23 @@
 internal import ClusterModel
 internal import ContentStore
 internal import GoFormats
-internal import ImageSource
-internal import OCI
+package import ImageSource
+package import OCI
 internal import Snapshots
+internal import Synchronization
 internal import Tasks
 internal import Transfer
 
 /// Converts layers to blobs: the original blob of a pulled layer, or a deterministic archive.
-struct LayerPacker: Sendable {
+package struct LayerPacker: Sendable {
     /// The annotation of layers whose timestamps were clamped to an epoch (util/converter in BuildKit v0.33).
     static let epochAnnotation = "buildkit/rewritten-timestamp"
+    /// The attributes of an exporter that `packAhead` reads.
+    package static let attributes = ["compression", "compression-level", "rewrite-timestamp", "source-date-epoch"]
+
+    /// The blobs that are being made, and the number of exports that need each of them.
+    private static let running = KeyedLock<String>()
+    private static let awaited = Mutex<[String: Int]>([:])
 
     let loader: ImageLoader
     let compression: LayerCompression
@@ -46,21 +53,61 @@ struct LayerPacker: Sendable {
         guard !layer.isLazy else { throw LazyLayerError() }
         // BuildKit converts the archive of a pulled layer, which keeps its attributes.
         let attributes: PackedAttributes = layer.blob == nil ? .capabilities : .all
-        var made: LayerBlobIndex.Packed
-        if let known = loader.index.packed(layer.id, compression, epoch: epoch, attributes: attributes),
-            loader.content.contains(known.blob.digest)
-        {
-            made = known
-        } else {
-            made = try await BlockingThread.runCancellable { try archive(layer.id, epoch, attributes, isStopped: $0) }
-            try loader.index.record(made, for: layer.id, compression, epoch: epoch, attributes: attributes)
-        }
+        var made = try await blob(of: layer.id, epoch, attributes, inBackground: false)
         made.blob = normalized(made.blob)
         if let epoch {
             made.blob.annotations = (made.blob.annotations ?? [:]).merging([Self.epochAnnotation: "\(epoch)"]) { $1 }
         }
         try await packed(made.blob)
         return ImageWriter.Blob(descriptor: made.blob, diffID: made.diffID, origins: [], created: try created(layer))
+    }
+
+    /// Stores the blob of a step's layer for an export with these attributes, at a low priority until that waits for it.
+    ///
+    /// It does nothing if the blob depends on an epoch that only the frontend's result will have.
+    ///
+    /// - Throws: the errors that the export would have.
+    package static func packAhead(_ layer: Digest, attributes: [String: String], loader: ImageLoader) async throws {
+        let rewritesTimes = try ExportInput(items: [], metadata: [:], attributes: attributes).flag(
+            "rewrite-timestamp", default: false)
+        let epoch = rewritesTimes ? attributes["source-date-epoch"].flatMap { Int64($0) } : nil
+        guard epoch != nil || !rewritesTimes else { return }
+        let packer = LayerPacker(
+            loader: loader, compression: try LayerCompression(attributes: attributes), isForced: false,
+            usesOCITypes: true)
+        _ = try await packer.blob(of: layer, epoch, .capabilities, inBackground: true)
+    }
+
+    /// Returns the stored blob of a layer, which only one task at a time compresses.
+    private func blob(
+        of layer: Digest, _ epoch: Int64?, _ attributes: PackedAttributes, inBackground: Bool
+    ) async throws -> LayerBlobIndex.Packed {
+        // An untrusted build compresses at a low priority, so no other one waits for it.
+        let name =
+            "\(loader.snapshots.path(of: layer)) \(compression) \(epoch ?? -1) \(DiskWrite.account?.isUntrusted == true)"
+        if !inBackground { Self.awaited.withLock { $0[name, default: 0] += 1 } }
+        defer { if !inBackground { Self.awaited.withLock { $0[name] = $0[name].flatMap { $0 > 1 ? $0 - 1 : nil } } } }
+        return try await Self.running.withLock(name) {
+            if let known = loader.index.packed(layer, compression, epoch: epoch, attributes: attributes),
+                loader.content.contains(known.blob.digest)
+            {
+                return known
+            }
+            let made = try await BlockingThread.runCancellable { isStopped in
+                var isLow = inBackground
+                if isLow { BlockingThread.setLowPriority(true) }
+                defer { if isLow { BlockingThread.setLowPriority(false) } }
+                return try archive(layer, epoch, attributes) {
+                    if isLow, Self.awaited.withLock({ !$0.isEmpty && $0[name] != nil }) {
+                        BlockingThread.setLowPriority(false)
+                        isLow = false
+                    }
+                    return isStopped()
+                }
+            }
+            try loader.index.record(made, for: layer, compression, epoch: epoch, attributes: attributes)
+            return made
+        }
     }
 
     private func isKept(_ blob: Descriptor) -> Bool {

@@ -22,6 +22,8 @@ package struct CacheUsage: Sendable, Hashable {
     }
     /// The bytes on disk that removing it frees.
     package var size: Int64
+    /// The inodes that removing it frees; 0 for an entry that is a single file.
+    package var inodes: Int64 = 0
     /// Whether a build may still write to it, as to a cache mount.
     package var isMutable = false
     /// Whether it is in use, which prevents its removal.

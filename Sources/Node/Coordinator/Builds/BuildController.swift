@@ -136,7 +136,7 @@ package final class BuildController: BuildBackend, NodeComponent {
                 traits: request.client,
                 link: build.link,
                 checkpoints: checkpoints(of: request),
-                crashes: crashes(of: build)))
+                crashes: crashes(of: build), export: Export.expected(by: request, at: coordinator)))
         await build.addAccess(of: build.requests.root)
         stopAtTimeout(build, limits)
         return build

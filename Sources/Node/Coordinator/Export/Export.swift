@@ -84,7 +84,7 @@ struct Export: Sendable {
         var result = result
         result.metadata = exporter.metadata(result.metadata, overriddenBy: output.attributes)
         return try await build.progress.around(exporter.stepName) { [result] vertex in
-            let attributes = attributes(of: output)
+            let attributes = Self.attributes(of: output, in: build.request)
             let besideImage = build.request.exporters.contains {
                 ExporterRegistry.exporter(for: $0.type)?.makesImage == true
             }
@@ -231,11 +231,24 @@ struct Export: Sendable {
         return free > UInt64(clamping: missing.totalBytes) + Self.reserveBytes
     }
 
-    private func attributes(of exporter: ExporterRequest) -> [String: String] {
+    /// Returns a build's first image export, for which layers can be compressed before the build has ended.
+    static func expected(by request: BuildRequest, at node: Coordinator) -> ExpectedExport? {
+        for output in request.exporters {
+            guard let exporter = ExporterRegistry.exporter(for: output.type), exporter.makesImage else { continue }
+            let input = ExportInput(items: [], metadata: [:], attributes: attributes(of: output, in: request))
+            return ExpectedExport(
+                attributes: input.attributes,
+                runsAtHolder: node.settings.hasClusterKey && exporter.destination(input.attributes) == .registry
+                    && (try? exporter.canRunAtHolder(input, sharesLoopback: node.dialer.sharesLoopback)) == true)
+        }
+        return nil
+    }
+
+    private static func attributes(of exporter: ExporterRequest, in request: BuildRequest) -> [String: String] {
         var attributes = exporter.attributes
         // An empty value disables the epoch, whatever the frontend found; non-numeric values are for the frontend.
         if attributes["source-date-epoch"] == nil,
-            let epoch = build.request.attributes["build-arg:SOURCE_DATE_EPOCH"], epoch.isEmpty || Int64(epoch) != nil
+            let epoch = request.attributes["build-arg:SOURCE_DATE_EPOCH"], epoch.isEmpty || Int64(epoch) != nil
         {
             attributes["source-date-epoch"] = epoch
         }

@@ -55,6 +55,7 @@ extension SolverShell {
         var uncachedSteps: Set<Digest> = []
         /// The nodes that crashed while they ran its steps.
         var crashes = StepCrashes()
+        var export: ExpectedExport?
         /// The nodes on which its steps were placed.
         var executors: Set<PeerID> = []
     }

@@ -13,7 +13,6 @@ package import History
 package import Interfaces
 package import OCI
 package import Registry
-package import Snapshots
 package import Sodium
 package import Telemetry
 internal import Wire
@@ -254,7 +253,7 @@ package struct NodeConfiguration: Sendable {
         package var runtimePath: String?
         package var forbidsNewPrivileges = false
         package var sharesPIDNamespace = false
-        package var layerMount = LayerMountMode.automatic
+        package var layerMount: String?
         package var disablesLayerStreaming = false
         package var networkMode = StepNetworkMode.automatic
         package var networkRange: IPv4Subnet?
@@ -301,12 +300,12 @@ package struct NodeConfiguration: Sendable {
                 \.worker.sharesPIDNamespace, .boolean, .flag("no-process-sandbox"), key: "worker.oci.noProcessSandbox",
                 help: "Run steps in the PID namespace of a rootless node, for unprivileged containers"),
             Setting(
-                \.worker.layerMount, .choice("mode"), .flag("layer-mount"), key: "worker.oci.layer-mount",
-                help: "Set how layers are mounted: auto or copy"),
+                \.worker.layerMount, .optional(.string("mode")), .flag("layer-mount"), key: "worker.oci.layer-mount",
+                help: "Deprecated: has no effect"),
             Setting(
                 \.worker.disablesLayerStreaming, .boolean, .flag("no-layer-streaming"),
                 key: "worker.oci.no-layer-streaming",
-                help: "Start a step only when all its layers have arrived from other nodes"),
+                help: "Deprecated: has no effect"),
             Setting(
                 \.worker.networkMode, .choice("mode"), .flag("network-mode"), key: "worker.oci.networkMode",
                 help: "Set the network of steps: auto, bridge, host or none"),

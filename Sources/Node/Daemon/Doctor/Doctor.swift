@@ -7,7 +7,6 @@ internal import Files
 internal import Foundation
 internal import Gossip
 internal import Interfaces
-internal import Snapshots
 internal import Synchronization
 internal import Tasks
 internal import Wire
@@ -51,7 +50,6 @@ final class Doctor: NodeComponent {
     let peers: PeerNetwork
     private let health: RuntimeHealth
     private let steps: ContainerExecutor
-    private let snapshots: SnapshotStore
     private let bucket: BucketService?
     /// The latest UDP probes of each member.
     let probes = Mutex<[PeerID: (id: UInt8, bytes: Int)]>([:])
@@ -59,9 +57,9 @@ final class Doctor: NodeComponent {
 
     init(
         _ settings: NodeConfiguration, peers: PeerNetwork, health: RuntimeHealth, steps: ContainerExecutor,
-        snapshots: SnapshotStore, bucket: BucketService?
+        bucket: BucketService?
     ) {
-        (self.snapshots, self.bucket) = (snapshots, bucket)
+        self.bucket = bucket
         (self.settings, self.peers, self.health, self.steps) = (settings, peers, health, steps)
     }
 
@@ -100,12 +98,7 @@ final class Doctor: NodeComponent {
     private func diagnoseContainers() async -> [Finding] {
         var findings = [diagnoseDisk()].compactMap(\.self)
         guard let lack = await health.check() else {
-            let ways = try? await BlockingThread.run { [snapshots] in
-                let (mount, reason) = try snapshots.mounting()
-                let streaming = snapshots.streamingObstacle().map { "off, because \($0)" } ?? "on"
-                return ["layer mounts: \(mount.rawValue), because \(reason)", "layer streaming: \(streaming)"]
-            }
-            findings += (ways ?? ["layers can be mounted"]).map { Finding(.ok, .overlayfs, $0) }
+            findings.append(Finding(.ok, .overlayfs, "layers can be mounted"))
             return findings + [Finding(.ok, .runtime, "the self-test gives the expected layer")]
         }
         let checks: [NodeFault: Finding.Check] = [.overlay: .overlayfs, .disk: .disk, .cgroups: .cgroups]

@@ -11,11 +11,17 @@ extension NodeConfiguration {
         let untrusted = assigned.untrustedExamples(in: scopes)
         let all =
             nodeWarnings(untrusted) + accessWarnings(admitsStrangers: !untrusted.isEmpty)
-            + tableWarnings(assigned, untrusted) + loginWarnings(clusterSignsLogins)
+            + tableWarnings(assigned, untrusted) + loginWarnings(clusterSignsLogins) + deprecations
         return all.filter(\.applies).map { Finding(.warning, .configuration, $0.message, remedy: $0.remedy) }
     }
 
     private typealias Warning = (applies: Bool, message: String, remedy: String)
+
+    private var deprecations: [Warning] {
+        [("layer-mount", worker.layerMount != nil), ("no-layer-streaming", worker.disablesLayerStreaming)].map {
+            ($1, "--\($0) is deprecated and has no effect", "remove it, or \($0) from the configuration file")
+        }
+    }
 
     private var usesLogins: Bool { login.authorityKey != nil || login.guestScope != nil || !login.rules.isEmpty }
 

@@ -34,9 +34,7 @@ struct NodeRoot: Sendable {
         identity = try NodeIdentity.loadOrCreate(file: root + "/identity")
         selfID = PeerID(rawValue: identity.id)
         bootID = try BootID.next(file: root + "/boot", unixSeconds: settings.process.startSeconds)
-        let snapshots = try SnapshotStore(
-            root: root + "/snapshots", mount: settings.worker.layerMount,
-            allowsStreaming: !settings.worker.disablesLayerStreaming)
+        let snapshots = try SnapshotStore(root: root + "/snapshots")
         try FileSystemCheck(root: root, snapshots: snapshots, logger: logger).run()
         if snapshots.droppedLayers > 0 {
             logger.notice("layers of another format were dropped", metadata: ["count": "\(snapshots.droppedLayers)"])

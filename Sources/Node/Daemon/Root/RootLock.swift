@@ -21,7 +21,8 @@ final class RootLock: Sendable {
         }
         // A default ACL would replace the umask of steps, and become part of their layers. The directories of an earlier
         // start have inherited it. If it stays, the self-test reports it.
-        for name in ["", "/cache-mounts", "/snapshots", "/snapshots/lower", "/snapshots/staging", "/snapshots/work"] {
+        for name in ["", "/cache-mounts", "/snapshots", "/snapshots/unpacked", "/snapshots/staging", "/snapshots/work"]
+        {
             try? ExtendedAttributes.remove("system.posix_acl_default", at: root + name + "/", shown: root)
         }
         let path = root + "/lock"

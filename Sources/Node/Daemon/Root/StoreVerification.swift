@@ -3,6 +3,7 @@ internal import ContentStore
 internal import Foundation
 package import OCI
 internal import Snapshots
+internal import Synchronization
 
 /// Verifies the layers and blobs of a node, even while it is running.
 package final class StoreVerification: Sendable {
@@ -10,7 +11,7 @@ package final class StoreVerification: Sendable {
     ///
     /// The stores are then opened read-only.
     private let lock: RootLock?
-    private let snapshots: SnapshotStore
+    private let store: Mutex<SnapshotStore>
     private let content: ContentStore
     private let root: String
 
@@ -31,14 +32,30 @@ package final class StoreVerification: Sendable {
                         + "Without --repair, verification also works while it runs")
             }
             lock = nil
-            snapshots = try SnapshotStore(reading: root + "/snapshots")
+            store = Mutex(try SnapshotStore(reading: root + "/snapshots"))
             content = ContentStore(reading: root + "/content")
             return
         }
-        snapshots = try SnapshotStore(root: root + "/snapshots")
+        store = Mutex(try SnapshotStore(root: root + "/snapshots"))
         content = try ContentStore(root: root + "/content")
     }
 
+    /// The longest wait for a running node to finish moving the files of a layer.
+    private static let moveTimeout = Duration.seconds(60)
+
+    /// Compares a layer with its manifest; a running node moves files, so damage counts only if none have moved.
+    private func damages(of layer: Digest) throws -> [LayerDamage] {
+        let deadline = ContinuousClock.now + Self.moveTimeout
+        while true {
+            let damages = try inspector.verify(layer)
+            guard lock == nil, !damages.isEmpty, .now < deadline else { return damages }
+            let (earlier, current) = (snapshots, try SnapshotStore(reading: root + "/snapshots"))
+            store.withLock { $0 = current }
+            if current.hasSameDirectories(as: earlier) { return damages }
+        }
+    }
+
+    private var snapshots: SnapshotStore { store.withLock(\.self) }
     private var inspector: LayerInspector { LayerInspector(of: snapshots) }
 
     /// Returns all layers, in digest order.
@@ -50,7 +67,7 @@ package final class StoreVerification: Sendable {
     /// needs it, it fetches only the corrupt parts from a peer.
     package func verify(_ layer: Digest, quarantining: Bool) throws -> [String] {
         let damages: [LayerDamage]
-        do { damages = try inspector.verify(layer) } catch {
+        do { damages = try self.damages(of: layer) } catch {
             // The node has evicted the layer meanwhile.
             guard snapshots.contains(layer) else { return [] }
             throw error

@@ -18,7 +18,7 @@ internal import Worker
 /// record.
 ///
 /// The order matters. The claim comes first, so that waiting for another node's run takes no slot and pulls nothing.
-/// Inputs are pulled before the slot is taken, unless they are streamed. The record is durable before it is announced.
+/// Inputs are pulled before the slot is taken. The record is durable before it is announced.
 package struct Executor: Sendable {
     /// The limit of concurrent file operations, which wait for the disk half of their time.
     private static let fileOperationsMax = 2 * CPULimit.count
@@ -234,8 +234,6 @@ package struct Executor: Sendable {
                     return try await run(execution, in: held, observer, stats)
                 } catch let requeue as WaitingSteps.Requeued {
                     return .requeued(for: requeue.node)
-                } catch let lost as StreamedInput.Lost {
-                    return .inputLost(lost.index)
                 } catch let full as Slots.Full {
                     let text =
                         "the node's queue is full for this scope (\(full.waiting) steps wait); add nodes, or build later"
@@ -259,8 +257,6 @@ package struct Executor: Sendable {
         execution.secretUse = SecretUse(inputs: execution.sourceMark.union(execution.lineage.accessMark))
         // The fetch replaces inputs with the parts that the step reads, which only this node has.
         let requested = execution
-        // A step that may wait for the network leaves a slot for the others.
-        execution.mayStream = slots.current.running + slots.current.queued + 2 <= slots.count
         let lost = try await waiting.arriving(execution) {
             try await Span.around("fetch inputs") { try await runner.fetchInputs(of: &execution, in: held, observer) }
         }
@@ -274,8 +270,7 @@ package struct Executor: Sendable {
                 observer.started()
                 let start = clock.elapsed
                 let outputs = try await Span.around("run") { try await runner.run(ready, observer, share) }
-                let waited = ready.streamed?.waited.withLock(\.self) ?? .zero
-                return (outputs, max(0, (clock.elapsed - start - waited).inSeconds))
+                return (outputs, (clock.elapsed - start).inSeconds)
             }
         }
         _ = held.hold(outputs.layers.map(\.id))

@@ -67,10 +67,8 @@ package struct StepRequest: Sendable {
     package var constraints = PlacementConstraints()
     /// See `OperationContext.secretUse`; each run has its own.
     var secretUse = SecretUse()
-    /// Whether the step may take a slot before its root file system has arrived.
-    var mayStream = false
-    /// Set if `StepRunner.fetchInputs` has left an input to `StepRunner.run`.
-    var streamed: StreamedInput?
+    /// The image export that will have the step's layer; nil if none is known.
+    package var export: ExpectedExport?
 
     /// The build's `--memory`; nil for none.
     package var memoryLimitBytes: Int64? { resources.flatMap { $0.memory > 0 ? $0.memory : nil } }
@@ -110,7 +108,7 @@ package struct StepRequest: Sendable {
 
     /// Receives a step's events as they happen.
     package struct Observer: Sendable {
-        /// Called when the step starts: its claim is granted and its inputs are local or streamed.
+        /// Called when the step starts: its claim is granted and its inputs are local.
         var started: @Sendable () -> Void
         var log: @Sendable (_ stream: Int, _ bytes: [UInt8]) -> Void
         var progress: OperationContext.Progress

@@ -44,8 +44,6 @@ package protocol StepRunner: Sendable {
         _ step: StepRequest, _ observer: StepRequest.Observer, attempt: () async throws -> StepRequest.Outcome
     ) async throws -> StepRequest.Outcome
     /// Fetches and pins the step's inputs; returns the index of an input that no node delivers, if any.
-    ///
-    /// It may leave the root file system to `run`.
     func fetchInputs(
         of step: inout StepRequest, in pins: LayerPins, _ observer: StepRequest.Observer
     ) async throws -> Int?

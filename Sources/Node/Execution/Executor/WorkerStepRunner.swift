@@ -33,19 +33,22 @@ package struct WorkerStepRunner: StepRunner {
     let dialer: any PeerDialer
     let logger: Logger
     let usage: ScopeUsageCounters
-    /// One step streams at a time: the reads of many would take the link and the holders' transfer slots from the pull.
-    private let streaming = KeyedLock<NoKey>()
+    let users: ResultUsers
+    let compression: BackgroundCompression
     package var cpuSpeed: Double { CPUSpeed.current }
     package let cpuCount = CPULimit.count
 
     package init(
         steps: ContainerExecutor, images: RegistryImageSource, repositories: GitSource, records: RecordIndex,
         fetcher: LayerFetcher, disk: GarbageCollector, health: RuntimeHealth, capabilities: LocalCapabilities,
-        dialer: any PeerDialer, usage: ScopeUsageCounters, jobs: TaskRegistry, logger: Logger
+        dialer: any PeerDialer, usage: ScopeUsageCounters, users: ResultUsers, loader: ImageLoader, jobs: TaskRegistry,
+        logger: Logger
     ) {
         (self.steps, self.images, self.repositories, self.records) = (steps, images, repositories, records)
         (self.fetcher, self.disk, self.health, self.capabilities) = (fetcher, disk, health, capabilities)
         (self.dialer, self.usage, self.logger) = (dialer, usage, logger)
+        self.users = users
+        compression = BackgroundCompression(loader: loader, fetcher: fetcher, disk: disk, jobs: jobs)
         files = FileOperations(snapshots: fetcher.snapshots)
         prefetcher = Prefetcher(fetcher, jobs: jobs)
     }
@@ -144,27 +147,11 @@ package struct WorkerStepRunner: StepRunner {
     package func fetchInputs(
         of execution: inout StepRequest, in held: LayerPins, _ observer: StepRequest.Observer
     ) async throws -> Int? {
-        if let root = StreamedInput.index(in: execution), await fetcher.shouldStream(execution.inputs[root]) {
-            let input = StreamedInput(root, pins: held, lock: streaming.request())
-            if try await input.lock.wait(timeout: .zero) { execution.streamed = input }
-        }
-        let indices = execution.inputs.indices.filter { $0 != execution.streamed?.index }
-        let lost = try await fetch(indices, of: &execution, in: held, observer)
-        // They may share layers with the streamed input, which would then wait for their low priority.
-        if lost == nil, execution.streamed == nil { prefetcher.add(execution.prefetch) }
-        return lost
-    }
-
-    private func fetch(
-        _ indices: [Int], of execution: inout StepRequest, in held: LayerPins, _ observer: StepRequest.Observer
-    ) async throws -> Int? {
         let reads = InputDependency.reads(of: execution.operation, inputs: execution.inputs.count)
         var preempted: [SnapshotSelection] = []
-        for index in indices {
-            let input = execution.inputs[index]
+        for (index, input) in execution.inputs.enumerated() {
             do {
-                let reading = SnapshotSelection(
-                    tree: input, selections: index == execution.streamed?.index ? nil : reads[index])
+                let reading = SnapshotSelection(tree: input, selections: reads[index])
                 preempted += await prefetcher.preempt(to: input.chain.layers.map(\.id))
                 let prefetched = prefetcher.takeStats(input.chain)
                 TransferStats.current?.add(prefetched)
@@ -178,7 +165,7 @@ package struct WorkerStepRunner: StepRunner {
                 return index
             }
         }
-        prefetcher.add(preempted)
+        prefetcher.add(preempted + execution.prefetch)
         return nil
     }
 
@@ -191,44 +178,36 @@ package struct WorkerStepRunner: StepRunner {
     package func run(
         _ step: StepRequest, _ observer: StepRequest.Observer, _ share: StepResourceOptions
     ) async throws -> [LayerChain?] {
-        try await fetcher.integrity.reading(
+        let outputs = try await fetcher.integrity.reading(
             step.inputs.flatMap(\.chain.layers),
             for: [step.key, step.commonKey].compactMap { $0?.scoped(step.build.scope) },
-            verifyingContextsOf: step.ignoresCache ? step.build.id : nil,
-            streaming: Set(step.streamed.map { step.inputs[$0.index].chain.layers.map(\.id) } ?? [])
+            verifyingContextsOf: step.ignoresCache ? step.build.id : nil
         ) {
-            guard let input = step.streamed else { return try await operate(step, observer, share) }
-            return try await operate(step, streaming: input, observer, share)
+            try await retireEarlierVersions(ofInputsOf: step)
+            return try await operate(step, observer, share)
         }
+        if let export = step.export, let layer = outputs.first??.layers.last {
+            compression.add(layer, for: export, in: step.build.scope)
+        }
+        return outputs
     }
 
-    /// Runs a step while its root file system is pulled, or afterwards if that cannot be streamed.
-    private func operate(
-        _ step: StepRequest, streaming input: StreamedInput, _ observer: StepRequest.Observer,
-        _ share: StepResourceOptions
-    ) async throws -> [LayerChain?] {
-        @Sendable func pull() async throws {
-            defer { input.lock.release() }
-            var step = step
-            if let index = try await fetch([input.index], of: &step, in: input.pins, observer) {
-                throw StreamedInput.Lost(index: index)
-            }
-            prefetcher.add(step.prefetch)
+    /// Lets the layers that a step mounts for the first time take their files from those that they supersede.
+    private func retireEarlierVersions(ofInputsOf step: StepRequest) async throws {
+        let (snapshots, operation) = (fetcher.snapshots, step.operation)
+        let mounted = Set(operation.exec.mounts.map(\.input) + operation.file.actions.map(\.input))
+        let layers = step.inputs.enumerated().filter { mounted.contains(Int64($0.offset)) }
+            .flatMap(\.element.chain.layers).map(\.id).filter { !snapshots.isUnpacked($0) }
+        guard !layers.isEmpty else { return }
+        let isNeeded = await users.needs(leasedBy: records)
+        try await BlockingThread.runPooled {
+            for layer in layers { try snapshots.retireVersions(before: layer, unless: isNeeded) }
         }
-        let start = ContinuousClock.now
-        // The pull reports the errors.
-        let stream = try? await fetcher.stream(step.inputs[input.index])
-        if stream == nil { try await pull() }
-        let delay = start.duration(to: .now)
-        defer { input.waited.withLock { $0 = delay + (stream?.waited ?? .zero) } }
-        guard let stream else { return try await operate(step, observer, share) }
-        return try await stream.run({ try await operate(step, observer, share, rootStream: stream) }, pull: pull)
     }
 
     /// Runs the operation on local inputs.
     private func operate(
-        _ execution: StepRequest, _ observer: StepRequest.Observer, _ share: StepResourceOptions,
-        rootStream: StreamedChain? = nil
+        _ execution: StepRequest, _ observer: StepRequest.Observer, _ share: StepResourceOptions
     ) async throws -> [LayerChain?] {
         var context = OperationContext(
             session: execution.session, build: execution.build, log: observer.log,
@@ -262,7 +241,7 @@ package struct WorkerStepRunner: StepRunner {
             do {
                 let outputs = try await steps.execute(
                     exec, platform: operation.hasPlatform ? operation.platform : nil, resources: execution.resources,
-                    inputs: inputs, context: context, share: share, rootStream: rootStream)
+                    inputs: inputs, context: context, share: share)
                 // Results from the bucket are valid only together with their writes, even if the step does not fail.
                 await revokeWriters(of: execution, because: "whose files the bucket cannot supply", log: observer.log) {
                     _, node, _ in unavailable.withLock { $0.isSuperset(of: [.bucket, node]) }

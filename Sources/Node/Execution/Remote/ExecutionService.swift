@@ -170,6 +170,9 @@ package struct ExecutionService: NodeComponent {
                 ref: request.gitRef, object: request.gitObject, credentials: request.gitCredentials)
         }
         execution.resetMounts = Set(request.resetMounts)
+        if request.exported {
+            execution.export = ExpectedExport(attributes: request.exportAttributes, runsAtHolder: true)
+        }
         execution.sourceMark = try PeerMessage.accessMark(request.sourceMark)
         let words = request.provenSources
         execution.provenSources = Set(

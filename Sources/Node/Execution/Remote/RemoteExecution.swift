@@ -143,6 +143,9 @@ package final class RemoteExecution: NodeComponent {
         if let estimate = execution.estimate { request.estimate = PeerMessage.estimate(estimate) }
         request.debuggable = execution.failedMounts != nil
         request.resetMounts = execution.resetMounts.sorted()
+        if let export = execution.export, export.runsAtHolder {
+            (request.exported, request.exportAttributes) = (true, export.attributes)
+        }
         request.sourceMark = PeerMessage.accessMark(execution.sourceMark)
         request.provenSources = execution.provenSources.sorted().flatMap { [$0.high, $0.low] }
         request.movable = execution.excludedNodes != nil

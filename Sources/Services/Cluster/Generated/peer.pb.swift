@@ -1286,6 +1286,18 @@ package nonisolated struct Peerbuild_Peer_V1_ExecuteRequest: @unchecked Sendable
     set {_uniqueStorage()._silentPeers = newValue}
   }
 
+  /// Whether the executor will probably push the step's layer, and so may compress it at once.
+  package var exported: Bool {
+    get {_storage._exported}
+    set {_uniqueStorage()._exported = newValue}
+  }
+
+  /// The attributes of that export which determine the blob.
+  package var exportAttributes: Dictionary<String,String> {
+    get {_storage._exportAttributes}
+    set {_uniqueStorage()._exportAttributes = newValue}
+  }
+
   package var unknownFields = SwiftProtobuf.UnknownStorage()
 
   package init() {}
@@ -5346,7 +5358,7 @@ nonisolated extension Peerbuild_Peer_V1_Requester: SwiftProtobuf.Message, SwiftP
 
 nonisolated extension Peerbuild_Peer_V1_ExecuteRequest: SwiftProtobuf.Message, SwiftProtobuf._MessageImplementationBase, SwiftProtobuf._ProtoNameProviding {
   package static let protoMessageName: String = _protobuf_package + ".ExecuteRequest"
-  package static let _protobuf_nameMap = SwiftProtobuf._NameMap(bytecode: "\0\u{1}requester\0\u{1}coordinator\0\u{1}operation\0\u{1}name\0\u{1}key\0\u{1}aliases\0\u{1}inputs\0\u{1}resources\0\u{3}ignores_cache\0\u{3}has_session\0\u{1}build\0\u{1}debuggable\0\u{1}lineage\0\u{1}reads\0\u{1}generation\0\u{1}refreshes\0\u{3}reset_mounts\0\u{3}source_mark\0\u{3}proven_sources\0\u{1}prefetch\0\u{1}movable\0\u{3}excluded_nodes\0\u{1}constraints\0\u{1}estimate\0\u{3}key_in_build\0\u{4}\u{5}invalidations_checksum\0\u{4}\u{a}git_ref\0\u{3}git_object\0\u{3}git_credentials\0\u{3}silent_peers\0")
+  package static let _protobuf_nameMap = SwiftProtobuf._NameMap(bytecode: "\0\u{1}requester\0\u{1}coordinator\0\u{1}operation\0\u{1}name\0\u{1}key\0\u{1}aliases\0\u{1}inputs\0\u{1}resources\0\u{3}ignores_cache\0\u{3}has_session\0\u{1}build\0\u{1}debuggable\0\u{1}lineage\0\u{1}reads\0\u{1}generation\0\u{1}refreshes\0\u{3}reset_mounts\0\u{3}source_mark\0\u{3}proven_sources\0\u{1}prefetch\0\u{1}movable\0\u{3}excluded_nodes\0\u{1}constraints\0\u{1}estimate\0\u{3}key_in_build\0\u{4}\u{5}invalidations_checksum\0\u{4}\u{a}git_ref\0\u{3}git_object\0\u{3}git_credentials\0\u{3}silent_peers\0\u{1}exported\0\u{3}export_attributes\0")
 
   fileprivate class _StorageClass {
     var _requester: Peerbuild_Peer_V1_Requester? = nil
@@ -5379,6 +5391,8 @@ nonisolated extension Peerbuild_Peer_V1_ExecuteRequest: SwiftProtobuf.Message, S
     var _gitObject: String = String()
     var _gitCredentials: String = String()
     var _silentPeers: Dictionary<UInt64,UInt32> = [:]
+    var _exported: Bool = false
+    var _exportAttributes: Dictionary<String,String> = [:]
 
       // This property is used as the initial default value for new instances of the type.
       // The type itself is protecting the reference to its storage via CoW semantics.
@@ -5419,6 +5433,8 @@ nonisolated extension Peerbuild_Peer_V1_ExecuteRequest: SwiftProtobuf.Message, S
       _gitObject = source._gitObject
       _gitCredentials = source._gitCredentials
       _silentPeers = source._silentPeers
+      _exported = source._exported
+      _exportAttributes = source._exportAttributes
     }
   }
 
@@ -5467,6 +5483,8 @@ nonisolated extension Peerbuild_Peer_V1_ExecuteRequest: SwiftProtobuf.Message, S
         case 41: try { try decoder.decodeSingularStringField(value: &_storage._gitObject) }()
         case 42: try { try decoder.decodeSingularStringField(value: &_storage._gitCredentials) }()
         case 43: try { try decoder.decodeMapField(fieldType: SwiftProtobuf._ProtobufMap<SwiftProtobuf.ProtobufFixed64,SwiftProtobuf.ProtobufUInt32>.self, value: &_storage._silentPeers) }()
+        case 44: try { try decoder.decodeSingularBoolField(value: &_storage._exported) }()
+        case 45: try { try decoder.decodeMapField(fieldType: SwiftProtobuf._ProtobufMap<SwiftProtobuf.ProtobufString,SwiftProtobuf.ProtobufString>.self, value: &_storage._exportAttributes) }()
         default: break
         }
       }
@@ -5569,6 +5587,12 @@ nonisolated extension Peerbuild_Peer_V1_ExecuteRequest: SwiftProtobuf.Message, S
       if !_storage._silentPeers.isEmpty {
         try visitor.visitMapField(fieldType: SwiftProtobuf._ProtobufMap<SwiftProtobuf.ProtobufFixed64,SwiftProtobuf.ProtobufUInt32>.self, value: _storage._silentPeers, fieldNumber: 43)
       }
+      if _storage._exported != false {
+        try visitor.visitSingularBoolField(value: _storage._exported, fieldNumber: 44)
+      }
+      if !_storage._exportAttributes.isEmpty {
+        try visitor.visitMapField(fieldType: SwiftProtobuf._ProtobufMap<SwiftProtobuf.ProtobufString,SwiftProtobuf.ProtobufString>.self, value: _storage._exportAttributes, fieldNumber: 45)
+      }
     }
     try unknownFields.traverse(visitor: &visitor)
   }
@@ -5608,6 +5632,8 @@ nonisolated extension Peerbuild_Peer_V1_ExecuteRequest: SwiftProtobuf.Message, S
         if _storage._gitObject != rhs_storage._gitObject {return false}
         if _storage._gitCredentials != rhs_storage._gitCredentials {return false}
         if _storage._silentPeers != rhs_storage._silentPeers {return false}
+        if _storage._exported != rhs_storage._exported {return false}
+        if _storage._exportAttributes != rhs_storage._exportAttributes {return false}
         return true
       }
       if !storagesAreEqual {return false}

@@ -68,6 +68,21 @@ package struct CachedLayers: Sendable {
         return try await BlockingThread.run { try layerUsage(awaited: awaited, keepers: keepers) }
     }
 
+    /// Deduplicates superseded layers, and deletes the files of removed ones.
+    func trim() async throws {
+        let isNeeded = await users.needs(leasedBy: records)
+        try await BlockingThread.run { try stores.snapshots.trim(sparing: isNeeded) }
+    }
+
+    /// See `CollectedStorage.deduplicate`.
+    func deduplicate(_ entries: [CacheUsage], freeing bytes: Int64) async throws -> Bool {
+        let isNeeded = await users.needs(leasedBy: records)
+        let ids = Set(entries.map(\.id))
+        return try await BlockingThread.run {
+            try stores.snapshots.deduplicate(freeing: bytes) { isNeeded($0) || !ids.contains($0.hex) }
+        }
+    }
+
     /// Gives each layer the scope of the records and directories that need it, and adds an entry for each scope.
     ///
     /// That entry stands for the records that no eviction of the scope's own layers would delete. Any other layer
@@ -108,9 +123,12 @@ package struct CachedLayers: Sendable {
         let order = GCPlan(DiskUsageReport(records: entries, freeBytes: 0), now: UnixTime.now()).evictionOrder
         let layers = order.reversed().filter { entries[$0].component == nil }
             .compactMap { index in Digest(hex: entries[index].id).map { (index: index, id: $0) } }
-        let sizes = try stores.snapshots.diskBytes(of: layers.map { ($0.id, entries[$0.index].scope) })
+        let sizes = try stores.snapshots.diskUsage(of: layers.map { ($0.id, entries[$0.index].scope) })
         var entries = entries
-        for layer in layers { entries[layer.index].size = sizes[layer.id] ?? 0 }
+        for layer in layers {
+            entries[layer.index].size = sizes[layer.id]?.bytes ?? 0
+            entries[layer.index].inodes = sizes[layer.id]?.inodes ?? 0
+        }
         return entries
     }
 
@@ -292,10 +310,8 @@ extension CachedLayers {
 
     /// Returns the layers that no build of this node awaits, and that are neither pinned nor leased.
     private func unneeded(_ layers: [Digest]) async -> [Digest] {
-        let awaited = await users.neededLayers()
-        return layers.filter {
-            !stores.snapshots.isPinned($0) && !records.isLeased($0) && !awaited.contains($0)
-        }
+        let isNeeded = await users.needs(leasedBy: records)
+        return layers.filter { !stores.snapshots.isPinned($0) && !isNeeded($0) }
     }
 
     /// Removes layers and the records that need them.

@@ -24,6 +24,8 @@ package actor GarbageCollector {
         var bytes: Int64 = 0
         /// Whether work has already failed on a full disk.
         var isUrgent = false
+        /// How often work has run out of inodes.
+        var inodeFailures = 0
     }
 
     /// The maximum time that work waits for space.
@@ -56,6 +58,10 @@ package actor GarbageCollector {
     private let meters: MetricCounters
     /// Returns the free and total size of the file system; nil if they are unavailable.
     let disk: @Sendable () -> (free: Int64, total: Int64)?
+    /// Like `disk`, for inodes.
+    private let inodes: @Sendable () -> (free: Int64, total: Int64)?
+    /// The inodes that were neither free nor cache at the last scan.
+    private var foreignInodes: Int64 = 0
     /// Returns the size of the layers, without reading the disk.
     private let layerBytes: @Sendable () -> Int64
     private var tracker = DiskUsageTracker()
@@ -78,7 +84,8 @@ package actor GarbageCollector {
     package init(
         _ limits: DiskLimits, at path: String, logger: Logger, meters: MetricCounters = MetricCounters(),
         scopes: ScopePolicies = ScopePolicies(), layerBytes: @escaping @Sendable () -> Int64,
-        disk: @escaping @Sendable () -> (free: Int64, total: Int64)?
+        disk: @escaping @Sendable () -> (free: Int64, total: Int64)?,
+        inodes: @escaping @Sendable () -> (free: Int64, total: Int64)? = { nil }
     ) {
         self.limits = limits
         self.path = path
@@ -86,7 +93,7 @@ package actor GarbageCollector {
         self.meters = meters
         self.scopes = scopes
         self.layerBytes = layerBytes
-        self.disk = disk
+        (self.disk, self.inodes) = (disk, inodes)
         let (started, feed) = AsyncStream.makeStream(of: (@Sendable () async -> Void).self)
         startedRuns = started
         runs = SingleFlight { if case .enqueued = feed.yield($0) { true } else { false } }
@@ -200,17 +207,38 @@ package actor GarbageCollector {
     /// gets more than its disk limit.
     package func reclaimAfterDiskFull(isLast: Bool, isForStep: Bool) async -> Bool {
         guard let before = disk() else { return false }
+        // Nothing tells which of the two the work has run out of, so the scarcer one is freed first.
+        if let (free, total) = inodes(), Double(free) / Double(total) < Double(before.free) / Double(before.total),
+            free < total - free - foreignInodes
+        {
+            await collect(urgently: SpaceRequest(isUrgent: true, inodeFailures: isLast ? 2 : 1))
+            if !isLast, inodes()?.free ?? 0 > free + free / 10 { return true }
+            if await reclaimBytes(after: before, isLast: isLast, isForStep: isForStep) { return true }
+            return inodes()?.free ?? 0 > free + free / 10
+        }
+        return await reclaimBytes(after: before, isLast: isLast, isForStep: isForStep)
+    }
+
+    private func reclaimBytes(after before: (free: Int64, total: Int64), isLast: Bool, isForStep: Bool) async -> Bool {
         // Work that has written more than the size of the whole cache would fill that space too, at the cost of other
         // builds.
         guard before.free < tracker.total(whenFree: before.free) ?? .max else { return false }
         let most = min(before.total, (isForStep ? stepLimit?.bytes : DiskWrite.account?.limit?.limitBytes) ?? .max)
         let bytes = isLast ? most : min(most, Self.retryGrowthFactor * max(before.free, Self.gainMin))
+        await collect(urgently: SpaceRequest(bytes: bytes, isUrgent: true))
+        return (disk()?.free ?? 0) >= before.free + max(Self.gainMin, before.free / 10)
+    }
+
+    private func collect(urgently request: SpaceRequest) async {
         _ = try? await withTimeout(Self.urgentReclaimTimeout) {
             // A run that is in progress started with a smaller request.
             await self.waitForCurrentRun()
-            await self.collect(for: SpaceRequest(bytes: bytes, isUrgent: true))
+            await self.collect(for: request)
         }
-        return (disk()?.free ?? 0) >= before.free + max(Self.gainMin, before.free / 10)
+    }
+
+    private var inodeUsage: InodeUsage? {
+        inodes().map { InodeUsage(free: $0.free, total: $0.total, foreign: foreignInodes) }
     }
 
     /// Whether something must be evicted before `bytes` can be written.
@@ -219,12 +247,14 @@ package actor GarbageCollector {
         tracker.record(layerBytes: layerBytes())
         let hardLimit = limits.hardLimit(on: total, share: tracker.total(whenFree: free).map { $0 + free } ?? total)
         return tracker.needsGC(for: bytes, free: free, below: hardLimit, now: Self.now)
+            || inodeUsage?.isLow == true && !tracker.isBackingOff(at: Self.now)
     }
 
     private func collect(for request: SpaceRequest) async {
         let run = begin()
         pending.bytes = max(pending.bytes, request.bytes)
         pending.isUrgent = pending.isUrgent || request.isUrgent
+        pending.inodeFailures = max(pending.inodeFailures, request.inodeFailures)
         _ = try? await currentPlan?.value
         if request.isUrgent || needsSpace(for: request.bytes) { _ = try? await run.value }
     }
@@ -256,7 +286,7 @@ package actor GarbageCollector {
         guard let backend = Self.storage, !Task.isCancelled else { return }
         let (began, request) = (Self.now, pending)
         var hasSpace = false
-        do { hasSpace = try await reclaimSpace(request, backend) } catch {
+        do { hasSpace = try await reclaimSpace(request, backend) && inodeUsage?.isLow != true } catch {
             if !(error is CancellationError) {
                 logger.warning("garbage collection failed", metadata: ["error": "\(error)"])
             }
@@ -271,6 +301,11 @@ package actor GarbageCollector {
             tracker.record(layerBytes: layerBytes())
             tracker.beginScan()
             var report = try await scan(backend)
+            for _ in 0..<Self.roundsMax {
+                guard try await deduplicate(report, request, inodeUsage, backend) else { break }
+                report = try await scan(backend)
+            }
+            if try await freeInodes(report, request, inodeUsage, backend) { report = try await scan(backend) }
             if round == 0, try await enforceScopeLimits(report, backend) { report = try await scan(backend) }
             // Computed before the first lease request, so every lease lasts longer than this.
             let leasedUntil = ContinuousClock.now + Self.peerLeaseTTL
@@ -308,7 +343,42 @@ package actor GarbageCollector {
         let report = try await backend.diskUsage()
         let counted = DiskLedger.Scan(report, now: UnixTime.now())
         ledger.withLock { $0.record(counted) }
+        if let (free, total) = inodes() {
+            foreignInodes = max(0, report.records.reduce(total - free) { $0 - $1.inodes })
+        }
         return withoutRunningWrites(report)
+    }
+
+    /// Deduplicates as much as the run would otherwise evict; returns whether that has freed anything.
+    @concurrent private nonisolated func deduplicate(
+        _ report: DiskUsageReport, _ request: SpaceRequest, _ inodes: InodeUsage?, _ backend: any CollectedStorage
+    ) async throws -> Bool {
+        var plan = GCPlan(report, now: UnixTime.now())
+        plan.enforce(scopes, capacity: limits.capacity(on: report.diskBytes, share: plan.total + plan.free))
+        let overLimit = plan.removals
+        _ = try plan.enforce(limits, on: report.diskBytes, for: request.bytes, isUrgent: request.isUrgent)
+        let more = inodes?.removals(from: report.records, failures: request.inodeFailures, now: UnixTime.now()) ?? []
+        let bytes = max(plan.free - report.freeBytes, more.reduce(0) { $0 + $1.size })
+        guard bytes > 0 else { return false }
+        // A scope at its own limit does not slow down other teams.
+        let (teams, isNodeFull) = (Set(overLimit.map(\.owner.team)), plan.removals.count + more.count > overLimit.count)
+        let entries = report.records.filter { isNodeFull || teams.contains($0.owner.team) }
+        // A failure must not prevent the eviction.
+        return (try? await backend.deduplicate(entries, freeing: bytes)) == true
+    }
+
+    /// Evicts entries if too few inodes are free; returns whether there were any.
+    @concurrent private nonisolated func freeInodes(
+        _ report: DiskUsageReport, _ request: SpaceRequest, _ inodes: InodeUsage?, _ backend: any CollectedStorage
+    ) async throws -> Bool {
+        guard
+            let removals = inodes?.removals(from: report.records, failures: request.inodeFailures, now: UnixTime.now()),
+            !removals.isEmpty
+        else { return false }
+        try await backend.removeUsage(removals, leasedUntil: nil) { _ in }
+        logger.notice(
+            "garbage collection evicted unused cache to free inodes", metadata: ["entries": "\(removals.count)"])
+        return true
     }
 
     /// Evicts the scopes that have expired and what exceeds a scope's disk limit; returns whether there was any.
@@ -376,9 +446,10 @@ package actor GarbageCollector {
         guard let (free, total) = disk() else { return "the disk of \(path) cannot be measured" }
         func megabytes(_ bytes: Int64) -> String { "\(max(0, bytes) / 1_000_000) MB" }
         let own = tracker.total(whenFree: free) ?? 0
+        let files = inodes().map { " and \($0.free) of its \($0.total) inodes" } ?? ""
         return """
-            \(megabytes(free)) of the \(megabytes(total)) of the disk of \(path) are free, \(megabytes(own)) are the node's \
-            cache, in use or reserved, and \(megabytes(total - free - own)) belong to other programs; free space there, raise \
+            \(megabytes(free)) of the \(megabytes(total)) of the disk of \(path)\(files) are free, \(megabytes(own)) are \
+            the node's cache, in use or reserved, and \(megabytes(total - free - own)) belong to other programs; free space there, raise \
             --cache-max if it is set, or give the node a larger disk with --root
             """
     }

@@ -3,7 +3,6 @@ package import Cluster
 internal import ClusterModel
 internal import Files
 package import Interfaces
-internal import Snapshots
 internal import Tasks
 
 /// The storage that a `GarbageCollector` scans and evicts from.
@@ -11,6 +10,8 @@ internal import Tasks
 /// No method may block, because every request for space waits for the collector.
 protocol CollectedStorage: Sendable {
     func diskUsage() async throws -> DiskUsageReport
+    /// Frees about `bytes` without evicting anything, by storing equal files of `entries` once; returns whether it freed any.
+    func deduplicate(_ entries: [CacheUsage], freeing bytes: Int64) async throws -> Bool
     /// Requests leases from other nodes, and returns the ids of the entries that they keep for `RecordIndex.leaseTTL`.
     func leaseAtHolders(_ entries: [CacheUsage]) async -> Set<String>
     /// Evicts entries and reports each evicted one.
@@ -49,7 +50,7 @@ package struct NodeCache: LocalCache, CollectedStorage, NodeComponent {
     }
 
     package func diskUsage() async throws -> DiskUsageReport {
-        try await BlockingThread.run { try layers.stores.snapshots.trim() }
+        try await layers.trim()
         var entries = try await layers.usage()
         for (position, owner) in owners.enumerated() {
             for var entry in try await owner.cacheUsage() {
@@ -64,6 +65,10 @@ package struct NodeCache: LocalCache, CollectedStorage, NodeComponent {
         scopeUsage.measured(report.withSavedImagesInRoot.bytesByScope)
         size.measured(entries.reduce(0) { $0 + $1.size })
         return report
+    }
+
+    func deduplicate(_ entries: [CacheUsage], freeing bytes: Int64) async throws -> Bool {
+        try await layers.deduplicate(entries, freeing: bytes)
     }
 
     func leaseAtHolders(_ entries: [CacheUsage]) async -> Set<String> { await layers.leaseAtHolders(entries) }

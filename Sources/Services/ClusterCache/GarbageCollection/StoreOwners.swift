@@ -77,7 +77,9 @@ extension CacheUsage {
         _ policies: ScopePolicies
     ) {
         guard let facts = directory.usage else { return nil }
-        self.init(id: id, kind: kind, size: directory.bytes(isInUse: isInUse), created: facts.created * Self.second)
+        let usage = directory.diskUsage(isInUse: isInUse)
+        self.init(id: id, kind: kind, size: usage.bytes, created: facts.created * Self.second)
+        inodes = usage.inodes
         (lastUsed, useCount, text) = (facts.lastUsed * Self.second, facts.uses, facts.text)
         (isMutable, self.isInUse) = (true, isInUse)
         owner = policies.owner(of: scope ?? CacheScope(directory.scopePath) ?? .root)

@@ -242,30 +242,27 @@ extension StoreIntegrity {
 
     /// Runs the operation of a step whose `inputs` are pinned, and records that the results of `keys` have read them.
     ///
-    /// With `build`, the build contexts among the inputs are verified first. The operation itself pulls the `streaming` layers.
+    /// With `build`, the build contexts among the inputs are verified first.
     ///
     /// - Throws: `CorruptDataError` if an input was corrupt, whether or not the operation failed; otherwise its error.
     package func reading<Value>(
-        _ inputs: [LayerDescriptor], for keys: [CacheKey], verifyingContextsOf build: BuildID?, streaming: Set<Digest>,
+        _ inputs: [LayerDescriptor], for keys: [CacheKey], verifyingContextsOf build: BuildID?,
         _ operation: () async throws -> Value
     ) async throws -> Value {
         let layers = Set(inputs.map(\.id)).sorted()
         let count = snapshots.quarantineCount
         if let build { try await verifyContexts(among: inputs, for: build) }
-        guard layers.allSatisfy({ streaming.contains($0) || snapshots.contains($0) }) else { throw CorruptDataError() }
-        // A quarantine finds only stored layers, but a streamed one may have shared the damaged file.
-        var wasCorrupt: Bool {
-            streaming.isEmpty
-                ? snapshots.hasQuarantined(anyOf: layers, since: count) : snapshots.quarantineCount != count
-        }
+        guard layers.allSatisfy(snapshots.contains) else { throw CorruptDataError() }
         let value: Value
         do { value = try await operation() } catch {
             guard !Task.isCancelled else { throw error }
-            _ = try? await verify(Self.suspects(among: inputs, after: error))
-            throw wasCorrupt ? CorruptDataError() : error
+            // The error may name an earlier copy of the step's own layer.
+            let suspects = Self.suspects(among: inputs, after: error)
+            _ = try? await verify(suspects)
+            throw snapshots.hasQuarantined(anyOf: layers + suspects, since: count) ? CorruptDataError() : error
         }
         try log.recordReads(of: layers, by: keys)
-        guard !wasCorrupt else { throw CorruptDataError() }
+        guard !snapshots.hasQuarantined(anyOf: layers, since: count) else { throw CorruptDataError() }
         return value
     }
 

@@ -129,8 +129,8 @@ package struct LayerFetcher: Sendable {
 
     /// Fetches part of a layer, and stores it under the part's own digest.
     package func pull(_ part: PartialLayer, from holders: [PeerID]) async throws {
-        try DiskWrite.requireRoom(for: part.manifest.contentBytes)
-        if evicts { await disk.reclaimSpace(for: part.manifest.contentBytes) }
+        try DiskWrite.requireRoom(for: part.manifest.dataBytes)
+        if evicts { await disk.reclaimSpace(for: part.manifest.dataBytes) }
         try await preferringPeers(part.whole, among: holders) {
             try await pulling(part.whole, from: holders) { try await puller.pull(part, from: $0, observer: $1) }
         } otherwise: {
@@ -277,8 +277,6 @@ extension LayerFetcher {
     /// Larger ones are pulled in order, so that each can reuse the chunks of those below it.
     private static let smallLayerBytesMax: Int64 = 256 << 10
     private static let smallLayersMax = 32
-    /// Less arrives in about half a second at 1 Gbit/s, which a step would spend on round trips for its files.
-    private static let streamedBytesMin: Int64 = 64 << 20
 
     /// Fetches and pins the selected content of a snapshot.
     ///
@@ -326,34 +324,6 @@ extension LayerFetcher {
         _ = try await hold(SnapshotSelection(tree: .init(chain: chain, holders: holders), selections: nil), in: held)
     }
 
-    /// Whether enough of a chain is missing for `stream`, and this node is able to use one.
-    package func shouldStream(_ tree: Assignment.Input) async -> Bool {
-        let chain = tree.chain
-        guard !isOnlyInBucket(tree.holders), chain.bytes >= Self.streamedBytesMin,
-            chain.layers.filter({ !snapshots.contains($0.id) }).totalBytes >= Self.streamedBytesMin
-        else { return false }
-        return (try? await BlockingThread.run { snapshots.streamingObstacle() == nil }) == true
-    }
-
-    /// Fetches the manifests of a snapshot, and returns a stream of it; nil if it must be pulled before it is mounted.
-    ///
-    /// - Throws: `LayersUnavailable`, `SnapshotError`, `CancellationError`.
-    package func stream(_ tree: Assignment.Input) async throws -> StreamedChain? {
-        guard await shouldStream(tree) else { return nil }
-        // Nothing is written for a scope that has no room for the layers.
-        try DiskWrite.requireRoom(for: tree.chain.layers.filter { !snapshots.contains($0.id) }.totalBytes)
-        let manifests = try await manifests(of: tree)
-        do {
-            return try await BlockingThread.run {
-                try StreamedChain(
-                    manifests, in: snapshots, from: ({ sources(of: $0, tree.holders) }, { observer(of: $0) }))
-            }
-        } catch {
-            logger.warning("cannot stream layers, so the step waits for them", metadata: ["error": "\(error)"])
-            return nil
-        }
-    }
-
     /// Returns the manifests of a snapshot, lowest first, without fetching any file.
     package func manifests(of tree: Assignment.Input) async throws -> [LayerManifest] {
         try await tree.chain.layers.concurrentMap(limit: isOnlyInBucket(tree.holders) ? Self.smallLayersMax : 1) {
@@ -387,7 +357,7 @@ extension LayerFetcher {
             }
             if !part.manifest.entries.isEmpty {
                 try await pull(part, from: tree.holders)
-                layers.append(LayerDescriptor(id: part.manifest.id, bytes: part.manifest.contentBytes))
+                layers.append(LayerDescriptor(id: part.manifest.id, bytes: part.manifest.dataBytes))
             }
             TransferStats.current?.add(\.leftOut, part.leftOutBytes)
             counters.add(\.layerBytesLeftOut, UInt64(part.leftOutBytes))

@@ -28,6 +28,12 @@ package final class ResultUsers: Sendable {
 
     var all: [any ResultUser] { users.withLock { $0 } }
 
+    /// Returns a test for the layers that running builds of this node or of a peer need.
+    package func needs(leasedBy records: RecordIndex) async -> @Sendable (Digest) -> Bool {
+        let awaited = await neededLayers()
+        return { awaited.contains($0) || records.isLeased($0) }
+    }
+
     func neededLayers() async -> Set<Digest> {
         var layers: Set<Digest> = []
         for user in all { layers.formUnion(await user.neededLocalLayers) }

@@ -3,15 +3,16 @@ internal import Transfer
 
 /// The name of a file's content in one node's `FileStore`: 102 bits of a salted hash of its digest and size.
 ///
-/// It is short so that a redirect to it fits into an ext4 inode of 256 bytes; a longer one would cost a block for each
-/// mounted file. The salt is secret, so nobody can search for a collision, and among 10⁸ files one has a probability
-/// of 10⁻¹⁵.
+/// The salt is secret, so nobody can search for a collision, and among 10⁸ files one has a probability of 10⁻¹⁵.
 struct FileKey: Hashable, Sendable {
     /// The digits of a path; the first one names a directory.
     static let digits = Array("0123456789ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz_+".utf8)
     private static let digitCount = 17
 
     let bits: UInt128
+
+    /// Enough for a sum or a hint, in half the memory.
+    var half: UInt64 { UInt64(truncatingIfNeeded: bits) }
 
     init(bits: UInt128) { self.bits = bits }
 

@@ -16,25 +16,36 @@ struct FileList {
 
     /// Reads the list of a layer in `directory`; it is empty if the manifest is missing or damaged.
     init(of layer: Digest, in directory: LayerDirectory, _ files: FileStore) throws(SnapshotError) {
-        if let cached = try? readFile(directory.fileListPath), cached.count % Self.recordBytes == Self.checksumBytes,
-            cached.suffix(Self.checksumBytes).elementsEqual(Self.checksum(cached.dropLast(Self.checksumBytes)))
-        {
+        if let cached = Self.readChecked(directory.fileListPath) {
             bytes = cached
             return
         }
         guard let manifest = try directory.manifest(of: layer) else { return }
-        for key in Set(files.keys(of: manifest)) {
-            let usage = Int64(stat.of(files.path(of: key))?.st_blocks ?? 0) * 512
+        var seen: Set<FileKey> = []
+        for entry in manifest.entries {
+            guard let key = files.key(of: entry.kind), seen.insert(key).inserted else { continue }
+            let loose = stat.of(files.path(of: key)).map { Int64($0.st_blocks) * 512 }
             withUnsafeBytes(of: key.bits.littleEndian) { bytes += $0 }
-            withUnsafeBytes(of: usage.littleEndian) { bytes += $0 }
+            withUnsafeBytes(of: (loose ?? Self.usage(of: entry.kind)).littleEndian) { bytes += $0 }
         }
-        bytes += Self.checksum(bytes[...])
         // The disk may be full.
-        _ = try? FileDescriptor.create(directory.fileListPath, content: bytes)
+        _ = try? FileDescriptor.create(directory.fileListPath, content: bytes + Self.checksum(bytes[...]))
+    }
+
+    /// Estimates a file's disk usage, with blocks of 4 KiB.
+    static func usage(of kind: LayerEntry.Kind) -> Int64 { (kind.dataBytes + 4_095) & ~4_095 }
+
+    /// Returns the bytes of a file before their `checksum`; nil if it is missing or damaged.
+    static func readChecked(_ path: String) -> [UInt8]? {
+        guard var bytes = try? readFile(path),
+            bytes.suffix(checksumBytes) == checksum(bytes.dropLast(checksumBytes))[...]
+        else { return nil }
+        bytes.removeLast(checksumBytes)
+        return bytes
     }
 
     /// Inverted, because the CRC-32 of an empty list is 0, as are the bytes of a file that a power failure has torn.
-    private static func checksum(_ records: ArraySlice<UInt8>) -> [UInt8] {
+    static func checksum(_ records: ArraySlice<UInt8>) -> [UInt8] {
         withUnsafeBytes(of: (~records.withUnsafeBytes { ChecksumCache.checksum($0) }).littleEndian) { Array($0) }
     }
 

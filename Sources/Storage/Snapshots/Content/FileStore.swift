@@ -1,15 +1,16 @@
 internal import ContentStore
 internal import Files
 internal import Glibc
+internal import OCI
 internal import Synchronization
 internal import Transfer
 
-/// Stores the content of every file once, whatever layers name it; empty files need none.
+/// Keeps at least one copy of every file that a layer names or a `Lease` has; empty files need none.
 ///
-/// Only content that the node has hashed itself may be inserted, and it is never written again. A file is kept while a
-/// layer names it or a `Lease` has it.
+/// A copy is in the directory of an `UnpackedLayer`, or is a loose file, which is named by its key. Only content that the
+/// node has hashed itself may be inserted, and it is never written again.
 final class FileStore: Sendable {
-    /// The only name in the data-only directory of a metacopy mount.
+    /// The directory of the loose files, as PeerBuild 0.2 named it.
     static let name = ".wh."
     static let saltBytes = 15
     /// A duplicate of this size is deleted before it reaches the disk; for a smaller one, that takes longer than the write.
@@ -54,18 +55,59 @@ final class FileStore: Sendable {
         var unsynced: Set<FileKey> = []
     }
 
+    /// The directory of the loose files.
     let path: String
+    let unpackedPath: String
+    let disk: DiskCalls
+    let writeBack: WriteBack
+    /// The directories in `unpackedPath` that need `recover`.
+    let unknown = Mutex([String]())
+    let index = Mutex(FileIndex())
+    let layers = Mutex<(mountable: [Digest: UnpackedLayer], retired: [UnpackedLayer])>(([:], []))
+    /// Held while a file is looked for, moved or deleted.
+    let locks = BlockingLocks<FileKey>()
     /// The disk usage of the files: exact after a scan, and estimated from then on; nil before the first.
     let bytes = Mutex<Int64?>(nil)
+    private let freed = Atomic<Int64>(0)
     private let salt: [UInt8]
     private let state = Mutex(State())
     private let collecting = Mutex(())
 
     /// Opens the files of the snapshot store at `root`.
-    init(root: String) throws(SnapshotError) {
-        path = root + "/files/" + Self.name
+    init(root: String, disk: DiskCalls) throws(SnapshotError) {
+        (path, unpackedPath, self.disk) = (root + "/files/" + Self.name, root + "/unpacked", disk)
+        writeBack = WriteBack(root: root, disk: disk)
         salt = try readFile(root + "/salt") ?? []
     }
+
+    /// Reads the indexes of the unpacked layers, and changes nothing.
+    func load() throws(SnapshotError) {
+        let names = access(unpackedPath, F_OK) == 0 ? try listDirectory(unpackedPath) : []
+        try ParallelWork.forEach(names.count) { number throws(SnapshotError) in
+            let path = unpackedPath + "/" + names[number]
+            guard let files = UnpackedLayer.files(in: path),
+                let unpacked = UnpackedLayer(reading: names[number], in: unpackedPath, files: files)
+            else { return unknown.withLock { $0.append(path) } }
+            let isRetired = unpacked.state.withLock(\.isRetired)
+            let isKnown = layers.withLock { layers in
+                guard isRetired || layers.mountable[unpacked.layer] == nil else { return false }
+                if isRetired { layers.retired.append(unpacked) } else { layers.mountable[unpacked.layer] = unpacked }
+                return true
+            }
+            guard isKnown else { return unknown.withLock { $0.append(path) } }
+            // Of equal files, the index has one, which must not be one that is gone.
+            let root = isRetired ? try? FileDescriptor.directory(unpacked.root) : nil
+            add(files.filter { !isRetired || root?.status(of: $0.path.cString) != nil }, of: unpacked)
+        }
+    }
+
+    func addBytes(_ count: Int64) {
+        bytes.withLock { $0 = $0.map { max(0, $0 + count) } }
+        freed.add(max(0, -count), ordering: .relaxed)
+    }
+
+    /// The estimated disk usage of all files that this process has deleted.
+    var freedBytes: Int64 { freed.load(ordering: .relaxed) }
 
     /// The directories that a store needs below its root, parents first.
     static var directories: [String] {
@@ -82,38 +124,22 @@ final class FileStore: Sendable {
 
     func path(of key: FileKey) -> String { path + display(key.path) }
 
-    func contains(_ key: FileKey) -> Bool { access(path(of: key), F_OK) == 0 }
-
-    /// Opens the unverified content of a regular file that is not empty; errors name `shown`.
-    func open(_ kind: LayerEntry.Kind, shown: [UInt8]) throws(SnapshotError) -> FileDescriptor {
-        guard let key = key(of: kind) else { throw .failed("open", display(shown), code: ENOENT) }
-        // Updating the access time would write the inode.
-        do { return try FileDescriptor.open(path(of: key), O_RDONLY | O_NONBLOCK | O_NOFOLLOW | __O_NOATIME) } catch {
-            throw .failed("open", display(shown), code: error.code)
-        }
-    }
-
     // MARK: Insertion
 
     /// Moves leased files from their paths below `source` into the store, on all CPUs; duplicates may stay behind.
-    ///
-    /// A stored file's modification time is that of its insertion, which `LayerVerifier` compares with its layers'.
     func insert(_ files: [(key: FileKey, size: Int64, path: [UInt8])], from source: String) throws(SnapshotError) {
         guard !files.isEmpty else { return }
         let (source, target) = (try FileDescriptor.directory(source), try FileDescriptor.directory(path))
         try ParallelWork.forEach(files.count, inBatchesOf: 256) { batch throws(SnapshotError) in
             for (key, size, path) in files[batch] {
                 let (from, to) = (path.cString, key.path.cString)
-                guard target.status(of: to) == nil else {
+                guard !contains(key) else {
                     if size >= Self.deletedBytesMin { unlinkat(source.number, from, 0) }
                     continue
                 }
-                guard utimensat(source.number, from, [.omit, .now], AT_SYMLINK_NOFOLLOW) == 0 else {
-                    throw .last("utimensat", display(path))
-                }
                 markUnsynced([key])
                 if try SnapshotError.converting(source.move(from, to: to, in: target, shown: display(path))) {
-                    bytes.withLock { $0 = $0.map { $0 + size } }
+                    addBytes(size)
                 }
             }
         }
@@ -133,12 +159,16 @@ final class FileStore: Sendable {
         }
     }
 
-    /// Syncs a few files and their names.
-    func sync(_ keys: Set<FileKey>, _ disk: DiskCalls) throws(SnapshotError) {
-        let files = try keys.map { key throws(SnapshotError) in try FileDescriptor.file(path(of: key), O_RDONLY) }
-        // Start all writes first, so that blocks are allocated in one transaction. On ext4, a commit takes 3.8 ms.
-        for file in files { file.startWriteback() }
-        for file in files { try file.sync(path, disk) }
+    /// Syncs a few loose files and their names; returns false if one has moved to an unpacked layer.
+    func sync(_ keys: Set<FileKey>) throws(SnapshotError) -> Bool {
+        let files = keys.compactMap { try? FileDescriptor.file(path(of: $0), O_RDONLY) }
+        guard files.count == keys.count else { return false }
+        try FileDescriptor.sync(files, path, disk)
+        try syncNames(Array(keys))
+        return true
+    }
+
+    func syncNames(_ keys: [FileKey]) throws(SnapshotError) {
         for digit in Set(keys.map { $0.path[0] }) { try syncDirectory(path + display([digit]), disk) }
     }
 
@@ -147,7 +177,7 @@ final class FileStore: Sendable {
     /// Makes the next collection examine files that a layer may no longer name.
     func release(_ keys: some Sequence<FileKey>) { state.withLock { $0.candidates.formUnion(keys) } }
 
-    /// Releases every stored file.
+    /// Releases every loose file.
     func releaseAll() throws(SnapshotError) {
         for digit in FileKey.digits {
             let directory = path + display([digit])
@@ -156,36 +186,58 @@ final class FileStore: Sendable {
         }
     }
 
-    /// Deletes the released files that remain after `subtractNamed` has removed those of all layers.
+    /// Deletes retired directories and released files, except the files that `subtractNamed` finds in layers.
     func collect(subtractNamed: (inout Set<FileKey>) throws -> Void) throws {
         try collecting.withLock { _ in
+            unknown.withLock { $0.removeAll { (try? recover($0)) != nil } }
+            let retired = layers.withLock(\.retired).filter { $0.allowsMoves(disk) }
             var unnamed = state.withLock { state in
                 state.spared = Set(state.leased.keys)
                 return exchange(&state.candidates, with: [])
             }
             defer { state.withLock { $0.spared = nil } }
-            guard !unnamed.isEmpty else { return }
-            do { try subtractNamed(&unnamed) } catch {
+            // A layer with its own copy has not synced the loose one, which a power failure may have torn.
+            for key in unnamed where !places(of: key).isEmpty { removeLooseCopy(of: key) }
+            for unpacked in retired { unnamed.formUnion(UnpackedLayer.files(in: unpacked.path)?.map(\.key) ?? []) }
+            do { if !unnamed.isEmpty { try subtractNamed(&unnamed) } } catch {
                 release(unnamed)
                 throw error
             }
             for key in unnamed {
-                // While the file is open, the unlink frees no blocks, and so holds the lock only briefly.
-                let file = try? FileDescriptor.file(path(of: key), O_RDONLY | O_NONBLOCK | O_NOFOLLOW)
-                let freed = Int64(file?.status?.st_blocks ?? 0) * 512
-                state.withLock { state in
-                    guard state.spared?.contains(key) == false else { return _ = state.candidates.insert(key) }
-                    state.unsynced.remove(key)
-                    if FileTree.remove(path(of: key)) == nil { bytes.withLock { $0 = $0.map { max(0, $0 - freed) } } }
+                locks.withLock(key) {
+                    guard !isSpared(key), let status = stat.of(path(of: key)) else { return }
+                    if FileTree.remove(path(of: key)) == nil { addBytes(-Int64(status.st_blocks) * 512) }
+                    markSynced([key])
                 }
-                withExtendedLifetime(file) {}
+            }
+            for unpacked in retired {
+                do { try delete(unpacked) { !unnamed.contains($0) || isSpared($0) } } catch {
+                    // Readers still find its files, and the next collection tries again.
+                    continue
+                }
+                layers.withLock { $0.retired.removeAll { $0 === unpacked } }
             }
         }
     }
 
-    /// Deletes a damaged file, although layers name it.
+    /// Whether a file has been leased during this collection; the next one then examines it again.
+    private func isSpared(_ key: FileKey) -> Bool {
+        state.withLock { state in
+            guard state.spared?.contains(key) == true else { return false }
+            state.candidates.insert(key)
+            return true
+        }
+    }
+
+    /// Deletes the copies of a damaged file outside mountable layers, although layers name it.
     func remove(_ key: FileKey) throws(SnapshotError) {
-        if let failure = FileTree.remove(path(of: key)) { throw SnapshotError(failure) }
+        _ = try firstCopy(of: key, in: { $0?.state.withLock(\.isRetired) ?? true }) {
+            copy throws(SnapshotError) -> Bool? in
+            let entry = copy.entry
+            try SnapshotError.converting(
+                FileTree.remove(entry.path.cString, in: entry.directory, shown: display(entry.path)))
+            return nil
+        }
         markSynced([key])
     }
 }

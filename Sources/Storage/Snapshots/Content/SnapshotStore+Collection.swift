@@ -1,5 +1,5 @@
 package import ClusterModel
-internal import Files
+package import Files
 package import OCI
 internal import Synchronization
 
@@ -30,25 +30,36 @@ extension SnapshotStore {
 
     /// Returns the disk usage of all layers, which are given with their owners, the last to be evicted first.
     ///
-    /// A file counts for the first layer that names it, so evictions in reverse order free these sizes. It counts again
-    /// in each scope that cannot read that layer: a size must not tell what files another scope has.
-    package func diskBytes(of layers: [(id: Digest, scope: CacheScope)]) throws -> [Digest: Int64] {
-        // Half a key is enough for a sum, and takes half the memory.
-        var (counted, scoped) = ([CacheScope: Set<UInt64>](), Set<UInt64>())
-        var (sizes, total) = ([Digest: Int64](), Int64(0))
-        let groups = Dictionary(grouping: layers, by: \.scope)
+    /// An unpacked layer counts in full. A file of other layers counts for the first that names it, so evictions in reverse
+    /// order free these sizes. It counts again in each scope that cannot read that layer: a size must not tell what files
+    /// another scope has.
+    package func diskUsage(of layers: [(id: Digest, scope: CacheScope)]) throws -> [Digest: TreeDiskUsage] {
+        var (counted, loose) = ([CacheScope: Set<UInt64>](), Set<UInt64>())
+        var (sizes, total) = ([Digest: TreeDiskUsage](), Int64(0))
+        let (groups, mountable) = (Dictionary(grouping: layers, by: \.scope), files.layers.withLock(\.mountable))
         for (scope, layers) in groups.sorted(by: { $0.key.readable.count < $1.key.readable.count }) {
             let inherited = scope.readable.compactMap { counted[$0] }
-            var own: Set<UInt64> = []
+            // `outliving` has the files that stay when the directory that has them is evicted.
+            var (own, outliving) = (Set<UInt64>(), Set<UInt64>())
             for (layer, _) in layers {
-                var size: Int64 = 0
-                for file in try fileList(of: layer).files {
-                    let key = UInt64(truncatingIfNeeded: file.key.bits)
-                    guard !inherited.contains(where: { $0.contains(key) }), own.insert(key).inserted else { continue }
-                    size += file.bytes
-                    if scope.isRoot || scoped.insert(key).inserted { total += file.bytes }
+                let (list, unpacked) = (try fileList(of: layer).files, mountable[layer])
+                var size = TreeDiskUsage.cached(path(of: layer))
+                if let unpacked {
+                    let directory = TreeDiskUsage.cached(unpacked.path, storedAt: unpacked.indexPath)
+                    size.add(bytes: directory.bytes, inodes: directory.inodes)
+                    total += unpacked.sample.bytes
                 }
-                sizes[layer] = size + TreeDiskUsage.cachedBytes(path(of: layer)) + lowerDirectories.diskBytes(of: layer)
+                for (key, bytes) in list {
+                    let isFirst = !inherited.contains { $0.contains(key.half) } && own.insert(key.half).inserted
+                    if unpacked != nil {
+                        if outliving.remove(key.half) != nil { size.add(bytes: -bytes, inodes: -1) }
+                    } else if isFirst {
+                        outliving.insert(key.half)
+                        size.add(bytes: bytes, inodes: 1)
+                        if files.places(of: key).isEmpty, loose.insert(key.half).inserted { total += bytes }
+                    }
+                }
+                sizes[layer] = size
             }
             counted[scope] = own
         }

@@ -54,6 +54,13 @@ extension FileDescriptor {
         guard disk.sync(number) == 0 else { throw .last("fsync", path) }
     }
 
+    static func sync(_ files: [FileDescriptor], _ shown: String, _ disk: DiskCalls) throws(SnapshotError) {
+        // Start all writes first, so that blocks are allocated in one transaction. On ext4, a commit takes 3.8 ms.
+        for file in files { file.startWriteback() }
+        // Concurrent calls share flushes of the disk's cache.
+        try ParallelWork.forEach(files.count) { index throws(SnapshotError) in try files[index].sync(shown, disk) }
+    }
+
     /// Creates or replaces a file of the store.
     @discardableResult
     static func create(_ path: String, content: [UInt8]) throws(SnapshotError) -> FileDescriptor {

@@ -7,20 +7,8 @@ enum LayerAttributes {
     /// overlayfs' marker of an opaque directory.
     static let opaque = ExtendedAttribute(name: Array("trusted.overlay.opaque".utf8), value: [UInt8(ascii: "y")])
 
-    /// overlayfs' marker of a file whose content is in a data-only directory.
-    static let metacopyName = Array("trusted.overlay.metacopy".utf8)
-    /// The absolute path of that content.
-    static let redirectName = Array("trusted.overlay.redirect".utf8)
-
-    /// Returns the attributes of a file whose content is in the store.
-    static func redirecting(to key: FileKey) -> [ExtendedAttribute] {
-        [
-            ExtendedAttribute(name: metacopyName, value: []),
-            ExtendedAttribute(name: redirectName, value: redirectPrefix + key.path),
-        ]
-    }
-
-    private static let redirectPrefix = Array("/\(FileStore.name)/".utf8)
+    /// The markers that overlayfs reads only in an upper directory; removing one would change its file's ctime.
+    static let upperOnlyNames = ["origin", "impure", "uuid", "protattr"].map { Array("trusted.overlay.\($0)".utf8) }
 
     /// Reads all attributes, unsorted; empty if the file system does not support them.
     static func read(_ entry: DirectoryEntry) throws(SnapshotError) -> [ExtendedAttribute] {
@@ -48,6 +36,13 @@ enum LayerAttributes {
         let name = try stored(attribute.name, display(entry.path)).cString
         try SnapshotError.converting(
             ExtendedAttributes.set(name, to: attribute.value, at: entry.procPath.cString, shown: display(entry.path)))
+    }
+
+    static func remove(_ name: [UInt8], at entry: DirectoryEntry) throws(SnapshotError) {
+        defer { withExtendedLifetime(entry) {} }
+        let stored = AttributeNames.current.stored(name).cString
+        try SnapshotError.converting(
+            ExtendedAttributes.remove(stored, at: entry.procPath.cString, shown: display(entry.path)))
     }
 
     /// Sets an attribute of an open file.

@@ -39,7 +39,7 @@ final class LayerFileReader {
     ) throws {
         guard !range.isEmpty else { return }
         let file: FileDescriptor
-        do { file = try files.open(.file(size: size, content: content), shown: path) } catch {
+        do { file = try files.open(.file(size: size, content: content), at: path, of: layer) } catch {
             throw Self.asDamage(error, of: layer)
         }
         var offset: Int64 = 0
@@ -135,7 +135,9 @@ extension SnapshotStore {
 
     func open(_ kind: LayerEntry.Kind, at path: [UInt8], of layer: Digest) throws(SnapshotError) -> FileDescriptor {
         let file: FileDescriptor
-        do { file = try files.open(kind, shown: path) } catch { throw LayerFileReader.asDamage(error, of: layer) }
+        do { file = try files.open(kind, at: path, of: layer) } catch {
+            throw LayerFileReader.asDamage(error, of: layer)
+        }
         guard let status = file.status, status.isRegularFile, case .file(Int64(status.st_size), _) = kind else {
             throw .corruptLayer(layer, "\(display(path)): its content has the wrong size")
         }

@@ -8,18 +8,17 @@ internal import Transfer
 /// No other process uses the directory, and parents are opened without following symbolic links, so nothing outside it
 /// can be reached.
 struct LayerMaterializer: Sendable {
-    /// The number of adjacent entries that one thread creates; threads contend only within a directory.
-    private static let batchEntries = 128
-    /// The owner of a new file; asking for it took a twentieth of the time of a metacopy file.
+    /// Fewer entries are created on one thread.
+    private static let parallelEntriesMin = 128
+    /// The owner of a new file.
     private static let creator = (geteuid(), getegid())
 
     let manifest: LayerManifest
     /// The pinned layer that names the files.
     let layer: Digest
     let store: SnapshotStore
-    let mount: LayerMount
-    /// Whether copies are hashed and compared with the manifest.
-    var verifies = false
+    /// The unpacked layer that it fills, with the record of each entry; without one, files are copied and verified.
+    var indexed: (layer: UnpackedLayer, files: [UnpackedLayer.File?])?
     var isStopped: @Sendable () -> Bool = { false }
 
     /// Fills the directory `path` on all CPUs, and gives it the metadata of the manifest's root.
@@ -30,10 +29,16 @@ struct LayerMaterializer: Sendable {
         for entry in directories where !entry.path.isEmpty {
             try finder.entry(at: entry.path).perform("mkdirat") { mkdirat($0, $1, 0o700) }
         }
-        try ParallelWork.forEach(entries.count, inBatchesOf: Self.batchEntries) { batch throws(SnapshotError) in
-            guard !isStopped() else { throw .unsupported(path: path, "the operation was cancelled") }
+        // One thread fills each directory, because Btrfs, XFS and tmpfs list it in the order of creation.
+        let groups = Dictionary(grouping: entries.indices.filter { !entries[$0].isDirectory }) {
+            entries.count < Self.parallelEntriesMin ? [] : split(entries[$0].path).parent
+        }.values.sorted { $0[0] < $1[0] }
+        try ParallelWork.forEach(groups.count) { group throws(SnapshotError) in
             var finder = EntryFinder(root)
-            for entry in entries[batch] where !entry.isDirectory { try make(entry, at: finder.entry(at: entry.path)) }
+            for index in groups[group] {
+                guard !isStopped() else { throw .unsupported(path: path, "the operation was cancelled") }
+                try make(index, at: finder.entry(at: entries[index].path))
+            }
         }
         for entry in entries {
             guard let target = entry.linkTarget else { continue }
@@ -49,14 +54,15 @@ struct LayerMaterializer: Sendable {
         }
     }
 
-    private func make(_ entry: LayerEntry, at target: DirectoryEntry) throws(SnapshotError) {
+    private func make(_ index: Int, at target: DirectoryEntry) throws(SnapshotError) {
+        let entry = manifest.entries[index]
         func makeNode(_ mode: mode_t, _ major: UInt32 = 0, _ minor: UInt32 = 0) throws(SnapshotError) {
             try target.perform("mknodat") { mknodat($0, $1, mode, DeviceNumber(major: major, minor: minor).encoded) }
         }
         switch entry.kind {
         case .directory, .hardlink: return
         case .whiteout: return try makeNode(S_IFCHR)
-        case .file(let size, let content): return try makeFile(entry, size: size, content, at: target)
+        case .file(let size, let content): return try makeFile(index, size: size, content, at: target)
         case .symlink(let destination): try target.perform("symlinkat") { symlinkat(destination.cString, $0, $1) }
         case .characterDevice(let major, let minor): try makeNode(S_IFCHR | 0o600, major, minor)
         case .blockDevice(let major, let minor): try makeNode(S_IFBLK | 0o600, major, minor)
@@ -66,26 +72,29 @@ struct LayerMaterializer: Sendable {
     }
 
     private func makeFile(
-        _ entry: LayerEntry, size: Int64, _ content: ChunkedContent, at target: DirectoryEntry
+        _ index: Int, size: Int64, _ content: ChunkedContent, at target: DirectoryEntry
     ) throws(SnapshotError) {
+        let (entry, record) = (manifest.entries[index], indexed?.files[index])
+        if let indexed, let record, try store.files.take(record, size: size, to: target, of: indexed.layer) {
+            let file = try target.directory.file(beneath: target.name, O_RDONLY | O_NONBLOCK)
+            let earlier = ExtendedAttributes.exist(on: file) == false ? [] : try LayerAttributes.read(target)
+            // SELinux lets nobody remove a label.
+            for name in earlier.map(\.name) where !name.elementsEqual("security.selinux".utf8) {
+                try LayerAttributes.remove(name, at: target)
+            }
+            return try Self.setMetadata(of: entry, on: file, isNew: false)
+        }
         let flags = O_RDWR | O_CREAT | O_EXCL | O_CLOEXEC
         let file = FileDescriptor(try target.perform("openat") { openat($0, $1, flags, 0o600) })
-        defer { withExtendedLifetime(file) {} }
-        let key = mount == .metacopy ? store.files.key(of: entry.kind) : nil
-        if key != nil {
-            guard ftruncate(file.number, off_t(size)) == 0 else { throw .last("ftruncate", entry.displayPath) }
-        } else if size > 0 {
+        if size > 0 {
             try FileContent.copy(
                 from: store.open(entry.kind, at: entry.path, of: layer), to: file, size: size, entry.path)
-            if verifies, try FileContent.chunked(file, size: size, entry.path) != content {
+            if indexed == nil, try FileContent.chunked(file, size: size, entry.path) != content {
                 throw .corruptLayer(layer, "\(entry.displayPath) does not match its digest")
             }
         }
         try Self.setMetadata(of: entry, on: file, isNew: true)
-        // ext4 lists the attributes that fit into the inode first, so these must not displace the file's own.
-        for mark in key.map(LayerAttributes.redirecting) ?? [] {
-            try LayerAttributes.set(mark, on: file, entry.displayPath)
-        }
+        if let indexed, let record { store.files.add([record], of: indexed.layer) }
     }
 
     /// Sets the metadata of an open file.
@@ -112,6 +121,10 @@ struct LayerMaterializer: Sendable {
         if !isLink { try target.perform("fchmodat") { fchmodat($0, $1, mode_t(entry.mode), 0) } }
         for attribute in entry.attributes { try LayerAttributes.set(attribute, at: target) }
         if entry.kind == .directory(isOpaque: true) { try LayerAttributes.set(LayerAttributes.opaque, at: target) }
+        try setTime(of: entry, at: target)
+    }
+
+    static func setTime(of entry: LayerEntry, at target: DirectoryEntry) throws(SnapshotError) {
         let time = timespec(tv_sec: Int(entry.modified.seconds), tv_nsec: Int(entry.modified.nanoseconds))
         try target.perform("utimensat") { utimensat($0, $1, [time, time], AT_SYMLINK_NOFOLLOW) }
     }

@@ -24,7 +24,7 @@ package struct LayerInspector: Sendable {
 
     // MARK: Repair
 
-    /// Quarantines a layer if it is damaged, and every other layer that names one of its damaged files.
+    /// Quarantines a layer if it is damaged, and every other layer that lacks an intact copy of its damaged files.
     ///
     /// Steps and transfers may be using them; the caller discards their results. The intact parts are kept, so that the
     /// next pull fetches only the rest. `willRemove` gets each layer before its damage can be repaired.
@@ -46,21 +46,24 @@ package struct LayerInspector: Sendable {
         let damages = try verify(layer)
         guard !damages.isEmpty else { return [] }
         let manifest = try store.directory(of: layer).manifest(of: layer)
-        // If this fails, the next pull fetches more.
-        if let manifest { try? PulledLayer.salvage(manifest, of: store) }
-        let keys = Set(damages.compactMap(\.file))
-        var removed: [Digest] = []
+        var (keys, removed) = (Set(damages.compactMap(\.file)), [Digest]())
         func removeLayers(including damaged: Digest?) throws {
             for other in try store.list()
             where try other == damaged
                 || (!keys.isEmpty && store.fileList(of: other).files.contains { keys.contains($0.key) })
             {
+                if other != damaged, store.isUnpacked(other) {
+                    guard let own = try? verify(other), !own.isEmpty else { continue }
+                    keys.formUnion(own.compactMap(\.file))
+                }
                 try willRemove(other)
                 try store.remove(other, isDamaged: true)
                 removed.append(other)
             }
         }
         try removeLayers(including: layer)
+        // If this fails, the next pull fetches more.
+        if let manifest { try? PulledLayer.salvage(manifest, of: store) }
         for key in keys { try store.files.remove(key) }
         // A new layer may have found a damaged file meanwhile.
         try removeLayers(including: nil)
@@ -75,7 +78,6 @@ package struct LayerDamage: Sendable, Hashable, CustomStringConvertible {
     package enum Kind: String, Sendable {
         case manifest = "its manifest is missing or corrupt"
         case missing = "it is missing"
-        case replaced = "it was missing, and was stored again after the layer"
         case unexpected = "it does not belong to the layer"
         case content = "its content differs"
         case type = "its type or its hard links differ"
@@ -86,7 +88,7 @@ package struct LayerDamage: Sendable, Hashable, CustomStringConvertible {
     /// Relative to the layer's root; empty for the root itself and for the manifest.
     package let path: [UInt8]
     package let kind: Kind
-    /// The damaged file of the store; nil if it is intact, or if the manifest or a lower directory is damaged.
+    /// The damaged file of the store; nil if it is intact, or if only the manifest or metadata is damaged.
     var file: FileKey?
 
     package var description: String { "layer \(layer): \(display(path)): \(kind.rawValue)" }

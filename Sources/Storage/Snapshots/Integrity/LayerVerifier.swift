@@ -4,7 +4,7 @@ internal import Glibc
 package import OCI
 package import Transfer
 
-/// Verifies stored layers against their manifests: the content of their files, and their lower directories.
+/// Verifies stored layers against their manifests: the content of their files, and their directories.
 ///
 /// It is fast enough to run before every export. It ignores metadata that a file system
 /// may legitimately store differently, because such a difference would recur each time the layer is rebuilt.
@@ -13,9 +13,6 @@ package struct LayerVerifier: Sendable {
     private static let batchBytes: Int64 = 4 << 20
     /// The cost of opening and examining an entry, in equivalent bytes.
     private static let entryBytes: Int64 = 16 << 10
-
-    /// A stack that is rearranged or evicted during a batch appears damaged; that rarely happens several times.
-    private static let stackAttemptsMax = 4
 
     /// Consecutive entries, or some of the pieces of one large file.
     private struct Batch {
@@ -67,11 +64,13 @@ package struct LayerVerifier: Sendable {
     ///
     /// This finds the damage that another program has done without reading any content, but not that of a disk.
     package func hasChangedFiles(_ layer: Digest, since time: Int64) throws -> Bool {
-        let directory = try FileDescriptor.directory(store.files.path)
-        return try store.files.keys(of: store.manifest(of: layer)).contains { key in
-            guard let changed = directory.status(of: key.path.cString)?.st_ctim else { return true }
-            return FileTime(seconds: Int64(changed.tv_sec), nanoseconds: UInt32(changed.tv_nsec)).nanosecondsSince1970
-                > time
+        try store.files.keys(of: store.manifest(of: layer)).contains { key in
+            try store.files.firstCopy(of: key) { copy in
+                let changed = FileTime(copy.status.st_ctim)
+                // The files of an unpacked layer were moved there before its root got its metadata.
+                let moved = copy.place.flatMap { _ in copy.entry.directory.status }.map { FileTime($0.st_ctim) }
+                return changed.nanosecondsSince1970 > time && changed > moved ?? FileTime()
+            } ?? true
         }
     }
 
@@ -132,70 +131,39 @@ package struct LayerVerifier: Sendable {
 
     private func check(_ batch: Batch, of manifest: LayerManifest, _ report: Report) throws(SnapshotError) {
         let (layer, reader) = (manifest.id, LayerFileReader(manifest.id, in: store))
-        let sealed = store.directory(of: layer).sealed
+        let unpacked = store.files.acquire(layer)
+        defer { unpacked?.release() }
+        var reported: Set<[UInt8]> = []
         for entry in manifest.entries[batch.entries] {
             guard case .file(1..., _) = entry.kind else { continue }
             let kind = try Self.damage(of: layer) { () throws(SnapshotError) in
-                let file = try store.files.open(entry.kind, shown: entry.path)
-                return try Self.difference(inContentOf: file, entry, batch, reader)
-                    ?? (Self.isInserted(file, after: sealed) ? .replaced : nil)
+                try Self.difference(
+                    inContentOf: store.files.open(entry.kind, at: entry.path, of: layer), entry, batch, reader)
             }
             guard let kind else { continue }
-            let key = kind == .replaced ? nil : store.files.key(of: entry.kind)
-            try report(LayerDamage(layer: layer, path: entry.path, kind: kind, file: key))
+            reported.insert(entry.path)
+            try report(LayerDamage(layer: layer, path: entry.path, kind: kind, file: store.files.key(of: entry.kind)))
         }
-        for _ in 0..<Self.stackAttemptsMax {
-            var hasMoved = false
-            for (stack, level) in store.lowerDirectories.existing(of: layer, waits: true) {
-                let found = try differences(in: stack, at: level, from: manifest, batch, reader)
-                guard found.isEmpty || access(stack.path + "/0.layer", F_OK) == 0 else {
-                    hasMoved = true
-                    continue
-                }
-                for damage in found { try report(damage) }
-            }
-            if !hasMoved { return }
-        }
-    }
-
-    /// Opens the directory of a stack that has the entry with this path.
-    private typealias Locator = ([UInt8]) throws(SnapshotError) -> FileDescriptor
-
-    private func differences(
-        in stack: LowerStack, at level: Int, from manifest: LayerManifest, _ batch: Batch, _ reader: LayerFileReader
-    ) throws(SnapshotError) -> [LayerDamage] {
-        var (found, opened) = ([LayerDamage](), [String: FileDescriptor]())
-        func locate(_ path: [UInt8]) throws(SnapshotError) -> FileDescriptor {
-            let name = stack.directory(containing: path, at: level)
-            if let root = opened[name] { return root }
-            let root = try FileDescriptor.directory(stack.path + "/" + name)
-            opened[name] = root
-            return root
-        }
+        guard let unpacked else { return }
+        let opened = Result { () throws(SnapshotError) in try FileDescriptor.directory(unpacked.root) }
         for entry in manifest.entries[batch.entries] + (batch.listsRoot ? [SnapshotStore.defaultRoot] : []) {
-            let kind = try Self.damage(of: manifest.id) { () throws(SnapshotError) in
-                let directory = try entry.isDirectory ? locate(entry.path).directory(beneath: entry.path) : nil
-                for name in try directory?.names(stack.path) ?? [] {
-                    let child = entry.path.isEmpty ? name : entry.path + [UInt8(ascii: "/")] + name
-                    guard manifest.entry(at: child) == nil,
-                        !stack.layers[level...].contains(where: { $0.moved.contains(child[...]) })
-                    else { continue }
-                    found.append(LayerDamage(layer: manifest.id, path: child, kind: .unexpected))
-                }
-                return try difference(entry, locate, for: stack.mount, batch, reader)
+            var names: [[UInt8]] = []
+            let kind = try Self.damage(of: layer) { () throws(SnapshotError) in
+                let root = try opened.get()
+                if entry.isDirectory { names = try root.directory(beneath: entry.path).names(entry.displayPath) }
+                // A mount gets the metadata of its root from the manifests.
+                return entry.path.isEmpty ? nil : try Self.difference(entry, root: root)
             }
-            if let kind { found.append(LayerDamage(layer: manifest.id, path: entry.path, kind: kind)) }
+            if let kind, kind == .type || !reported.contains(entry.path) {
+                try report(LayerDamage(layer: layer, path: entry.path, kind: kind))
+            }
+            for name in names {
+                let child = entry.path.isEmpty ? name : entry.path + [UInt8(ascii: "/")] + name
+                if manifest.entry(at: child) == nil {
+                    try report(LayerDamage(layer: layer, path: child, kind: .unexpected))
+                }
+            }
         }
-        return found
-    }
-
-    /// Whether a later layer has brought a stored file again, so that steps may have run without it.
-    private static func isInserted(_ file: FileDescriptor, after sealed: timespec?) -> Bool {
-        guard let sealed, let inserted = file.status?.st_mtim,
-            (inserted.tv_sec, inserted.tv_nsec) > (sealed.tv_sec, sealed.tv_nsec)
-        else { return false }
-        // After the clock was set back, a layer that is built again would be older than its files again.
-        return inserted.tv_sec <= time(nil) + 1
     }
 
     /// Runs a comparison, and turns the errors that indicate damage into its result.
@@ -207,27 +175,6 @@ package struct LayerVerifier: Sendable {
             guard case .corruptLayer = LayerFileReader.asDamage(error, of: layer) else { throw error }
             return .content
         }
-    }
-
-    /// Compares an entry with that of a lower directory.
-    private func difference(
-        _ entry: LayerEntry, _ locate: Locator, for mount: LayerMount, _ batch: Batch, _ reader: LayerFileReader
-    ) throws(SnapshotError) -> LayerDamage.Kind? {
-        let root = try locate(entry.path)
-        let status = try DirectoryEntry(directory: root, name: entry.path[...], path: entry.path).status()
-        if let target = entry.linkTarget, try locate(target).status(of: target.cString)?.st_ino != status.st_ino {
-            return .type
-        }
-        if let kind = try Self.difference(entry, status, root: root) { return kind }
-        guard case .file(let size, _) = entry.kind else { return nil }
-        let file = try root.file(beneath: entry.path, O_RDONLY | O_NONBLOCK)
-        guard mount == .metacopy, let key = store.files.key(of: entry.kind) else {
-            return try Self.difference(inContentOf: file, entry, batch, reader)
-        }
-        let redirects = LayerAttributes.redirecting(to: key).allSatisfy {
-            ExtendedAttributes.has(AttributeNames.current.stored($0.name).cString, value: $0.value, on: file)
-        }
-        return redirects && Int64(status.st_size) == size ? nil : .content
     }
 
     private static func difference(
@@ -249,9 +196,12 @@ package struct LayerVerifier: Sendable {
     }
 
     private static func difference(
-        _ entry: LayerEntry, _ status: stat, root: FileDescriptor
+        _ entry: LayerEntry, root: FileDescriptor
     ) throws(SnapshotError) -> LayerDamage.Kind? {
+        let status = try DirectoryEntry(directory: root, name: entry.path[...], path: entry.path).status()
+        if let target = entry.linkTarget, root.status(of: target.cString)?.st_ino != status.st_ino { return .type }
         guard hasKind(of: entry, status, root: root) else { return .type }
+        if case .file(0, _) = entry.kind, status.st_size > 0 { return .content }
         if case .whiteout = entry.kind { return nil }
         guard hasMetadata(of: entry, status), try hasAttributes(of: entry, root: root) else { return .metadata }
         return nil
@@ -292,7 +242,7 @@ package struct LayerVerifier: Sendable {
         guard entry.isDirectory || !entry.attributes.isEmpty else { return true }
         let found = try LayerAttributes.read(root.entry(beneath: entry.path))
         let isOpaque = found.contains(LayerAttributes.opaque)
-        guard entry.path.isEmpty || isOpaque == (entry.kind == .directory(isOpaque: true)) else { return false }
+        guard isOpaque == (entry.kind == .directory(isOpaque: true)) else { return false }
         let isUsers = { (attribute: ExtendedAttribute) in attribute.name.starts(with: "user.".utf8) }
         return entry.attributes.filter(isUsers) == found.filter(isUsers).sorted()
     }

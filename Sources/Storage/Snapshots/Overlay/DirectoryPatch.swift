@@ -108,8 +108,7 @@ struct DirectoryPatch {
 
     private static func matches(_ status: stat, _ entry: LayerEntry) -> Bool {
         if case .file(let size, _) = entry.kind, size != status.st_size { return false }
-        let modified = FileTime(seconds: Int64(status.st_mtim.tv_sec), nanoseconds: UInt32(status.st_mtim.tv_nsec))
-        return entry.isWhiteout || modified == entry.modified
+        return entry.isWhiteout || FileTime(status.st_mtim) == entry.modified
     }
 
     /// Returns the status of a path; nil if its parent exists but the path does not.

@@ -28,6 +28,14 @@ struct LayerStack {
         return nil
     }
 
+    /// Returns those of the visible `paths` whose files have several names.
+    func hardLinks(among paths: [[UInt8]]) -> [[UInt8]] {
+        Dictionary(grouping: paths) { path in layers.last { $0.entry(at: path) != nil } }.flatMap { layer, paths in
+            let targets = Set(layer?.entries.compactMap(\.linkTarget) ?? [])
+            return paths.filter { targets.contains($0) || layer?.entry(at: $0)?.linkTarget != nil }
+        }
+    }
+
     /// Returns the indices of the empty directories in `manifest` that differ from the lower layers only in their time.
     ///
     /// Identical directories are not included: they come from an independent tree that was merged over this one.

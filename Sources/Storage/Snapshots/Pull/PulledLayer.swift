@@ -37,7 +37,7 @@ final class PulledLayer: Sendable {
         for group in Set(wanted.map { $0 / Self.directoryEntries }) { try makeDirectory(directory + "/\(group)") }
     }
 
-    /// Makes a stored layer a partial pull, whose files are hard links to those of the store.
+    /// Makes a removed layer a partial pull, whose files are hard links to those that no mountable layer has.
     static func salvage(_ manifest: LayerManifest, of store: SnapshotStore) throws(SnapshotError) {
         let directory = store.partialPulls.path(of: manifest.id)
         FileTree.remove(directory)
@@ -46,7 +46,13 @@ final class PulledLayer: Sendable {
         for (index, entry) in manifest.entries.enumerated() {
             guard let key = store.files.key(of: entry.kind) else { continue }
             try makeDirectory(directory + "/\(index / directoryEntries)")
-            _ = link(store.files.path(of: key), directory + "/" + name(of: index))
+            _ = try store.files.firstCopy(of: key, in: { $0?.state.withLock(\.isRetired) ?? true }) { copy -> Int32? in
+                // The pull repairs a file in place, which must not change another one.
+                guard copy.status.st_nlink == 1 else { return nil }
+                return linkat(
+                    copy.entry.directory.number, copy.entry.path.cString, AT_FDCWD, directory + "/" + name(of: index), 0
+                )
+            }
         }
     }
 

@@ -44,6 +44,22 @@ enum FileContent {
         try SnapshotError.converting(file.nextData(from: position, size: size, name: display(path)))
     }
 
+    /// Copies `size` bytes into an empty file, in which blocks of zeros become holes.
+    static func copyWithoutZeros(
+        from source: FileDescriptor, to target: FileDescriptor, size: Int64, _ path: [UInt8]
+    ) throws(SnapshotError) {
+        let buffer = UnsafeMutableRawBufferPointer.allocate(byteCount: bufferBytes, alignment: 64)
+        defer { buffer.deallocate() }
+        var position: Int64 = 0
+        while position < size, let start = try nextData(of: source, from: position, size: size, path).first {
+            let count = try source.read(into: buffer, at: start, display(path))
+            guard count > 0 else { throw .unsupported(path: display(path), "it became shorter while being read") }
+            try target.writeSparse(UnsafeRawBufferPointer(rebasing: buffer[..<count]), at: start, display(path))
+            position = start + Int64(count)
+        }
+        guard ftruncate(target.number, off_t(size)) == 0 else { throw .last("ftruncate", display(path)) }
+    }
+
     /// Copies `size` bytes, as a reflink if the file system supports it, and otherwise preserving holes.
     static func copy(
         from source: FileDescriptor, to target: FileDescriptor, size: Int64, _ path: [UInt8]

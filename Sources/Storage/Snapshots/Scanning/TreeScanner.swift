@@ -51,6 +51,8 @@ struct TreeScanner {
     private(set) var digests = FileDigests()
     /// The paths of sockets, which layers cannot store.
     private(set) var sockets: [[UInt8]] = []
+    /// The attributes of overlayfs that `entries` omit, and that would have an effect in a lower directory.
+    private(set) var markers: [(path: [UInt8], name: [UInt8])] = []
     /// The entries of hard-linked files, by device and inode number.
     private var groups: [SIMD2<UInt64>: [Int]] = [:]
     /// The files whose content is unknown; they are read on all CPUs after the directory walk.
@@ -245,7 +247,7 @@ struct TreeScanner {
         return LayerEntry(
             path: path, mode: type == S_IFLNK ? 0o777 : UInt16(status.st_mode & 0o7777), uid: status.st_uid,
             gid: status.st_gid,
-            modified: FileTime(seconds: Int64(status.st_mtim.tv_sec), nanoseconds: UInt32(status.st_mtim.tv_nsec)),
+            modified: FileTime(status.st_mtim),
             attributes: attributes, kind: kind)
     }
 
@@ -320,6 +322,9 @@ struct TreeScanner {
             }
             guard form != .exact else { throw .unsupported(path: display(child.path), "it has an overlayfs attribute") }
             if form == .overlayUpper, attribute == LayerAttributes.opaque { isOpaque = true }
+            guard !LayerAttributes.upperOnlyNames.contains(attribute.name) else { continue }
+            try charge(attribute.name.count, for: child.path)
+            markers.append((child.path, attribute.name))
         }
         try charge(kept.reduce(0) { $0 + $1.name.count + $1.value.count }, for: child.path)
         return (kept.sorted(), isOpaque)

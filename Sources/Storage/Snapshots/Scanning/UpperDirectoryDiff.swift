@@ -14,34 +14,62 @@ struct UpperDirectoryDiff {
     private(set) var entries: [LayerEntry]
     /// The upper directory itself.
     private(set) var root: LayerEntry
-    /// The files whose content is in the upper directory.
-    private(set) var files: NewFiles
+    /// The files whose content is in the upper directory; nil if that is complete, because nothing was copied.
+    private(set) var filesBesideCopies: NewFiles?
+    private let path: String
     private let lowers: LayerStack
+    private let markers: [(path: [UInt8], name: [UInt8])]
+    /// What the directory has and the layer omits, children first.
+    private var omitted: [(path: [UInt8], isDirectory: Bool)]
 
-    /// Scans the upper directory at `path`, which must be unmounted.
+    /// Scans the upper directory of a snapshot, which must be unmounted.
     ///
     /// `tree` returns the lower chain's tree, and is called only if directories were replaced.
     init(
-        at path: String, over lowers: LayerStack, knowing copied: CopiedContents, in store: SnapshotStore,
+        of work: ActiveSnapshot, over lowers: LayerStack, knowing copied: CopiedContents, in store: SnapshotStore,
         tree: () throws -> MergedTree
     ) throws {
+        path = work.upperPath
         var scanner = TreeScanner(form: .overlayUpper)
         scanner.copied = copied
         scanner.checksums = store.checksums
         scanner.willRead = Self.startingWriteBack(store.writeBack, over: lowers)
         try scanner.scan(FileDescriptor.directory(path))
-        (self.lowers, files, entries) = (lowers, NewFiles(root: path), scanner.entries)
+        (self.lowers, entries, markers) = (lowers, scanner.entries, scanner.markers)
+        omitted = scanner.sockets.map { ($0, false) }
         root = entries.removeLast()
         root.kind = .directory(isOpaque: false)
-        for entry in entries where copied.files[entry.path] == nil {
-            if case .file(_, let content) = entry.kind { files.paths[content] = entry.path }
+        if !copied.files.isEmpty || !copied.entries.isEmpty { filesBesideCopies = NewFiles(root: path) }
+        for entry in entries where filesBesideCopies != nil && copied.files[entry.path] == nil {
+            if case .file(_, let content) = entry.kind { filesBesideCopies?.paths[content] = entry.path }
         }
         // Layers cannot store sockets, but one may hide a lower entry.
         entries += copied.entries + scanner.sockets.filter { lowers.entry(at: $0) != nil }.map(LayerEntry.whiteout)
         if entries.contains(where: { $0.kind == .directory(isOpaque: true) }) {
             entries = ExplicitWhiteouts.of(entries, over: try tree())
         }
-        dropUnchanged()
+        dropUnchanged(isRootModified: root.modified != work.rootEntry.modified)
+    }
+
+    /// Makes the upper directory what `LayerMaterializer` would make of the manifest, on top of any layers.
+    ///
+    /// The files of the layer keep their inodes and ctimes.
+    func makeDirectory(equalTo manifest: LayerManifest) throws(SnapshotError) {
+        var (finder, modified) = (EntryFinder(try FileDescriptor.directory(path)), Set<ArraySlice<UInt8>>())
+        for (path, name) in markers { try LayerAttributes.remove(name, at: finder.entry(at: path)) }
+        for (path, isDirectory) in omitted {
+            try finder.entry(at: path).perform("unlinkat") { unlinkat($0, $1, isDirectory ? AT_REMOVEDIR : 0) }
+            modified.insert(split(path).parent)
+        }
+        for index in manifest.deletions {
+            let whiteout = try finder.entry(at: manifest.entries[index].path)
+            guard (try? whiteout.status()) == nil else { continue }
+            try whiteout.perform("mknodat") { mknodat($0, $1, S_IFCHR, 0) }
+            modified.insert(split(whiteout.path).parent)
+        }
+        for entry in modified.compactMap(manifest.entry) where !entry.path.isEmpty {
+            try LayerMaterializer.setTime(of: entry, at: finder.entry(at: entry.path))
+        }
     }
 
     /// Returns a handler for scanned files that starts write-back once the layer is known to need a long `syncfs`.
@@ -61,8 +89,9 @@ struct UpperDirectoryDiff {
     /// Removes entries that overlayfs copied up but that are identical to the lower layers.
     ///
     /// Examples are files that were only opened for writing or moved away and back, and directories without changes.
-    /// Files with hard links in this layer are kept, because the link itself is a change.
-    private mutating func dropUnchanged() {
+    /// Files with hard links in this layer are kept, because the link itself is a change. So are those that may have
+    /// replaced one name of a lower file; the time of their directory tells them from the copies of a `chown -R`.
+    private mutating func dropUnchanged(isRootModified: Bool) {
         guard !lowers.isEmpty else { return }
         // In path order, children follow their parents.
         entries.sort { $0.path.lexicographicallyPrecedes($1.path) }
@@ -71,19 +100,25 @@ struct UpperDirectoryDiff {
         // Entries in a new directory cannot be unchanged.
         var merged: Set<ArraySlice<UInt8>> = [[]]
         var dropped: Set<[UInt8]> = []
+        var (modified, replaced): (Set<ArraySlice<UInt8>>, [[UInt8]]) = (isRootModified ? [[]] : [], [])
         for entry in entries {
             let parent = split(entry.path).parent
             children[parent, default: 0] += 1
             guard merged.contains(parent), let below = lowers.entry(at: entry.path) else { continue }
             if entry.isDirectory, below.isDirectory { merged.insert(entry.path[...]) }
-            if entry.isUnchanged(from: below), !linked.contains(entry.path) { dropped.insert(entry.path) }
+            if entry.isDirectory, entry.modified != below.modified { modified.insert(entry.path[...]) }
+            guard entry.isUnchanged(from: below), !linked.contains(entry.path) else { continue }
+            dropped.insert(entry.path)
+            if !entry.isDirectory, modified.contains(parent) { replaced.append(entry.path) }
         }
+        dropped.subtract(lowers.hardLinks(among: replaced))
         for entry in entries.reversed() where dropped.contains(entry.path) {
             guard children[entry.path[...], default: 0] == 0 else {
                 dropped.remove(entry.path)
                 continue
             }
             children[split(entry.path).parent, default: 1] -= 1
+            omitted.append((entry.path, entry.isDirectory))
         }
         guard !dropped.isEmpty else { return }
         entries.removeAll { dropped.contains($0.path) }

@@ -102,7 +102,7 @@ struct ChunkReader: ~Copyable {
 
     private mutating func open(_ entry: Int) throws(SnapshotError) -> FileDescriptor {
         if let file, file.entry == entry { return file.descriptor }
-        let descriptor = try files.open(manifest.entries[entry].kind, shown: manifest.entries[entry].path)
+        let descriptor = try files.open(manifest.entries[entry].kind, at: manifest.entries[entry].path, of: manifest.id)
         file = (entry, descriptor)
         return descriptor
     }

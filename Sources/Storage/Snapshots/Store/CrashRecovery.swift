@@ -10,7 +10,7 @@ struct CrashRecovery {
     private static let partialPullMaxAgeSeconds = 3 * 24 * 3_600
 
     /// The layout of a store; it changes with `LayerManifest.formatVersion` too.
-    static let format = 3
+    static let format = 4
 
     let root: String
     let disk: DiskCalls
@@ -23,15 +23,17 @@ struct CrashRecovery {
     }
 
     private func makeDirectories() throws(SnapshotError) {
-        for name in ["layers", "lower", "empty", "work", "staging", "removed", "trash", "pulls"] + FileStore.directories
+        for name in ["layers", "unpacked", "empty", "work", "staging", "removed", "trash", "pulls"]
+            + FileStore.directories
         {
             try makeDirectory(root + "/" + name)
         }
     }
 
-    /// Whether a process has ended while it was making a layer, and may have left files that no layer names.
+    /// Whether a reboot, or the end of a process that was making a layer, may have left files that no layer names.
     func findsUnfinishedLayers() throws -> Bool {
-        try ["work", "staging", "pulls"].contains { try !listDirectory(root + "/" + $0).isEmpty }
+        guard let boot = LayerDirectory.bootID(), try readFile(root + "/boot") == boot else { return true }
+        return try ["work", "staging", "pulls"].contains { try !listDirectory(root + "/" + $0).isEmpty }
     }
 
     /// Removes stale content.
@@ -47,15 +49,25 @@ struct CrashRecovery {
             let isFresh = stat(path, &status) == 0 && status.st_mtim.tv_sec > time(nil) - Self.partialPullMaxAgeSeconds
             if !isFresh || access(path + "/layer/manifest", F_OK) != 0 { FileTree.remove(path) }
         }
+        // On a full disk, the next start examines all loose files again.
+        _ = try? FileDescriptor.create(root + "/boot", content: LayerDirectory.bootID() ?? [])
     }
 
     /// Drops all layers if the format has changed, or if the names of their files are lost.
     private func dropOtherFormats() throws(SnapshotError) -> Int {
         let path = root + "/format"
         let (format, salt) = (Array("\(Self.format)\n".utf8), root + "/salt")
-        if try readFile(path) == format, try readFile(salt)?.count == FileStore.saltBytes { return 0 }
+        let found = try readFile(salt)?.count == FileStore.saltBytes ? try readFile(path) : nil
+        if found == format { return 0 }
+        // Format 3 has only loose files. Its version must not use the store again, because it would miss the others.
+        if found == Array("3\n".utf8) {
+            let file = try FileDescriptor.file(path, O_WRONLY)
+            try SnapshotError.converting(file.writeAll(format, name: path))
+            try file.sync(path, disk)
+            return 0
+        }
         let dropped = try empty("layers")
-        for name in ["pulls", "lower", "removed"] + FileStore.directories.dropFirst(2) { try empty(name) }
+        for name in ["pulls", "unpacked", "removed"] + FileStore.directories.dropFirst(2) { try empty(name) }
         let random = (0..<FileStore.saltBytes).map { _ in UInt8.random(in: 0 ... .max) }
         try FileDescriptor.create(salt, content: random).sync(salt, disk)
         for name in ["layers", "."] + FileStore.directories.prefix(2) { try syncDirectory(root + "/" + name, disk) }

@@ -45,7 +45,27 @@ struct LayerDirectory: Sendable, Hashable {
     }
 
     /// The time of `markSealed`.
-    var sealed: timespec? { stat.of(manifestPath)?.st_mtim }
+    var sealed: FileTime? { stat.of(manifestPath).map { FileTime($0.st_mtim) } }
+
+    // MARK: Flags
+
+    /// A fact about the layer on this node, which is an extended attribute of its directory.
+    enum Flag: String {
+        /// A step's Git index has the inodes of its files.
+        case inGitIndex = "git"
+        /// It was deduplicated; if it is unpacked again, builds still use it.
+        case deduplicated
+        /// A `COPY` has made it, so no step has seen earlier inodes of its files.
+        case copied
+    }
+
+    func has(_ flag: Flag) -> Bool {
+        (try? ExtendedAttributes.value(of: UserNamespace.attributePrefix + flag.rawValue, at: path, shown: path)) != nil
+    }
+
+    func set(_ flag: Flag) {
+        try? ExtendedAttributes.set(UserNamespace.attributePrefix + flag.rawValue, to: [1], at: path, shown: path)
+    }
 
     // MARK: Durability
 

@@ -76,14 +76,19 @@ extension SnapshotStore {
     /// Returns the content size of a layer, without metadata.
     package func bytes(of layer: Digest) throws -> Int64 {
         if let known = withInventory({ $0.size(of: layer) }) { return known }
-        let bytes = try manifest(of: layer).contentBytes
+        let bytes = try manifest(of: layer).dataBytes
         withInventory { $0.setSize(of: layer, bytes: bytes) }
         return bytes
     }
 
+    /// Whether a layer's archive is many times as large as its `bytes`.
+    package func isMostlyHoles(_ layer: Digest) throws -> Bool {
+        try manifest(of: layer).contentBytes / 16 > bytes(of: layer)
+    }
+
     /// The number of layers and the size of their content, without disk access.
     ///
-    /// Shared files count once after the first call of `diskBytes`.
+    /// Shared files count once after the first call of `diskUsage`.
     package var totals: (layers: Int, bytes: Int64) {
         let stored = files.bytes.withLock { $0 ?? .max }
         return withInventory { ($0.count, min($0.bytes, stored)) }
@@ -109,7 +114,6 @@ extension SnapshotStore {
 
     /// Returns the time at which the layer was stored on this node, in Unix seconds; nil if it is missing.
     package func created(_ layer: Digest) -> Int64? {
-        var status = stat()
-        return stat(directory(of: layer).manifestPath, &status) == 0 ? Int64(status.st_mtim.tv_sec) : nil
+        directory(of: layer).sealed?.seconds
     }
 }

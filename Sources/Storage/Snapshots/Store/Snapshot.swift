@@ -11,9 +11,7 @@ package final class ActiveSnapshot: Sendable {
     /// The root directory's metadata when the snapshot was prepared.
     let rootEntry: LayerEntry
     let pinned: [Digest]
-    let stacks: [LowerStack]
-    /// Set if the snapshot was mounted before its layers had arrived.
-    let stream: StreamedChain?
+    let lowers: [UnpackedLayer]
     /// Writers may report their byte counts here, which starts write-back early and shortens the commit.
     package let writes: PendingWrites
     private let isOpen = Mutex(true)
@@ -29,10 +27,9 @@ package final class ActiveSnapshot: Sendable {
 
     init(
         chain: LayerChain, directory: String, rootEntry: LayerEntry, pinned: [Digest], writes: PendingWrites,
-        stacks: [LowerStack], stream: StreamedChain?
+        lowers: [UnpackedLayer]
     ) {
-        self.stacks = stacks
-        self.stream = stream
+        self.lowers = lowers
         self.writes = writes
         self.chain = chain
         self.directory = directory

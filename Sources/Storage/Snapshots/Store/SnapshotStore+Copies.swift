@@ -62,7 +62,7 @@ extension SnapshotStore {
             of: path, from: layerManifest(old),
             to: layerManifest(stored.entries.filter { $0.path != MountReplica.indexName }))
         try LayerMaterializer(
-            manifest: layerManifest(patch.staged), layer: layer, store: self, mount: .copy, verifies: true,
+            manifest: layerManifest(patch.staged), layer: layer, store: self,
             isStopped: isStopped
         ).make(in: staging)
         return try patch.apply(from: staging)

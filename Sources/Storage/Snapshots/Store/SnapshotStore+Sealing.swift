@@ -28,9 +28,9 @@ extension SnapshotStore {
         }
         var (keys, moved, rest) = ([FileKey](), [(key: FileKey, size: Int64, path: [UInt8])](), new.paths)
         for entry in manifest.entries {
-            guard case .file(let size, let content) = entry.kind, let key = files.key(of: entry.kind) else { continue }
+            guard case .file(_, let content) = entry.kind, let key = files.key(of: entry.kind) else { continue }
             keys.append(key)
-            if let path = rest.removeValue(forKey: content) { moved.append((key, size, path)) }
+            if let path = rest.removeValue(forKey: content) { moved.append((key, entry.kind.dataBytes, path)) }
         }
         do throws(SnapshotError) {
             let lease = FileStore.Lease(keys, in: files)
@@ -60,13 +60,12 @@ extension SnapshotStore {
         _ unsynced: Set<FileKey>, of directory: LayerDirectory, _ writes: PendingWrites?
     ) throws(SnapshotError) -> Bool {
         guard directory.unsyncedMark == nil else { return false }
-        guard unsynced.count <= LayerDirectory.filesSyncedSinglyMax else {
-            if let writes { try writes.sync(directory.path, disk) } else { try directory.markUnsynced(disk) }
-            return writes != nil
-        }
         let manifest = try FileDescriptor.file(directory.manifestPath, O_RDONLY)
         manifest.startWriteback()
-        try files.sync(unsynced, disk)
+        guard unsynced.count <= LayerDirectory.filesSyncedSinglyMax, try files.sync(unsynced) else {
+            if let writes { try writes.sync() } else { try directory.markUnsynced(disk) }
+            return writes != nil
+        }
         try manifest.sync(directory.manifestPath, disk)
         try syncDirectory(directory.path, disk)
         return true
@@ -112,10 +111,10 @@ extension SnapshotStore {
 
     private func startWriteBack(of layer: Digest, files keys: Set<FileKey>) {
         guard let mark = directory(of: layer).unsyncedMark else { return }
-        writeBack.start([WriteBack.Item(layer: layer, mark: mark, files: keys)]) { [self] item in
+        writeBack.start { [self] in
             // If the layer was removed, its files may have been collected and written again.
-            if directory(of: item.layer).unsyncedMark == item.mark { files.markSynced(item.files) }
-            withRemovalsBlocked { directory(of: item.layer).removeMark(item.mark, disk) }
+            if directory(of: layer).unsyncedMark == mark { files.markSynced(keys) }
+            withRemovalsBlocked { directory(of: layer).removeMark(mark, disk) }
         }
     }
 }

@@ -9,9 +9,9 @@ package import Transfer
 
 /// The snapshotter: stores layers on disk, and mounts chains of them with overlayfs.
 ///
-/// A layer is its manifest, and the content of its files is stored once for all layers. Below `root`, `layers/<hex>` has
-/// the layers (`LayerDirectory`), `files` their content (`FileStore`), `lower` what overlayfs mounts
-/// (`LowerDirectories`), `work/<n>` the mounts and their upper directories, `staging/<n>` layers under construction,
+/// A layer is its manifest, and has a directory while builds use it. Below `root`, `layers/<hex>` has the layers
+/// (`LayerDirectory`), `unpacked` their directories (`UnpackedLayer`), `files` the content that no directory has
+/// (`FileStore`), `work/<n>` the mounts and their upper directories, `staging/<n>` layers under construction,
 /// `pulls/<hex>` unfinished pulls, `removed` the layers whose files have not been collected yet, and `trash/<n>` data
 /// being deleted. Entries in `layers` appear atomically, even across a power failure. All methods are thread-safe; only
 /// one process may write to a root. The store needs CAP_SYS_ADMIN.
@@ -41,57 +41,55 @@ package final class SnapshotStore: Sendable {
     /// Removes directories synchronously until its `begin` is called.
     package let backgroundRemover = BackgroundRemover()
     let disk: DiskCalls
-    let writeBack: WriteBack
+    var writeBack: WriteBack { files.writeBack }
     let checksums = ChecksumCache()
     let files: FileStore
-    let lowerDirectories: LowerDirectories
-    let allowsStreaming: Bool
-    /// Nil until `mounting` has probed the kernel.
-    let chosenMount = Mutex<(mount: LayerMount, reason: String)?>(nil)
+    /// Held while a layer gets its directory.
+    let unpacking = BlockingLocks<Digest>()
     private let state = Mutex(State())
     private let numbers = Atomic<UInt64>(0)
 
     /// Opens the store at `root`, and removes the mounts, work directories and unfinished layers of an earlier process.
     ///
     /// - Throws: `SnapshotError` if the directories cannot be created or cleaned.
-    package init(
-        root: String, disk: DiskCalls = .system,
-        mount: LayerMountMode = .automatic, allowsStreaming: Bool = true
-    ) throws {
+    package init(root: String, disk: DiskCalls = .system) throws {
         guard let resolved = realpath(root, nil) ?? { mkdir(root, 0o700) == 0 ? realpath(root, nil) : nil }() else {
             throw SnapshotError.last("realpath", root)
         }
         defer { free(resolved) }
         self.root = String(cString: resolved)
-        (self.disk, self.allowsStreaming) = (disk, allowsStreaming)
+        self.disk = disk
         partialPulls = PartialPulls(root: self.root)
-        writeBack = WriteBack(root: self.root, disk: disk)
         let recovery = CrashRecovery(root: self.root, disk: disk)
         droppedLayers = try recovery.prepare()
-        (files, lowerDirectories) = (try FileStore(root: self.root), LowerDirectories(root: self.root))
-        if mount == .copy { chosenMount.withLock { $0 = (.copy, "--layer-mount is copy") } }
-        // After a power failure, a file that no layer names may be torn, and a later layer must not rely on it.
-        if try access(lowerDirectories.path, F_OK) != 0 || recovery.findsUnfinishedLayers() { try files.releaseAll() }
-        try collectFiles()
-        try recovery.clean()
-        // On a full disk, the first mount repeats this.
-        try? makeDirectory(lowerDirectories.path)
+        files = try FileStore(root: self.root, disk: disk)
+        try files.load()
         let layers = try list()
+        for layer in Set(files.layers.withLock(\.mountable).keys).subtracting(layers) { files.retire(layer) }
+        // After a power failure, a file that no layer names may be torn, and a later layer must not rely on it.
+        let isUnclean = try recovery.findsUnfinishedLayers()
+        if isUnclean { try files.releaseAll() }
+        if try isUnclean || !listDirectory(self.root + "/removed").isEmpty { try collectFiles() }
+        try recovery.clean()
+        // Until now, the disk may have been too full to recover them.
+        if !files.unknown.withLock(\.isEmpty) { try collectFiles() }
         state.withLock { $0.inventory.found(layers) }
         try recoverUnsynced(layers)
     }
 
     /// Opens the store at `root` read-only, while another process may be using it.
     ///
+    /// Files that the other process moves from now on appear to be missing.
+    ///
     /// - Throws: `SnapshotError` if it does not exist.
     package init(reading root: String) throws {
         guard let resolved = realpath(root, nil) else { throw SnapshotError.last("realpath", root) }
         defer { free(resolved) }
         self.root = String(cString: resolved)
-        (disk, allowsStreaming) = (.system, false)
-        (files, lowerDirectories) = (try FileStore(root: self.root), LowerDirectories(root: self.root))
+        disk = .system
+        files = try FileStore(root: self.root, disk: disk)
+        try files.load()
         partialPulls = PartialPulls(root: self.root)
-        writeBack = WriteBack(root: self.root, disk: disk)
         droppedLayers = 0
     }
 
@@ -185,12 +183,10 @@ package final class SnapshotStore: Sendable {
 
     /// A damaged layer is removed even if it is pinned, and counts as quarantined.
     func remove(_ layer: Digest, isDamaged: Bool, leavesRecord: Bool = true) throws {
-        var trash: [String] = []
-        defer { for path in trash { FileTree.remove(path) } }
         // Rename under the lock, so that no snapshot can start using the layer.
         try state.withLock { state in
             guard isDamaged || !state.pins.isPinned(layer) else { throw SnapshotError.layerInUse(layer) }
-            trash = lowerDirectories.detach(layer, from: self)
+            files.retire(layer)
             let removed = root + "/removed/\(layer.hex)-\(nextNumber())"
             // A full disk may have no room for the name.
             if !leavesRecord || rename(path(of: layer), removed) != 0 && errno != ENOENT {
@@ -267,7 +263,7 @@ package final class SnapshotStore: Sendable {
         }
         guard code == 0 else { throw .last("rename", target) }
         DiskWrite.account?.stored(target, bytes: manifest.contentBytes)
-        state.withLock { if contains(layer) { $0.inventory.add(layer, bytes: manifest.contentBytes) } }
+        state.withLock { if contains(layer) { $0.inventory.add(layer, bytes: manifest.dataBytes) } }
         if isDurable { try syncDirectory(root + "/layers", disk) }
     }
 }

@@ -2,7 +2,6 @@ internal import ContentStore
 internal import Dispatch
 internal import Files
 internal import Glibc
-internal import OCI
 internal import Synchronization
 internal import Tasks
 
@@ -12,17 +11,13 @@ internal import Tasks
 /// Until it is synced, a layer has a marker (`LayerDirectory`). A killed process loses nothing. After a power failure,
 /// each marked layer is verified at startup, and a damaged one moves to `pulls`, where a pull can resume it.
 final class WriteBack: Sendable {
-    /// An unsynced layer, and the inode of its marker.
-    struct Item: Sendable {
-        let layer: Digest
-        let mark: UInt64
-        let files: Set<FileKey>
-    }
+    typealias Item = @Sendable () -> Void
 
     private struct State {
         var due: [Item] = []
         var isRunning = false
         var isRunningEarly = false
+        var failures = 0
     }
 
     /// A directory on the file system to sync.
@@ -35,22 +30,33 @@ final class WriteBack: Sendable {
         self.disk = disk
     }
 
-    /// Syncs the file system on another thread, and then calls `written` for each item.
+    /// How often a sync of the file system has failed; Linux reports a lost write to only one later caller.
+    var failures: Int { state.withLock(\.failures) }
+
+    /// Syncs the file system through a descriptor, by default a new one.
+    func sync(_ descriptor: FileDescriptor? = nil) throws(SnapshotError) {
+        let directory = if let descriptor { descriptor } else { try FileDescriptor.directory(root) }
+        defer { withExtendedLifetime(directory) {} }
+        guard disk.syncFileSystem(directory.number) != 0 else { return }
+        defer { state.withLock { $0.failures += 1 } }
+        throw .last("syncfs", root)
+    }
+
+    /// Syncs the file system on another thread, and then calls `written`.
     ///
     /// One job runs at a time, and covers all items queued meanwhile. If it fails, `written` is not called: the markers
     /// stay, and the layers are checked at the next start.
-    func start(_ items: [Item], written: @escaping @Sendable (Item) -> Void) {
+    func start(written: @escaping Item) {
         let isFirst = state.withLock { state in
-            state.due += items
+            state.due.append(written)
             defer { state.isRunning = true }
             return !state.isRunning
         }
         guard isFirst else { return }
         DispatchQueue.global(qos: .utility).async { [self] in
             while let items = next() {
-                guard let directory = try? FileDescriptor.directory(root), disk.syncFileSystem(directory.number) == 0
-                else { continue }
-                for item in items { written(item) }
+                guard (try? sync()) != nil else { continue }
+                for written in items { written() }
             }
         }
     }
@@ -61,7 +67,7 @@ final class WriteBack: Sendable {
     func startEarly() {
         guard !state.withLock({ exchange(&$0.isRunningEarly, with: true) }) else { return }
         BlockingThread.detach { [self] in
-            if let directory = try? FileDescriptor.directory(root) { _ = disk.syncFileSystem(directory.number) }
+            try? sync()
             state.withLock { $0.isRunningEarly = false }
         }
     }
@@ -105,7 +111,5 @@ package final class PendingWrites: Sendable {
     }
 
     /// Syncs the file system; throws if any write to it has failed since this object was created.
-    func sync(_ shown: String, _ disk: DiskCalls) throws(SnapshotError) {
-        guard disk.syncFileSystem(descriptor.number) == 0 else { throw .last("syncfs", shown) }
-    }
+    func sync() throws(SnapshotError) { try writeBack.sync(descriptor) }
 }

@@ -57,7 +57,7 @@ package struct LayerArchives: Sendable {
         try layout.add(archive.entries)
         let manifest = try layout.finish()
         return LayerPlan(
-            layer: LayerDescriptor(id: manifest.id, bytes: manifest.contentBytes, diffID: archive.diffID),
+            layer: LayerDescriptor(id: manifest.id, bytes: manifest.dataBytes, diffID: archive.diffID),
             manifest: manifest, lower: lower, needsLowerLayers: layout.linksLowerFiles)
     }
 

@@ -7,9 +7,6 @@ struct linux_overlay {
     /// Lower directories, uppermost first. Without an upper directory the kernel requires at least two.
     const char *const *lowers;
     size_t lower_count;
-    /// Data-only directories, to which metacopy files of the lowest directory can redirect since Linux 6.16.
-    const char *const *data;
-    size_t data_count;
     /// NULL together with `work` for a read-only tree.
     const char *upper;
     const char *work;

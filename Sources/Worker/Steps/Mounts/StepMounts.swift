@@ -51,8 +51,8 @@ final class StepMounts {
 
     /// Mounts the root file system; its snapshot is always writable, because even a read-only root may need mount
     /// points.
-    func mountRoot(_ mount: Pb_Mount, from stream: StreamedChain? = nil) throws -> RootedTree {
-        let work = try prepare(mount, from: stream)
+    func mountRoot(_ mount: Pb_Mount) throws -> RootedTree {
+        let work = try prepare(mount)
         let path = try Self.locate(mount.selector, in: work.path, wantsDirectory: true)
         let tree = try RootedTree(path)
         contents.append(Content(destination: [], tree: tree))
@@ -219,9 +219,9 @@ final class StepMounts {
         views = []
     }
 
-    private func prepare(_ mount: Pb_Mount, from stream: StreamedChain? = nil) throws -> ActiveSnapshot {
+    private func prepare(_ mount: Pb_Mount) throws -> ActiveSnapshot {
         let chain = try input(mount)
-        let work = try snapshots.prepare(over: chain, from: stream)
+        let work = try snapshots.prepare(over: chain)
         works.append(work)
         shown[Self.components(mount.dest)] = .work(work)
         if let index = try outputIndex(mount) {

@@ -64,8 +64,22 @@ struct TreeHistoryCheck {
         for (index, dockerfile) in history.dockerfiles.enumerated() {
             try workspace.write(dockerfile.text, to: "dockerfile\(index)/Dockerfile")
         }
+        try await GitCheckout.addProgram(to: workspace.path + "/git/app", in: workspace)
+        try await buildCheckout("")
         for (index, round) in history.rounds.enumerated() { try await run(round, named: "round \(index)") }
+        try await buildCheckout(GitCheckout.check)
         return result
+    }
+
+    /// Runs steps on the history's own Git checkout, whose inodes must outlast its rounds and faults.
+    private mutating func buildCheckout(_ steps: String) async throws {
+        var build = history.rounds[0].builds[0]
+        (build.runner, build.dockerfile) = ("git", history.dockerfiles.count)
+        (build.executor, build.usesCache) = (build.node, true)
+        try workspace.write(
+            GitCheckout.create(workspace.path) + steps + "FROM base\nRUN --mount=from=git,source=/src,target=/mnt :\n",
+            to: "dockerfile\(build.dockerfile)/Dockerfile")
+        if case .failure(let log) = try await self.build([build])[0] { result.differences.append("[inodes] \(log)") }
     }
 
     private mutating func run(_ round: TreeHistory.Round, named name: String) async throws {

@@ -1,0 +1,222 @@
+internal import ContentStore
+internal import Files
+internal import Glibc
+internal import OCI
+internal import Synchronization
+internal import Transfer
+
+/// Finding and moving files.
+///
+/// A file moves with one rename while its key is locked, so neither a reader nor a crash can miss it.
+extension FileStore {
+    /// An existing copy of a file.
+    struct Copy {
+        /// Its name is a relative path.
+        let entry: DirectoryEntry
+        let status: stat
+        /// Nil for a loose file.
+        let place: FileIndex.Place?
+    }
+
+    /// Locks a key, and passes its copies to `body` until that returns a value.
+    ///
+    /// `isSelected` gets the layer of each copy, or nil for the loose one, before the disk is read.
+    func firstCopy<Value>(
+        of key: FileKey, in isSelected: (UnpackedLayer?) -> Bool = { _ in true },
+        _ body: (Copy) throws(SnapshotError) -> Value?
+    ) throws(SnapshotError) -> Value? {
+        try locks.withLock(key) { () throws(SnapshotError) in
+            for place in [nil] + places(of: key) where isSelected(place?.unpacked) {
+                if let copy = try copy(of: key, at: place), let value = try body(copy) { return value }
+            }
+            return nil
+        }
+    }
+
+    func places(of key: FileKey) -> [FileIndex.Place] { index.withLock { $0[key] } }
+
+    private func copy(of key: FileKey, at place: FileIndex.Place?) throws(SnapshotError) -> Copy? {
+        do throws(SnapshotError) {
+            var name = key.path
+            if let place {
+                guard let file = try place.unpacked.file(at: place.offset), file.key == key else { return nil }
+                name = file.path
+            } else if access(path(of: key), F_OK) != 0 {
+                return nil
+            }
+            let directory = try FileDescriptor.directory(place?.unpacked.root ?? path)
+            let entry = DirectoryEntry(directory: directory, name: name[...], path: name)
+            return Copy(entry: entry, status: try entry.status(), place: place)
+        } catch {
+            guard error.isOfConcurrentChange else { throw error }
+            return nil
+        }
+    }
+
+    func contains(_ key: FileKey) -> Bool { (try? firstCopy(of: key) { _ in true }) == true }
+
+    /// Opens the unverified content of a regular file that is not empty, which `layer` has at `path`.
+    ///
+    /// An unpacked layer is read from its own directory, so that an export has what steps have seen.
+    func open(_ kind: LayerEntry.Kind, at path: [UInt8], of layer: Digest) throws(SnapshotError) -> FileDescriptor {
+        // Updating the access time would write the inode.
+        let flags = O_RDONLY | O_NONBLOCK | O_NOFOLLOW | __O_NOATIME
+        if let own = acquire(layer) {
+            defer { own.release() }
+            return try FileDescriptor.directory(own.root).file(beneath: path, flags)
+        }
+        func open(_ copy: Copy) throws(SnapshotError) -> FileDescriptor? {
+            try copy.entry.directory.file(beneath: copy.entry.path, flags)
+        }
+        guard let key = key(of: kind), let file = try firstCopy(of: key, open) else {
+            throw .failed("open", display(path), code: ENOENT)
+        }
+        return file
+    }
+
+    // MARK: Unpacked layers
+
+    /// Returns a layer's directory, which stays as it is until its `release`; nil if it has none.
+    func acquire(_ layer: Digest) -> UnpackedLayer? {
+        layers.withLock { layers in
+            layers.mountable[layer]?.state.withLock { $0.users += 1 }
+            return layers.mountable[layer]
+        }
+    }
+
+    /// Lets readers find complete files of a layer.
+    func add(_ files: [UnpackedLayer.File], of unpacked: UnpackedLayer) {
+        index.withLock { index in
+            for file in files { index.insert(.init(unpacked: unpacked, offset: file.offset), for: file.key) }
+        }
+        addBytes(files.reduce(0) { $0 + $1.bytes })
+    }
+
+    /// Makes a complete directory the one that is mounted for its layer.
+    func insert(_ unpacked: UnpackedLayer) {
+        layers.withLock { $0.mountable.updateValue(unpacked, forKey: unpacked.layer) }.map(retire)
+    }
+
+    /// Stops mounting a layer's directory; other layers or the next collection get its files.
+    func retire(_ layer: Digest) { layers.withLock { $0.mountable.removeValue(forKey: layer) }.map(retire) }
+
+    func retire(_ unpacked: UnpackedLayer) {
+        unpacked.update { $0.isRetired = true }
+        layers.withLock { $0.retired.append(unpacked) }
+    }
+
+    /// Moves a copy that no mount needs to `target` in a new directory; returns false if there is none.
+    func take(
+        _ file: UnpackedLayer.File, size: Int64, to target: DirectoryEntry, of unpacked: UnpackedLayer
+    ) throws(SnapshotError) -> Bool {
+        try firstCopy(of: file.key, in: { $0?.allowsMoves(disk) ?? true }) { copy throws(SnapshotError) -> Bool? in
+            guard copy.status.isRegularFile, copy.status.st_nlink == 1, copy.status.st_size == size else { return nil }
+            guard copy.place == nil || !Self.hasUncountedBlocks(copy.status, beyond: file.bytes) else { return nil }
+            try target.perform("renameat") { renameat(copy.entry.directory.number, copy.entry.path.cString, $0, $1) }
+            index.withLock { index in
+                if let place = copy.place { index.remove(place, for: file.key) }
+                index.insert(.init(unpacked: unpacked, offset: file.offset), for: file.key)
+            }
+            return true
+        } ?? false
+    }
+
+    /// Whether a mountable layer has a locked file on disk, so that other copies are not needed.
+    private func isInSyncedLayer(_ key: FileKey) -> Bool {
+        places(of: key).contains { place in
+            place.unpacked.state.withLock { $0.isSynced && !$0.isRetired } && (try? copy(of: key, at: place)) != nil
+        }
+    }
+
+    /// Deletes the loose copies of a synced layer's files.
+    func removeLooseCopies(of unpacked: UnpackedLayer) {
+        guard unpacked.state.withLock({ $0.isSynced && !exchange(&$0.isCompared, with: true) }) else { return }
+        for file in UnpackedLayer.files(in: unpacked.path) ?? [] { removeLooseCopy(of: file.key) }
+    }
+
+    /// Deletes a loose file if a synced layer has it.
+    func removeLooseCopy(of key: FileKey) {
+        guard let status = stat.of(path(of: key)) else { return }
+        locks.withLock(key) {
+            if isInSyncedLayer(key), unlink(path(of: key)) == 0 { addBytes(-Int64(status.st_blocks) * 512) }
+        }
+    }
+
+    /// Deletes a retired directory, and keeps those files as loose ones that are needed and that no other layer has.
+    func delete(_ unpacked: UnpackedLayer, keeping isNeeded: (FileKey) -> Bool) throws(SnapshotError) {
+        let state = unpacked.state.withLock(\.self)
+        guard let files = UnpackedLayer.files(in: unpacked.path),
+            state.isSynced || state.earlierFailures == writeBack.failures
+        else {
+            try recover(unpacked.path)
+            return index.withLock { $0.removeAll(in: unpacked) }
+        }
+        let root = try? FileDescriptor.directory(unpacked.root)
+        // Deletions come first, because a full disk may have no room for new names.
+        let kept = files.filter { file in
+            let place = FileIndex.Place(unpacked: unpacked, offset: file.offset)
+            let isKept = locks.withLock(file.key) {
+                if places(of: file.key).contains(place), isNeeded(file.key), !isInSyncedLayer(file.key) { return true }
+                index.withLock { $0.remove(place, for: file.key) }
+                return false
+            }
+            if !isKept, let root, unlinkat(root.number, file.path.cString, 0) == 0 { addBytes(-file.bytes) }
+            return isKept
+        }
+        try makeLoose(kept.map { ($0.key, $0.path, $0.bytes) }, from: unpacked.root, isSynced: state.isSynced)
+        for file in kept {
+            locks.withLock(file.key) {
+                index.withLock { $0.remove(.init(unpacked: unpacked, offset: file.offset), for: file.key) }
+            }
+        }
+        for path in [unpacked.root, unpacked.path] { FileTree.remove(path) }
+    }
+
+    /// Deletes a directory that may be incomplete or torn, and keeps its files under the keys of their real content.
+    func recover(_ directory: String) throws(SnapshotError) {
+        var (scanner, root) = (TreeScanner(form: .plain), directory + "/fs")
+        if access(root, F_OK) == 0 { try scanner.scan(FileDescriptor.directory(root)) }
+        let files = scanner.entries.compactMap { entry in
+            key(of: entry.kind).map { (key: $0, path: entry.path, bytes: FileList.usage(of: entry.kind)) }
+        }
+        release(files.map(\.key))
+        try makeLoose(
+            files.filter { file in !locks.withLock(file.key) { isInSyncedLayer(file.key) } }, from: root,
+            isSynced: false)
+        FileTree.remove(directory)
+    }
+
+    /// Durably moves those files that still exist; they replace loose ones, which may not be synced.
+    private func makeLoose(
+        _ files: [(key: FileKey, path: [UInt8], bytes: Int64)], from root: String, isSynced: Bool
+    ) throws(SnapshotError) {
+        guard !files.isEmpty, access(root, F_OK) == 0 else { return }
+        let source = try FileDescriptor.directory(root)
+        if !isSynced { try writeBack.sync() }
+        for (key, name, bytes) in files {
+            if let status = source.status(of: name.cString), Self.hasUncountedBlocks(status, beyond: bytes) {
+                try replaceWithSparseCopy(name, size: Int64(status.st_size), in: source)
+            }
+            let code = locks.withLock(key) {
+                renameat(source.number, name.cString, AT_FDCWD, path(of: key)) == 0 ? 0 : errno
+            }
+            guard [0, ENOENT, ENOTDIR].contains(code) else { throw .failed("rename", root + display(name), code: code) }
+        }
+        try syncNames(files.map(\.key))
+    }
+
+    /// Whether a file has written zeros or preallocated blocks, which count only in the directory of its own step.
+    private static func hasUncountedBlocks(_ status: stat, beyond bytes: Int64) -> Bool {
+        Int64(status.st_blocks) * 512 > bytes + bytes / 4 + 8_192
+    }
+
+    private func replaceWithSparseCopy(_ name: [UInt8], size: Int64, in root: FileDescriptor) throws(SnapshotError) {
+        let (source, temporary) = (try root.file(beneath: name, O_RDONLY | O_NONBLOCK), root.procPath + "/../copy")
+        let target = try FileDescriptor.create(temporary, content: [])
+        try FileContent.copyWithoutZeros(from: source, to: target, size: size, name)
+        try target.sync(temporary, disk)
+        guard renameat(AT_FDCWD, temporary, root.number, name.cString) == 0 else {
+            throw .last("rename", display(name))
+        }
+    }
+}
