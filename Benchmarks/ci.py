@@ -11,7 +11,7 @@
   9  the size of source-code layers
   disk  the disk usage after 30 commits and 5 similar sets of Python packages, against one buildkitd
   package  the disk usage that one small package adds to a layer of PyTorch
-  stream  a new node at 1 Gbit/s: pip install on a base of 1 GB that a peer has, and a step that reads every file
+  join  a new node at 1 Gbit/s: pip install on a base of 1 GB that a peer has
   bake  a bake of 40 targets with shared directories
   large  the first push of PyTorch and model weights, and the bytes that a new node receives of them
   memory  the nodes' memory while an image of more than 10 GB is built, moved and pushed; needs 40 GB of disk
@@ -113,6 +113,9 @@ def link_rate(rate):
 
 
 class Bench:
+    # The layouts of the inputs that the registry has.
+    images = {"debian": "debian", "base": "base"}
+
     def __init__(self, options, work, stack):
         self.options, self.work, self.inputs = options, work, options.inputs
         self.sides = [OURS, THEIRS] + [OLDER] * bool(options.older) + [ROOTLESS] * bool(options.rootless)
@@ -132,7 +135,8 @@ class Bench:
             run("mount", "-t", "tmpfs", "-o", "mode=755", "tmpfs", "/dev/net")
             run("mknod", "-m", "666", "/dev/net/tun", "c", 10, 200)
         start_registry(stack, work, has_access_log=True)
-        self.debian, self.base = (push_layout(self.inputs / name, name) for name in ("debian", "base"))
+        pushed = {name: push_layout(self.inputs / layout, name) for name, layout in self.images.items()}
+        self.debian, self.base = pushed.get("debian"), pushed["base"]
         self.base_layers = {layer["digest"]: None for layer in manifest_of(
             f"http://{REGISTRY}/v2/base", self.base.split("@")[1])["layers"]}
 
@@ -144,12 +148,12 @@ class Bench:
         run("chmod", "711", self.work, root.parent)
         return ["setpriv", "--reuid", user.pw_uid, "--regid", user.pw_gid, "--clear-groups", "--reset-env"]
 
-    def start_side(self, stack, side, folder, disk_bytes, count, running=(), flags=()):
+    def start_side(self, stack, side, folder, disk_bytes, count, running=()):
         """Starts daemons beside those that are running, and returns all `count` of them."""
         key, daemons = folder / f"{side}.key", list(running)
         peerbuild = self.options.older if side == OLDER else self.options.peerbuild
         runtime = shutil.which(self.options.runtime)
-        if not running:
+        if not key.exists():
             key.touch(0o600)
             key.write_bytes(output(peerbuild, "keygen"))
         for number in range(len(running), count):
@@ -160,7 +164,7 @@ class Bench:
                 command = [self.options.buildkitd, "--oci-worker-binary", runtime, "--containerd-worker=false"]
             else:
                 command = [peerbuild, "node", "--name", name, "--runtime", runtime, "--bind", bind,
-                           "--cluster-key-file", key, "--drain-timeout", "0s", *seed, *flags]
+                           "--cluster-key-file", key, "--drain-timeout", "0s", *seed]
             if disk_bytes and side != THEIRS:
                 run("truncate", "--size", disk_bytes, f"{root}.img")
                 run("mkfs.ext4", "-q", "-i", "4096", f"{root}.img")
@@ -486,12 +490,12 @@ class Bench:
                 self.push_and_compare(daemons, "package", folder)
 
     @contextlib.contextmanager
-    def new_node(self, side, running, *flags):
+    def new_node(self, side, running):
         """Yields a second daemon, which runs all steps of its cluster."""
         first = running[0]
         with contextlib.ExitStack() as stack:
             stack.callback(shutil.rmtree, first.root.with_name(f"{side}-1"))
-            new = self.start_side(stack, side, first.root.parent, None, 2, running, flags)[1]
+            new = self.start_side(stack, side, first.root.parent, None, 2, running)[1]
             if side != THEIRS:
                 run(first.peerbuild, "cordon", "-H", first.address, first.root.name)
                 stack.callback(run, first.peerbuild, "uncordon", "-H", first.address, first.root.name)
@@ -502,10 +506,10 @@ class Bench:
         self.build(daemon, *flags, context=context)
         return (sent_bytes("peers") - before) / 1e6
 
-    def stream(self):
+    def join(self):
         """A new buildkitd has no peer, so it pulls the base from the registry."""
-        def timed(side, *flags, name=None):
-            with self.new_node(side, daemons[side], *flags) as new:
+        def timed(side, name):
+            with self.new_node(side, daemons[side]) as new:
                 with link_rate("1gbit"):
                     began = time.time()
                     log = self.build(new, "--build-arg", f"RUN={began}", context=folder)
@@ -523,15 +527,10 @@ class Bench:
             self.dockerfile(f"FROM {self.base}", "ARG RUN", f"RUN --mount=source={wheel},target=/mnt/{wheel} "
                             f"pip install --no-index --no-compile --target /app /mnt/{wheel} && {PRINT_CLOCK}")
             for number, _ in self.rounds(0):
-                self.measure([Kind("stream: a new node until `pip install` has finished, s", 0.25),
+                self.measure([Kind("join: a new node until `pip install` has finished, s"),
                               Kind("... until the build has finished, s")],
-                             lambda side: timed(side, name=None if number else "stream"))
-            self.report()
-            self.compare("stream")
-            self.dockerfile(f"FROM {self.base}", "ARG RUN", f"RUN tar -c /usr | cksum && {PRINT_CLOCK}")
-            seconds = [(timed(OURS)[1], timed(OURS, "--no-layer-streaming")[1]) for _ in self.rounds(0)]
-            self.print_line(Kind("... a build that reads every file, against `--no-layer-streaming`, s", 1.2),
-                            *zip(*seconds))
+                             lambda side: timed(side, name=None if number else "join"))
+            self.compare("join")
 
     def large(self):
         def push(name, compression):
@@ -684,7 +683,7 @@ class Bench:
 ROWS = {"1": Bench.next_commit, "2": Bench.same_commit, "3": Bench.cache_mount, "4": Bench.between_steps,
         "5": Bench.cold_node, "6": Bench.copy_from, "7": Bench.one_change, "8": Bench.unread_layers,
         "9": Bench.layer_size, "disk": Bench.disk, "package": Bench.package, "bake": Bench.bake,
-        "stream": Bench.stream, "large": Bench.large, "memory": Bench.memory}
+        "join": Bench.join, "large": Bench.large, "memory": Bench.memory}
 
 
 def print_cells(*cells):
@@ -696,15 +695,16 @@ def print_header(*titles):
     print_cells(*["---"] * len(titles))
 
 
-def option_parser(name, description, rows):
+def option_parser(name, description, rows, rounds=5, needs_repository=True):
     parser = argparse.ArgumentParser(
         prog=f"scripts/bench {name}", description=description, formatter_class=argparse.RawDescriptionHelpFormatter)
     path = lambda text: Path(text).resolve()
     parser.add_argument("rows", nargs="*", metavar="ROW", default=list(rows))
-    parser.add_argument("--repository", type=path, metavar="DIR", required=True, help="a Git repository with history")
+    if needs_repository:
+        parser.add_argument("--repository", type=path, metavar="DIR", required=True, help="a Git repository with history")
     parser.add_argument("--inputs", type=path, metavar="DIR", default="/var/tmp/peerbuild-bench-ci",
                         help="made if it does not exist, and kept for later runs (default: %(default)s)")
-    parser.add_argument("--rounds", type=int, default=5, help="measurements of each side (default: 5)")
+    parser.add_argument("--rounds", type=int, default=rounds, help="measurements of each side (default: %(default)s)")
     parser.add_argument("--drop-caches", action="store_true", help="empty the page cache before each measurement")
     parser.add_argument("--buildx", metavar="FILE", default="/usr/libexec/docker/cli-plugins/docker-buildx")
     parser.add_argument("--buildkitd", metavar="FILE", default="buildkitd")
@@ -721,7 +721,7 @@ def parse_options():
     options = parser.parse_args()
     options.peerbuild = os.environ["PEERBUILD_BINARY"]
     if not set(options.rows) <= {*ROWS, "soak"} or options.rounds < 1 or options.commits < 10:
-        parser.error("the rows are 1 to 9, disk, package, stream, bake, large, memory and soak; "
+        parser.error("the rows are 1 to 9, disk, package, join, bake, large, memory and soak; "
                      "--rounds must be at least 1, and --commits at least 10")
     try:
         options.rootless = options.rootless and pwd.getpwnam(options.rootless)
@@ -741,7 +741,7 @@ def main():
         make_inputs(options.inputs)
         if "large" in options.rows:
             download_weights(options.inputs / "weights")
-        if {"package", "stream", "large", "memory"} & set(options.rows):
+        if {"package", "join", "large", "memory"} & set(options.rows):
             download(TORCH_WHEELS, options.inputs / "torch")
         return
     with contextlib.ExitStack() as stack:

@@ -19,6 +19,11 @@ TORCH_WHEELS = ["torch==2.7.0", "six==1.17.0"]
 MORE_WHEELS = ["llvmlite==0.44.0", "pyarrow==20.0.0", "polars==1.30.0"]
 MODEL = "google/flan-t5-base"
 SMALL_FILES = 50_000
+PROJECT_PACKAGES = ["nodejs", "libpq-dev", "curl"]
+PROJECT_WHEELS = ["django==5.2.1", "botocore==1.38.0", "numpy==2.2.6", "pandas==2.2.3"]
+SMALL_WHEELS = ["six==1.17.0", "idna==3.10", "click==8.1.8", "attrs==25.3.0"]
+# A Debian package and a wheel each.
+OTHER_PROJECTS = list(zip(["cmake", "ruby", "vim", "postgresql-client"], MORE_WHEELS + ["scipy==1.15.3"]))
 
 
 def download(wheels, folder):
@@ -55,13 +60,13 @@ def layer(root, below=None):
     return data.getbuffer()
 
 
-def write_small_files(sources, path):
-    """Writes a tar archive of consecutive pieces of source code, 100 to a directory."""
-    text = b"".join(file.read_bytes() for file in sorted(sources.rglob("*.go")) if file.is_file())
+def write_small_files(sources, path, per_directory=100, count=SMALL_FILES, skipped=0):
+    """Writes a tar archive of consecutive pieces of source code, after its first `skipped` bytes."""
+    text = b"".join(file.read_bytes() for file in sorted(sources.rglob("*.go")) if file.is_file())[skipped:]
     size = len(text) // SMALL_FILES
     with tarfile.open(path, "w") as archive:
-        for number in range(SMALL_FILES):
-            member = tarfile.TarInfo(f"{number // 100}/{number}")
+        for number in range(count):
+            member = tarfile.TarInfo(f"{number // per_directory}/{number}")
             member.size = size
             archive.addfile(member, io.BytesIO(text[number * size:(number + 1) * size]))
 
@@ -109,3 +114,30 @@ def make_dependencies(inputs):
         run("tar", "-I", "gzip -1", "-cf", work / "image/all.tar.gz", "-C", work, "python", "-C", inputs, "go")
         write_layout(work / "layout", [layer(work / "image")], {})
         (work / "layout").rename(inputs / "dependencies")
+
+
+def make_project(inputs):
+    """Makes `project`: the OCI layout `base`, the `source` files, and the packages and archives that are `served`."""
+    if (inputs / "project").exists():
+        return
+    with tempfile.TemporaryDirectory(dir=inputs) as folder:
+        root, made = Path(folder, "root"), Path(folder, "project")
+        packages, wheels = map(list, zip(*OTHER_PROJECTS))
+        download(PROJECT_WHEELS + SMALL_WHEELS + wheels, made / "served/wheels")
+        fetch = ('mkdir "$1/debs" && chroot "$1" apt-get install -y --download-only --no-install-recommends '
+                 "-o Dir::Cache::archives=/debs " + " ".join(PROJECT_PACKAGES + packages))
+        run("unshare", "--mount", "mmdebstrap", "--variant=minbase", f"--include={TOOLS}", f"--customize-hook={fetch}",
+            "bookworm", root)
+        run("env", "-C", (root / "debs").rename(made / "served/debs"), "sh", "-c", "dpkg-scanpackages . >Packages")
+        # Like Debian's own images, it lets dpkg skip fsync.
+        (root / "etc/dpkg/dpkg.cfg.d/unsafe-io").write_text("force-unsafe-io\n")
+        write_layout(made / "base", [layer(root)], {"Env": ["PATH=/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"]})
+        files = sorted((path.stat().st_size, path) for path in (inputs / "go/src").rglob("*") if path.is_file())
+        for _, path in files[-1350:]:
+            copy = made / "source" / path.relative_to(inputs / "go/src")
+            copy.parent.mkdir(parents=True, exist_ok=True)
+            shutil.copy(path, copy)
+        write_small_files(inputs / "go", made / "served/all.tar", per_directory=8)
+        for number in range(len(OTHER_PROJECTS)):
+            write_small_files(inputs / "go", made / f"served/{number}.tar", 8, SMALL_FILES // 4, skipped=number + 1)
+        made.rename(inputs / "project")
