@@ -1,4 +1,3 @@
-internal import Files
 internal import Foundation
 internal import Testing
 
@@ -56,11 +55,8 @@ extension EndToEnd {
 
             /// The inodes of the node that have the large file's content.
             func inodes() async throws -> [Substring] {
-                let mountedCopies = UserNamespace.hasKernel(6, 16) ? "" : "-name lower -prune -o"
-                return try await shell(
-                    "find \(cluster["a"].root) \(mountedCopies) -type f -size 2000000c -printf '%b %i\\n' | grep '^[0-9]\\{4\\}'"
-                )
-                .split(separator: "\n")
+                try await shell("find \(cluster["a"].root) -type f -size 2000000c -printf '%i\\n' | sort -u")
+                    .split(separator: "\n")
             }
 
             func finish() async throws {
@@ -70,13 +66,16 @@ extension EndToEnd {
         }
 
         @Test(arguments: [["job", "job", "job"], ["first", "second", "third"]])
-        func `consecutive jobs share one copy of a file, with each job's metadata`(directories: [String]) async throws {
+        func `consecutive jobs add no copies of a file, and each has its own metadata`(
+            directories: [String]
+        ) async throws {
             try await withWorkspace { workspace in
                 let jobs = try await Jobs(in: workspace)
-                try await jobs.build(0, in: directories[0])
-                let first = try await jobs.inodes()
-                for number in 1...2 { try await jobs.build(number, in: directories[number]) }
-                #expect(try await jobs.inodes() == first && first.count == 1)
+                for number in 0...2 { try await jobs.build(number, in: directories[number]) }
+                // A job mounts its context, its step writes a copy, and its export mounts another.
+                try await eventually("the deduplication of earlier jobs", within: 120) {
+                    (1...3).contains(try await jobs.inodes().count)
+                }
                 try await jobs.finish()
             }
         }

@@ -225,8 +225,9 @@ package actor LocalSources {
     }
 
     private func remember(_ layer: LayerDescriptor, checked: Int64, of sync: Sync, as text: String) {
-        if sync.isKeyless, layer.bytes < Self.keylessBytesMin,
-            (try? snapshots.manifest(of: layer.id).entries.count) ?? 0 < Self.keylessEntriesMin
+        // A client sends holes too.
+        if sync.isKeyless, let manifest = try? snapshots.manifest(of: layer.id),
+            manifest.contentBytes < Self.keylessBytesMin, manifest.entries.count < Self.keylessEntriesMin
         {
             return remove(sync.name)
         }

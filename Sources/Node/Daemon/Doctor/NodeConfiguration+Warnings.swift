@@ -15,11 +15,11 @@ extension NodeConfiguration {
         return all.filter(\.applies).map { Finding(.warning, .configuration, $0.message, remedy: $0.remedy) }
     }
 
-    private typealias Warning = (applies: Bool, message: String, remedy: String)
+    typealias Warning = (applies: Bool, message: String, remedy: String)
 
-    private var deprecations: [Warning] {
+    var deprecations: [Warning] {
         [("layer-mount", worker.layerMount != nil), ("no-layer-streaming", worker.disablesLayerStreaming)].map {
-            ($1, "--\($0) is deprecated and has no effect", "remove it, or \($0) from the configuration file")
+            ($1, "--\($0) is deprecated and has no effect", "remove the flag, its variable or its configuration key")
         }
     }
 
