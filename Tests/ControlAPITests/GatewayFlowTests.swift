@@ -6,6 +6,7 @@ import LLB
 import OCI
 import Protos
 import SwiftProtobuf
+import Tasks
 import Testing
 
 @testable import ControlAPI
@@ -202,8 +203,11 @@ struct GatewayFlowTests {
         }
     }
 
-    @Test func `a client that cancels Solve abandons its build`() async throws {
-        try await Harness.run { harness in
+    @Test(arguments: [false, true]) func `a client that cancels Solve abandons its build`(isStarting: Bool) async throws
+    {
+        var behaviour = RecordingBackend.Behaviour()
+        if isStarting { behaviour.begin = { try? await Promise<Void>().value } }
+        try await Harness.run(RecordingBackend(behaviour)) { harness in
             let solving = Task { try await harness.control.solve(.with { $0.ref = "b1" }) }
             #expect(await eventually { harness.backend.builds.count == 1 })
             solving.cancel()

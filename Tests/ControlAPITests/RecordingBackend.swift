@@ -13,6 +13,7 @@ import Tasks
 final class RecordingBackend: BuildBackend, LocalCache {
     let shares = NodeShares()
     struct Behaviour: Sendable {
+        var begin: @Sendable () async -> Void = {}
         var load: @Sendable (RecordingBuild, Pb_Definition) async throws -> BuildReference = { build, definition in
             BuildReference(id: "ref-\(build.nextNumber())", definition: definition)
         }
@@ -43,6 +44,7 @@ final class RecordingBackend: BuildBackend, LocalCache {
         let build = RecordingBuild(request, behaviour)
         try build.admit(request.options)
         state.withLock { $0.builds.append(build) }
+        await behaviour.begin()
         return build
     }
 

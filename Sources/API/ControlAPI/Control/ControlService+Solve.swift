@@ -189,7 +189,7 @@ extension ControlService {
             for reference in result.allReferences { build.expose(reference) }
             return try await handle.run(exporting: result)
         } catch {
-            await handle.abandon(reason: "\(error)")
+            await handle.abandon(reason: error is CancellationError ? BuildError.cancelledMessage : "\(error)")
             throw error
         }
     }

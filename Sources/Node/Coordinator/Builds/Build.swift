@@ -396,7 +396,7 @@ final class Build: BuildHandle {
             if let error = await end() { throw error }
             return response
         } catch {
-            await end(failure: "\(error)")
+            await end(failure: error is CancellationError ? BuildError.cancelledMessage : "\(error)")
             throw error
         }
     }
