@@ -17,8 +17,13 @@ struct StepLimitTests {
             return plan.total / unit
         }
         let before = try collected(share / unit * filled / 100, written: 0)
-        let limit = try #require(limits.stepLimit(on: disk, share: share))
+        let limit = try #require(limits.stepLimit(on: disk, share: share, free: share - before * unit))
         #expect(try collected(before, written: limit.bytes) * 2 >= before && !limit.isReducedByFullDisk)
+    }
+
+    @Test(arguments: [(1_000, 800), (600, 400), (200, 300)] as [(Int64, Int64)])
+    func `a step may write the free space that garbage collection does not keep`(free: Int64, limit: Int64) {
+        #expect(DiskLimits().stepLimit(on: 1_000, share: 1_000, free: free)?.bytes == limit)
     }
 
     @Test func `a configured step disk limit is fixed, and the default one shrinks on a full disk`() {

@@ -121,12 +121,15 @@ package struct DiskLimits: Sendable, Hashable {
 
     /// Returns a step's disk limit on a disk of `total` bytes, of which other programs leave `share`; nil if there is
     /// none.
-    package func stepLimit(on total: Int64, share: Int64) -> StepDiskLimit? {
+    ///
+    /// By default, a step may also write as many of the `free` bytes as cause no eviction.
+    package func stepLimit(on total: Int64, share: Int64, free: Int64 = 0) -> StepDiskLimit? {
         guard let bytes = step?.bytes(of: total) else {
             // Some file systems report no size.
             guard total > 0 else { return nil }
+            let kept = max(freeSpaceTarget(on: total, share: share), hardLimit(on: total, share: share).freeBytesMin)
             return StepDiskLimit(
-                bytes: Self.stepShare.bytes(of: share),
+                bytes: max(Self.stepShare.bytes(of: share), free - kept),
                 isReducedByFullDisk: share < Self.usableShareMin.bytes(of: total)
             )
         }

@@ -342,7 +342,7 @@ package struct NodeConfiguration: Sendable {
         Setting(
             \.disk.step, .optional(.diskSpace), .flag("step-disk-limit"), key: "steps.disk-limit",
             help: "Maximum disk space that one step may write, such as 50GB or 40%, or 0 for unlimited",
-            default: "30% of cache and free space together"),
+            default: "what fits without eviction, and at least 30% of cache and free space"),
         // From what the OCI runtime itself needs to Linux's PID_MAX_LIMIT.
         Setting(
             \.stepLimits.pids, .optional(.integer(16...4_194_304, orZero: true)), .flag("step-pids-limit"),

@@ -2,17 +2,13 @@ internal import Admission
 package import Authorization
 internal import Cluster
 package import ClusterModel
-internal import ContentStore
 internal import Files
 package import GarbageCollection
-internal import Glibc
 package import Interfaces
 package import Logging
-internal import Snapshots
 internal import Synchronization
 package import Tasks
 package import Telemetry
-internal import Worker
 
 /// Keeps a node's disk usage within its limits: before work needs space, while it runs, afterwards, and as entries
 /// expire.
@@ -45,7 +41,7 @@ package actor GarbageCollector {
     /// Work that found the disk full is retried with this multiple of the previous free space.
     private static let retryGrowthFactor: Int64 = 4
     /// The minimum gain in free space that makes a retry worthwhile.
-    private static let gainMin: Int64 = 16 << 20
+    static let gainMin: Int64 = 16 << 20
     /// The minimum time between warnings that no more space can be freed, in nanoseconds.
     private static let warningInterval: Int64 = 600_000_000_000
 
@@ -170,7 +166,7 @@ package actor GarbageCollector {
         guard let (free, total) = disk() else { return limits.stepLimit(on: 0, share: 0) }
         // The first scan of a large store takes a while.
         let cache = tracker.total(whenFree: free) ?? layerBytes()
-        return limits.stepLimit(on: total, share: min(total, cache + free))
+        return limits.stepLimit(on: total, share: min(total, cache + free), free: free)
     }
 
     /// Waits until there is space for writing `bytes`, or until as much as possible has been freed.
@@ -457,61 +453,6 @@ package actor GarbageCollector {
     private static let origin = ContinuousClock.now
     /// The monotonic time in nanoseconds.
     private static var now: Int64 { (ContinuousClock.now - origin).nanoseconds }
-
-    // MARK: Retry after a full disk
-
-    /// The maximum number of attempts.
-    ///
-    /// Before the last one, everything unused is evicted.
-    private static let attemptsMax = 3
-    /// With less free space than this, any error counts as a full disk.
-    private static let fullBytes: Int64 = 1 << 20
-
-    /// Runs `work`, and retries it after freeing space if it failed on a full disk.
-    ///
-    /// The caller must keep the work's inputs pinned. `progress` shows the wait for garbage collection.
-    package nonisolated func retryingOnDiskFull<Value: Sendable>(
-        _ progress: @escaping OperationContext.Progress, for work: () async throws -> Value
-    ) async throws -> Value {
-        var attempts = 0
-        while true {
-            do { return try await work() } catch {
-                attempts += 1
-                guard attempts < Self.attemptsMax, await isOutOfSpace(error) else { throw error }
-                let isLast = attempts + 1 == Self.attemptsMax
-                let isForStep = error is OperationError
-                let hasMore = try await WaitNotice.during(
-                    "the node's disk is full; running garbage collection before retrying", progress
-                ) { _ in await reclaimAfterDiskFull(isLast: isLast, isForStep: isForStep) }
-                guard hasMore || hasSpaceAgain(after: error), !Task.isCancelled else { throw error }
-            }
-        }
-    }
-
-    /// Whether a step saw a full disk that has space again, as when the step that filled it has ended.
-    private nonisolated func hasSpaceAgain(after error: any Error) -> Bool {
-        guard case OperationError.diskFull(_, _, _, let lowest) = error else { return false }
-        return (disk()?.free ?? 0) >= lowest + Self.gainMin
-    }
-
-    /// Whether work failed for lack of disk space, judged by its error or by the remaining free space.
-    package func isOutOfSpace(_ error: any Error) -> Bool {
-        guard !(error is CancellationError) else { return false }
-        if case OperationError.limitExceeded = error { return false }
-        return Self.isDiskFull(error) || disk().map { $0.free < Self.fullBytes } ?? false
-    }
-
-    /// Whether an error reports a full disk.
-    ///
-    /// Other disk errors are excluded, because eviction cannot fix them.
-    static func isDiskFull(_ error: any Error) -> Bool {
-        switch error {
-        case OperationError.diskFull, SnapshotError.diskFull, ContentStoreError.diskFull: true
-        case OperationError.system(let error): error.code == ENOSPC
-        case let error as SystemError: error.code == ENOSPC
-        default: false
-        }
-    }
 
     // MARK: Disk usage and prune
 
