@@ -66,9 +66,11 @@ internal import Transfer
         #expect([old, new].map { store.snapshots.isUnpacked($0.layers[0].id) } == [true, false])
     }
 
-    @Test func `the layers of a Git work tree are never deduplicated`() throws {
+    @Test(arguments: ["", "--separate-git-dir=../repository"])
+    func `the layers of a Git work tree are never deduplicated`(option: String) throws {
         let store = try TestStore()
-        let chain = try store.layer(over: version("echo 1 > v", in: store), "cd d; git init -q --template=; git add .")
+        let chain = try store.layer(
+            over: version("echo 1 > v", in: store), "cd d; git init -q --template= \(option); git add .")
         let before = try inodes(chain, in: store.snapshots)
         _ = try version("echo 2 > v", in: store)
         try store.snapshots.trim()

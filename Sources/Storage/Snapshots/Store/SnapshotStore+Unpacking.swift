@@ -158,9 +158,11 @@ extension LayerManifest {
         let found = entries.compactMap { entry -> [UInt8]? in
             guard entry.path.last == suffix.last, entry.path.suffix(suffix.count) == suffix[...] else { return nil }
             let names = entry.path.split(separator: slash)
-            return names.firstIndex { $0.elementsEqual(".git".utf8) }.map {
-                Array(names[..<$0].joined(separator: [slash]))
+            if let dotGit = names.firstIndex(where: { $0.elementsEqual(".git".utf8) }) {
+                return Array(names[..<dotGit].joined(separator: [slash]))
             }
+            // With --separate-git-dir or GIT_DIR, the work tree may be anywhere.
+            return self.entry(at: entry.path.dropLast(suffix.count) + "/HEAD".utf8).map { _ in [] }
         }
         return Set(found).sorted { $0.lexicographicallyPrecedes($1) }
     }
