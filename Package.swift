@@ -154,7 +154,7 @@ let package = Package(
             ]),
 
         // Storage.
-        target("Archive", in: "Sources/Storage", ["CISAL", "CZstd", "Files", "OCI", "Transfer"]),
+        target("Archive", in: "Sources/Storage", ["CISAL", "CZstd", "Files", "OCI", "Tasks", "Transfer"]),
         target(
             "ContentStore", in: "Sources/Storage", ["CDeflate", "COpenSSL", "ClusterModel", "Files", "OCI", "Tasks"]),
         target("ImageDiff", in: "Sources/Storage", ["Archive", "Files", "OCI", "Registry", "Transfer"]),

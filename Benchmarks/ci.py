@@ -12,6 +12,7 @@
   disk  the disk usage after 30 commits and 5 similar sets of Python packages, against one buildkitd
   package  the disk usage that one small package adds to a layer of PyTorch
   join  a new node at 1 Gbit/s: pip install on a base of 1 GB that a peer has
+  tiny  20 steps that write one file each
   bake  a bake of 40 targets with shared directories
   large  the first push of PyTorch and model weights, and the bytes that a new node receives of them
   memory  the nodes' memory while an image of more than 10 GB is built, moved and pushed; needs 40 GB of disk
@@ -584,6 +585,13 @@ class Bench:
                 peak = Path(f"/proc/{node.process.pid}/status").read_text().split("VmHWM:")[1].split()[0]
                 self.print_line(Kind(f"... peak RSS of node {number}, MB", None, 200), [int(peak) * 1024 / 1e6], [0])
 
+    def tiny_steps(self):
+        with self.daemons(count=1) as daemons:
+            for number, is_warm_up in self.rounds():
+                self.dockerfile(f"FROM {self.debian}", *(f"RUN echo {number} >/{step}" for step in range(20)))
+                self.measure([Kind("tiny: 20 steps, s", 0.67)], lambda side: self.timed(daemons[side][0]), is_warm_up)
+            self.push_and_compare(daemons, "tiny")
+
     def bake(self):
         def timed(side, *flags):
             sent, began = sent_bytes("clients"), time.monotonic()
@@ -683,7 +691,7 @@ class Bench:
 ROWS = {"1": Bench.next_commit, "2": Bench.same_commit, "3": Bench.cache_mount, "4": Bench.between_steps,
         "5": Bench.cold_node, "6": Bench.copy_from, "7": Bench.one_change, "8": Bench.unread_layers,
         "9": Bench.layer_size, "disk": Bench.disk, "package": Bench.package, "bake": Bench.bake,
-        "join": Bench.join, "large": Bench.large, "memory": Bench.memory}
+        "join": Bench.join, "tiny": Bench.tiny_steps, "large": Bench.large, "memory": Bench.memory}
 
 
 def print_cells(*cells):
@@ -721,7 +729,7 @@ def parse_options():
     options = parser.parse_args()
     options.peerbuild = os.environ["PEERBUILD_BINARY"]
     if not set(options.rows) <= {*ROWS, "soak"} or options.rounds < 1 or options.commits < 10:
-        parser.error("the rows are 1 to 9, disk, package, join, bake, large, memory and soak; "
+        parser.error("the rows are 1 to 9, disk, package, join, tiny, bake, large, memory and soak; "
                      "--rounds must be at least 1, and --commits at least 10")
     try:
         options.rootless = options.rootless and pwd.getpwnam(options.rootless)

@@ -18,6 +18,12 @@ internal import Testing
         }
     }
 
+    @Test func `a stream of many buffers has the digest of its bytes, and can be dropped while it is hashed`() throws {
+        let bytes = (1...30).flatMap { [UInt8](repeating: $0, count: 100_003) }
+        #expect(try ArchiveStream(ArchiveBytes(bytes), .hashed).digest() == Digest.of(bytes))
+        #expect(try ArchiveStream(ArchiveBytes(bytes), .hashed).bytes(1) == [1])
+    }
+
     @Test func `peeking at a short stream returns all of its bytes`() throws {
         #expect(try ArchiveStream(ArchiveBytes([])).start(512) == [])
         let stream = ArchiveStream(ArchiveBytes([1, 2, 3]))

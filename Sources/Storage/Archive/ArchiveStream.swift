@@ -1,11 +1,14 @@
 package import Files
 package import OCI
+internal import Tasks
 
 /// The decompressed bytes of an archive, with a size limit.
 package final class ArchiveStream {
     /// A limit above any real layer's size that stops decompression bombs; their zeros become holes and use no disk
     /// space.
     package static let bytesMax: Int64 = 256 << 30
+    /// Fewer bytes are hashed in less time than it takes to start a thread.
+    private static let backgroundHashBytesMin = 128 << 10
 
     /// The decoding of the source.
     package enum Form {
@@ -23,6 +26,8 @@ package final class ArchiveStream {
     private let buffer = UnsafeMutableRawBufferPointer.allocate(byteCount: 512 << 10, alignment: 4_096)
     private var available: Range<Int> = 0..<0
     private var hasher: DigestHasher?
+    /// Hashes a copy of the buffer while the consumer reads it.
+    private var hashing: BlockingThread.Pending<DigestHasher>?
     /// The number of bytes consumed.
     package private(set) var position: Int64 = 0
     private var produced: Int64 = 0
@@ -40,7 +45,10 @@ package final class ArchiveStream {
         self.maximum = maximum
     }
 
-    deinit { buffer.deallocate() }
+    deinit {
+        waitForHash()
+        buffer.deallocate()
+    }
 
     /// Peeks at up to `count` bytes.
     ///
@@ -79,9 +87,21 @@ package final class ArchiveStream {
         let filled = try decompressor.read(into: part)
         produced += Int64(filled)
         guard produced <= maximum else { throw ArchiveError.tooLarge(maximum: maximum) }
-        hasher?.update(UnsafeRawBufferPointer(rebasing: part[..<filled]))
+        waitForHash()
+        let bytes = UnsafeRawBufferPointer(rebasing: part[..<filled])
+        if let hasher, filled >= Self.backgroundHashBytesMin {
+            hashing = BlockingThread.compute { [copy = Array(bytes)] in
+                var next = hasher
+                copy.withUnsafeBytes { next.update($0) }
+                return next
+            }
+        } else {
+            hasher?.update(bytes)
+        }
         return filled
     }
+
+    private func waitForHash() { if let pending = hashing.take() { hasher = pending.wait() } }
 
     /// Passes exactly `count` bytes to `body`, in pieces.
     func read(_ count: Int64, _ body: (UnsafeRawBufferPointer) throws -> Void) throws {

@@ -93,8 +93,9 @@ struct UpperDirectoryDiff {
     /// replaced one name of a lower file; the time of their directory tells them from the copies of a `chown -R`.
     private mutating func dropUnchanged(isRootModified: Bool) {
         guard !lowers.isEmpty else { return }
-        // In path order, children follow their parents.
-        entries.sort { $0.path.lexicographicallyPrecedes($1.path) }
+        // In path order, children follow their parents. Sorting the entries themselves would copy two for each comparison.
+        let paths = entries.map(\.path)
+        entries = paths.indices.sorted { paths[$0].lexicographicallyPrecedes(paths[$1]) }.map { entries[$0] }
         let linked = Set(entries.compactMap(\.linkTarget))
         var children: [ArraySlice<UInt8>: Int] = [:]
         // Entries in a new directory cannot be unchanged.
@@ -103,8 +104,9 @@ struct UpperDirectoryDiff {
         var (modified, replaced): (Set<ArraySlice<UInt8>>, [[UInt8]]) = (isRootModified ? [[]] : [], [])
         for entry in entries {
             let parent = split(entry.path).parent
+            guard merged.contains(parent) else { continue }
             children[parent, default: 0] += 1
-            guard merged.contains(parent), let below = lowers.entry(at: entry.path) else { continue }
+            guard let below = lowers.entry(at: entry.path) else { continue }
             if entry.isDirectory, below.isDirectory { merged.insert(entry.path[...]) }
             if entry.isDirectory, entry.modified != below.modified { modified.insert(entry.path[...]) }
             guard entry.isUnchanged(from: below), !linked.contains(entry.path) else { continue }
