@@ -37,8 +37,29 @@ enum ClientCorpus {
         op inputs{digest:"@1" index:0}
         """#
 
+    /// The fields that the other definitions lack; `scripts/lint` checks that none is missing.
+    private static let rareFields = #"""
+        \#(file)
+        op inputs{digest:"@1" index:0} file{actions{input:0 secondaryInput:0 output:-1 copy{src:"f" dest:"g" \#
+        allowEmptyWildcard:true alwaysReplaceExistingDestPaths:true attemptUnpackDockerCompatibility:false}} \#
+        actions{input:1 output:0 rm{path:"h" allowNotFound:true}}}
+        op inputs{digest:"@1" index:0} platform{OS:"linux" Architecture:"amd64" OSVersion:"1" OSFeatures:"a"} \#
+        exec{peerbuild_proxy:"" \#
+        meta{args:"sh" hostname:"h" cgroupParent:"a" removeMountStubsRecursive:true proxy_env{https_proxy:"h:1" \#
+        ftp_proxy:"h" no_proxy:"a,b" all_proxy:"h"}} secretenv{ID:"s" name:"A" optional:true} \#
+        cdiDevices{name:"a.test/b=0" optional:true} mounts{input:0 dest:"/" output:0 resultID:"r"} mounts{input:-1 \#
+        dest:"/t" output:-1 mountType:4 TmpfsOpt{size:1}} mounts{input:-1 dest:"/a" output:-1 mountType:2 \#
+        SSHOpt{ID:"a" uid:1 gid:1 mode:384 optional:true}} mounts{input:-1 dest:"/s" output:-1 mountType:1 \#
+        secretOpt{ID:"s" uid:1 gid:1 optional:true}}}
+        metadata export_cache{Value:true} caps{key:"exec.meta.base" value:true} progress_group{id:"a" name:"b" \#
+        weak:true} linux_resources{memorySwap:1 cpusetCpus:"0-1" cpusetMems:"0"}
+        source infos{language:"a" definition{def:[] metadata{key:"a" value{}} Source{}}} locations{key:"@1" \#
+        value{locations{ranges{start{line:1 character:1} end{line:1 character:2}}}}}
+        op inputs{digest:"@1" index:0}
+        """#
+
     static let definitions = [
-        files,
+        files, rareFields,
         #"""
         op source{identifier:"git://h.test/r#a:b" attrs{key:"git.fullurl" value:"https://u:p@h.test/r"} \#
         attrs{key:"git.bundle" value:"oci-layout+blob://a"}}
@@ -174,6 +195,14 @@ enum ClientCorpus {
         \#(file)
         \#(exec)
         DryRun ProxyNetwork:false
+        """#,
+        #"""
+        \#(rareFields)
+        DryRun Entitlements:"device"
+        """#,
+        #"""
+        Build ExporterDeprecated:"tar" ExporterAttrsDeprecated{key:"a" value:"b"}
+        Warn digest:"@1" level:1 detail:"a" url:"b" ranges{start{line:1 character:1}}
         """#,
         #"""
         op source{identifier:"http://buildkit-session/a" attrs{key:"http.filename" value:"a"} attrs{key:"http.perm" \#
