@@ -116,8 +116,19 @@ def make_dependencies(inputs):
         (work / "layout").rename(inputs / "dependencies")
 
 
+def copy_sources(inputs, folder, megabytes):
+    """Copies the largest 1,350 files of Go's sources that have at most this size together."""
+    files = sorted((path.stat().st_size, path) for path in (inputs / "go/src").rglob("*") if path.is_file())
+    while sum(size for size, _ in files[-1350:]) > megabytes * 1e6:
+        files.pop()
+    for _, path in files[-1350:]:
+        copy = folder / path.relative_to(inputs / "go/src")
+        copy.parent.mkdir(parents=True, exist_ok=True)
+        shutil.copy(path, copy)
+
+
 def make_project(inputs):
-    """Makes `project`: the OCI layout `base`, the `source` files, and the packages and archives that are `served`."""
+    """Makes `project`: the OCI layout `base`, and the packages and archives that are `served`."""
     if (inputs / "project").exists():
         return
     with tempfile.TemporaryDirectory(dir=inputs) as folder:
@@ -132,11 +143,6 @@ def make_project(inputs):
         # Like Debian's own images, it lets dpkg skip fsync.
         (root / "etc/dpkg/dpkg.cfg.d/unsafe-io").write_text("force-unsafe-io\n")
         write_layout(made / "base", [layer(root)], {"Env": ["PATH=/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"]})
-        files = sorted((path.stat().st_size, path) for path in (inputs / "go/src").rglob("*") if path.is_file())
-        for _, path in files[-1350:]:
-            copy = made / "source" / path.relative_to(inputs / "go/src")
-            copy.parent.mkdir(parents=True, exist_ok=True)
-            shutil.copy(path, copy)
         write_small_files(inputs / "go", made / "served/all.tar", per_directory=8)
         for number in range(len(OTHER_PROJECTS)):
             write_small_files(inputs / "go", made / f"served/{number}.tar", 8, SMALL_FILES // 4, skipped=number + 1)

@@ -2,13 +2,13 @@
 
   push  the first build, a new dependency, edits after a restart and a reboot, and four projects at once, with a push
   no-export  the same builds without an export, and the time between steps
-  history  the disk usage after 8 commits and 2 sets of packages, and after 30 and 5; measured once
+  history  the disk usage after 8 commits and 2 sets of packages, and after 30 and 5, with 100 MB of sources; measured once
 
 On Debian with gcc and Python, the project installs packages with apt and pip from a local server, unpacks 50,000
-files, copies 1,350 source files and runs a short step. Stock buildx drives one node and one buildkitd with default
-settings, each on its own journaled ext4. The sides alternate, and each figure is a median. Bytes and CPU time include
-what a daemon does after the build. The command exits with 1 if a target is missed, or if the sides push different
-trees.
+files, copies 1,350 source files with 8.5 MB and runs a short step. Stock buildx drives one node and one buildkitd with
+default settings, each on its own journaled ext4. The sides alternate, and each figure is a median. Bytes and CPU time
+include what a daemon does after the build. The command exits with 1 if a target is missed, or if the sides push
+different trees.
 """
 import contextlib
 import os
@@ -24,7 +24,7 @@ from pathlib import Path
 from ci import OURS, PRINT_CLOCK, Bench, Kind, clock_readings, option_parser, print_header, push_flags, resource_usage
 from daemon import run, wait_for
 from images import start
-from inputs import OTHER_PROJECTS, PROJECT_PACKAGES, PROJECT_WHEELS, SMALL_WHEELS, make_inputs, make_project
+from inputs import OTHER_PROJECTS, PROJECT_PACKAGES, PROJECT_WHEELS, SMALL_WHEELS, copy_sources, make_inputs, make_project
 
 # Steps cannot reach the loopback addresses of their node.
 SERVER = "198.51.100.1"
@@ -96,10 +96,10 @@ class ProjectBench(Bench):
         sectors = int(Path(f"/sys/dev/block/{os.major(device)}:{os.minor(device)}/stat").read_text().split()[6])
         return resource_usage([daemon])[0], sectors * 512 / 1e6, shutil.disk_usage(daemon.root).used / 1e6
 
-    def project(self, name="app", packages=PROJECT_PACKAGES, wheels=PROJECT_WHEELS, archive="all"):
+    def project(self, name="app", packages=PROJECT_PACKAGES, wheels=PROJECT_WHEELS, archive="all", source_megabytes=8.5):
         folder = self.work / name
         shutil.rmtree(folder, ignore_errors=True)
-        shutil.copytree(self.inputs / "project/source", folder)
+        copy_sources(self.inputs, folder, source_megabytes)
         (folder / "requirements.txt").write_text("".join(wheel + "\n" for wheel in wheels))
         (folder / "Dockerfile").write_text(f"""FROM {self.base}
 RUN echo 'deb [trusted=yes] http://{SERVER}/debs ./' >/etc/apt/sources.list && apt-get update \\
@@ -186,7 +186,7 @@ RUN find . -type f | wc -l >/count
                              lambda side: self.with_costs(side, others, pushes=False))
 
     def history(self):
-        folder, with_dependency = self.project(), [5, 12, 18, 24]
+        folder, with_dependency = self.project(source_megabytes=100), [5, 12, 18, 24]
         kinds = {8: Kind("Disk usage after 8 commits and 2 sets of packages, MB", 0.75),
                  30: Kind("... after 30 and 5, MB", 0.55)}
         with self.empty_daemons():
