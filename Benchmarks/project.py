@@ -75,6 +75,7 @@ class ProjectBench(Bench):
             boot = self.work / str(uuid.uuid4())
             boot.write_text(boot.name + "\n")
             run("mount", "--bind", boot, "/proc/sys/kernel/random/boot_id")
+            self.stack.callback(run, "umount", "--lazy", "/proc/sys/kernel/random/boot_id")
         self.running[side], = self.start_side(self.stack, side, daemon.root.parent, None, 1)
 
     def settled(self, side):
