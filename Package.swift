@@ -411,7 +411,7 @@ let package = Package(
                 "Daemon", "Gossip", "History", "Interfaces", "LLB", "NodeFixtures", "OCI", "ReplicatedState", "Sodium",
                 "Solver", "Tasks", "Transfer", "Wire", logging, protobuf,
             ]),
-        tests("ContentStoreTests", ["ContentStore", "OCI", "Tasks"]),
+        tests("ContentStoreTests", ["ClusterModel", "ContentStore", "OCI", "Tasks"]),
         tests(
             "ContextsTests",
             [

@@ -3,6 +3,7 @@ internal import Files
 internal import Foundation
 internal import Glibc
 package import OCI
+internal import Synchronization
 
 /// The extended attributes that the archive of a layer contains.
 package enum PackedAttributes: Sendable {
@@ -29,6 +30,8 @@ package final class LayerBlobIndex: Sendable {
     }
 
     private let directory: String
+    /// Guards the temporary file; beside the entries, `prune` would remove it and so fail a build.
+    private let writing = Mutex(())
     /// The verified sources and diff IDs of blobs.
     package let proofs: BlobProofs
     /// The sections of recently packed gzip blobs.
@@ -100,6 +103,10 @@ package final class LayerBlobIndex: Sendable {
     private func write(_ value: some Encodable, to name: String) throws {
         let json = try JSONEncoder().encode(value)
         let data = Data(Digest.of(json).bytes) + json
-        try data.write(to: URL(fileURLWithPath: directory + "/" + name), options: .atomic)
+        try writing.withLock { _ in
+            // The digest shows a torn file, so it needs no sync.
+            try data.write(to: URL(fileURLWithPath: directory + "/new"))
+            try SystemError.check(rename(directory + "/new", directory + "/" + name), "rename", name)
+        }
     }
 }
