@@ -180,6 +180,35 @@ enum ClientCorpus {
         ReadFileContainer Ref:"c" FilePath:"f" MountIndex:0 Range{Offset:0 Length:1}
         ReadDirContainer Ref:"c" DirPath:"/" MountIndex:0 IncludePattern:"*"
         """#,
+        // The file is no program, so the runtime creates the container and then fails.
+        #"""
+        \#(file)
+        op inputs{digest:"@1" index:0}
+        Build Internal:false
+        Solve Evaluate:false
+        NewContainer ContainerID:"c" Network:2 extraHosts{Host:"h" IP:"::1"} Mounts{dest:"/" resultID:"REF-1"} \#
+        Mounts{dest:"/t" mountType:4 TmpfsOpt{size:1}} Mounts{dest:"/s" mountType:1 secretOpt{ID:"s" uid:1 mode:256}}
+        ExecProcess ProcessID:"p" Init{ContainerID:"c" Fds:0 Fds:1 Tty:false Security:0 secretenv{ID:"s" name:"A"} \#
+        Meta{args:"/f" env:"B=c" cwd:"/w" user:"1:1" cgroupParent:"" ulimit{Name:"nofile" Soft:64 Hard:65}}}
+        ExecProcess ProcessID:"p" Resize{Rows:1 Cols:1}
+        ExecProcess ProcessID:"p" File{Fd:0 Data:"a" EOF:true}
+        ExecProcess ProcessID:"p" Signal{Name:"TERM"}
+        """#,
+        #"""
+        \#(file)
+        op inputs{digest:"@1" index:0}
+        Build Exporters{Type:"image" Attrs{key:"name" value:"b:1"} Attrs{key:"save" value:"true"}}
+        Builds.Why step:"" ref:"REF" against:"REF"
+        Builds.Revoke ref:"REF" scope:"a" since:1 before:2 dry_run:true
+        Cluster.Status
+        Cluster.Explain ref:"REF"
+        Cluster.IssueToken scope:"a" repositories:"b" ttl_seconds:1 dashboard:false
+        Cluster.DiskUsage filter:"type==regular" scope:"/"
+        Cluster.Prune scope:"a" prune{filter:"id!=a" keepDuration:1 reservedSpace:1 maxUsedSpace:1 minFreeSpace:1}
+        Images.List scope:"/" repository:"b"
+        Images.Inspect scope:"/" name:"b:1"
+        Images.Remove scope:"/" names:"b:1"
+        """#,
         #"""
         \#(file)
         op inputs{digest:"@1" index:0}

@@ -21,7 +21,8 @@ final class FuzzedNode: Sendable {
     private static let running = Mutex<FuzzedNode?>(nil)
     private static let control = "moby.buildkit.v1.Control"
     private static let gateway = "moby.buildkit.v1.frontend.LLBBridge"
-    private static let methods: [String: (service: String, request: any Message.Type)] = [
+    /// The calls that are made while the build runs.
+    private static let duringBuild: [String: (service: String, request: any Message.Type)] = [
         "Prune": (control, Moby_Buildkit_V1_PruneRequest.self),
         "DiskUsage": (control, Moby_Buildkit_V1_DiskUsageRequest.self),
         "ListWorkers": (control, Moby_Buildkit_V1_ListWorkersRequest.self),
@@ -32,11 +33,31 @@ final class FuzzedNode: Sendable {
         "StatFile": (gateway, Moby_Buildkit_V1_Frontend_StatFileRequest.self),
         "ResolveSourceMeta": (gateway, Moby_Buildkit_V1_Frontend_ResolveSourceMetaRequest.self),
         "NewContainer": (gateway, Moby_Buildkit_V1_Frontend_NewContainerRequest.self),
+        "ExecProcess": (gateway, Moby_Buildkit_V1_Frontend_ExecMessage.self),
         "ReadFileContainer": (gateway, Moby_Buildkit_V1_Frontend_ReadFileRequest.self),
         "ReadDirContainer": (gateway, Moby_Buildkit_V1_Frontend_ReadDirRequest.self),
         "Warn": (gateway, Moby_Buildkit_V1_Frontend_WarnRequest.self),
         "Return": (gateway, Moby_Buildkit_V1_Frontend_ReturnRequest.self),
     ]
+    /// The calls of `peerbuild.v1`, which are made when the build has a record and has saved its image.
+    private static let afterBuild: [String: any Message.Type] = [
+        "Builds.Why": Peerbuild_V1_WhyRequest.self,
+        "Builds.Revoke": Peerbuild_V1_RevokeRequest.self,
+        "Cluster.Status": Peerbuild_V1_StatusRequest.self,
+        "Cluster.Explain": Peerbuild_V1_ExplainRequest.self,
+        "Cluster.IssueToken": Peerbuild_V1_IssueTokenRequest.self,
+        "Cluster.DiskUsage": Peerbuild_V1_ClusterUsageRequest.self,
+        "Cluster.Prune": Peerbuild_V1_ClusterPruneRequest.self,
+        "Images.List": Peerbuild_V1_ListImagesRequest.self,
+        "Images.Inspect": Peerbuild_V1_InspectImageRequest.self,
+        "Images.Remove": Peerbuild_V1_RemoveImagesRequest.self,
+    ]
+
+    private struct Call: Sendable {
+        let service: String
+        let method: String
+        var messages: [any Message]
+    }
 
     private let backend: Backend
     private let client: GRPCClient<HTTP2ClientTransport>
@@ -67,7 +88,7 @@ final class FuzzedNode: Sendable {
         backend = Backend(node)
         let server = try APIServer(
             addresses: [APIAddress("unix://\(root)/socket")], tls: nil, backend: backend, cache: node.cache,
-            history: node.history, cluster: node, logger: FuzzTargets.logger)
+            history: node.history, cluster: node, images: node.images, logger: FuzzTargets.logger)
         let socket = try await Socket.connect(path: root + "/socket", within: .seconds(600), on: SocketPoller())
         client = GRPCClient(transport: HTTP2ClientTransport(socket, tls: nil, authority: "localhost"))
         Task { try await node.run() }
@@ -75,7 +96,7 @@ final class FuzzedNode: Sendable {
         Task { [client] in try await client.runConnections() }
     }
 
-    /// Starts a build with the first call, `Build` or `DryRun`, and makes the others while it runs.
+    /// Starts a build with the first call, `Build` or `DryRun`, and makes the others while it runs or after it.
     ///
     /// `REF` stands for the build's reference. Throws the first error of a call.
     func serve(_ bytes: [UInt8]) async throws {
@@ -83,17 +104,7 @@ final class FuzzedNode: Sendable {
         let reference = "build\(builds.add(1, ordering: .relaxed).newValue)"
         var build = try Moby_Buildkit_V1_SolveRequest(textFormatString: input.calls.first?.text ?? "")
         build.ref = reference
-        let calls = try input.calls.dropFirst().map { kind, text in
-            guard let (service, type) = Self.methods[kind] else { throw FuzzTargets.Refused() }
-            // Without EarlyExit, that call never ends.
-            let text = text.replacing("REF", with: reference) + (kind == "ListenBuildHistory" ? " EarlyExit:true" : "")
-            let request = try type.init(textFormatString: text)
-            guard var solve = request as? Moby_Buildkit_V1_Frontend_SolveRequest else {
-                return (service, kind, request)
-            }
-            solve.definition = input.definition
-            return (service, kind, solve)
-        }
+        let (calls, laterCalls) = try Self.calls(of: input, reference: reference)
         if calls.isEmpty { build.definition = input.definition }
         var headers: Metadata = ["buildkit-controlapi-buildid": .string(reference)]
         if input.calls.first?.kind == "DryRun" { headers.addString("1", forKey: DryRunReport.header) }
@@ -101,23 +112,55 @@ final class FuzzedNode: Sendable {
         backend.next.withLock { $0 = (input, begun) }
         let solving = Task { [build, headers] in
             defer { begun.fulfil(()) }
-            return await call(Self.control, "Solve", build, headers)
+            return await send(Call(service: Self.control, method: "Solve", messages: [build]), headers)
         }
         try await begun.value
         var errors: [(any Error)?] = []
-        for (service, method, request) in calls { errors.append(await call(service, method, request, headers)) }
-        if !calls.isEmpty { _ = await call(Self.gateway, "Return", Google_Protobuf_Empty(), headers) }
+        for call in calls { errors.append(await send(call, headers)) }
+        if !calls.isEmpty {
+            _ = await send(Call(service: Self.gateway, method: "Return", messages: [Google_Protobuf_Empty()]), headers)
+        }
         errors.append(await solving.value)
+        for call in laterCalls { errors.append(await send(call, headers)) }
         for case let error? in errors { throw error }
     }
 
-    private func call(_ service: String, _ name: String, _ body: any Message, _ headers: Metadata) async -> (any Error)?
-    {
+    /// Parses the calls after the first; consecutive `ExecProcess` lines are the messages of one stream.
+    private static func calls(of input: ClientInput, reference: String) throws -> (during: [Call], after: [Call]) {
+        var during: [Call] = []
+        var after: [Call] = []
+        for (kind, line) in input.calls.dropFirst() {
+            // Without EarlyExit, that call never ends.
+            let text = line.replacing("REF", with: reference) + (kind == "ListenBuildHistory" ? " EarlyExit:true" : "")
+            if let type = afterBuild[kind] {
+                let names = kind.components(separatedBy: ".")
+                let request = try type.init(textFormatString: text)
+                after.append(Call(service: "peerbuild.v1." + names[0], method: names[1], messages: [request]))
+                continue
+            }
+            guard let (service, type) = duringBuild[kind] else { throw FuzzTargets.Refused() }
+            var request = try type.init(textFormatString: text)
+            if var solve = request as? Moby_Buildkit_V1_Frontend_SolveRequest {
+                solve.definition = input.definition
+                request = solve
+            }
+            if kind == "ExecProcess", during.last?.method == kind {
+                during[during.count - 1].messages.append(request)
+            } else {
+                during.append(Call(service: service, method: kind, messages: [request]))
+            }
+        }
+        return (during, after)
+    }
+
+    private func send(_ call: Call, _ headers: Metadata) async -> (any Error)? {
         do {
-            try await client.serverStreaming(
-                request: ClientRequest<[UInt8]>(message: body.serializedBytes(), metadata: headers),
-                descriptor: MethodDescriptor(fullyQualifiedService: service, method: name), serializer: RawMessages(),
-                deserializer: RawMessages(), options: .defaults
+            try await client.bidirectionalStreaming(
+                request: StreamingClientRequest(of: [UInt8].self, metadata: headers) { writer in
+                    for message in call.messages { try await writer.write(message.serializedBytes()) }
+                },
+                descriptor: MethodDescriptor(fullyQualifiedService: call.service, method: call.method),
+                serializer: RawMessages(), deserializer: RawMessages(), options: .defaults
             ) { for try await _ in $0.messages {} }
             return nil
         } catch {
