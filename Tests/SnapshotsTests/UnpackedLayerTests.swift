@@ -78,6 +78,29 @@ internal import Transfer
         #expect(try inodes(chain, in: store.snapshots) == before)
     }
 
+    /// With buildkitd 0.32 and Git 2.39, the next step finds each of these work trees clean.
+    @Test(arguments: ["cp -p d/1 t; mv t d/1", "mv d e; mv e d", "cp -a d e; rm -r d; cp -a e d; rm -r e"])
+    func `a file that replaces an equal one keeps the inode that a Git index has`(script: String) throws {
+        let store = try TestStore()
+        let base = try store.layer(
+            "mkdir src; cd src; \(Self.files); touch -d @7 d/*; git init -q --template=; git add .")
+        let chain = try store.layer(over: base, "cd src; \(script); git update-index -q --refresh")
+        _ = try store.layer(over: chain, "cd src; git diff-files --quiet")
+    }
+
+    @Test(arguments: [
+        "chown -R 0 src; cd src; echo > new; git add new", "cp -p src/d/1 t; mv t src/d/1; echo > src/new",
+        "cp -p other/1 t; mv t other/1; cd src; echo > new; git add new",
+        "cp -p src/d/1 t; mv t src/d/1; touch -d @7 src/.git/index",
+    ])
+    func `an unchanged file that no new Git index needs is not part of the layer`(script: String) throws {
+        let store = try TestStore()
+        let base = try store.layer(
+            "mkdir src other; echo > other/1; cd src; \(Self.files); git init -q --template=; git add .")
+        let manifest = try store.snapshots.manifest(of: store.layer(over: base, script).layers[1].id)
+        #expect(manifest.entries.map(\.displayPath).filter { $0.hasSuffix("/1") } == [])
+    }
+
     @Test func `the next version of a copy takes the files of the last one, without their metadata`() throws {
         let store = try TestStore()
         func imported(_ script: String) throws -> LayerChain {

@@ -7,6 +7,9 @@ enum LayerAttributes {
     /// overlayfs' marker of an opaque directory.
     static let opaque = ExtendedAttribute(name: Array("trusted.overlay.opaque".utf8), value: [UInt8(ascii: "y")])
 
+    /// The name of overlayfs' marker of a file that was copied up, unless it had several names.
+    static let origin = Array("trusted.overlay.origin".utf8)
+
     /// The markers that overlayfs reads only in an upper directory; removing one would change its file's ctime.
     static let upperOnlyNames = ["origin", "impure", "uuid", "protattr"].map { Array("trusted.overlay.\($0)".utf8) }
 

@@ -48,7 +48,7 @@ struct UpperDirectoryDiff {
         if entries.contains(where: { $0.kind == .directory(isOpaque: true) }) {
             entries = ExplicitWhiteouts.of(entries, over: try tree())
         }
-        dropUnchanged(isRootModified: root.modified != work.rootEntry.modified)
+        try dropUnchanged(isRootModified: root.modified != work.rootEntry.modified)
     }
 
     /// Makes the upper directory what `LayerMaterializer` would make of the manifest, on top of any layers.
@@ -91,7 +91,7 @@ struct UpperDirectoryDiff {
     /// Examples are files that were only opened for writing or moved away and back, and directories without changes.
     /// Files with hard links in this layer are kept, because the link itself is a change. So are those that may have
     /// replaced one name of a lower file; the time of their directory tells them from the copies of a `chown -R`.
-    private mutating func dropUnchanged(isRootModified: Bool) {
+    private mutating func dropUnchanged(isRootModified: Bool) throws(SnapshotError) {
         guard !lowers.isEmpty else { return }
         // In path order, children follow their parents. Sorting the entries themselves would copy two for each comparison.
         let paths = entries.map(\.path)
@@ -114,6 +114,7 @@ struct UpperDirectoryDiff {
             if !entry.isDirectory, modified.contains(parent) { replaced.append(entry.path) }
         }
         dropped.subtract(lowers.hardLinks(among: replaced))
+        dropped.subtract(try newInodesInGitIndex(among: dropped))
         for entry in entries.reversed() where dropped.contains(entry.path) {
             guard children[entry.path[...], default: 0] == 0 else {
                 dropped.remove(entry.path)
@@ -124,6 +125,31 @@ struct UpperDirectoryDiff {
         }
         guard !dropped.isEmpty else { return }
         entries.removeAll { dropped.contains($0.path) }
+    }
+
+    /// Returns the `unchanged` files that the step has created again before it wrote the Git index of their work tree.
+    ///
+    /// The index has their new inodes, so Git would take the lower files for modified. It has not seen them if it is older,
+    /// as in an archive. For a copy-up it has the inode number of the lower file, so keeping one would not help.
+    private func newInodesInGitIndex(among unchanged: Set<[UInt8]>) throws(SnapshotError) -> [[UInt8]] {
+        let files = unchanged.filter { lowers.entry(at: $0)?.isDirectory == false }
+        guard !files.isEmpty, filesBesideCopies == nil else { return [] }
+        let workTrees = Set(entries.gitWorkTrees.map { $0[...] })
+        guard !workTrees.isEmpty,
+            let written = entries.filter({ split($0.path).name.elementsEqual("index".utf8) }).map(\.modified).max()
+        else { return [] }
+        var finder = EntryFinder(try FileDescriptor.directory(path))
+        var kept: [[UInt8]] = []
+        for file in files.sorted(by: { $0.lexicographicallyPrecedes($1) }) {
+            let parents = sequence(first: split(file).parent) { $0.isEmpty ? nil : split($0).parent }
+            guard parents.contains(where: workTrees.contains) else { continue }
+            let entry = try finder.entry(at: file)
+            guard try FileTime(entry.status().st_ctim) <= written else { continue }
+            if try !LayerAttributes.read(entry).contains(where: { $0.name == LayerAttributes.origin }) {
+                kept.append(file)
+            }
+        }
+        return kept
     }
 }
 

@@ -24,7 +24,7 @@ extension SnapshotStore {
     private func materialize(_ manifest: LayerManifest) throws -> UnpackedLayer {
         let (layer, quarantined) = (manifest.id, quarantineCount)
         let records = UnpackedLayer.files(of: manifest, in: files)
-        let hasIndex = !manifest.gitWorkTrees.isEmpty && !directory(of: layer).has(.copied)
+        let hasIndex = !manifest.entries.gitWorkTrees.isEmpty && !directory(of: layer).has(.copied)
         let unpacked = try UnpackedLayer(
             layer, files: records.compactMap(\.self), from: hasIndex ? .manifestWithGitIndex : .manifest,
             in: files.unpackedPath)
@@ -90,7 +90,8 @@ extension SnapshotStore {
 
     private func sync(_ unpacked: UnpackedLayer, of manifest: LayerManifest, _ work: ActiveSnapshot) throws {
         // A Git index relies on the inodes of lower layers too.
-        guard manifest.entries.count <= LayerDirectory.filesSyncedSinglyMax, manifest.gitWorkTrees.isEmpty else {
+        guard manifest.entries.count <= LayerDirectory.filesSyncedSinglyMax, manifest.entries.gitWorkTrees.isEmpty
+        else {
             try work.writes.sync()
             for lower in work.lowers { lower.markSynced(writeBack) }
             return
@@ -119,7 +120,7 @@ extension SnapshotStore {
 
     /// Keeps the inodes of the layers that have the files of a new layer's Git work trees.
     func keepInodes(inGitIndexOf manifest: LayerManifest, over lowers: [UnpackedLayer]) throws {
-        let workTrees = manifest.gitWorkTrees
+        let workTrees = manifest.entries.gitWorkTrees
         guard !workTrees.isEmpty else { return }
         for layer in try lowers.map({ try self.manifest(of: $0.layer) }) + [manifest]
         where workTrees.contains(where: { $0.isEmpty || layer.entry(at: $0) != nil }) {
@@ -134,7 +135,7 @@ extension SnapshotStore {
                 files.layers.withLock({ $0.mountable[layer.id]?.origin }) == .manifestWithGitIndex
             else { return [] }
             let tree = try tree(of: chain)
-            return try manifest(of: layer.id).gitWorkTrees
+            return try manifest(of: layer.id).entries.gitWorkTrees
                 .filter { tree.node(at: $0 + "/.git/index".utf8)?.layer == layer.id }.map(display)
         }
     }
@@ -151,19 +152,25 @@ extension SnapshotStore {
     }
 }
 
-extension LayerManifest {
-    /// The directories with a Git index in this layer, which may be that of a submodule or of a linked work tree.
-    fileprivate var gitWorkTrees: [[UInt8]] {
-        let (suffix, slash) = (Array("/index".utf8), UInt8(ascii: "/"))
-        let found = entries.compactMap { entry -> [UInt8]? in
-            guard entry.path.last == suffix.last, entry.path.suffix(suffix.count) == suffix[...] else { return nil }
-            let names = entry.path.split(separator: slash)
+extension [LayerEntry] {
+    /// The directories with a Git index among these entries, which may be that of a submodule or of a linked work tree.
+    var gitWorkTrees: [[UInt8]] {
+        let indexed = directories(with: "index")
+        let heads = indexed.isEmpty ? [] : Set(directories(with: "HEAD"))
+        let found = indexed.compactMap { directory -> [UInt8]? in
+            let names = directory.split(separator: UInt8(ascii: "/"))
             if let dotGit = names.firstIndex(where: { $0.elementsEqual(".git".utf8) }) {
-                return Array(names[..<dotGit].joined(separator: [slash]))
+                return [UInt8](names[..<dotGit].joined(separator: "/".utf8))
             }
             // With --separate-git-dir or GIT_DIR, the work tree may be anywhere.
-            return self.entry(at: entry.path.dropLast(suffix.count) + "/HEAD".utf8).map { _ in [] }
+            return heads.contains(directory) ? [] : nil
         }
         return Set(found).sorted { $0.lexicographicallyPrecedes($1) }
+    }
+
+    private func directories(with name: String) -> [ArraySlice<UInt8>] {
+        let suffix = [UInt8]("/\(name)".utf8)
+        return filter { $0.path.last == suffix.last && $0.path.suffix(suffix.count) == suffix[...] }
+            .map { $0.path.dropLast(suffix.count) }
     }
 }
