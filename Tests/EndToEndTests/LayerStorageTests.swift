@@ -30,6 +30,33 @@ extension EndToEnd {
             }
         }
 
+        /// On a read-only mount, `git update-index -q --refresh` of Git 2.39 exits with 128 and prints nothing.
+        @Test func `the remedy names a checkout where the step has mounted it, and works there`() async throws {
+            try await withWorkspace { workspace in
+                let cluster = try await TestCluster.start(["a", "b"], in: workspace)
+                let mounting = """
+                    FROM base
+                    COPY git /
+                    RUN --mount=from=git,source=/src,target=/read-only --mount=from=git,source=/bin,target=/other \
+                    --mount=from=git,target=/all,rw cd /all/src && git update-index -q --refresh && git diff-index --quiet HEAD
+
+                    """
+                var log = ""
+                for (name, stage) in [("a", ""), ("b", mounting)] {
+                    let context = try workspace.context(GitCheckout.create("text") + stage)
+                    try await GitCheckout.addProgram(to: context, in: workspace)
+                    log = try await cluster["a"].mustBuild(
+                        context, base: cluster.base,
+                        ["--build-arg", "PEERBUILD_CONSTRAINT=org.mobyproject.buildkit.worker.hostname=\(name)"]
+                    ).errors
+                }
+                let notices = log.matches(of: /peerbuild: (\S+) was restored.*; (add `rw`|run)/).map {
+                    "\($0.1) \($0.2)"
+                }
+                #expect(notices.sorted() == ["/all/src run", "/read-only add `rw`"], "\(log)")
+            }
+        }
+
         @Test func `garbage collection frees inodes`() async throws {
             try await withWorkspace { workspace in
                 let base = try await BaseImage.make(in: workspace, applets: ["sh", "seq"])

@@ -325,13 +325,27 @@ package final class ContainerExecutor: Sendable {
         return (try mounts.commit(), capture)
     }
 
+    /// The most work trees that a step is warned of; a package cache may have hundreds.
+    private static let gitWarningsMax = 3
+
     /// Git's plumbing commands take a file with a new inode or ctime for modified, also after buildkitd's `--cache-from`.
     private func warnOfRestoredGitIndexes(_ request: Request) throws {
-        guard let path = try request.inputs.flatMap(snapshots.restoredGitWorkTrees).first else { return }
-        let line =
-            "peerbuild: \(path) was restored from a cache or another node, so `git diff-index` and `git apply --index` "
-            + "see its files as modified; run `git update-index -q --refresh` before them\n"
-        request.context.log(2, Array(line.utf8))
+        func names(_ path: String) -> [Substring] { path.split(separator: "/").filter { $0 != "." } }
+        var lines: [String] = []
+        for mount in request.op.mounts
+        where mount.mountType == .bind && request.inputs.indices.contains(Int(mount.input)) {
+            let source = names(mount.selector)
+            for tree in try snapshots.restoredGitWorkTrees(in: request.inputs[Int(mount.input)]).map(names)
+            where tree.starts(with: source) && lines.count < Self.gitWarningsMax {
+                let path = (names(mount.dest) + tree.dropFirst(source.count)).joined(separator: "/")
+                lines.append(
+                    "peerbuild: /\(path) was restored from a cache or another node, so `git diff-index` and "
+                        + "`git apply --index` see its files as modified; "
+                        + (mount.readonly ? "add `rw` to its mount, and " : "")
+                        + "run `git update-index -q --refresh` before them\n")
+            }
+        }
+        if !lines.isEmpty { request.context.log(2, Array(lines.joined().utf8)) }
     }
 
     /// Reports what a step used, after its container has exited.
