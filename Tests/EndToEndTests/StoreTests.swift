@@ -119,6 +119,26 @@ extension EndToEnd {
             }
         }
 
+        @Test func `store verify --repair lists every layer that shares a damaged file`() async throws {
+            try await withWorkspace { workspace in
+                let cluster = try await TestCluster.start(["a"], in: workspace)
+                let node = try cluster["a"]
+                let copies = "FROM scratch\nCOPY --from=0 /large /one\nCOPY --from=0 /large /two\n"
+                try await node.mustBuild(
+                    workspace.context("FROM base\nRUN head -c 100000 /dev/urandom >/large\n" + copies),
+                    base: cluster.base)
+                try await node.stop()
+                for file in try ["large", "one", "two"].flatMap(node.storedFiles) {
+                    try await workspace.check(["sh", "-c", "printf DAMAGE | dd of=\(file) conv=notrunc status=none"])
+                }
+                for more in [[], ["--repair"]] {
+                    let result = try await Self.verify(node, workspace, more)
+                    #expect(result.status == 1 && result.output.hasSuffix("layers, 3 damaged\n"), "\(result)")
+                }
+                #expect(try await Self.verify(node, workspace).status == 0)
+            }
+        }
+
         // MARK: Helpers
 
         private static func start(

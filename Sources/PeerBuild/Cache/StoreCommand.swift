@@ -47,15 +47,16 @@ struct StoreCommand: AsyncParsableCommand {
 
         /// Prints the corrupt layers and returns their number.
         private func verifyLayers(of store: StoreVerification) throws -> Int {
-            var (count, damaged) = (0, 0)
-            for layer in try store.layers() {
-                count += 1
-                let lines = try store.verify(layer, quarantining: repair)
-                if !lines.isEmpty { damaged += 1 }
+            let layers = try store.layers()
+            var damaged: [Digest] = []
+            for layer in layers {
+                let lines = try store.verify(layer)
+                if !lines.isEmpty { damaged.append(layer) }
                 for line in lines { Terminal.printResult(line) }
             }
-            Terminal.printResult("\(count) layers, \(damaged) damaged")
-            return damaged
+            for layer in damaged where repair { try store.quarantine(layer) }
+            Terminal.printResult("\(layers.count) layers, \(damaged.count) damaged")
+            return damaged.count
         }
     }
 }

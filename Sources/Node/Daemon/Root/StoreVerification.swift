@@ -62,23 +62,24 @@ package final class StoreVerification: Sendable {
     package func layers() throws -> [Digest] { try snapshots.list() }
 
     /// Rehashes a layer, and returns one line for each corrupt path.
-    ///
-    /// With `quarantining`, a corrupt layer is taken out of use, with all that share its corrupt files. When the node
-    /// needs it, it fetches only the corrupt parts from a peer.
-    package func verify(_ layer: Digest, quarantining: Bool) throws -> [String] {
+    package func verify(_ layer: Digest) throws -> [String] {
         let damages: [LayerDamage]
         do { damages = try self.damages(of: layer) } catch {
             // The node has evicted the layer meanwhile.
             guard snapshots.contains(layer) else { return [] }
             throw error
         }
-        guard snapshots.contains(layer) else { return [] }
-        if quarantining, !damages.isEmpty {
-            // The node revokes the results that were built on the layer at its next start.
-            let log = try VerificationLog(in: RecordStore(path: root + "/records.sqlite"))
-            try inspector.quarantineNow(layer) { try log.scheduleRevocations(for: $0) }
-        }
-        return damages.map(\.description)
+        return snapshots.contains(layer) ? damages.map(\.description) : []
+    }
+
+    /// Takes a corrupt layer out of use, with all that share its corrupt files; `verify` no longer reports those.
+    ///
+    /// When the node needs the layer, it fetches only the corrupt parts from a peer.
+    package func quarantine(_ layer: Digest) throws {
+        guard snapshots.contains(layer) else { return }
+        // The node revokes the results that were built on the layer at its next start.
+        let log = try VerificationLog(in: RecordStore(path: root + "/records.sqlite"))
+        try inspector.quarantineNow(layer) { try log.scheduleRevocations(for: $0) }
     }
 
     /// Returns all blobs in digest order: compressed layers, manifests, image configs and downloads.
