@@ -52,6 +52,22 @@ import Testing
         }
     }
 
+    @Test(arguments: [(mode_t(0o755), "exited with code 3: no licence"), (0o644, "runtime, which is not executable")])
+    func `a failed self-test gives the runtime's own error`(mode: mode_t, reason: String) async throws {
+        try await StepFixture.with { fixture in
+            var configuration = ContainerExecutorConfiguration(root: fixture.root + "/other")
+            let runtime = configuration.root + "/runtime"
+            configuration.runtimePath = runtime
+            mkdir(configuration.root, 0o700)
+            try Data("#!/bin/sh\necho no licence >&2\nexit 3\n".utf8).write(to: URL(filePath: runtime))
+            chmod(runtime, mode)
+            let steps = try ContainerExecutor(configuration: configuration, snapshots: fixture.snapshots)
+            defer { steps.shutdown() }
+            let missing = try #require(try await RuntimeProbe(steps: steps, snapshots: fixture.snapshots).run())
+            #expect(missing.reason.contains(reason), "\(missing)")
+        }
+    }
+
     @Test(.enabled(if: unified != nil)) func `a process starts in its cgroup with the device filter applied`() throws {
         for _ in 0..<2 {
             let name = "peerbuild-\(UUID().uuidString)"

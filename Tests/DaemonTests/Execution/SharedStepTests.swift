@@ -167,7 +167,7 @@ struct SharedStepTests {
                 }
                 try await group.waitForAll()
             }
-            let lines = screen.statuses.filter { $0.hasPrefix("waiting") }
+            let lines = screen.statuses.filter { $0.hasPrefix("waiting") && !$0.contains("self-test") }
             let line = try #require(lines.first)
             #expect(line.hasPrefix("waiting for one of the 1 slots of n0; slots are held by build "))
             #expect(lines == [line, line + " done"])

@@ -225,7 +225,7 @@ package struct WorkerStepRunner: StepRunner {
         let operation = execution.operation
         switch operation.op {
         case .exec(let exec):
-            try await health.requireSelfTest(forContainer: true)
+            try await requireSelfTest(forContainer: true, observer)
             observer.attemptBegan(dialer.selfID, dialer.name(of: dialer.selfID))
             await revokeWriters(of: execution, because: "that a revocation has emptied", log: observer.log) {
                 $0.generation < records.invalidations.table.revocationGeneration(in: $2)
@@ -255,18 +255,24 @@ package struct WorkerStepRunner: StepRunner {
                 throw error
             }
         case .file(let file):
-            try await health.requireSelfTest(forContainer: false)
+            try await requireSelfTest(forContainer: false, observer)
             return try await files.execute(file, inputs: inputs, context: context)
         case .merge(let merge): return [try await files.merge(merge, inputs: inputs)]
         case .diff(let diff): return [try await files.diff(diff, inputs: inputs)]
         case .source(let source) where source.identifier.hasPrefix("git://"):
-            try await health.requireSelfTest(forContainer: false)
+            try await requireSelfTest(forContainer: false, observer)
             return [try await repository(source, at: execution.revision, context)]
         case .source(let source): return [try await image(source, operation, context)]
         case .passthrough(let passthrough): return passthrough.outputs.map { inputs[Int($0)] }
         case .build, nil:
             throw OperationError.unsupported("the op \"\(execution.name)\" has an unsupported type")
         }
+    }
+
+    private func requireSelfTest(forContainer: Bool, _ observer: StepRequest.Observer) async throws {
+        try await WaitNotice.during(
+            "waiting for the self-test of \(dialer.name(of: dialer.selfID))", observer.progress
+        ) { _ in try await health.requireSelfTest(forContainer: forContainer) }
     }
 
     /// Makes the steps run again whose writes to a step's cache mounts it depends on, and of which `isLost` is true.

@@ -30,6 +30,8 @@ package struct MissingCapability: Error, Hashable, Sendable, CustomStringConvert
 package final class RuntimeProbe: Sendable {
     /// The step takes less than a second, unless the runtime hangs.
     private static let timeout = Duration.seconds(60)
+    /// The most output that the reason of a failure quotes.
+    private static let outputBytesMax = 300
 
     private let steps: ContainerExecutor
     private let snapshots: SnapshotStore
@@ -90,11 +92,14 @@ package final class RuntimeProbe: Sendable {
         let step: SelfTestStep
         let base: LayerDescriptor
         do { (step, base) = try await BlockingThread.run { try self.prepare() } } catch { return storageFailure(error) }
+        let output = Mutex<[UInt8]>([])
+        let context = OperationContext(log: { _, bytes in
+            output.withLock { $0 += bytes.prefix(Self.outputBytesMax - $0.count) }
+        })
         do {
             let outputs = try await withTimeout(Self.timeout) { [steps] in
                 try await steps.execute(
-                    step.operation, platform: nil, resources: nil, inputs: [LayerChain([base])],
-                    context: OperationContext())
+                    step.operation, platform: nil, resources: nil, inputs: [LayerChain([base])], context: context)
             }
             guard let outputs else { return conclusion("timed out after \(Self.timeout.components.seconds) s") }
             let layer = try snapshots.manifest(of: outputs[0]?.layers.last?.id ?? base.id)
@@ -106,7 +111,11 @@ package final class RuntimeProbe: Sendable {
             throw error
         } catch OperationError.exit(_, let code) {
             guard let call = step.program.failedCall(exitCode: code) else {
-                return runtimeFailure(OperationError.invalid("the self-test exited with code \(code)"))
+                // The step prints nothing, so this is the runtime's error.
+                let words = String(decoding: output.withLock(\.self), as: UTF8.self).split(
+                    whereSeparator: \.isWhitespace)
+                let text = words.isEmpty ? "" : ": " + words.joined(separator: " ")
+                return runtimeFailure(OperationError.invalid("the self-test exited with code \(code)\(text)"))
             }
             return conclusion("could not change a file: \(call) failed")
         } catch {

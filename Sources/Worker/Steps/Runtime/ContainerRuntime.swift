@@ -16,7 +16,9 @@ package struct ContainerRuntime {
     /// Uses the configured program, which is a path or a name in `PATH`, or else the first one found.
     package init(configured: String?) throws(OperationError) {
         if let configured, configured.contains("/") {
-            guard access(configured, X_OK) == 0 else { throw .runtimeMissing(searched: [configured]) }
+            guard access(configured, X_OK) == 0 else {
+                throw .runtimeMissing(searched: [configured + (errno == EACCES ? ", which is not executable" : "")])
+            }
             path = configured
             return
         }
