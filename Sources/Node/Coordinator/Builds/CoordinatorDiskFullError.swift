@@ -20,8 +20,9 @@ struct CoordinatorDiskFullError: Error, CustomStringConvertible {
             guard !(error is CancellationError || error is LayersUnavailable) else { throw error }
             let free = FileSystem.freeBytes(at: path) ?? .max
             guard FailureCause(of: error) == .node(.disk) || free < fullBytes else { throw error }
+            let inodes = FileSystem.inodes(at: path).map { " and \($0.free) of \($0.total) inodes" } ?? ""
             let text =
-                "the coordinator has no disk space for \(part): the disk of \(path) has \(free) bytes free; "
+                "the coordinator has no disk space for \(part): the disk of \(path) has \(free) bytes\(inodes) free; "
                 + "run `peerbuild prune --node NODE`, free space there, or submit the build to another node (\(error))"
             throw CoordinatorDiskFullError(description: text)
         }
